@@ -26,7 +26,12 @@ pub(crate) struct Placement {
 ///
 /// # Errors
 /// Also while a broker is missing, because it would lead none of the partitions.
-pub(crate) async fn create(address: &str, topic: &str, size: (u32, i16), sync: bool) -> anyhow::Result<()> {
+pub(crate) async fn create(
+    address: &str,
+    topic: &str,
+    size: (u32, i16),
+    sync: bool,
+) -> anyhow::Result<()> {
     let mut socket = Socket::open(address).await?;
     let response = metadata(&mut socket, &[]).await?;
     let brokers = brokers(&mut Reader::new(&response, false))?;
@@ -35,12 +40,18 @@ pub(crate) async fn create(address: &str, topic: &str, size: (u32, i16), sync: b
     let settings: &[_] = if sync { &[(FLUSH_MESSAGES, "1")] } else { &[] };
     let mut body = Writer::bare();
     // One topic, with no explicit assignment.
-    body.i32(1).string(topic).i32(partitions.cast_signed()).i16(replicas).i32(0);
+    body.i32(1)
+        .string(topic)
+        .i32(partitions.cast_signed())
+        .i16(replicas)
+        .i32(0);
     body.list(settings, |body, (name, value)| {
         body.string(name).string(value);
     });
     body.i32(TIMEOUT_MS).i8(0);
-    let response = socket.call(Api::CreateTopics, 2, &body.into_bytes()).await?;
+    let response = socket
+        .call(Api::CreateTopics, 2, &body.into_bytes())
+        .await?;
     let mut from = Reader::new(&response, false);
     let _throttle_and_topic = (from.i32()?, from.i32()?, from.string()?);
     let (error, reason) = (from.i16()?, from.nullable_string()?.unwrap_or_default());
@@ -55,7 +66,10 @@ pub(crate) async fn create(address: &str, topic: &str, size: (u32, i16), sync: b
 pub(crate) async fn delete(address: &str, topic: &str) -> anyhow::Result<()> {
     let mut body = Writer::bare();
     body.i32(1).string(topic).i32(TIMEOUT_MS);
-    let response = Socket::open(address).await?.call(Api::DeleteTopics, 1, &body.into_bytes()).await?;
+    let response = Socket::open(address)
+        .await?
+        .call(Api::DeleteTopics, 1, &body.into_bytes())
+        .await?;
     let mut from = Reader::new(&response, false);
     let _throttle_and_topic = (from.i32()?, from.i32()?, from.string()?);
     let error = from.i16()?;
@@ -79,11 +93,22 @@ pub(crate) async fn sync_internal_logs(addresses: &[String], sync: bool) -> anyh
             // The first search for a coordinator creates its log.
             let mut body = Writer::bare();
             body.string("bench").i8(key_type);
-            socket.call(Api::FindCoordinator, 1, &body.into_bytes()).await?;
+            socket
+                .call(Api::FindCoordinator, 1, &body.into_bytes())
+                .await?;
             let mut body = Writer::bare();
             // One topic, with one setting to set, and not only to validate.
-            body.i32(1).i8(TOPIC).string(topic).i32(1).string(FLUSH_MESSAGES).i8(0).string(&value).i8(0);
-            socket.call(Api::IncrementalAlterConfigs, 0, &body.into_bytes()).await?;
+            body.i32(1)
+                .i8(TOPIC)
+                .string(topic)
+                .i32(1)
+                .string(FLUSH_MESSAGES)
+                .i8(0)
+                .string(&value)
+                .i8(0);
+            socket
+                .call(Api::IncrementalAlterConfigs, 0, &body.into_bytes())
+                .await?;
             bail!("{address} does not have {FLUSH_MESSAGES}={value} for {topic}");
         }
     }
@@ -94,8 +119,15 @@ pub(crate) async fn sync_internal_logs(addresses: &[String], sync: bool) -> anyh
 async fn flush_messages(socket: &mut Socket, topic: &str) -> anyhow::Result<Option<String>> {
     let mut body = Writer::bare();
     // One topic and one setting, without its synonyms.
-    body.i32(1).i8(TOPIC).string(topic).i32(1).string(FLUSH_MESSAGES).i8(0);
-    let response = socket.call(Api::DescribeConfigs, 1, &body.into_bytes()).await?;
+    body.i32(1)
+        .i8(TOPIC)
+        .string(topic)
+        .i32(1)
+        .string(FLUSH_MESSAGES)
+        .i8(0);
+    let response = socket
+        .call(Api::DescribeConfigs, 1, &body.into_bytes())
+        .await?;
     let mut from = Reader::new(&response, false);
     let (_throttle, _topics, error) = (from.i32()?, from.i32()?, from.i16()?);
     if error != 0 {
@@ -119,7 +151,14 @@ async fn metadata(socket: &mut Socket, topics: &[&str]) -> anyhow::Result<bytes:
 /// Reads a Metadata response up to its topics, and returns the number of brokers.
 fn brokers(from: &mut Reader<'_>) -> anyhow::Result<usize> {
     let _throttle = from.i32()?;
-    let brokers = list(from, |from| Ok((from.i32()?, from.string()?, from.i32()?, from.nullable_string()?)))?;
+    let brokers = list(from, |from| {
+        Ok((
+            from.i32()?,
+            from.string()?,
+            from.i32()?,
+            from.nullable_string()?,
+        ))
+    })?;
     let _cluster_and_controller = (from.nullable_string()?, from.i32()?);
     Ok(brokers.len())
 }
@@ -132,18 +171,32 @@ pub(crate) async fn placements(address: &str, topic: &str) -> anyhow::Result<Vec
     let response = metadata(&mut Socket::open(address).await?, &[topic]).await?;
     let mut from = Reader::new(&response, false);
     brokers(&mut from)?;
-    let (_topics, error, _name, _internal) = (from.i32()?, from.i16()?, from.string()?, from.bool()?);
+    let (_topics, error, _name, _internal) =
+        (from.i32()?, from.i16()?, from.string()?, from.bool()?);
     ensure!(error == 0, "Metadata failed with Kafka error {error}");
     let partitions = list(&mut from, |from| {
-        Ok((from.i16()?, from.i32()?, from.i32()?, list(from, Reader::i32)?, list(from, Reader::i32)?))
+        Ok((
+            from.i16()?,
+            from.i32()?,
+            from.i32()?,
+            list(from, Reader::i32)?,
+            list(from, Reader::i32)?,
+        ))
     })?;
     let index = |id: i32| usize::try_from(id - 1);
     let mut placements = Vec::new();
     for (error, partition, leader, replicas, isr) in partitions {
         let ready = error == 0 && replicas.first() == Some(&leader) && isr.len() == replicas.len();
-        ensure!(ready, "partition {partition} has leader {leader}, replicas {replicas:?} and ISR {isr:?}");
+        ensure!(
+            ready,
+            "partition {partition} has leader {leader}, replicas {replicas:?} and ISR {isr:?}"
+        );
         let replicas = replicas.into_iter().map(index).collect::<Result<_, _>>()?;
-        placements.push(Placement { partition: partition.try_into()?, leader: index(leader)?, replicas });
+        placements.push(Placement {
+            partition: partition.try_into()?,
+            leader: index(leader)?,
+            replicas,
+        });
     }
     placements.sort_by_key(|placement| placement.partition);
     Ok(placements)
@@ -154,13 +207,26 @@ pub(crate) async fn placements(address: &str, topic: &str) -> anyhow::Result<Vec
 /// # Errors
 /// Also until the stream has a leader.
 pub(crate) async fn stream(address: &str) -> anyhow::Result<Placement> {
-    let settings = json!({"name": SUBJECT, "subjects": [SUBJECT], "num_replicas": 3, "storage": "file"});
-    let (subject, settings) = (format!("$JS.API.STREAM.CREATE.{SUBJECT}"), settings.to_string());
+    let settings =
+        json!({"name": SUBJECT, "subjects": [SUBJECT], "num_replicas": 3, "storage": "file"});
+    let (subject, settings) = (
+        format!("$JS.API.STREAM.CREATE.{SUBJECT}"),
+        settings.to_string(),
+    );
     let mut socket = Socket::open_nats(address).await?;
     // A cluster without a leader does not reply.
-    let reply =
-        tokio::time::timeout(Duration::from_secs(1), socket.request(&subject, settings.as_bytes())).await??;
-    let leader = reply["cluster"]["leader"].as_str().and_then(|name| name.strip_prefix('n'));
+    let reply = tokio::time::timeout(
+        Duration::from_secs(1),
+        socket.request(&subject, settings.as_bytes()),
+    )
+    .await??;
+    let leader = reply["cluster"]["leader"]
+        .as_str()
+        .and_then(|name| name.strip_prefix('n'));
     let leader = leader.context("the stream has no leader")?.parse()?;
-    Ok(Placement { partition: 0, leader, replicas: vec![0, 1, 2] })
+    Ok(Placement {
+        partition: 0,
+        leader,
+        replicas: vec![0, 1, 2],
+    })
 }

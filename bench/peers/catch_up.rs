@@ -29,14 +29,19 @@ pub(crate) async fn fill(target: &Target, backlog: Backlog, bytes: usize) -> any
         for first in (0..backlog.records).step_by(usize::try_from(backlog.batch)?) {
             for &partition in partitions {
                 let offsets = first..first + backlog.batch;
-                let batch: Vec<_> = offsets.map(|offset| values.value(number(partition, offset))).collect();
+                let batch: Vec<_> = offsets
+                    .map(|offset| values.value(number(partition, offset)))
+                    .collect();
                 client.publish(partition, &batch).await?;
             }
         }
         anyhow::Ok(())
     };
     let shares = target.routes.iter().flat_map(|route| {
-        route.partitions.chunks(route.partitions.len().div_ceil(PUBLISHERS)).map(move |share| (route, share))
+        route
+            .partitions
+            .chunks(route.partitions.len().div_ceil(PUBLISHERS))
+            .map(move |share| (route, share))
     });
     try_join_all(shares.map(|(route, share)| publish(route, share))).await?;
     Ok(())
@@ -73,13 +78,19 @@ async fn pass(
     values: &Numbered,
     seen: &mut Seen,
 ) -> anyhow::Result<()> {
-    let options = ReadOptions { binary: backlog.binary, wait_ms: WAIT_MS };
+    let options = ReadOptions {
+        binary: backlog.binary,
+        wait_ms: WAIT_MS,
+    };
     let mut cursors = route.cursors(0);
     while let Some(&first) = cursors.first() {
         let (since, mut records) = (Instant::now(), 0);
         let check = |partition, offset, value: &[u8]| {
             ensure!(offset < backlog.records, "a record that was not published");
-            ensure!(values.number(value)? == number(partition, offset), "the value of another record");
+            ensure!(
+                values.number(value)? == number(partition, offset),
+                "the value of another record"
+            );
             records += 1;
             Ok(())
         };

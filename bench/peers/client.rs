@@ -54,7 +54,10 @@ pub(crate) struct ReadOptions {
 impl Cursor {
     /// Moves past a record, unless records are missing before it or it was received before.
     fn advance(&mut self, offset: u64) -> anyhow::Result<()> {
-        let Self { partition, next_offset } = *self;
+        let Self {
+            partition,
+            next_offset,
+        } = *self;
         ensure!(
             offset == next_offset,
             "partition {partition} returned offset {offset} instead of {next_offset}"
@@ -74,32 +77,54 @@ pub(crate) fn batch(values: &[Vec<u8>], kind: ValueKind) -> anyhow::Result<Batch
 }
 
 impl Client {
-    pub(crate) async fn open(protocol: Protocol, address: &str, topic: &str) -> anyhow::Result<Self> {
+    pub(crate) async fn open(
+        protocol: Protocol,
+        address: &str,
+        topic: &str,
+    ) -> anyhow::Result<Self> {
         let link = match protocol {
             Protocol::Http => {
                 let (sender, connection) =
                     http1::handshake(TokioIo::new(socket::connect(address).await?)).await?;
                 // It ends when the sender is dropped.
                 tokio::spawn(connection);
-                Link::Http(Http { sender, body: BytesMut::new() })
+                Link::Http(Http {
+                    sender,
+                    body: BytesMut::new(),
+                })
             }
             Protocol::Kafka => Link::Kafka(Socket::open(address).await?),
             Protocol::Nats => Link::Nats(Socket::open_nats(address).await?),
         };
-        Ok(Self { topic: topic.to_owned(), link })
+        Ok(Self {
+            topic: topic.to_owned(),
+            link,
+        })
     }
 
     /// Publishes JSON values as one batch, and waits for the acknowledgement.
-    pub(crate) async fn publish(&mut self, partition: u32, values: &[Vec<u8>]) -> anyhow::Result<()> {
+    pub(crate) async fn publish(
+        &mut self,
+        partition: u32,
+        values: &[Vec<u8>],
+    ) -> anyhow::Result<()> {
         match &mut self.link {
             Link::Http(http) => {
-                let request = Request::post(format!("/topics/{}/publish?partition={partition}", self.topic));
+                let request = Request::post(format!(
+                    "/topics/{}/publish?partition={partition}",
+                    self.topic
+                ));
                 let body = batch(values, ValueKind::Json)?.bytes().clone();
                 send(http, request.header("content-type", BATCH_MEDIA_TYPE), body).await?;
             }
             Link::Kafka(socket) => {
                 let mut request = Vec::new();
-                kafka::produce(&self.topic, &[(partition, kafka::batch(values, false))], 0, &mut request);
+                kafka::produce(
+                    &self.topic,
+                    &[(partition, kafka::batch(values, false))],
+                    0,
+                    &mut request,
+                );
                 kafka::produced(&socket.exchange(&request).await?)?;
             }
             Link::Nats(socket) => {
@@ -117,9 +142,15 @@ impl Client {
             let subject = format!("{}-records", socket.inbox()?);
             // A consumer delivers only to a subscription without wildcards.
             socket.subscribe(&subject).await?;
-            let config = json!({"deliver_subject": subject, "deliver_policy": "new", "ack_policy": "none"});
+            let config =
+                json!({"deliver_subject": subject, "deliver_policy": "new", "ack_policy": "none"});
             let consumer = json!({"stream_name": SUBJECT, "config": config}).to_string();
-            socket.request(&format!("$JS.API.CONSUMER.CREATE.{SUBJECT}"), consumer.as_bytes()).await?;
+            socket
+                .request(
+                    &format!("$JS.API.CONSUMER.CREATE.{SUBJECT}"),
+                    consumer.as_bytes(),
+                )
+                .await?;
         }
         Ok(())
     }
@@ -144,22 +175,32 @@ impl Client {
         match &mut self.link {
             Link::Http(http) => {
                 let cursor = &mut cursors[0];
-                read_http(http, &self.topic, *cursor, options, |offset, value| accept(cursor, offset, value))
-                    .await
+                read_http(http, &self.topic, *cursor, options, |offset, value| {
+                    accept(cursor, offset, value)
+                })
+                .await
             }
             Link::Kafka(socket) => {
-                let from: Vec<_> =
-                    cursors.iter().map(|cursor| (cursor.partition, cursor.next_offset)).collect();
+                let from: Vec<_> = cursors
+                    .iter()
+                    .map(|cursor| (cursor.partition, cursor.next_offset))
+                    .collect();
                 let request = fetch::request(&self.topic, &from, options.wait_ms);
                 let response = socket.call(Api::Fetch, fetch::VERSION, &request).await?;
                 for (partition, batches) in fetch::partitions(&response)? {
-                    let cursor = cursors.iter_mut().find(|cursor| cursor.partition == partition);
-                    let cursor =
-                        cursor.with_context(|| format!("partition {partition} was not requested"))?;
+                    let cursor = cursors
+                        .iter_mut()
+                        .find(|cursor| cursor.partition == partition);
+                    let cursor = cursor
+                        .with_context(|| format!("partition {partition} was not requested"))?;
                     // The first batch may start before the requested offset.
                     let from = cursor.next_offset;
                     fetch::records(batches, |offset, value| {
-                        if offset < from { Ok(()) } else { accept(cursor, offset, value) }
+                        if offset < from {
+                            Ok(())
+                        } else {
+                            accept(cursor, offset, value)
+                        }
                     })?;
                 }
                 Ok(())
@@ -168,7 +209,11 @@ impl Client {
                 let offset = cursors[0].next_offset;
                 let wait = Duration::from_millis(options.wait_ms.try_into()?);
                 let message = tokio::time::timeout(wait, socket.message()).await;
-                accept(&mut cursors[0], offset, &message.context("no record arrived")??)
+                accept(
+                    &mut cursors[0],
+                    offset,
+                    &message.context("no record arrived")??,
+                )
             }
         }
     }
@@ -177,15 +222,27 @@ impl Client {
 async fn read_http(
     http: &mut Http,
     topic: &str,
-    Cursor { partition, next_offset: from }: Cursor,
+    Cursor {
+        partition,
+        next_offset: from,
+    }: Cursor,
     ReadOptions { binary, wait_ms }: ReadOptions,
     mut visit: impl FnMut(u64, &[u8]) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let path = format!(
         "/topics/{topic}/records?partition={partition}&from={from}&max_records=1000&wait_ms={wait_ms}"
     );
-    let accept = if binary { BATCH_MEDIA_TYPE } else { "application/json" };
-    let mut body = send(http, Request::get(path).header("accept", accept), Bytes::new()).await?;
+    let accept = if binary {
+        BATCH_MEDIA_TYPE
+    } else {
+        "application/json"
+    };
+    let mut body = send(
+        http,
+        Request::get(path).header("accept", accept),
+        Bytes::new(),
+    )
+    .await?;
     if !binary {
         let page: Polled = serde_json::from_slice(&body)?;
         return page
@@ -197,7 +254,11 @@ async fn read_http(
         let batch = Batch::decode(body.clone())?;
         body.advance(batch.bytes().len());
         // The first batch may start before the requested offset.
-        for record in batch.plain()?.records().filter(|record| record.offset >= from) {
+        for record in batch
+            .plain()?
+            .records()
+            .filter(|record| record.offset >= from)
+        {
             visit(record.offset, record.value)?;
         }
     }
@@ -206,14 +267,22 @@ async fn read_http(
 
 async fn send(http: &mut Http, request: Builder, body: Bytes) -> anyhow::Result<Bytes> {
     http.sender.ready().await?;
-    let response = http.sender.send_request(request.header("host", "bench").body(Full::new(body))?).await?;
+    let response = http
+        .sender
+        .send_request(request.header("host", "bench").body(Full::new(body))?)
+        .await?;
     let status = response.status();
     let mut frames = response.into_body();
     while let Some(frame) = frames.frame().await {
-        http.body.extend_from_slice(&frame?.into_data().unwrap_or_default());
+        http.body
+            .extend_from_slice(&frame?.into_data().unwrap_or_default());
     }
     let body = http.body.split().freeze();
-    ensure!(status == 200, "{status}: {}", String::from_utf8_lossy(&body));
+    ensure!(
+        status == 200,
+        "{status}: {}",
+        String::from_utf8_lossy(&body)
+    );
     Ok(body)
 }
 
@@ -223,7 +292,10 @@ mod tests {
 
     #[test]
     fn a_cursor_rejects_skipped_and_repeated_offsets() {
-        let mut cursor = Cursor { partition: 0, next_offset: 5 };
+        let mut cursor = Cursor {
+            partition: 0,
+            next_offset: 5,
+        };
         cursor.advance(5).unwrap();
         assert!(cursor.advance(5).is_err());
         assert!(cursor.advance(7).is_err());

@@ -85,18 +85,32 @@ struct Benchmark<'a> {
 /// When a server can't be started, refuses a request or returns wrong records. The results so far are still printed.
 pub(crate) async fn compare(args: &Args) -> anyhow::Result<()> {
     let loads = loads(args)?;
-    let mut benchmark =
-        Benchmark { args, systems: systems(args), kafka: None, producers: None, table: Table::default() };
+    let mut benchmark = Benchmark {
+        args,
+        systems: systems(args),
+        kafka: None,
+        producers: None,
+        table: Table::default(),
+    };
     let done = async {
         for load in &loads {
-            benchmark.rounds(load).await.with_context(|| load.name.clone())?;
+            benchmark
+                .rounds(load)
+                .await
+                .with_context(|| load.name.clone())?;
         }
         Ok(())
     }
     .await;
     #[expect(clippy::print_stdout, reason = "the program's product")]
     {
-        println!("{}. Rounds: {} of {} s.\n\n{}", processor(), args.rounds, args.seconds, benchmark.table);
+        println!(
+            "{}. Rounds: {} of {} s.\n\n{}",
+            processor(),
+            args.rounds,
+            args.seconds,
+            benchmark.table
+        );
     }
     done
 }
@@ -106,13 +120,21 @@ fn loads(args: &Args) -> anyhow::Result<Vec<Load>> {
         return Ok(vec![Load::of(publishers)]);
     }
     let mut loads = Load::all();
-    loads.retain(|load| args.kafka.is_some() || !matches!(load.work, Work::Tool | Work::Transactions(_)));
+    loads.retain(|load| {
+        args.kafka.is_some() || !matches!(load.work, Work::Tool | Work::Transactions(_))
+    });
     let names: Vec<&str> = loads.iter().map(|load| load.name.as_str()).collect();
     for text in &args.only {
         let known = names.iter().any(|name| name.contains(text));
-        ensure!(known, "no load has {text:?} in its name; the loads are:\n{}", names.join("\n"));
+        ensure!(
+            known,
+            "no load has {text:?} in its name; the loads are:\n{}",
+            names.join("\n")
+        );
     }
-    loads.retain(|load| args.only.is_empty() || args.only.iter().any(|text| load.name.contains(text)));
+    loads.retain(|load| {
+        args.only.is_empty() || args.only.iter().any(|text| load.name.contains(text))
+    });
     Ok(loads)
 }
 
@@ -120,13 +142,33 @@ fn systems(args: &Args) -> Vec<System> {
     let all = [
         (OURS, Kind::Pubsub, Some(&args.pubsub), 0),
         (BEFORE, Kind::Pubsub, args.before.as_ref(), 100),
-        ("NATS, synced", Kind::Nats { sync: true }, args.nats.as_ref(), 200),
+        (
+            "NATS, synced",
+            Kind::Nats { sync: true },
+            args.nats.as_ref(),
+            200,
+        ),
         ("NATS", Kind::Nats { sync: false }, args.nats.as_ref(), 300),
-        ("Kafka, synced", Kind::Kafka { sync: true }, args.kafka.as_ref(), 400),
-        ("Kafka", Kind::Kafka { sync: false }, args.kafka.as_ref(), 400),
+        (
+            "Kafka, synced",
+            Kind::Kafka { sync: true },
+            args.kafka.as_ref(),
+            400,
+        ),
+        (
+            "Kafka",
+            Kind::Kafka { sync: false },
+            args.kafka.as_ref(),
+            400,
+        ),
     ];
     let system = |(name, kind, program, ports): (_, _, Option<&PathBuf>, u16)| {
-        Some(System { name, kind, program: program?.clone(), port_base: args.port_base + ports })
+        Some(System {
+            name,
+            kind,
+            program: program?.clone(),
+            port_base: args.port_base + ports,
+        })
     };
     all.into_iter().filter_map(system).collect()
 }
@@ -134,21 +176,38 @@ fn systems(args: &Args) -> Vec<System> {
 /// Describes the processor. Its SHA instructions matter to brokers that sign what they replicate.
 fn processor() -> String {
     let info = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let field =
-        |name: &str| Some(info.lines().find(|line| line.starts_with(name))?.split_once(':')?.1.trim());
+    let field = |name: &str| {
+        Some(
+            info.lines()
+                .find(|line| line.starts_with(name))?
+                .split_once(':')?
+                .1
+                .trim(),
+        )
+    };
     let model = field("model name").unwrap_or(std::env::consts::ARCH);
     let numbers = field("cpu family").zip(field("model\t"));
-    let numbers =
-        numbers.map(|(family, model)| format!(" (family {family}, model {model})")).unwrap_or_default();
-    let mut flags = field("flags").or(field("Features")).unwrap_or_default().split(' ');
-    let sha = if flags.any(|flag| matches!(flag, "sha_ni" | "sha2")) { "with" } else { "without" };
+    let numbers = numbers
+        .map(|(family, model)| format!(" (family {family}, model {model})"))
+        .unwrap_or_default();
+    let mut flags = field("flags")
+        .or(field("Features"))
+        .unwrap_or_default()
+        .split(' ');
+    let sha = if flags.any(|flag| matches!(flag, "sha_ni" | "sha2")) {
+        "with"
+    } else {
+        "without"
+    };
     let count = std::thread::available_parallelism().map_or(1, usize::from);
     format!("Processor: {count} × {model}{numbers}, {sha} SHA instructions")
 }
 
 impl Benchmark<'_> {
     async fn rounds(&mut self, load: &Load) -> anyhow::Result<()> {
-        let Args { rounds, seconds, .. } = *self.args;
+        let Args {
+            rounds, seconds, ..
+        } = *self.args;
         self.warm_kafka(load).await?;
         let mut targets = Vec::new();
         for round in 1..=rounds {
@@ -159,7 +218,9 @@ impl Benchmark<'_> {
             for index in order(&systems, round) {
                 let target = &mut targets[index];
                 let (system, partitions) = (target.system.name, target.partitions);
-                let figures = self.measure(target, load, Duration::from_secs(seconds)).await?;
+                let figures = self
+                    .measure(target, load, Duration::from_secs(seconds))
+                    .await?;
                 eprintln!(
                     "{}, partitions: {partitions}, round {round}/{rounds}: {system}: {figures}",
                     load.name
@@ -191,7 +252,11 @@ impl Benchmark<'_> {
     async fn targets(&mut self, load: &Load) -> anyhow::Result<Vec<Target>> {
         let mut clusters = Vec::new();
         for system in self.systems.clone() {
-            if load.partitions.iter().any(|partitions| load.protocol(system.kind, *partitions).is_some()) {
+            if load
+                .partitions
+                .iter()
+                .any(|partitions| load.protocol(system.kind, *partitions).is_some())
+            {
                 clusters.push((self.cluster(&system)?, system));
             }
         }
@@ -209,20 +274,40 @@ impl Benchmark<'_> {
 
     /// Runs the load on Kafka until the JIT compiler no longer makes it faster.
     async fn warm_kafka(&mut self, load: &Load) -> anyhow::Result<()> {
-        let kafka = self.systems.iter().find(|system| matches!(system.kind, Kind::Kafka { sync: false }));
-        let Some(system) = kafka.cloned() else { return Ok(()) };
-        let (load, limit) = (load.warm_up(), Duration::from_secs(self.args.warm_up_seconds));
-        let run =
-            if matches!(load.work, Work::Transactions(_)) { TRANSACTIONS_WARM_UP_RUN } else { WARM_UP_RUN };
-        for &partitions in load.partitions.iter().filter(|it| load.protocol(system.kind, **it).is_some()) {
+        let kafka = self
+            .systems
+            .iter()
+            .find(|system| matches!(system.kind, Kind::Kafka { sync: false }));
+        let Some(system) = kafka.cloned() else {
+            return Ok(());
+        };
+        let (load, limit) = (
+            load.warm_up(),
+            Duration::from_secs(self.args.warm_up_seconds),
+        );
+        let run = if matches!(load.work, Work::Transactions(_)) {
+            TRANSACTIONS_WARM_UP_RUN
+        } else {
+            WARM_UP_RUN
+        };
+        for &partitions in load
+            .partitions
+            .iter()
+            .filter(|it| load.protocol(system.kind, **it).is_some())
+        {
             let cluster = self.cluster(&system)?;
             let (mut speeds, mut spent) = (Vec::new(), Duration::ZERO);
             let warming = |speeds: &[f64], spent| !is_stable(speeds) && spent < limit;
             while warming(&speeds, spent) {
-                let mut target = prepare(&system, &cluster, &load, partitions).await?.context("no target")?;
+                let mut target = prepare(&system, &cluster, &load, partitions)
+                    .await?
+                    .context("no target")?;
                 while warming(&speeds, spent) && !is_full(std::slice::from_ref(&target), &load) {
                     let begun = Instant::now();
-                    let outcome = self.measure(&mut target, &load, run.min(limit)).await?.outcome;
+                    let outcome = self
+                        .measure(&mut target, &load, run.min(limit))
+                        .await?
+                        .outcome;
                     // At a fixed rate, only the latency can improve.
                     speeds.push(if matches!(load.work, Work::Latency(_)) {
                         1e3 / outcome.p50
@@ -233,7 +318,11 @@ impl Benchmark<'_> {
                 }
                 self.remove(target, &load).await?;
             }
-            let state = if is_stable(&speeds) { "stable" } else { "NOT STABLE" };
+            let state = if is_stable(&speeds) {
+                "stable"
+            } else {
+                "NOT STABLE"
+            };
             eprintln!(
                 "{}, partitions: {partitions}: Kafka is {state} after {spent:.0?}: {speeds:.0?}",
                 load.name
@@ -245,12 +334,19 @@ impl Benchmark<'_> {
     /// Checks the count of committed records, if the load has transactions, and removes the target.
     async fn remove(&mut self, target: Target, load: &Load) -> anyhow::Result<()> {
         if let (Work::Transactions(_), Some(producers)) = (load.work, &mut self.producers) {
-            tokio::time::timeout(OVERRUN_MAX, producers.finish(&target)).await.context("timed out")??;
+            tokio::time::timeout(OVERRUN_MAX, producers.finish(&target))
+                .await
+                .context("timed out")??;
         }
         target.remove().await
     }
 
-    async fn measure(&mut self, target: &mut Target, load: &Load, time: Duration) -> anyhow::Result<Figures> {
+    async fn measure(
+        &mut self,
+        target: &mut Target,
+        load: &Load,
+        time: Duration,
+    ) -> anyhow::Result<Figures> {
         if let (Work::Transactions(_), Kind::Kafka { sync }) = (load.work, target.system.kind) {
             let addresses = [0, 1, 2].map(|broker| target.cluster.kafka_address(broker));
             until(async || admin::sync_internal_logs(&addresses, sync).await).await?;
@@ -258,17 +354,28 @@ impl Benchmark<'_> {
         }
         let before = target.cluster.usage()?;
         let outcome = tokio::time::timeout(time + OVERRUN_MAX, self.run(target, load, time)).await;
-        let outcome =
-            outcome.context("timed out").and_then(|done| done).with_context(|| target.system.name)?;
+        let outcome = outcome
+            .context("timed out")
+            .and_then(|done| done)
+            .with_context(|| target.system.name)?;
         let after = target.cluster.usage()?;
         let settled = target.cluster.settle().await?;
         if !matches!(load.work, Work::CatchUp(_)) {
             target.records += outcome.records;
         }
-        Ok(Figures::new(outcome, load.bytes, [&before, &after, &settled]))
+        Ok(Figures::new(
+            outcome,
+            load.bytes,
+            [&before, &after, &settled],
+        ))
     }
 
-    async fn run(&mut self, target: &Target, load: &Load, time: Duration) -> anyhow::Result<Outcome> {
+    async fn run(
+        &mut self,
+        target: &Target,
+        load: &Load,
+        time: Duration,
+    ) -> anyhow::Result<Outcome> {
         let jars = self.args.kafka.as_ref().context("no --kafka");
         match load.work {
             Work::Publish(shape) => drive::run(target, shape, load.bytes, time).await,
@@ -293,10 +400,14 @@ async fn prepare(
     load: &Load,
     partitions: u32,
 ) -> anyhow::Result<Option<Target>> {
-    let Some(protocol) = load.protocol(system.kind, partitions) else { return Ok(None) };
-    let mut target = Target::create(system, cluster.clone(), protocol, partitions, load.via).await?;
+    let Some(protocol) = load.protocol(system.kind, partitions) else {
+        return Ok(None);
+    };
+    let mut target =
+        Target::create(system, cluster.clone(), protocol, partitions, load.via).await?;
     if let Work::CatchUp(backlog) = load.work {
-        let filled = tokio::time::timeout(OVERRUN_MAX, catch_up::fill(&target, backlog, load.bytes)).await;
+        let filled =
+            tokio::time::timeout(OVERRUN_MAX, catch_up::fill(&target, backlog, load.bytes)).await;
         let filled = filled.context("timed out").and_then(|done| done);
         filled.with_context(|| format!("publish the backlog to {}", system.name))?;
         target.records = backlog.records * u64::from(partitions);

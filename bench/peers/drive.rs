@@ -35,12 +35,15 @@ struct Publisher<'a> {
 fn connections(shape: Shape, protocol: Protocol, leaders: u32) -> Vec<u32> {
     match (shape, protocol) {
         // The publishers of one program share a Kafka producer, which has one connection to each leader.
-        (Shape::Single(records) | Shape::Spread(records), Protocol::Kafka) => {
-            (0..leaders).map(|index| (records + index) / leaders).filter(|share| *share > 0).collect()
-        }
+        (Shape::Single(records) | Shape::Spread(records), Protocol::Kafka) => (0..leaders)
+            .map(|index| (records + index) / leaders)
+            .filter(|share| *share > 0)
+            .collect(),
         (Shape::Single(publishers), _) => vec![1; publishers as usize],
         (Shape::Streams, _) => vec![64; 4],
-        (Shape::Batches(records) | Shape::Incompressible(records), Protocol::Http) => vec![records; 20],
+        (Shape::Batches(records) | Shape::Incompressible(records), Protocol::Http) => {
+            vec![records; 20]
+        }
         (Shape::Batches(records) | Shape::Incompressible(records), _) => vec![5 * records; 4],
         (Shape::Spread(records), _) => vec![records],
     }
@@ -52,7 +55,9 @@ impl Publisher<'_> {
             Shape::Single(_) | Shape::Streams | Shape::Batches(_) => values::events,
             Shape::Incompressible(_) | Shape::Spread(_) => values::random,
         };
-        (0..count).map(|record| value(self.bytes, self.number * 10_000 + record)).collect()
+        (0..count)
+            .map(|record| value(self.bytes, self.number * 10_000 + record))
+            .collect()
     }
 
     /// Returns the partitions of its broker. Connections start at different ones, as independent publishers would.
@@ -65,39 +70,56 @@ impl Publisher<'_> {
     fn wire(&self) -> anyhow::Result<Box<dyn Wire>> {
         match self.target.protocol {
             Protocol::Http => self.http(),
-            Protocol::Kafka => {
-                Ok(Box::new(Kafka::new(&self.target.topic, self.partitions(), self.records())))
-            }
+            Protocol::Kafka => Ok(Box::new(Kafka::new(
+                &self.target.topic,
+                self.partitions(),
+                self.records(),
+            ))),
             Protocol::Nats => Ok(Box::new(Nats::new(self.values(1).remove(0)))),
         }
     }
 
     fn records(&self) -> Records {
         match self.shape {
-            Shape::Batches(records) => Records::Batch(kafka::batch(&self.values(records), true), records),
+            Shape::Batches(records) => {
+                Records::Batch(kafka::batch(&self.values(records), true), records)
+            }
             Shape::Incompressible(records) => {
                 Records::Batch(kafka::batch(&self.values(records), false), records)
             }
             Shape::Single(_) | Shape::Streams | Shape::Spread(_) => {
                 let values = self.values(self.in_flight);
                 let most = values.len().div_ceil(self.route.partitions.len());
-                Records::Waiting((1..=most).map(|count| kafka::batch(&values[..count], false)).collect())
+                Records::Waiting(
+                    (1..=most)
+                        .map(|count| kafka::batch(&values[..count], false))
+                        .collect(),
+                )
             }
         }
     }
 
     fn http(&self) -> anyhow::Result<Box<dyn Wire>> {
         let publish = format!("/topics/{}/publish", self.target.topic);
-        let paths: Vec<String> =
-            self.partitions().iter().map(|it| format!("{publish}?partition={it}")).collect();
+        let paths: Vec<String> = self
+            .partitions()
+            .iter()
+            .map(|it| format!("{publish}?partition={it}"))
+            .collect();
         let batch = |records| client::batch(&self.values(records), ValueKind::Bytes);
         Ok(match self.shape {
             Shape::Single(_) => Box::new(Http1::new(&paths, BYTES, self.values(1), 1)),
             Shape::Streams => Box::new(Http2::new(&publish, BYTES, &self.values(1)[0])),
             Shape::Batches(records) => {
-                let batch =
-                    batch(records)?.compressed(Compression::Lz4).context("the batch does not compress")?;
-                Box::new(Http1::new(&paths, BATCH_MEDIA_TYPE, vec![batch.bytes().to_vec()], records))
+                let batch = batch(records)?
+                    .compressed(Compression::Lz4)
+                    .context("the batch does not compress")?;
+                Box::new(Http1::new(
+                    &paths,
+                    BATCH_MEDIA_TYPE,
+                    vec![batch.bytes().to_vec()],
+                    records,
+                ))
             }
             Shape::Incompressible(records) => Box::new(Http1::new(
                 &paths,
@@ -108,7 +130,12 @@ impl Publisher<'_> {
             Shape::Spread(records) => {
                 let values = Numbered::new(self.bytes);
                 let bodies = (0..32).map(|body| keyed(&values, body * records, records));
-                Box::new(Http1::new(&[publish], "application/json", bodies.collect(), records))
+                Box::new(Http1::new(
+                    &[publish],
+                    "application/json",
+                    bodies.collect(),
+                    records,
+                ))
             }
         })
     }
@@ -117,7 +144,12 @@ impl Publisher<'_> {
 /// Returns a JSON body whose records have different keys, by which the broker spreads them over the partitions.
 fn keyed(values: &Numbered, first: u32, records: u32) -> Vec<u8> {
     let record = |key: u32| {
-        [format!("{{\"key\":\"{key:08}\",\"value\":").as_bytes(), &values.value(key.into()), b"}"].concat()
+        [
+            format!("{{\"key\":\"{key:08}\",\"value\":").as_bytes(),
+            &values.value(key.into()),
+            b"}",
+        ]
+        .concat()
     };
     let records: Vec<Vec<u8>> = (first..first + records).map(record).collect();
     [&b"{\"records\":["[..], &records.join(&b','), b"]}"].concat()
@@ -136,11 +168,22 @@ pub(crate) async fn run(
     let connections = connections(shape, target.protocol, u32::try_from(target.routes.len())?);
     let mut wires = Vec::new();
     for ((number, in_flight), route) in (0..).zip(connections).zip(target.routes.iter().cycle()) {
-        let wire = Publisher { target, shape, bytes, number, route, in_flight }.wire()?;
+        let wire = Publisher {
+            target,
+            shape,
+            bytes,
+            number,
+            route,
+            in_flight,
+        }
+        .wire()?;
         wires.push((socket::connect(&route.address).await?, wire, in_flight));
     }
     // Kafka's clients wait a little for company before they send; by default 5 ms.
-    let lingers = matches!((shape, target.protocol), (Shape::Single(_), Protocol::Kafka));
+    let lingers = matches!(
+        (shape, target.protocol),
+        (Shape::Single(_), Protocol::Kafka)
+    );
     let linger = lingers.then_some(Duration::from_micros(500));
     let begun = Instant::now();
     let work = wires
@@ -181,12 +224,17 @@ async fn drive(
             return Ok(seen);
         }
         if stream.read_buf(&mut input).await? == 0 {
-            bail!("the server closed the connection after {} records", seen.records);
+            bail!(
+                "the server closed the connection after {} records",
+                seen.records
+            );
         }
         let mut taken = 0;
         while let Some(answer) = wire.answer(&input[taken..])? {
             taken += answer.bytes;
-            let Some(number) = answer.number else { continue };
+            let Some(number) = answer.number else {
+                continue;
+            };
             let (since, records) = waiting.remove(&number).context("an answer to nothing")?;
             seen.add(records.into(), since);
             idle += records;

@@ -23,9 +23,17 @@ const RECORDS: usize = 61;
 pub(crate) fn request(topic: &str, from: &[(u32, u64)], wait_ms: i32) -> Bytes {
     let mut body = Writer::bare();
     // A consumer that waits for one byte, without transactions, of one topic.
-    body.i32(-1).i32(wait_ms).i32(1).i32(RESPONSE_BYTES_MAX).i8(0).i32(1).string(topic);
+    body.i32(-1)
+        .i32(wait_ms)
+        .i32(1)
+        .i32(RESPONSE_BYTES_MAX)
+        .i8(0)
+        .i32(1)
+        .string(topic);
     body.list(from, |body, (partition, offset)| {
-        body.i32(partition.cast_signed()).offset(*offset).i32(PARTITION_BYTES_MAX);
+        body.i32(partition.cast_signed())
+            .offset(*offset)
+            .i32(PARTITION_BYTES_MAX);
     });
     body.into_bytes()
 }
@@ -47,10 +55,18 @@ pub(crate) fn partitions(body: &[u8]) -> anyhow::Result<Vec<(u32, &[u8])>> {
         })
     });
     let checked = |(partition, error, batches): (i32, i16, _)| {
-        ensure!(error == 0, "Fetch from partition {partition} failed with Kafka error {error}");
+        ensure!(
+            error == 0,
+            "Fetch from partition {partition} failed with Kafka error {error}"
+        );
         Ok((partition.cast_unsigned(), batches))
     };
-    topics.context("read a Fetch response")?.into_iter().flatten().map(checked).collect()
+    topics
+        .context("read a Fetch response")?
+        .into_iter()
+        .flatten()
+        .map(checked)
+        .collect()
 }
 
 /// Calls `visit` with the offset and value of each record. The last batch may be truncated, and is then skipped.
@@ -64,18 +80,31 @@ pub(crate) fn records(
     while batches.len() >= LENGTH_END {
         let mut head = Reader::new(batches, false);
         let (base_offset, length) = (head.i64()?, usize::try_from(head.i32()?)?);
-        let Some((batch, after)) = batches.split_at_checked(LENGTH_END + length) else { break };
+        let Some((batch, after)) = batches.split_at_checked(LENGTH_END + length) else {
+            break;
+        };
         batches = after;
-        let mut rest = batch.get(RECORDS..).context("a batch is shorter than its header")?;
-        let checksum = Reader::new(&batch[CHECKSUM..], false).i32()?.cast_unsigned();
+        let mut rest = batch
+            .get(RECORDS..)
+            .context("a batch is shorter than its header")?;
+        let checksum = Reader::new(&batch[CHECKSUM..], false)
+            .i32()?
+            .cast_unsigned();
         ensure!(
             crc_fast::checksum(Crc32Iscsi, &batch[ATTRIBUTES..]) == u64::from(checksum),
             "a wrong checksum"
         );
-        ensure!(batch[ATTRIBUTES + 1] & 7 == 0, "a batch that was published uncompressed is compressed");
+        ensure!(
+            batch[ATTRIBUTES + 1] & 7 == 0,
+            "a batch that was published uncompressed is compressed"
+        );
         while !rest.is_empty() {
             let mut record = sized(&mut rest)?.get(1..).context("an empty record")?;
-            let (_timestamp, delta, _key) = (varint(&mut record)?, varint(&mut record)?, sized(&mut record)?);
+            let (_timestamp, delta, _key) = (
+                varint(&mut record)?,
+                varint(&mut record)?,
+                sized(&mut record)?,
+            );
             visit(u64::try_from(base_offset + delta)?, sized(&mut record)?)?;
         }
     }

@@ -33,15 +33,26 @@ pub(crate) struct Outcome {
 impl Outcome {
     pub(crate) fn of(seen: Vec<Seen>, took: Duration) -> Self {
         let records = seen.iter().map(|one| one.records).sum();
-        Self::new(records, seen.into_iter().flat_map(|one| one.latencies).collect(), took)
+        Self::new(
+            records,
+            seen.into_iter().flat_map(|one| one.latencies).collect(),
+            took,
+        )
     }
 
     pub(crate) fn new(records: u64, mut latencies: Vec<Duration>, took: Duration) -> Self {
         latencies.sort_unstable();
         let at = |percent: usize| {
-            latencies.get(latencies.len() * percent / 100).map_or(0.0, |latency| latency.as_secs_f64() * 1e3)
+            latencies
+                .get(latencies.len() * percent / 100)
+                .map_or(0.0, |latency| latency.as_secs_f64() * 1e3)
         };
-        Self { records, rate: records as f64 / took.as_secs_f64(), p50: at(50), p99: at(99) }
+        Self {
+            records,
+            rate: records as f64 / took.as_secs_f64(),
+            p50: at(50),
+            p99: at(99),
+        }
     }
 }
 
@@ -61,25 +72,47 @@ pub(crate) struct Figures {
 
 impl Figures {
     /// Takes the servers' usage before the load, at its end, and once they have stopped writing.
-    pub(crate) fn new(outcome: Outcome, value_bytes: usize, [before, after, settled]: [&[Usage]; 3]) -> Self {
+    pub(crate) fn new(
+        outcome: Outcome,
+        value_bytes: usize,
+        [before, after, settled]: [&[Usage]; 3],
+    ) -> Self {
         let each = |end: &[Usage], of: fn(&Usage) -> u64| -> Vec<f64> {
-            let spent = end.iter().zip(before).map(|(end, start)| of(end).saturating_sub(of(start)));
-            spent.map(|spent| spent as f64 / outcome.records.max(1) as f64).collect()
+            let spent = end
+                .iter()
+                .zip(before)
+                .map(|(end, start)| of(end).saturating_sub(of(start)));
+            spent
+                .map(|spent| spent as f64 / outcome.records.max(1) as f64)
+                .collect()
         };
-        let (us, written) = (each(after, |it| it.processor_us), each(settled, |it| it.written_bytes));
+        let (us, written) = (
+            each(after, |it| it.processor_us),
+            each(settled, |it| it.written_bytes),
+        );
         Self {
             outcome,
             busiest_us: us.iter().copied().fold(0.0, f64::max),
             all_us: us.iter().sum(),
             written: written.iter().sum::<f64>() / (written.len() * value_bytes) as f64,
-            memory: after.iter().map(|it| it.memory_mib).max().unwrap_or_default() as f64,
+            memory: after
+                .iter()
+                .map(|it| it.memory_mib)
+                .max()
+                .unwrap_or_default() as f64,
         }
     }
 }
 
 impl fmt::Display for Figures {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { outcome: Outcome { rate, p50, p99, .. }, all_us, written, memory, .. } = self;
+        let Self {
+            outcome: Outcome { rate, p50, p99, .. },
+            all_us,
+            written,
+            memory,
+            ..
+        } = self;
         write!(
             f,
             "{rate:.0} records/s, {p50:.2} / {p99:.2} ms, {all_us:.2} µs a record, {written:.2} B written a payload \

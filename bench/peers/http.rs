@@ -20,7 +20,12 @@ impl Http1 {
                 "POST {path} HTTP/1.1\r\nhost: bench\r\ncontent-type: {media}\r\ncontent-length: {length}\r\n\r\n"
             )
         };
-        Self { heads: paths.iter().map(head).collect(), bodies, records, number: 0 }
+        Self {
+            heads: paths.iter().map(head).collect(),
+            bodies,
+            records,
+            number: 0,
+        }
     }
 }
 
@@ -36,18 +41,32 @@ impl Wire for Http1 {
     }
 
     fn answer(&mut self, input: &[u8]) -> anyhow::Result<Option<Answer>> {
-        let Some(head) = input.windows(4).position(|four| four == b"\r\n\r\n") else { return Ok(None) };
+        let Some(head) = input.windows(4).position(|four| four == b"\r\n\r\n") else {
+            return Ok(None);
+        };
         let text = str::from_utf8(&input[..head])?;
         let length = text.lines().find_map(|line| {
-            line.split_once(':').filter(|(name, _)| name.eq_ignore_ascii_case("content-length"))
+            line.split_once(':')
+                .filter(|(name, _)| name.eq_ignore_ascii_case("content-length"))
         });
-        let length: usize = length.context("an answer without a length")?.1.trim().parse()?;
+        let length: usize = length
+            .context("an answer without a length")?
+            .1
+            .trim()
+            .parse()?;
         let bytes = head + 4 + length;
         if input.len() < bytes {
             return Ok(None);
         }
-        ensure!(text.starts_with("HTTP/1.1 200"), "{}", String::from_utf8_lossy(&input[..bytes]));
-        Ok(Some(Answer { bytes, number: Some(self.number) }))
+        ensure!(
+            text.starts_with("HTTP/1.1 200"),
+            "{}",
+            String::from_utf8_lossy(&input[..bytes])
+        );
+        Ok(Some(Answer {
+            bytes,
+            number: Some(self.number),
+        }))
     }
 }
 
@@ -76,7 +95,9 @@ pub(crate) struct Http2 {
 }
 
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8], out: &mut Vec<u8>) {
-    let length = u32::try_from(payload.len()).expect("short frames").to_be_bytes();
+    let length = u32::try_from(payload.len())
+        .expect("short frames")
+        .to_be_bytes();
     out.extend_from_slice(&length[1..]);
     out.extend_from_slice(&[kind, flags]);
     out.extend_from_slice(&stream.to_be_bytes());
@@ -88,12 +109,23 @@ impl Http2 {
         let length = body.len().to_string();
         // Method and scheme are in HPACK's table. The others enter it with the first request, and are named by it from then on.
         let mut first = vec![0x83, 0x86];
-        for (name, value) in [(0x44, path), (0x41, "bench"), (0x5f, media), (0x5c, length.as_str())] {
+        for (name, value) in [
+            (0x44, path),
+            (0x41, "bench"),
+            (0x5f, media),
+            (0x5c, length.as_str()),
+        ] {
             first.extend([name, u8::try_from(value.len()).expect("short headers")]);
             first.extend(value.as_bytes());
         }
         let next = vec![0x83, 0x86, 0xc1, 0xc0, 0xbf, 0xbe];
-        Self { first, next, body: body.to_vec(), greeted: false, owed: vec![] }
+        Self {
+            first,
+            next,
+            body: body.to_vec(),
+            greeted: false,
+            owed: vec![],
+        }
     }
 }
 
@@ -120,21 +152,34 @@ impl Wire for Http2 {
     }
 
     fn answer(&mut self, input: &[u8]) -> anyhow::Result<Option<Answer>> {
-        let Some((head, rest)) = input.split_at_checked(HEAD_BYTES) else { return Ok(None) };
+        let Some((head, rest)) = input.split_at_checked(HEAD_BYTES) else {
+            return Ok(None);
+        };
         let length = usize::try_from(u32::from_be_bytes([0, head[0], head[1], head[2]]))?;
-        let Some(payload) = rest.get(..length) else { return Ok(None) };
+        let Some(payload) = rest.get(..length) else {
+            return Ok(None);
+        };
         let (kind, flags) = (head[3], head[4]);
         let stream = u32::from_be_bytes([head[5], head[6], head[7], head[8]]);
         match kind {
-            HEADERS => ensure!(payload.first() == Some(&STATUS_200), "a request was refused"),
+            HEADERS => ensure!(
+                payload.first() == Some(&STATUS_200),
+                "a request was refused"
+            ),
             SETTINGS if flags & ACK == 0 => frame(SETTINGS, ACK, 0, &[], &mut self.owed),
             PING if flags & ACK == 0 => frame(PING, ACK, 0, payload, &mut self.owed),
             RESET | GO_AWAY => {
-                anyhow::bail!("the connection was ended: {:?}", String::from_utf8_lossy(payload))
+                anyhow::bail!(
+                    "the connection was ended: {:?}",
+                    String::from_utf8_lossy(payload)
+                )
             }
             _ => {}
         }
         let done = matches!(kind, HEADERS | DATA) && flags & END_STREAM != 0;
-        Ok(Some(Answer { bytes: HEAD_BYTES + length, number: done.then_some(stream / 2) }))
+        Ok(Some(Answer {
+            bytes: HEAD_BYTES + length,
+            number: done.then_some(stream / 2),
+        }))
     }
 }

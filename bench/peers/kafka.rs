@@ -30,13 +30,18 @@ pub(crate) enum Records {
 }
 
 fn int(number: usize) -> [u8; 4] {
-    i32::try_from(number).expect("requests are small").to_be_bytes()
+    i32::try_from(number)
+        .expect("requests are small")
+        .to_be_bytes()
 }
 
 /// Appends a request: length, API, version, correlation id, client id and body.
 pub(crate) fn request(api: Api, version: i16, number: u32, body: &[u8], out: &mut Vec<u8>) {
     let mut head = Writer::bare();
-    head.i16(api as i16).i16(version).i32(number.cast_signed()).string("bench");
+    head.i16(api as i16)
+        .i16(version)
+        .i32(number.cast_signed())
+        .string("bench");
     let head = head.into_bytes();
     out.extend_from_slice(&int(head.len() + body.len()));
     out.extend_from_slice(&head);
@@ -77,12 +82,20 @@ pub(crate) fn batch(values: &[Vec<u8>], compressed: bool) -> Bytes {
     for (offset, value) in (0..).zip(values) {
         let mut record = vec![0];
         // Timestamp and offset after the first one's; no key; the value; no headers.
-        for number in [0, offset, -1, i64::try_from(value.len()).expect("small values")] {
+        for number in [
+            0,
+            offset,
+            -1,
+            i64::try_from(value.len()).expect("small values"),
+        ] {
             varint(number, &mut record);
         }
         record.extend_from_slice(value);
         varint(0, &mut record);
-        varint(i64::try_from(record.len()).expect("small records"), &mut records);
+        varint(
+            i64::try_from(record.len()).expect("small records"),
+            &mut records,
+        );
         records.append(&mut record);
     }
     if compressed {
@@ -90,8 +103,12 @@ pub(crate) fn batch(values: &[Vec<u8>], compressed: bool) -> Bytes {
         frame.write_all(&records).expect("memory takes everything");
         records = frame.finish().expect("memory takes everything");
     }
-    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    let now = i64::try_from(now.as_millis()).unwrap_or_default().to_be_bytes();
+    let now = std::time::SystemTime::now()
+        .duration_since(std::time::UNIX_EPOCH)
+        .unwrap_or_default();
+    let now = i64::try_from(now.as_millis())
+        .unwrap_or_default()
+        .to_be_bytes();
     // Attributes, last offset, first and newest timestamp, no producer, and the records.
     let mut summed = vec![0, if compressed { LZ4 } else { 0 }];
     summed.extend_from_slice(&int(values.len() - 1));
@@ -113,7 +130,11 @@ pub(crate) fn batch(values: &[Vec<u8>], compressed: bool) -> Bytes {
 pub(crate) fn produce(topic: &str, batches: &[(u32, Bytes)], number: u32, out: &mut Vec<u8>) {
     let mut head = Writer::bare();
     // No transaction, all in-sync replicas, 30 s, one topic.
-    head.nullable_string(None).i16(-1).i32(30_000).i32(1).string(topic);
+    head.nullable_string(None)
+        .i16(-1)
+        .i32(30_000)
+        .i32(1)
+        .string(topic);
     let start = out.len();
     request(Api::Produce, 3, number, &head.into_bytes(), out);
     // The batches are appended in place, so that they are copied only once.
@@ -134,16 +155,27 @@ pub(crate) fn produce(topic: &str, batches: &[(u32, Bytes)], number: u32, out: &
 pub(crate) fn produced(body: &[u8]) -> anyhow::Result<()> {
     let mut from = Reader::new(body, false);
     let _topic = (from.i32()?, from.string()?);
-    let results = list(&mut from, |from| Ok((from.i32()?, from.i16()?, from.i64()?, from.i64()?)));
+    let results = list(&mut from, |from| {
+        Ok((from.i32()?, from.i16()?, from.i64()?, from.i64()?))
+    });
     for (partition, error, ..) in results.context("read a Produce response")? {
-        ensure!(error == 0, "Produce to partition {partition} failed with Kafka error {error}");
+        ensure!(
+            error == 0,
+            "Produce to partition {partition} failed with Kafka error {error}"
+        );
     }
     Ok(())
 }
 
 impl Kafka {
     pub(crate) fn new(topic: &str, partitions: Vec<u32>, records: Records) -> Self {
-        Self { topic: topic.to_owned(), partitions, next: 0, records, waiting: 0 }
+        Self {
+            topic: topic.to_owned(),
+            partitions,
+            next: 0,
+            records,
+            waiting: 0,
+        }
     }
 }
 
@@ -158,7 +190,8 @@ impl Wire for Kafka {
             Records::Batch(batch, records) => (partitions.zip([batch.clone()]).collect(), *records),
             Records::Waiting(batches) => {
                 let used = self.partitions.len().min(idle as usize);
-                let shares = (0..used).map(|index| batches[(idle as usize + index) / used - 1].clone());
+                let shares =
+                    (0..used).map(|index| batches[(idle as usize + index) / used - 1].clone());
                 (partitions.zip(shares).collect(), idle)
             }
         };
@@ -169,9 +202,14 @@ impl Wire for Kafka {
     }
 
     fn answer(&mut self, input: &[u8]) -> anyhow::Result<Option<Answer>> {
-        let Some((number, body, bytes)) = response(input) else { return Ok(None) };
+        let Some((number, body, bytes)) = response(input) else {
+            return Ok(None);
+        };
         produced(body)?;
         self.waiting -= 1;
-        Ok(Some(Answer { bytes, number: Some(number) }))
+        Ok(Some(Answer {
+            bytes,
+            number: Some(number),
+        }))
     }
 }

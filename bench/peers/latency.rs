@@ -14,13 +14,21 @@ use std::time::{Duration, Instant};
 const PUBLISHERS: u32 = 32;
 /// Time for the consumer's first request to arrive.
 const HEAD_START: Duration = Duration::from_millis(10);
-const READ: ReadOptions = ReadOptions { binary: false, wait_ms: 5_000 };
+const READ: ReadOptions = ReadOptions {
+    binary: false,
+    wait_ms: 5_000,
+};
 
 /// Publishes `rate` records a second to a topic with one partition, and measures when each one is consumed.
 ///
 /// # Errors
 /// When a record is missing, repeated or changed.
-pub(crate) async fn run(target: &Target, rate: u32, bytes: usize, time: Duration) -> anyhow::Result<Outcome> {
+pub(crate) async fn run(
+    target: &Target,
+    rate: u32,
+    bytes: usize,
+    time: Duration,
+) -> anyhow::Result<Outcome> {
     let route = &target.routes[0];
     let total = u32::try_from(time.as_millis() * u128::from(rate) / 1_000)?;
     let values = Numbered::new(bytes);
@@ -48,15 +56,23 @@ pub(crate) async fn run(target: &Target, rate: u32, bytes: usize, time: Duration
             let earlier = seen.records;
             let arrive = |_, _, value: &[u8]| {
                 let since = in_flight.borrow_mut().remove(&values.number(value)?);
-                seen.add(1, since.context("a record that was received before, or not published")?);
+                seen.add(
+                    1,
+                    since.context("a record that was received before, or not published")?,
+                );
                 Ok(())
             };
             consumer.read(&mut cursors, READ, arrive).await?;
-            ensure!(seen.records > earlier, "only {earlier} of {total} records arrived");
+            ensure!(
+                seen.records > earlier,
+                "only {earlier} of {total} records arrived"
+            );
         }
         Ok(seen)
     };
-    let publishers = (0..).zip(publishers).map(|(first, client)| publish(first, client));
+    let publishers = (0..)
+        .zip(publishers)
+        .map(|(first, client)| publish(first, client));
     let (_, seen) = try_join(try_join_all(publishers), consume).await?;
     Ok(Outcome::of(vec![seen], begun.elapsed()))
 }

@@ -78,7 +78,14 @@ pub(crate) enum Protocol {
 impl Load {
     fn new(name: &str, work: Work, bytes: usize) -> Self {
         let name = name.to_owned();
-        Self { name, work, bytes, partitions: &[1], via: Via::Leader, protocol: Protocol::Http }
+        Self {
+            name,
+            work,
+            bytes,
+            partitions: &[1],
+            via: Via::Leader,
+            protocol: Protocol::Http,
+        }
     }
 
     fn over(self, partitions: &'static [u32]) -> Self {
@@ -88,13 +95,27 @@ impl Load {
     /// Returns the load over HTTP and over the Kafka protocol.
     fn in_both_protocols(self) -> [Self; 2] {
         let name = format!("{}, Kafka protocol", self.name);
-        [self.clone(), Self { name, protocol: Protocol::Kafka, ..self }]
+        [
+            self.clone(),
+            Self {
+                name,
+                protocol: Protocol::Kafka,
+                ..self
+            },
+        ]
     }
 
     /// Returns every load, in the order of the tables.
     pub(crate) fn all() -> Vec<Self> {
-        let tool = |name, bytes| Self { protocol: Protocol::Kafka, ..Self::new(name, Work::Tool, bytes) };
-        let latency = Self::new("publish-to-consume latency at 1,000/s, 100 B", Work::Latency(1_000), 100);
+        let tool = |name, bytes| Self {
+            protocol: Protocol::Kafka,
+            ..Self::new(name, Work::Tool, bytes)
+        };
+        let latency = Self::new(
+            "publish-to-consume latency at 1,000/s, 100 B",
+            Work::Latency(1_000),
+            100,
+        );
         let mut all = Self::publishes();
         all.extend(latency.in_both_protocols());
         all.extend(Self::reads());
@@ -104,27 +125,50 @@ impl Load {
         for (producers, count) in [("8 producers", 8), ("1 producer", 1)] {
             let name = format!("transactions of 100 records, {producers}, 100 B");
             let load = Self::new(&name, Work::Transactions(count), 100).over(&[6]);
-            all.push(Self { protocol: Protocol::Kafka, ..load });
+            all.push(Self {
+                protocol: Protocol::Kafka,
+                ..load
+            });
         }
         all
     }
 
     fn publishes() -> Vec<Self> {
         let load = |name, shape, bytes| Self::new(name, Work::Publish(shape), bytes);
-        let forwarded = load("64 single publishers, not to the leader", Shape::Single(64), 100);
+        let forwarded = load(
+            "64 single publishers, not to the leader",
+            Shape::Single(64),
+            100,
+        );
         let mut all = vec![
             load("1 single publisher, 100 B", Shape::Single(1), 100),
             load("64 single publishers, 1 KiB", Shape::Single(64), 1_024),
-            Self { via: Via::Follower, ..forwarded },
+            Self {
+                via: Via::Follower,
+                ..forwarded
+            },
             load("256 single records in flight, 100 B", Shape::Streams, 100),
             load("batches of 200, 1 KiB", Shape::Batches(200), 1_024),
         ];
         let both = [
             load("64 single publishers, 100 B", Shape::Single(64), 100).over(&[1, 100]),
             load("batches of 1,000, 100 B", Shape::Batches(1_000), 100).over(&[1, 100]),
-            load("incompressible batches of 1,000, 100 B", Shape::Incompressible(1_000), 100),
-            load("incompressible batches of 200, 1 KiB", Shape::Incompressible(200), 1_024),
-            load("incompressible batches of 1 MB, 1 kB", Shape::Incompressible(1_000), 1_000).over(&[100]),
+            load(
+                "incompressible batches of 1,000, 100 B",
+                Shape::Incompressible(1_000),
+                100,
+            ),
+            load(
+                "incompressible batches of 200, 1 KiB",
+                Shape::Incompressible(200),
+                1_024,
+            ),
+            load(
+                "incompressible batches of 1 MB, 1 kB",
+                Shape::Incompressible(1_000),
+                1_000,
+            )
+            .over(&[100]),
             load("100 records a request, 1 kB", Shape::Spread(100), 1_000).over(&[100]),
         ];
         all.extend(both.into_iter().flat_map(Self::in_both_protocols));
@@ -139,18 +183,38 @@ impl Load {
             via: Via::NoReplica,
             ..load.clone()
         };
-        let backlog = |records, batch, binary| Backlog { records, batch, binary };
+        let backlog = |records, batch, binary| Backlog {
+            records,
+            batch,
+            binary,
+        };
         let json = load("catch-up read, 100 B", backlog(200_000, 1_000, false), 100);
-        let binary = load("catch-up read of whole batches, 1 KiB", backlog(50_000, 200, true), 1_024);
-        let small =
-            load("catch-up read of small batches, 200 B", backlog(1_000, 10, false), 200).over(&[100]);
+        let binary = load(
+            "catch-up read of whole batches, 1 KiB",
+            backlog(50_000, 200, true),
+            1_024,
+        );
+        let small = load(
+            "catch-up read of small batches, 200 B",
+            backlog(1_000, 10, false),
+            200,
+        )
+        .over(&[100]);
         let remote = [remote(&json), remote(&binary)];
-        [json, binary, small].into_iter().flat_map(Self::in_both_protocols).chain(remote).collect()
+        [json, binary, small]
+            .into_iter()
+            .flat_map(Self::in_both_protocols)
+            .chain(remote)
+            .collect()
     }
 
     /// Returns a load of this many publishers that wait for each record.
     pub(crate) fn of(publishers: u32) -> Self {
-        Self::new("single publishers, 100 B", Work::Publish(Shape::Single(publishers)), 100)
+        Self::new(
+            "single publishers, 100 B",
+            Work::Publish(Shape::Single(publishers)),
+            100,
+        )
     }
 
     /// Returns the load that warms a system up for this one.
@@ -159,9 +223,14 @@ impl Load {
             // The tool cannot be stopped after a given time. Its producer sends batches of 16 kB.
             Work::Tool => {
                 let records = u32::try_from(16_000 / self.bytes).expect("at most 16,000");
-                Self { work: Work::Publish(Shape::Incompressible(records)), ..self.clone() }
+                Self {
+                    work: Work::Publish(Shape::Incompressible(records)),
+                    ..self.clone()
+                }
             }
-            Work::Publish(_) | Work::Latency(_) | Work::CatchUp(_) | Work::Transactions(_) => self.clone(),
+            Work::Publish(_) | Work::Latency(_) | Work::CatchUp(_) | Work::Transactions(_) => {
+                self.clone()
+            }
         }
     }
 
@@ -176,7 +245,9 @@ impl Load {
             (Kind::Nats { .. }, _) => basic.then_some(Protocol::Nats),
             // Kafka's producer always batches, and syncing makes no difference to reads.
             (Kind::Kafka { .. }, Work::Publish(Shape::Streams)) => None,
-            (Kind::Kafka { sync }, Work::CatchUp(_)) => (in_kafka && !sync).then_some(Protocol::Kafka),
+            (Kind::Kafka { sync }, Work::CatchUp(_)) => {
+                (in_kafka && !sync).then_some(Protocol::Kafka)
+            }
             (Kind::Kafka { .. }, _) => (basic || in_kafka).then_some(Protocol::Kafka),
         }
     }

@@ -14,7 +14,11 @@ pub(crate) const SUBJECT: &str = "orders";
 
 impl Nats {
     pub(crate) fn new(value: Vec<u8>) -> Self {
-        Self { value, greeted: false, owed: vec![] }
+        Self {
+            value,
+            greeted: false,
+            owed: vec![],
+        }
     }
 }
 
@@ -36,7 +40,12 @@ impl Wire for Nats {
             out.extend_from_slice(hello(&inbox(self)).as_bytes());
         }
         out.extend_from_slice(
-            format!("PUB {SUBJECT} {}.{number} {}\r\n", inbox(self), self.value.len()).as_bytes(),
+            format!(
+                "PUB {SUBJECT} {}.{number} {}\r\n",
+                inbox(self),
+                self.value.len()
+            )
+            .as_bytes(),
         );
         out.extend_from_slice(&self.value);
         out.extend_from_slice(b"\r\n");
@@ -44,14 +53,18 @@ impl Wire for Nats {
     }
 
     fn answer(&mut self, input: &[u8]) -> anyhow::Result<Option<Answer>> {
-        let Some(end) = input.windows(2).position(|two| two == b"\r\n") else { return Ok(None) };
+        let Some(end) = input.windows(2).position(|two| two == b"\r\n") else {
+            return Ok(None);
+        };
         let line = str::from_utf8(&input[..end])?;
         let mut words = line.split(' ');
         match words.next() {
             // MSG subject subscription length
             Some("MSG") => {
-                let number =
-                    words.next().and_then(|subject| subject.rsplit('.').next()).context("no subject")?;
+                let number = words
+                    .next()
+                    .and_then(|subject| subject.rsplit('.').next())
+                    .context("no subject")?;
                 let length: usize = words.next_back().context("no length")?.parse()?;
                 let bytes = end + 2 + length + 2;
                 if input.len() < bytes {
@@ -61,14 +74,23 @@ impl Wire for Nats {
                 if said.windows(7).any(|seven| seven == b"\"error\"") {
                     bail!("{}", String::from_utf8_lossy(said));
                 }
-                Ok(Some(Answer { bytes, number: Some(number.parse()?) }))
+                Ok(Some(Answer {
+                    bytes,
+                    number: Some(number.parse()?),
+                }))
             }
             Some("-ERR" | "HMSG") => bail!("{line}"),
             Some("PING") => {
                 self.owed.extend_from_slice(b"PONG\r\n");
-                Ok(Some(Answer { bytes: end + 2, number: None }))
+                Ok(Some(Answer {
+                    bytes: end + 2,
+                    number: None,
+                }))
             }
-            _ => Ok(Some(Answer { bytes: end + 2, number: None })),
+            _ => Ok(Some(Answer {
+                bytes: end + 2,
+                number: None,
+            })),
         }
     }
 }

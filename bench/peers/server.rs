@@ -66,18 +66,30 @@ const KAFKA_PORTS: u16 = 60;
 
 fn spawn(command: &mut Command, log: &Path) -> anyhow::Result<Child> {
     let log = fs::File::create(log)?;
-    command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).kill_on_drop(true);
-    command.spawn().with_context(|| format!("start {:?}", command.as_std().get_program()))
+    command
+        .stdin(Stdio::null())
+        .stdout(log.try_clone()?)
+        .stderr(log)
+        .kill_on_drop(true);
+    command
+        .spawn()
+        .with_context(|| format!("start {:?}", command.as_std().get_program()))
 }
 
 /// Repeats an attempt until it succeeds.
 ///
 /// # Errors
 /// The last attempt's, after [`START`].
-pub(crate) async fn until<T>(mut attempt: impl AsyncFnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+pub(crate) async fn until<T>(
+    mut attempt: impl AsyncFnMut() -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
     let deadline = Instant::now() + START;
     loop {
-        match tokio::time::timeout(ATTEMPT, attempt()).await.context("no response").and_then(|done| done) {
+        match tokio::time::timeout(ATTEMPT, attempt())
+            .await
+            .context("no response")
+            .and_then(|done| done)
+        {
             Err(_) if Instant::now() < deadline => tokio::time::sleep(BETWEEN).await,
             other => return other,
         }
@@ -101,8 +113,9 @@ impl Cluster {
         let (program, ports) = (&system.program, system.ports());
         for port in ports {
             // Otherwise the load would go to whatever listens there.
-            std::net::TcpListener::bind(("127.0.0.1", port))
-                .with_context(|| format!("port {port} is not free; choose others with --port-base"))?;
+            std::net::TcpListener::bind(("127.0.0.1", port)).with_context(|| {
+                format!("port {port} is not free; choose others with --port-base")
+            })?;
         }
         let data = tempfile::Builder::new().prefix("pubsub-bench-").tempdir()?;
         let children = match system.kind {
@@ -110,7 +123,11 @@ impl Cluster {
             Kind::Nats { sync } => nats(program, data.path(), ports, sync)?,
             Kind::Kafka { .. } => kafka(program, data.path(), ports)?,
         };
-        Ok(Self { system: system.clone(), children, data })
+        Ok(Self {
+            system: system.clone(),
+            children,
+            data,
+        })
     }
 
     /// Returns the address of the server with this index, for the system's own protocol.
@@ -120,13 +137,18 @@ impl Cluster {
 
     /// Returns its address for the Kafka protocol.
     pub(crate) fn kafka_address(&self, index: usize) -> String {
-        let above = if matches!(self.system.kind, Kind::Pubsub) { KAFKA_PORTS } else { 0 };
+        let above = if matches!(self.system.kind, Kind::Pubsub) {
+            KAFKA_PORTS
+        } else {
+            0
+        };
         format!("127.0.0.1:{}", self.system.ports()[index] + above)
     }
 
     /// Returns the last lines that the servers logged.
     pub(crate) fn logs(&self) -> String {
-        let logs = ["0.log", "1.log", "2.log"].map(|log| fs::read_to_string(self.data.path().join(log)));
+        let logs =
+            ["0.log", "1.log", "2.log"].map(|log| fs::read_to_string(self.data.path().join(log)));
         let tail = |log: String| {
             let lines: Vec<&str> = log.lines().collect();
             lines[lines.len().saturating_sub(20)..].join("\n") + "\n"
@@ -185,7 +207,10 @@ impl Cluster {
                 break;
             }
         }
-        ensure!(Command::new("sync").status().await?.success(), "sync failed");
+        ensure!(
+            Command::new("sync").status().await?.success(),
+            "sync failed"
+        );
         Ok(usage)
     }
 }
@@ -194,7 +219,9 @@ impl Drop for Cluster {
     /// Ends what the servers started too, and waits for their ports to be free.
     fn drop(&mut self) {
         let started = self.children.iter().filter_map(Child::id);
-        let pids: Vec<u32> = started.flat_map(|pid| [vec![pid], children(pid)].concat()).collect();
+        let pids: Vec<u32> = started
+            .flat_map(|pid| [vec![pid], children(pid)].concat())
+            .collect();
         // Who has ended already can't be killed.
         let _ = Program::new("kill")
             .arg("-9")
@@ -203,8 +230,11 @@ impl Drop for Cluster {
             .status();
         let deadline = Instant::now() + EXIT;
         // A process holds its sockets until its last thread has exited.
-        let exited = |status: &str| status.contains("State:\tZ") && status.contains("Threads:\t1\n");
-        let runs = |pid: &u32| fs::read_to_string(format!("/proc/{pid}/status")).is_ok_and(|it| !exited(&it));
+        let exited =
+            |status: &str| status.contains("State:\tZ") && status.contains("Threads:\t1\n");
+        let runs = |pid: &u32| {
+            fs::read_to_string(format!("/proc/{pid}/status")).is_ok_and(|it| !exited(&it))
+        };
         while pids.iter().any(runs) && Instant::now() < deadline {
             std::thread::sleep(BETWEEN);
         }
@@ -212,14 +242,26 @@ impl Drop for Cluster {
 }
 
 fn field(text: &str, name: &str) -> anyhow::Result<u64> {
-    let line = text.lines().find_map(|line| line.strip_prefix(name)).with_context(|| format!("no {name}"))?;
-    Ok(line.split_whitespace().next().context("an empty field")?.parse()?)
+    let line = text
+        .lines()
+        .find_map(|line| line.strip_prefix(name))
+        .with_context(|| format!("no {name}"))?;
+    Ok(line
+        .split_whitespace()
+        .next()
+        .context("an empty field")?
+        .parse()?)
 }
 
 /// Linux counts processor time for programs in hundredths of a second.
 fn processor_us(stat: &str) -> anyhow::Result<u64> {
     let after_name = stat.rsplit_once(") ").context("no name")?.1;
-    let ticks = after_name.split(' ').skip(11).take(2).map(str::parse::<u64>).sum::<Result<u64, _>>()?;
+    let ticks = after_name
+        .split(' ')
+        .skip(11)
+        .take(2)
+        .map(str::parse::<u64>)
+        .sum::<Result<u64, _>>()?;
     Ok(ticks * 10_000)
 }
 
@@ -231,16 +273,34 @@ fn pubsub(program: &Path, data: &Path, base: u16) -> anyhow::Result<Child> {
         ("--kafka-port-base", base + KAFKA_PORTS),
     ];
     let mut command = Command::new(program);
-    command.args(["local", "--brokers", "3", "--topic", "", "--no-restart", "--data"]).arg(data.join("data"));
-    command.args(numbers.iter().flat_map(|(name, port)| [(*name).to_owned(), port.to_string()]));
+    command
+        .args([
+            "local",
+            "--brokers",
+            "3",
+            "--topic",
+            "",
+            "--no-restart",
+            "--data",
+        ])
+        .arg(data.join("data"));
+    command.args(
+        numbers
+            .iter()
+            .flat_map(|(name, port)| [(*name).to_owned(), port.to_string()]),
+    );
     spawn(&mut command, &data.join("0.log"))
 }
 
 /// Returns the child processes of a process; none if it has exited.
 fn children(parent: u32) -> Vec<u32> {
-    let threads = fs::read_dir(format!("/proc/{parent}/task")).into_iter().flatten().flatten();
-    let lists: String =
-        threads.flat_map(|thread| fs::read_to_string(thread.path().join("children"))).collect();
+    let threads = fs::read_dir(format!("/proc/{parent}/task"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let lists: String = threads
+        .flat_map(|thread| fs::read_to_string(thread.path().join("children")))
+        .collect();
     lists.split_whitespace().flat_map(str::parse).collect()
 }
 
@@ -249,7 +309,10 @@ fn listener(parent: u32, port: u16) -> anyhow::Result<u32> {
     let wanted = format!("BROKER_HTTP_PORT={port}");
     for pid in children(parent) {
         let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-        if environment.split(|byte| *byte == 0).any(|variable| variable == wanted.as_bytes()) {
+        if environment
+            .split(|byte| *byte == 0)
+            .any(|variable| variable == wanted.as_bytes())
+        {
             return Ok(pid);
         }
     }
@@ -257,7 +320,9 @@ fn listener(parent: u32, port: u16) -> anyhow::Result<u32> {
 }
 
 fn nats(program: &Path, data: &Path, ports: [u16; 3], sync: bool) -> anyhow::Result<Vec<Child>> {
-    let routes = ports.map(|port| format!("\"nats://127.0.0.1:{}\"", port + 10)).join(", ");
+    let routes = ports
+        .map(|port| format!("\"nats://127.0.0.1:{}\"", port + 10))
+        .join(", ");
     let interval = if sync { "sync_interval: always" } else { "" };
     let mut children = Vec::new();
     for (index, port) in ports.iter().enumerate() {
@@ -278,7 +343,9 @@ fn nats(program: &Path, data: &Path, ports: [u16; 3], sync: bool) -> anyhow::Res
 
 /// The two delays are shortened so that a deleted topic frees its disk space at once.
 fn kafka(jars: &Path, data: &Path, ports: [u16; 3]) -> anyhow::Result<Vec<Child>> {
-    let voters = [0, 1, 2].map(|index| format!("{}@127.0.0.1:{}", index + 1, ports[index] + 10)).join(",");
+    let voters = [0, 1, 2]
+        .map(|index| format!("{}@127.0.0.1:{}", index + 1, ports[index] + 10))
+        .join(",");
     let classes = jars.join("*");
     let mut children = Vec::new();
     for (index, port) in ports.iter().enumerate() {
@@ -297,13 +364,27 @@ fn kafka(jars: &Path, data: &Path, ports: [u16; 3]) -> anyhow::Result<Vec<Child>
         let format = Program::new("java")
             .arg("-cp")
             .arg(&classes)
-            .args(["kafka.tools.StorageTool", "format", "-t", "cHVic3ViLWJlbmNoLTAwMQ", "-c"])
+            .args([
+                "kafka.tools.StorageTool",
+                "format",
+                "-t",
+                "cHVic3ViLWJlbmNoLTAwMQ",
+                "-c",
+            ])
             .arg(&file)
             .output()
             .context("run java")?;
-        ensure!(format.status.success(), "format: {}", String::from_utf8_lossy(&format.stderr));
+        ensure!(
+            format.status.success(),
+            "format: {}",
+            String::from_utf8_lossy(&format.stderr)
+        );
         let mut command = Command::new("java");
-        command.arg("-cp").arg(&classes).args(["-Xms512m", "-Xmx1g", "kafka.Kafka"]).arg(&file);
+        command
+            .arg("-cp")
+            .arg(&classes)
+            .args(["-Xms512m", "-Xmx1g", "kafka.Kafka"])
+            .arg(&file);
         children.push(spawn(&mut command, &data.join(format!("{index}.log")))?);
     }
     Ok(children)

@@ -18,14 +18,19 @@ pub(crate) struct Socket {
 
 /// Opens a TCP connection that sends without delay.
 pub(crate) async fn connect(address: &str) -> anyhow::Result<TcpStream> {
-    let stream = TcpStream::connect(address).await.with_context(|| format!("connect to {address}"))?;
+    let stream = TcpStream::connect(address)
+        .await
+        .with_context(|| format!("connect to {address}"))?;
     stream.set_nodelay(true)?;
     Ok(stream)
 }
 
 impl Socket {
     pub(crate) async fn open(address: &str) -> anyhow::Result<Self> {
-        Ok(Self { stream: connect(address).await?, input: BytesMut::new() })
+        Ok(Self {
+            stream: connect(address).await?,
+            input: BytesMut::new(),
+        })
     }
 
     /// Connects to NATS and subscribes to [`Self::inbox`].
@@ -38,23 +43,41 @@ impl Socket {
 
     /// Returns the prefix of the NATS subjects that this connection receives.
     pub(crate) fn inbox(&self) -> anyhow::Result<String> {
-        Ok(format!("_INBOX.{}-{}", self.stream.local_addr()?.port(), self.stream.peer_addr()?.port()))
+        Ok(format!(
+            "_INBOX.{}-{}",
+            self.stream.local_addr()?.port(),
+            self.stream.peer_addr()?.port()
+        ))
     }
 
     /// Subscribes to one more NATS subject.
     pub(crate) async fn subscribe(&mut self, subject: &str) -> anyhow::Result<()> {
-        Ok(self.stream.write_all(format!("SUB {subject} 2\r\n").as_bytes()).await?)
+        Ok(self
+            .stream
+            .write_all(format!("SUB {subject} 2\r\n").as_bytes())
+            .await?)
     }
 
     async fn receive(&mut self) -> anyhow::Result<()> {
-        ensure!(self.input.len() < INPUT_BYTES_MAX, "a response exceeds {INPUT_BYTES_MAX} bytes");
+        ensure!(
+            self.input.len() < INPUT_BYTES_MAX,
+            "a response exceeds {INPUT_BYTES_MAX} bytes"
+        );
         self.input.reserve(64 << 10);
-        ensure!(self.stream.read_buf(&mut self.input).await? > 0, "the server closed the connection");
+        ensure!(
+            self.stream.read_buf(&mut self.input).await? > 0,
+            "the server closed the connection"
+        );
         Ok(())
     }
 
     /// Sends a Kafka request and returns the body of its response.
-    pub(crate) async fn call(&mut self, api: Api, version: i16, body: &[u8]) -> anyhow::Result<Bytes> {
+    pub(crate) async fn call(
+        &mut self,
+        api: Api,
+        version: i16,
+        body: &[u8],
+    ) -> anyhow::Result<Bytes> {
         let mut request = Vec::new();
         kafka::request(api, version, 0, body, &mut request);
         self.exchange(&request).await
@@ -76,9 +99,15 @@ impl Socket {
     ///
     /// # Errors
     /// Also when the reply reports an error.
-    pub(crate) async fn request(&mut self, subject: &str, body: &[u8]) -> anyhow::Result<serde_json::Value> {
+    pub(crate) async fn request(
+        &mut self,
+        subject: &str,
+        body: &[u8],
+    ) -> anyhow::Result<serde_json::Value> {
         let head = format!("PUB {subject} {}.reply {}\r\n", self.inbox()?, body.len());
-        self.stream.write_all(&[head.as_bytes(), body, b"\r\n"].concat()).await?;
+        self.stream
+            .write_all(&[head.as_bytes(), body, b"\r\n"].concat())
+            .await?;
         let reply: serde_json::Value = serde_json::from_slice(&self.message().await?)?;
         ensure!(reply["error"].is_null(), "{reply}");
         Ok(reply)

@@ -31,12 +31,20 @@ impl Row {
 
     /// Divides each round by the same round of another row, so that drift of the machine cancels out.
     fn ratios(&self, other: &Self, column: Column) -> Vec<f64> {
-        self.rounds.iter().zip(&other.rounds).map(|(ours, theirs)| column(ours) / column(theirs)).collect()
+        self.rounds
+            .iter()
+            .zip(&other.rounds)
+            .map(|(ours, theirs)| column(ours) / column(theirs))
+            .collect()
     }
 
     fn ratio(&self, other: &Self, column: Column) -> String {
         let ratio = median(self.ratios(other, column));
-        if ratio.is_finite() { format!("{ratio:.2}") } else { String::new() }
+        if ratio.is_finite() {
+            format!("{ratio:.2}")
+        } else {
+            String::new()
+        }
     }
 }
 
@@ -52,19 +60,33 @@ fn median(mut values: Vec<f64>) -> f64 {
 
 impl Table {
     /// Adds the figures of the next round.
-    pub(crate) fn add(&mut self, load: &str, partitions: u32, system: &'static str, figures: Figures) {
+    pub(crate) fn add(
+        &mut self,
+        load: &str,
+        partitions: u32,
+        system: &'static str,
+        figures: Figures,
+    ) {
         match self.position(load, partitions, system) {
             Some(index) => self.0[index].rounds.push(figures),
-            None => self.0.push(Row { load: load.to_owned(), partitions, system, rounds: vec![figures] }),
+            None => self.0.push(Row {
+                load: load.to_owned(),
+                partitions,
+                system,
+                rounds: vec![figures],
+            }),
         }
     }
 
     fn position(&self, load: &str, partitions: u32, system: &str) -> Option<usize> {
-        self.0.iter().position(|row| row.load == load && row.partitions == partitions && row.system == system)
+        self.0.iter().position(|row| {
+            row.load == load && row.partitions == partitions && row.system == system
+        })
     }
 
     fn row(&self, load: &str, partitions: u32, system: &str) -> Option<&Row> {
-        self.position(load, partitions, system).map(|index| &self.0[index])
+        self.position(load, partitions, system)
+            .map(|index| &self.0[index])
     }
 
     fn write_medians(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -75,15 +97,24 @@ impl Table {
         )?;
         writeln!(f, "|---|---|---|---|---|---|---|---|---|---|")?;
         for row in &self.0 {
-            let Row { load, partitions, system, .. } = row;
-            let ours = self.row(load, *partitions, OURS).filter(|_| *system != OURS);
+            let Row {
+                load,
+                partitions,
+                system,
+                ..
+            } = row;
+            let ours = self
+                .row(load, *partitions, OURS)
+                .filter(|_| *system != OURS);
             let single = self.row(load, 1, system).filter(|_| *partitions != 1);
             writeln!(
                 f,
                 "| {load} | {partitions} | {system} | {:.0} | {} | {} | {:.2} / {:.2} | {:.2} / {:.2} | {:.2} | {:.0} |",
                 row.median(RATE),
                 ours.map(|ours| ours.ratio(row, RATE)).unwrap_or_default(),
-                single.map(|single| row.ratio(single, RATE)).unwrap_or_default(),
+                single
+                    .map(|single| row.ratio(single, RATE))
+                    .unwrap_or_default(),
                 row.median(P50),
                 row.median(P99),
                 row.median(|it| it.busiest_us),
@@ -103,15 +134,30 @@ impl Table {
         )?;
         writeln!(f, "|---|---|---|---|---|---|---|---|")?;
         for before in self.0.iter().filter(|row| row.system == BEFORE) {
-            let Row { load, partitions, .. } = before;
-            let Some(ours) = self.row(load, *partitions, OURS) else { continue };
-            let rounds: Vec<String> = ours.ratios(before, RATE).iter().map(|it| format!("{it:.2}")).collect();
-            let [rate, p50, p99, cpu, written] =
-                [RATE, P50, P99, |it| it.all_us, |it| it.written].map(|column| ours.ratio(before, column));
+            let Row {
+                load, partitions, ..
+            } = before;
+            let Some(ours) = self.row(load, *partitions, OURS) else {
+                continue;
+            };
+            let rounds: Vec<String> = ours
+                .ratios(before, RATE)
+                .iter()
+                .map(|it| format!("{it:.2}"))
+                .collect();
+            let [rate, p50, p99, cpu, written] = [RATE, P50, P99, |it| it.all_us, |it| it.written]
+                .map(|column| ours.ratio(before, column));
             // Readers cause next to no writes, so their ratio would be noise.
-            let written = if before.median(|it| it.written) < 0.01 { "" } else { &written };
+            let written = if before.median(|it| it.written) < 0.01 {
+                ""
+            } else {
+                &written
+            };
             let rounds = rounds.join(" ");
-            writeln!(f, "| {load} | {partitions} | {rate} | {rounds} | {p50} | {p99} | {cpu} | {written} |")?;
+            writeln!(
+                f,
+                "| {load} | {partitions} | {rate} | {rounds} | {p50} | {p99} | {cpu} | {written} |"
+            )?;
         }
         Ok(())
     }
@@ -133,8 +179,19 @@ mod tests {
     use super::*;
 
     fn figures(rate: f64) -> Figures {
-        let outcome = Outcome { records: 1, rate, p50: 1.0, p99: 2.0 };
-        Figures { outcome, busiest_us: 3.0, all_us: 4.0, written: 5.0, memory: 6.0 }
+        let outcome = Outcome {
+            records: 1,
+            rate,
+            p50: 1.0,
+            p99: 2.0,
+        };
+        Figures {
+            outcome,
+            busiest_us: 3.0,
+            all_us: 4.0,
+            written: 5.0,
+            memory: 6.0,
+        }
     }
 
     #[test]
@@ -147,11 +204,19 @@ mod tests {
         }
         let text = table.to_string();
         assert!(
-            text.contains("| load | 1 | Pubsub | 200 |  |  | 1.00 / 2.00 | 3.00 / 4.00 | 5.00 | 6 |"),
+            text.contains(
+                "| load | 1 | Pubsub | 200 |  |  | 1.00 / 2.00 | 3.00 / 4.00 | 5.00 | 6 |"
+            ),
             "{text}"
         );
-        assert!(text.contains("| load | 1 | theirs | 100 | 2.00 |  |"), "{text}");
-        assert!(text.contains("| load | 100 | Pubsub | 50 |  | 0.25 |"), "{text}");
+        assert!(
+            text.contains("| load | 1 | theirs | 100 | 2.00 |  |"),
+            "{text}"
+        );
+        assert!(
+            text.contains("| load | 100 | Pubsub | 50 |  | 0.25 |"),
+            "{text}"
+        );
     }
 
     #[test]
@@ -163,6 +228,9 @@ mod tests {
             table.add("load", 1, BEFORE, figures(before));
         }
         let text = table.to_string();
-        assert!(text.contains("| load | 1 | 2.00 | 2.00 0.50 2.00 | 1.00 |"), "{text}");
+        assert!(
+            text.contains("| load | 1 | 2.00 | 2.00 0.50 2.00 | 1.00 |"),
+            "{text}"
+        );
     }
 }

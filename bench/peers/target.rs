@@ -33,7 +33,13 @@ pub(crate) struct Route {
 impl Route {
     /// Returns a cursor at this offset for each partition.
     pub(crate) fn cursors(&self, next_offset: u64) -> Vec<Cursor> {
-        self.partitions.iter().map(|&partition| Cursor { partition, next_offset }).collect()
+        self.partitions
+            .iter()
+            .map(|&partition| Cursor {
+                partition,
+                next_offset,
+            })
+            .collect()
     }
 }
 
@@ -52,17 +58,34 @@ impl Target {
         let topic = format!("orders-{}", TOPICS.fetch_add(1, Ordering::Relaxed));
         let size = (partitions, if via == Via::NoReplica { 2 } else { 3 });
         let placements = match system.kind {
-            Kind::Nats { .. } => until(async || Ok(vec![admin::stream(&cluster.address(0)).await?])).await,
+            Kind::Nats { .. } => {
+                until(async || Ok(vec![admin::stream(&cluster.address(0)).await?])).await
+            }
             Kind::Pubsub => until(async || create_topic(&cluster, &topic, size, false).await).await,
-            Kind::Kafka { sync } => until(async || create_topic(&cluster, &topic, size, sync).await).await,
+            Kind::Kafka { sync } => {
+                until(async || create_topic(&cluster, &topic, size, sync).await).await
+            }
         };
-        let placements = placements
-            .with_context(|| format!("{} is not ready; it logged:\n{}", system.name, cluster.logs()))?;
+        let placements = placements.with_context(|| {
+            format!(
+                "{} is not ready; it logged:\n{}",
+                system.name,
+                cluster.logs()
+            )
+        })?;
         let routes = routes(&placements, via, |broker| match protocol {
             Protocol::Kafka => cluster.kafka_address(broker),
             Protocol::Http | Protocol::Nats => cluster.address(broker),
         });
-        Ok(Self { system: system.clone(), cluster, protocol, topic, partitions, routes, records: 0 })
+        Ok(Self {
+            system: system.clone(),
+            cluster,
+            protocol,
+            topic,
+            partitions,
+            routes,
+            records: 0,
+        })
     }
 
     /// Connects to the broker of a route.
@@ -77,7 +100,11 @@ impl Target {
         }
         admin::delete(&self.cluster.kafka_address(0), &self.topic).await?;
         until(async || {
-            ensure!(!self.cluster.has_files_of(&self.topic), "Kafka keeps the files of {}", self.topic);
+            ensure!(
+                !self.cluster.has_files_of(&self.topic),
+                "Kafka keeps the files of {}",
+                self.topic
+            );
             Ok(())
         })
         .await
@@ -92,12 +119,25 @@ async fn create_topic(
 ) -> anyhow::Result<Vec<Placement>> {
     admin::create(&cluster.kafka_address(0), topic, size, sync).await?;
     let placements = admin::placements(&cluster.kafka_address(0), topic).await?;
-    ensure!(placements.len() == size.0 as usize, "{topic} has {} partitions", placements.len());
+    ensure!(
+        placements.len() == size.0 as usize,
+        "{topic} has {} partitions",
+        placements.len()
+    );
     // A broker may be listed as a leader before it acts as one.
-    for route in routes(&placements, Via::Leader, |broker| cluster.kafka_address(broker)) {
+    for route in routes(&placements, Via::Leader, |broker| {
+        cluster.kafka_address(broker)
+    }) {
         let mut client = Client::open(Protocol::Kafka, &route.address, topic).await?;
         client
-            .read(&mut route.cursors(0), ReadOptions { binary: false, wait_ms: 0 }, |_, _, _| Ok(()))
+            .read(
+                &mut route.cursors(0),
+                ReadOptions {
+                    binary: false,
+                    wait_ms: 0,
+                },
+                |_, _, _| Ok(()),
+            )
             .await?;
     }
     Ok(placements)
@@ -105,13 +145,26 @@ async fn create_topic(
 
 fn routes(placements: &[Placement], via: Via, address: impl Fn(usize) -> String) -> Vec<Route> {
     let mut brokers: BTreeMap<usize, Vec<u32>> = BTreeMap::new();
-    for Placement { partition, leader, replicas } in placements {
+    for Placement {
+        partition,
+        leader,
+        replicas,
+    } in placements
+    {
         let broker = match via {
             Via::Leader => *leader,
             Via::Follower => (leader + 1) % 3,
-            Via::NoReplica => (0..3).find(|broker| !replicas.contains(broker)).expect("two replicas"),
+            Via::NoReplica => (0..3)
+                .find(|broker| !replicas.contains(broker))
+                .expect("two replicas"),
         };
         brokers.entry(broker).or_default().push(*partition);
     }
-    brokers.into_iter().map(|(broker, partitions)| Route { address: address(broker), partitions }).collect()
+    brokers
+        .into_iter()
+        .map(|(broker, partitions)| Route {
+            address: address(broker),
+            partitions,
+        })
+        .collect()
 }

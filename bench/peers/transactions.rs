@@ -32,11 +32,26 @@ impl Producers {
         std::fs::write(&file, include_str!("Transactions.java"))?;
         let mut command = Command::new("java");
         // Its log would otherwise go to the standard output, between the responses.
-        command.args(["-Xmx1g", "-Dlog4j2.level=OFF", "-cp"]).arg(jars.join("*")).arg(file);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
+        command
+            .args(["-Xmx1g", "-Dlog4j2.level=OFF", "-cp"])
+            .arg(jars.join("*"))
+            .arg(file);
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .kill_on_drop(true);
         let mut java = command.spawn().context("run java")?;
-        let (commands, responses) = java.stdin.take().zip(java.stdout.take()).context("no pipes")?;
-        Ok(Self { commands, responses: BufReader::new(responses), _java: java, _source: source })
+        let (commands, responses) = java
+            .stdin
+            .take()
+            .zip(java.stdout.take())
+            .context("no pipes")?;
+        Ok(Self {
+            commands,
+            responses: BufReader::new(responses),
+            _java: java,
+            _source: source,
+        })
     }
 
     /// Has each producer commit one transaction after another. Only the records of committed transactions count.
@@ -51,10 +66,15 @@ impl Producers {
         time: Duration,
     ) -> anyhow::Result<Outcome> {
         let arguments = format!("{producers} {RECORDS} {bytes} {}", time.as_millis());
-        let [records, took, ref latencies @ ..] = self.call("run", target, &arguments).await?[..] else {
+        let [records, took, ref latencies @ ..] = self.call("run", target, &arguments).await?[..]
+        else {
             bail!("the response has no figures");
         };
-        let latencies = latencies.iter().copied().map(Duration::from_nanos).collect();
+        let latencies = latencies
+            .iter()
+            .copied()
+            .map(Duration::from_nanos)
+            .collect();
         Ok(Outcome::new(records, latencies, Duration::from_nanos(took)))
     }
 
@@ -64,20 +84,45 @@ impl Producers {
     /// When the topic has more or fewer records than were counted.
     pub(crate) async fn finish(&mut self, target: &Target) -> anyhow::Result<()> {
         let (system, counted) = (target.system.name, target.records);
-        let read = self.call("finish", target, &counted.to_string()).await.context(system)?;
-        ensure!(read == [counted], "{system} committed {counted} records, but a consumer read {read:?}");
+        let read = self
+            .call("finish", target, &counted.to_string())
+            .await
+            .context(system)?;
+        ensure!(
+            read == [counted],
+            "{system} committed {counted} records, but a consumer read {read:?}"
+        );
         eprintln!("{system}: a read_committed consumer read all {counted} records");
         Ok(())
     }
 
-    async fn call(&mut self, command: &str, target: &Target, arguments: &str) -> anyhow::Result<Vec<u64>> {
-        let (address, topic, partitions) =
-            (target.cluster.kafka_address(0), &target.topic, target.partitions);
+    async fn call(
+        &mut self,
+        command: &str,
+        target: &Target,
+        arguments: &str,
+    ) -> anyhow::Result<Vec<u64>> {
+        let (address, topic, partitions) = (
+            target.cluster.kafka_address(0),
+            &target.topic,
+            target.partitions,
+        );
         let command = format!("{command} {address} {topic} {partitions} {arguments}\n");
-        self.commands.write_all(command.as_bytes()).await.context("the Java client has exited")?;
+        self.commands
+            .write_all(command.as_bytes())
+            .await
+            .context("the Java client has exited")?;
         let mut response = String::new();
-        ensure!(self.responses.read_line(&mut response).await? > 0, "the Java client has exited");
-        let numbers = response.strip_prefix("ok ").with_context(|| response.trim_end().to_owned())?;
-        Ok(numbers.split_whitespace().map(str::parse).collect::<Result<_, _>>()?)
+        ensure!(
+            self.responses.read_line(&mut response).await? > 0,
+            "the Java client has exited"
+        );
+        let numbers = response
+            .strip_prefix("ok ")
+            .with_context(|| response.trim_end().to_owned())?;
+        Ok(numbers
+            .split_whitespace()
+            .map(str::parse)
+            .collect::<Result<_, _>>()?)
     }
 }

@@ -27,7 +27,10 @@ pub(crate) fn events(length: usize, seed: u32) -> Vec<u8> {
 
 /// Returns incompressible bytes.
 pub(crate) fn random(length: usize, seed: u32) -> Vec<u8> {
-    numbers(seed).flat_map(u64::to_le_bytes).take(length).collect()
+    numbers(seed)
+        .flat_map(u64::to_le_bytes)
+        .take(length)
+        .collect()
 }
 
 /// Values that carry a number and are determined by it, so that a reader can check every byte.
@@ -45,7 +48,10 @@ const FILLERS: u16 = 65_521;
 impl Numbered {
     /// Creates values of this length, which includes the quotes and the number.
     pub(crate) fn new(length: usize) -> Self {
-        let letters = random(usize::from(FILLERS) + length, 0).iter().map(|byte| b'a' + byte % 26).collect();
+        let letters = random(usize::from(FILLERS) + length, 0)
+            .iter()
+            .map(|byte| b'a' + byte % 26)
+            .collect();
         Self { length, letters }
     }
 
@@ -56,7 +62,12 @@ impl Numbered {
 
     /// Returns the value with this number.
     pub(crate) fn value(&self, number: u64) -> Vec<u8> {
-        [format!("\"{number:016x}").as_bytes(), self.filler(number), b"\""].concat()
+        [
+            format!("\"{number:016x}").as_bytes(),
+            self.filler(number),
+            b"\"",
+        ]
+        .concat()
     }
 
     /// Returns a value's number.
@@ -64,9 +75,12 @@ impl Numbered {
     /// # Errors
     /// When [`Self::value`] does not return these bytes for that number.
     pub(crate) fn number(&self, value: &[u8]) -> anyhow::Result<u64> {
-        let text = value.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\""));
-        let (digits, filler) =
-            text.and_then(|text| text.split_at_checked(DIGITS)).context("a corrupt value")?;
+        let text = value
+            .strip_prefix(b"\"")
+            .and_then(|rest| rest.strip_suffix(b"\""));
+        let (digits, filler) = text
+            .and_then(|text| text.split_at_checked(DIGITS))
+            .context("a corrupt value")?;
         let number = u64::from_str_radix(str::from_utf8(digits)?, 16).context("a corrupt value")?;
         ensure!(filler == self.filler(number), "a corrupt value");
         Ok(number)

@@ -31,7 +31,9 @@ enum Sender {
 
 impl Connection {
     pub(crate) async fn open(address: &str, http2: bool) -> anyhow::Result<Self> {
-        let stream = TcpStream::connect(address).await.with_context(|| format!("connect to {address}"))?;
+        let stream = TcpStream::connect(address)
+            .await
+            .with_context(|| format!("connect to {address}"))?;
         stream.set_nodelay(true)?;
         let io = TokioIo::new(stream);
         let sender = if http2 {
@@ -43,7 +45,11 @@ impl Connection {
             tokio::spawn(connection);
             Sender::One(Arc::new(Mutex::new(sender)))
         };
-        Ok(Self { host: Arc::from(address), sender, sends_keys: false })
+        Ok(Self {
+            host: Arc::from(address),
+            sender,
+            sends_keys: false,
+        })
     }
 
     pub(crate) async fn send(
@@ -69,11 +75,16 @@ impl Connection {
             Sender::One(_) => path.to_owned(),
             Sender::Many(_) => format!("http://{}{path}", self.host),
         };
-        let mut request = Request::builder().method(method).uri(uri).header("host", &*self.host);
+        let mut request = Request::builder()
+            .method(method)
+            .uri(uri)
+            .header("host", &*self.host);
         if self.sends_keys {
             request = request.header(IDEMPOTENCY_KEY_HEADER, next_key());
         }
-        let request = request.header("content-type", content_type).body(Full::new(body))?;
+        let request = request
+            .header("content-type", content_type)
+            .body(Full::new(body))?;
         let answer = match &self.sender {
             Sender::One(sender) => {
                 let mut sender = sender.lock().await;
@@ -92,7 +103,8 @@ impl Connection {
 
 /// Returns a key that neither this run nor an earlier one has used.
 fn next_key() -> String {
-    static RUN: LazyLock<u128> = LazyLock::new(|| UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos());
+    static RUN: LazyLock<u128> =
+        LazyLock::new(|| UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos());
     static NEXT: AtomicU64 = AtomicU64::new(0);
     format!("{}-{}", *RUN, NEXT.fetch_add(1, Ordering::Relaxed))
 }

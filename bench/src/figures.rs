@@ -20,7 +20,8 @@ impl Figures {
         self.requests += 1;
         self.records += records;
         self.bytes += bytes as u64;
-        self.micros.push(u32::try_from(took.as_micros()).unwrap_or(u32::MAX));
+        self.micros
+            .push(u32::try_from(took.as_micros()).unwrap_or(u32::MAX));
     }
 
     pub(crate) fn failure(&mut self, status: u16) {
@@ -51,9 +52,12 @@ impl Figures {
         let seconds = elapsed.as_secs_f64();
         let at = |part: usize| {
             let last = self.micros.len().saturating_sub(1);
-            self.micros.get(last * part / 1_000).map_or(0.0, |micros| f64::from(*micros) / 1e3)
+            self.micros
+                .get(last * part / 1_000)
+                .map_or(0.0, |micros| f64::from(*micros) / 1e3)
         };
-        let rate = |count: u64| (f64::from(u32::try_from(count).unwrap_or(u32::MAX)) / seconds).round();
+        let rate =
+            |count: u64| (f64::from(u32::try_from(count).unwrap_or(u32::MAX)) / seconds).round();
         serde_json::json!({
             "requests_per_s": rate(self.requests),
             "records_per_s": rate(self.records),

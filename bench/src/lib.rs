@@ -92,11 +92,26 @@ struct Plan {
 /// # Errors
 /// When no broker answers, the topic does not exist, or nothing succeeded.
 pub async fn run(args: Args) -> anyhow::Result<()> {
-    ensure!(args.seconds <= 300 && args.clients <= 1_024, "at most 300 seconds and 1024 clients");
-    let first = args.brokers.split(',').next().unwrap_or_default().trim().trim_end_matches('/');
-    let base = if args.spread { first.to_owned() } else { leader(first, &args.topic).await? };
-    let address =
-        base.strip_prefix("http://").context("the broker's URL must start with http://")?.to_owned();
+    ensure!(
+        args.seconds <= 300 && args.clients <= 1_024,
+        "at most 300 seconds and 1024 clients"
+    );
+    let first = args
+        .brokers
+        .split(',')
+        .next()
+        .unwrap_or_default()
+        .trim()
+        .trim_end_matches('/');
+    let base = if args.spread {
+        first.to_owned()
+    } else {
+        leader(first, &args.topic).await?
+    };
+    let address = base
+        .strip_prefix("http://")
+        .context("the broker's URL must start with http://")?
+        .to_owned();
     let begun = Instant::now();
     let mut figures = Figures::default();
     for worker in employ(&args, &address).await? {
@@ -130,7 +145,9 @@ async fn employ(
             workers.push(match (&plan, args.mode) {
                 (Some(plan), _) => tokio::spawn(work(connection, plan.clone(), until)),
                 (None, Mode::Stream) => tokio::spawn(follow::stream(connection, topic, until)),
-                (None, Mode::Take) => tokio::spawn(take::work(connection, topic, args.records, until)),
+                (None, Mode::Take) => {
+                    tokio::spawn(take::work(connection, topic, args.records, until))
+                }
                 (None, _) => tokio::spawn(follow::wait(connection, topic, until)),
             });
         }
@@ -139,17 +156,34 @@ async fn employ(
 }
 
 async fn leader(broker: &str, topic: &str) -> anyhow::Result<String> {
-    let address = broker.strip_prefix("http://").context("the broker's URL must start with http://")?;
+    let address = broker
+        .strip_prefix("http://")
+        .context("the broker's URL must start with http://")?;
     let connection = Connection::open(address, false).await?;
-    let (status, body) =
-        connection.send("GET", &format!("/replicas/{topic}"), "text/plain", Bytes::new()).await?;
-    ensure!(status == 200, "{broker} returned {status}: does topic {topic:?} exist?");
+    let (status, body) = connection
+        .send(
+            "GET",
+            &format!("/replicas/{topic}"),
+            "text/plain",
+            Bytes::new(),
+        )
+        .await?;
+    ensure!(
+        status == 200,
+        "{broker} returned {status}: does topic {topic:?} exist?"
+    );
     let replicas: serde_json::Value = serde_json::from_slice(&body)?;
     let owner = &replicas["owner"];
-    let listed = replicas["replicas"].as_array().context("no replicas listed")?;
-    let leader =
-        listed.iter().find(|replica| &replica["broker_id"] == owner).context("the topic has no leader")?;
-    let leader = leader["api_base"].as_str().context("the leader has no address")?;
+    let listed = replicas["replicas"]
+        .as_array()
+        .context("no replicas listed")?;
+    let leader = listed
+        .iter()
+        .find(|replica| &replica["broker_id"] == owner)
+        .context("the topic has no leader")?;
+    let leader = leader["api_base"]
+        .as_str()
+        .context("the leader has no address")?;
     // Behind a tunnel, the advertised address may lead to a local cluster.
     ensure!(
         cluster_id(leader).await? == cluster_id(broker).await?,
@@ -159,9 +193,13 @@ async fn leader(broker: &str, topic: &str) -> anyhow::Result<String> {
 }
 
 async fn cluster_id(broker: &str) -> anyhow::Result<serde_json::Value> {
-    let address = broker.strip_prefix("http://").context("the broker's URL must start with http://")?;
+    let address = broker
+        .strip_prefix("http://")
+        .context("the broker's URL must start with http://")?;
     let connection = Connection::open(address, false).await?;
-    let (status, body) = connection.send("GET", "/metadata", "text/plain", Bytes::new()).await?;
+    let (status, body) = connection
+        .send("GET", "/metadata", "text/plain", Bytes::new())
+        .await?;
     ensure!(status == 200, "{broker} returned {status} for /metadata");
     Ok(serde_json::from_slice::<serde_json::Value>(&body)?["cluster_id"].take())
 }
@@ -193,13 +231,18 @@ fn plan(args: &Args) -> anyhow::Result<Plan> {
             }
         }
         Mode::Poll => Plan {
-            path: format!("/topics/{topic}/records?partition=0&from=0&max_records={}", args.records),
+            path: format!(
+                "/topics/{topic}/records?partition=0&from=0&max_records={}",
+                args.records
+            ),
             method: "GET",
             content_type: "application/json",
             body: Bytes::new(),
             records: args.records as u64,
         },
-        Mode::Stream | Mode::Wait | Mode::Take => bail!("their requests depend on earlier responses"),
+        Mode::Stream | Mode::Wait | Mode::Take => {
+            bail!("their requests depend on earlier responses")
+        }
     })
 }
 
@@ -211,7 +254,15 @@ async fn work(
     let mut figures = Figures::default();
     while tokio::time::Instant::now() < until {
         let begun = Instant::now();
-        match connection.send(plan.method, &plan.path, plan.content_type, plan.body.clone()).await {
+        match connection
+            .send(
+                plan.method,
+                &plan.path,
+                plan.content_type,
+                plan.body.clone(),
+            )
+            .await
+        {
             Ok((200, body)) => figures.success(plan.records, body.len(), begun.elapsed()),
             Ok((status, _)) => figures.failure(status),
             Err(error) => return Err(error.context("the connection was lost")),

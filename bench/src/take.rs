@@ -22,8 +22,14 @@ pub(crate) async fn work(
             "topic": topic, "group_id": "bench", "max_records": most, "timeout_ms": 1_000, "done": done,
         });
         let begun = Instant::now();
-        let (status, answer) =
-            connection.send("POST", "/take", "application/json", Bytes::from(body.to_string())).await?;
+        let (status, answer) = connection
+            .send(
+                "POST",
+                "/take",
+                "application/json",
+                Bytes::from(body.to_string()),
+            )
+            .await?;
         if status != 200 {
             figures.failure(status);
             continue;
@@ -33,7 +39,14 @@ pub(crate) async fn work(
     }
     let body = serde_json::json!({ "topic": topic, "group_id": "bench", "done": done });
     if !done.is_empty() {
-        connection.send("POST", "/ack", "application/json", Bytes::from(body.to_string())).await?;
+        connection
+            .send(
+                "POST",
+                "/ack",
+                "application/json",
+                Bytes::from(body.to_string()),
+            )
+            .await?;
     }
     Ok(figures)
 }
@@ -41,7 +54,10 @@ pub(crate) async fn work(
 /// Finds the receipts of an answer. Values of the load hold none.
 fn receipts(answer: &[u8]) -> Vec<String> {
     let text = String::from_utf8_lossy(answer);
-    text.split(RECEIPT).skip(1).filter_map(|rest| Some(rest.split('"').next()?.to_owned())).collect()
+    text.split(RECEIPT)
+        .skip(1)
+        .filter_map(|rest| Some(rest.split('"').next()?.to_owned()))
+        .collect()
 }
 
 #[cfg(test)]
@@ -50,7 +66,8 @@ mod tests {
 
     #[test]
     fn receipts_are_found_in_an_answer() {
-        let answer = br#"{"topic":"t","records":[{"receipt":"0:1:2","attempt":1},{"receipt":"0:3:4"}]}"#;
+        let answer =
+            br#"{"topic":"t","records":[{"receipt":"0:1:2","attempt":1},{"receipt":"0:3:4"}]}"#;
         assert_eq!(receipts(answer), ["0:1:2", "0:3:4"]);
         assert!(receipts(br#"{"topic":"t","records":[]}"#).is_empty());
     }

@@ -81,13 +81,29 @@ pub(crate) struct Credential {
 
 impl Credential {
     fn lasting(identity: Identity) -> Self {
-        Self { identity, ends: i64::MAX, key: None, account: None }
+        Self {
+            identity,
+            ends: i64::MAX,
+            key: None,
+            account: None,
+        }
     }
 }
 
 impl From<jwt::Verified> for Credential {
-    fn from(jwt::Verified { identity, ends_ms, key }: jwt::Verified) -> Self {
-        Self { identity, ends: ends_ms, key: Some(key), account: None }
+    fn from(
+        jwt::Verified {
+            identity,
+            ends_ms,
+            key,
+        }: jwt::Verified,
+    ) -> Self {
+        Self {
+            identity,
+            ends: ends_ms,
+            key: Some(key),
+            account: None,
+        }
     }
 }
 
@@ -126,7 +142,11 @@ pub(crate) enum Principal {
     /// It is not known yet whether to ask.
     Undecided,
     /// Somebody, or why nobody knows.
-    Somebody { access: Access, known: Result<Credential, Denied>, via: Option<Via> },
+    Somebody {
+        access: Access,
+        known: Result<Credential, Denied>,
+        via: Option<Via>,
+    },
 }
 
 const KEY_REMOVED: &str = "the key that signed the token has been removed";
@@ -149,7 +169,16 @@ impl Access {
     ) -> Self {
         let is_admitted = Box::new(is_admitted);
         let (subjects, rights, accounts, told) = Default::default();
-        Self(Arc::new(Shared { config, secret, images, is_admitted, subjects, rights, accounts, told }))
+        Self(Arc::new(Shared {
+            config,
+            secret,
+            images,
+            is_admitted,
+            subjects,
+            rights,
+            accounts,
+            told,
+        }))
     }
 
     /// Returns whether a refusal would be final. Until then, grants and keys may be missing here that the cluster has.
@@ -166,8 +195,17 @@ impl Access {
     fn mode(&self) -> Option<AccessMode> {
         match self.0.config.mode {
             AccessMode::Auto => {
-                let identity = self.0.images.borrow().as_ref().map(|image| image.identity)?;
-                Some(if identity { AccessMode::On } else { AccessMode::Off })
+                let identity = self
+                    .0
+                    .images
+                    .borrow()
+                    .as_ref()
+                    .map(|image| image.identity)?;
+                Some(if identity {
+                    AccessMode::On
+                } else {
+                    AccessMode::Off
+                })
             }
             mode => Some(mode),
         }
@@ -180,11 +218,18 @@ impl Access {
     /// Returns who sent a request with that token.
     pub(crate) fn who(&self, token: Option<&str>, via: Option<Via>) -> Principal {
         let missing = "the request has no token: send the header `Authorization: Bearer TOKEN`";
-        self.principal(via, || self.subject(token.ok_or_else(|| Denied::Unknown(missing.to_owned()))?))
+        self.principal(via, || {
+            self.subject(token.ok_or_else(|| Denied::Unknown(missing.to_owned()))?)
+        })
     }
 
     /// Returns who logged in with an ID token that an issuer made for the console.
-    pub(crate) async fn who_logged_in(&self, issuer: &str, id_token: &str, via: Option<Via>) -> Principal {
+    pub(crate) async fn who_logged_in(
+        &self,
+        issuer: &str,
+        id_token: &str,
+        via: Option<Via>,
+    ) -> Principal {
         let who = || {
             self.principal(via, || {
                 let unknown = || Denied::Unknown("that OIDC issuer is not configured".to_owned());
@@ -207,36 +252,62 @@ impl Access {
 
     /// Returns the issuers with which the console can log in.
     pub(crate) fn login_providers(&self) -> Vec<LoginProvider> {
-        if self.mode() == Some(AccessMode::Off) { vec![] } else { self.0.config.issuers.login_providers() }
+        if self.mode() == Some(AccessMode::Off) {
+            vec![]
+        } else {
+            self.0.config.issuers.login_providers()
+        }
     }
 
     /// Keeps the OIDC issuers' keys current until it is cancelled.
     pub(crate) async fn refresh_keys(self, cancel: CancellationToken) -> anyhow::Result<()> {
-        cancel.run_until_cancelled(self.0.config.issuers.refresh()).await;
+        cancel
+            .run_until_cancelled(self.0.config.issuers.refresh())
+            .await;
         Ok(())
     }
 
     /// Returns the principal that the mode calls for; `verify` runs only while tokens are checked.
-    fn principal(&self, via: Option<Via>, verify: impl FnOnce() -> Result<Credential, Denied>) -> Principal {
+    fn principal(
+        &self,
+        via: Option<Via>,
+        verify: impl FnOnce() -> Result<Credential, Denied>,
+    ) -> Principal {
         match self.mode() {
             Some(AccessMode::Off) => Principal::Anybody,
             None => Principal::Undecided,
-            Some(_) => Principal::Somebody { access: self.clone(), known: verify(), via },
+            Some(_) => Principal::Somebody {
+                access: self.clone(),
+                known: verify(),
+                via,
+            },
         }
     }
 
     fn subject(&self, token: &str) -> Result<Credential, Denied> {
         if token.len() > TOKEN_BYTES_MAX {
-            return Err(Denied::Unknown(format!("the token is longer than {TOKEN_BYTES_MAX} bytes")));
+            return Err(Denied::Unknown(format!(
+                "the token is longer than {TOKEN_BYTES_MAX} bytes"
+            )));
         }
-        let cached = self.0.subjects.read().expect(WHOLE).get(token).cloned().map(Ok);
+        let cached = self
+            .0
+            .subjects
+            .read()
+            .expect(WHOLE)
+            .get(token)
+            .cloned()
+            .map(Ok);
         if let Some(known) = cached.filter(|known| self.valid(known).is_ok()) {
             return known;
         }
         let found = if token.starts_with(TICKET_PREFIX) {
             self.read_ticket(token)?
         } else if token.starts_with(TOKEN_PREFIX) {
-            let sha256 = Sha256::digest(token.as_bytes()).iter().map(|byte| format!("{byte:02x}")).collect();
+            let sha256 = Sha256::digest(token.as_bytes())
+                .iter()
+                .map(|byte| format!("{byte:02x}"))
+                .collect();
             // Its grant says when it ends.
             let found = Credential::lasting(Identity::Token(sha256));
             if !self.rights(&found.identity).is_known() {
@@ -251,12 +322,21 @@ impl Access {
     }
 
     fn read_ticket(&self, token: &str) -> Result<Credential, Denied> {
-        let read = self.0.secret.as_ref().and_then(|secret| ticket::claims(secret, token));
+        let read = self
+            .0
+            .secret
+            .as_ref()
+            .and_then(|secret| ticket::claims(secret, token));
         let why = "the ticket (a token from `pubsub token`, or a session cookie) was not signed with \
             this cluster's secret, or is truncated";
         let claims = read.ok_or_else(|| Denied::Unknown(why.to_owned()))?;
         let (key, account) = (claims.key.map(Arc::from), claims.account.map(Arc::new));
-        let found = Credential { identity: claims.subject, ends: claims.expires_ms, key, account };
+        let found = Credential {
+            identity: claims.subject,
+            ends: claims.expires_ms,
+            key,
+            account,
+        };
         // The broker that made the ticket may know a key that this one has yet to learn.
         let is_ready = self.is_ready();
         if let (Some(key), Err(denied)) = (&found.key, self.check_origin(&found)) {
@@ -272,20 +352,36 @@ impl Access {
         if let Some(issuer) = self.0.config.issuers.at(unverified.issuer()) {
             return issuer.verify(&unverified).map(Credential::from);
         }
-        let policy =
-            account::policy_for(&unverified, self.0.config.accounts.as_ref()).map_err(Denied::Unknown)?;
+        let policy = account::policy_for(&unverified, self.0.config.accounts.as_ref())
+            .map_err(Denied::Unknown)?;
         let is_ready = self.is_ready();
-        let read = self.accounts().ok_or(Denied::Undecided)?.verify(&unverified, policy);
-        let (verified, account) =
-            read.map_err(|why| if is_ready { Denied::Unknown(why) } else { Denied::Undecided })?;
-        Ok(Credential { account: Some(Arc::new(account)), ..verified.into() })
+        let read = self
+            .accounts()
+            .ok_or(Denied::Undecided)?
+            .verify(&unverified, policy);
+        let (verified, account) = read.map_err(|why| {
+            if is_ready {
+                Denied::Unknown(why)
+            } else {
+                Denied::Undecided
+            }
+        })?;
+        Ok(Credential {
+            account: Some(Arc::new(account)),
+            ..verified.into()
+        })
     }
 
     /// Returns what the operator has supplied about service accounts.
     fn accounts(&self) -> Option<Arc<Accounts>> {
         let supplied = self.0.images.borrow().as_ref()?.account_keys.clone()?;
-        if let Some(parsed) =
-            self.0.accounts.read().expect(WHOLE).as_ref().filter(|parsed| parsed.is_of(&supplied))
+        if let Some(parsed) = self
+            .0
+            .accounts
+            .read()
+            .expect(WHOLE)
+            .as_ref()
+            .filter(|parsed| parsed.is_of(&supplied))
         {
             return Some(parsed.clone());
         }
@@ -295,7 +391,9 @@ impl Access {
     }
 
     fn issuer_of(&self, identity: &Identity) -> Option<&oidc::Issuer> {
-        let Identity::User(user) = identity else { return None };
+        let Identity::User(user) = identity else {
+            return None;
+        };
         self.0.config.issuers.named(user.issuer())
     }
 
@@ -314,18 +412,38 @@ impl Access {
     }
 
     /// Checks that a token's signing key is still listed, and that its service account still exists.
-    fn check_origin(&self, Credential { identity, key, account, .. }: &Credential) -> Result<(), Denied> {
+    fn check_origin(
+        &self,
+        Credential {
+            identity,
+            key,
+            account,
+            ..
+        }: &Credential,
+    ) -> Result<(), Denied> {
         let Some(key) = key else { return Ok(()) };
         let is_listed = match identity {
             Identity::ServiceAccount(name) => match self.accounts() {
-                Some(accounts) if account.as_ref().is_some_and(|token| accounts.revokes(name, token)) => {
-                    return Err(Denied::Unknown(format!("the token is revoked: {identity} was deleted")));
+                Some(accounts)
+                    if account
+                        .as_ref()
+                        .is_some_and(|token| accounts.revokes(name, token)) =>
+                {
+                    return Err(Denied::Unknown(format!(
+                        "the token is revoked: {identity} was deleted"
+                    )));
                 }
                 accounts => accounts.is_some_and(|accounts| accounts.has_key(key)),
             },
-            _ => self.issuer_of(identity).is_some_and(|issuer| issuer.has_key(key)),
+            _ => self
+                .issuer_of(identity)
+                .is_some_and(|issuer| issuer.has_key(key)),
         };
-        if is_listed { Ok(()) } else { Err(Denied::Unknown(KEY_REMOVED.to_owned())) }
+        if is_listed {
+            Ok(())
+        } else {
+            Err(Denied::Unknown(KEY_REMOVED.to_owned()))
+        }
     }
 
     /// Returns what `decide` makes of a subject's rights. A refusal is [`Denied::Undecided`] while this broker starts.
@@ -345,7 +463,13 @@ impl Access {
             rights => decide(rights),
         };
         // The second decision follows the check, because the image that admits this broker may arrive between the two.
-        decide().or_else(|_| if self.is_ready() { decide() } else { Err(Denied::Undecided) })
+        decide().or_else(|_| {
+            if self.is_ready() {
+                decide()
+            } else {
+                Err(Denied::Undecided)
+            }
+        })
     }
 
     /// Returns the end of a refusal for a tenant's member, whose likeliest mistake is a name without the prefix.
@@ -370,20 +494,43 @@ impl Access {
         {
             return found.rights.clone();
         }
-        let rights = Arc::new(Rights::of(subject, &grants, &tenants, &self.0.config.administrators, now_ms));
+        let rights = Arc::new(Rights::of(
+            subject,
+            &grants,
+            &tenants,
+            &self.0.config.administrators,
+            now_ms,
+        ));
         // Anybody can invent tokens, which must not displace the valid ones. Other callers are remembered even without
         // rights, because a list asks once for each topic.
         if rights.is_known() || !matches!(subject, Identity::Token(_)) {
-            remember(&self.0.rights, subject.clone(), Found { grants, tenants, rights: rights.clone() });
+            remember(
+                &self.0.rights,
+                subject.clone(),
+                Found {
+                    grants,
+                    tenants,
+                    rights: rights.clone(),
+                },
+            );
         }
         rights
     }
 
     /// Logs a refusal, each once a minute.
     fn tell(&self, denied: &Denied, via: Option<Via>) {
-        let (Denied::Unknown(text) | Denied::Forbidden(text)) = denied else { return };
+        let (Denied::Unknown(text) | Denied::Forbidden(text)) = denied else {
+            return;
+        };
         let lately = |at: &Instant| at.elapsed() < TOLD_EVERY;
-        if self.0.told.read().expect(WHOLE).get(text).is_some_and(lately) {
+        if self
+            .0
+            .told
+            .read()
+            .expect(WHOLE)
+            .get(text)
+            .is_some_and(lately)
+        {
             return;
         }
         {
@@ -398,7 +545,11 @@ impl Access {
         }
         let from = via.map(|via| tracing::field::display(via.from));
         if self.only_warns() {
-            tracing::warn!(reason = text, from, "PUBSUB_AUTH=on would refuse this request");
+            tracing::warn!(
+                reason = text,
+                from,
+                "PUBSUB_AUTH=on would refuse this request"
+            );
         } else {
             tracing::info!(reason = text, from, "a request was refused");
         }

@@ -22,7 +22,10 @@ const STEADY: ClockId = ClockId::Monotonic;
 const WALL_OFFSET_VARIABLE: &str = "PUBSUB_TEST_WALL_OFFSET_MS";
 
 static WALL_OFFSET_MS: LazyLock<i64> = LazyLock::new(|| {
-    let offset = std::env::var(WALL_OFFSET_VARIABLE).ok().and_then(|text| text.parse().ok()).unwrap_or(0);
+    let offset = std::env::var(WALL_OFFSET_VARIABLE)
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(0);
     if offset != 0 {
         tracing::warn!(
             offset_ms = offset,
@@ -34,20 +37,30 @@ static WALL_OFFSET_MS: LazyLock<i64> = LazyLock::new(|| {
 
 /// Returns milliseconds since 1970 by the wall clock, for comparing with other machines' times.
 pub(crate) fn wall_ms() -> i64 {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(since.as_millis()).unwrap_or(i64::MAX).saturating_add(*WALL_OFFSET_MS)
+    let since = std::time::SystemTime::now()
+        .duration_since(std::time::UNIX_EPOCH)
+        .unwrap_or_default();
+    i64::try_from(since.as_millis())
+        .unwrap_or(i64::MAX)
+        .saturating_add(*WALL_OFFSET_MS)
 }
 
 fn steady_ms() -> i64 {
     let now = clock_gettime(STEADY);
-    now.tv_sec.saturating_mul(1_000).saturating_add(now.tv_nsec / 1_000_000)
+    now.tv_sec
+        .saturating_mul(1_000)
+        .saturating_add(now.tv_nsec / 1_000_000)
 }
 
-static CLOCK: LazyLock<Mutex<Clock>> = LazyLock::new(|| Mutex::new(Clock::new(wall_ms(), steady_ms())));
+static CLOCK: LazyLock<Mutex<Clock>> =
+    LazyLock::new(|| Mutex::new(Clock::new(wall_ms(), steady_ms())));
 
 /// Returns the time that records are stamped with, ms since 1970. A wall clock that is briefly wrong does not affect it.
 pub(crate) fn trusted_ms() -> i64 {
-    CLOCK.lock().unwrap_or_else(PoisonError::into_inner).read(wall_ms(), steady_ms())
+    CLOCK
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .read(wall_ms(), steady_ms())
 }
 
 /// As [`trusted_ms`], for deleting by age; `None` while the wall clock disagrees, and after a lasting jump of more than an hour.
@@ -67,7 +80,11 @@ struct Clock {
 impl Clock {
     fn new(wall: i64, steady: i64) -> Self {
         let offset = wall.saturating_sub(steady);
-        Self { offset_at_start: offset, offset, step: None }
+        Self {
+            offset_at_start: offset,
+            offset,
+            step: None,
+        }
     }
 
     fn has_jumped(&self) -> bool {
@@ -82,8 +99,12 @@ impl Clock {
         let (shown, had_jumped) = (wall.saturating_sub(steady), self.has_jumped());
         let is_near = |offset: i64| offset.abs_diff(shown) <= STEP_MS_MAX;
         match self.step.filter(|(offset, _)| is_near(*offset)) {
-            _ if is_near(self.offset) || steady < BOOTING_MS => (self.offset, self.step) = (shown, None),
-            Some((_, since)) if steady - since >= STEP_LASTS_MS => (self.offset, self.step) = (shown, None),
+            _ if is_near(self.offset) || steady < BOOTING_MS => {
+                (self.offset, self.step) = (shown, None)
+            }
+            Some((_, since)) if steady - since >= STEP_LASTS_MS => {
+                (self.offset, self.step) = (shown, None)
+            }
             Some(_) => {}
             None => {
                 let seconds = shown.saturating_sub(self.offset) / 1_000;
@@ -99,7 +120,9 @@ impl Clock {
                 "the wall clock is more than an hour off: retention by age is suspended until the clock is corrected or this \
                  broker is restarted"
             ),
-            (true, false) => tracing::info!("the wall clock was corrected: retention by age has resumed"),
+            (true, false) => {
+                tracing::info!("the wall clock was corrected: retention by age has resumed")
+            }
             _ => {}
         }
         steady.saturating_add(self.offset)
@@ -128,10 +151,20 @@ mod tests {
         for error in [-2 * HOUR, 365 * 24 * HOUR, 60_000, i64::MAX - 2 * START] {
             let mut clock = started();
             for passed in [1_000, 2_000, STEP_LASTS_MS] {
-                assert_eq!((error_of(&mut clock, passed, error), clock.may_delete()), (0, false));
+                assert_eq!(
+                    (error_of(&mut clock, passed, error), clock.may_delete()),
+                    (0, false)
+                );
             }
-            assert_eq!((error_of(&mut clock, HOUR, 0), clock.may_delete()), (0, true));
-            assert_eq!(error_of(&mut clock, 2 * HOUR, error), 0, "each step waits anew");
+            assert_eq!(
+                (error_of(&mut clock, HOUR, 0), clock.may_delete()),
+                (0, true)
+            );
+            assert_eq!(
+                error_of(&mut clock, 2 * HOUR, error),
+                0,
+                "each step waits anew"
+            );
         }
     }
 
@@ -140,18 +173,36 @@ mod tests {
         for (error, deletes) in [(HOUR, true), (HOUR + 1, false), (-HOUR - 1, false)] {
             let mut clock = started();
             error_of(&mut clock, 0, error);
-            assert_eq!((error_of(&mut clock, STEP_LASTS_MS, error), clock.may_delete()), (error, deletes));
+            assert_eq!(
+                (
+                    error_of(&mut clock, STEP_LASTS_MS, error),
+                    clock.may_delete()
+                ),
+                (error, deletes)
+            );
             error_of(&mut clock, HOUR, 0);
-            assert_eq!((error_of(&mut clock, 2 * HOUR, 0), clock.may_delete()), (0, true));
+            assert_eq!(
+                (error_of(&mut clock, 2 * HOUR, 0), clock.may_delete()),
+                (0, true)
+            );
         }
     }
 
     #[test]
     fn small_corrections_sleep_and_the_first_setting_after_booting_are_followed_at_once() {
         let mut clock = started();
-        assert_eq!([error_of(&mut clock, 0, 1_500), error_of(&mut clock, 8 * HOUR, 0)], [1_500, 0]);
+        assert_eq!(
+            [
+                error_of(&mut clock, 0, 1_500),
+                error_of(&mut clock, 8 * HOUR, 0)
+            ],
+            [1_500, 0]
+        );
         let mut clock = Clock::new(START + 9 * HOUR, 20_000);
-        assert_eq!((clock.read(START, 25_000), clock.may_delete()), (START, false));
+        assert_eq!(
+            (clock.read(START, 25_000), clock.may_delete()),
+            (START, false)
+        );
     }
 
     /// The machine's own count of the time since its start has the time that it slept.

@@ -31,7 +31,13 @@ pub(crate) async fn ask(
     if let Request::Fetch(wanted) = request {
         return fetch::ask(links, to, wanted, image, timeout).await;
     }
-    let response = send(links, to, as_http(to, request, image).ok_or(LinkError::Older)?, timeout).await?;
+    let response = send(
+        links,
+        to,
+        as_http(to, request, image).ok_or(LinkError::Older)?,
+        timeout,
+    )
+    .await?;
     as_typed(request, &response, image).ok_or(LinkError::NoAnswer)
 }
 
@@ -41,8 +47,14 @@ async fn send(
     (head, body): (RequestHead, Value),
     timeout: Duration,
 ) -> Result<http::Response<Bytes>, LinkError> {
-    let body = if body.is_null() { Bytes::new() } else { body.to_string().into() };
-    let response = links.ask(to, Kind::Request, [write_head(&head), body], timeout).await?;
+    let body = if body.is_null() {
+        Bytes::new()
+    } else {
+        body.to_string().into()
+    };
+    let response = links
+        .ask(to, Kind::Request, [write_head(&head), body], timeout)
+        .await?;
     tunnel::read_answer(response).ok_or(LinkError::NoAnswer)
 }
 
@@ -61,27 +73,50 @@ fn as_http(to: BrokerId, request: &Request, image: &Image) -> Option<(RequestHea
     let (method, path, body) = match request {
         Request::ListOffset(at, start) => {
             // It refuses times that look like another unit. They are long before, or long after, any record.
-            let unit = if let Start::Timestamp(ms) = start { time_meant(i128::from(*ms)) } else { None };
+            let unit = if let Start::Timestamp(ms) = start {
+                time_meant(i128::from(*ms))
+            } else {
+                None
+            };
             let start = match unit {
                 None | Some((Unit::Milliseconds, _)) => *start,
                 Some((Unit::Seconds, _)) => Start::Earliest,
                 Some(_) => Start::Latest,
             };
             return Some((
-                records(image, *at, &format!("from={start}&max_records=1&max_bytes=1"))?,
+                records(
+                    image,
+                    *at,
+                    &format!("from={start}&max_records=1&max_bytes=1"),
+                )?,
                 Value::Null,
             ));
         }
-        Request::Describe(name) => ("GET", format!("/admin/topics/{}", escaped(name.as_str())), Value::Null),
+        Request::Describe(name) => (
+            "GET",
+            format!("/admin/topics/{}", escaped(name.as_str())),
+            Value::Null,
+        ),
         Request::Load => ("GET", format!("/admin/brokers/{to}/load"), Value::Null),
-        Request::Propose { changes, timeout_ms, .. } => {
-            let changes = changes.iter().map(Change::without_extras).collect::<Option<Vec<_>>>()?;
+        Request::Propose {
+            changes,
+            timeout_ms,
+            ..
+        } => {
+            let changes = changes
+                .iter()
+                .map(Change::without_extras)
+                .collect::<Option<Vec<_>>>()?;
             let (method, path, body) = match &changes[..] {
                 [change] => change_route(change)?,
                 changes => batch_route(changes)?,
             };
             let separator = if path.contains('?') { '&' } else { '?' };
-            (method, format!("{path}{separator}timeout_ms={}", timeout_ms.max(&1)), body)
+            (
+                method,
+                format!("{path}{separator}timeout_ms={}", timeout_ms.max(&1)),
+                body,
+            )
         }
         Request::Fetch(_)
         | Request::ExportRecords(..)
@@ -102,7 +137,14 @@ fn as_http(to: BrokerId, request: &Request, image: &Image) -> Option<(RequestHea
         | Request::TenantUsage
         | Request::CountBytes(..) => return None,
     };
-    Some((RequestHead { method: method.to_owned(), path, headers }, body))
+    Some((
+        RequestHead {
+            method: method.to_owned(),
+            path,
+            headers,
+        },
+        body,
+    ))
 }
 
 /// A method, a path with its query, and a body.
@@ -112,18 +154,42 @@ type Route = (&'static str, String, Value);
 fn change_route(change: &Change) -> Option<Route> {
     Some(match change {
         Change::SetTenant(..) | Change::DeleteTenant(_) => return None,
-        Change::Topic { name, owner_uid, change, .. } => {
+        Change::Topic {
+            name,
+            owner_uid,
+            change,
+            ..
+        } => {
             let (method, mut path, body) = topic_route(name, change)?;
             if let Some(uid) = owner_uid {
-                path =
-                    format!("{path}{}owner_uid={}", if path.contains('?') { '&' } else { '?' }, escaped(uid));
+                path = format!(
+                    "{path}{}owner_uid={}",
+                    if path.contains('?') { '&' } else { '?' },
+                    escaped(uid)
+                );
             }
             (method, path, body)
         }
-        Change::Drain(broker) => ("POST", format!("/admin/brokers/{broker}/drain"), Value::Null),
-        Change::CancelDrain(broker) => ("DELETE", format!("/admin/brokers/{broker}/drain"), Value::Null),
-        Change::SetGrant(name, grant) => ("PUT", format!("/admin/grants/{}", escaped(name)), json!(grant)),
-        Change::DeleteGrant(name) => ("DELETE", format!("/admin/grants/{}", escaped(name)), Value::Null),
+        Change::Drain(broker) => (
+            "POST",
+            format!("/admin/brokers/{broker}/drain"),
+            Value::Null,
+        ),
+        Change::CancelDrain(broker) => (
+            "DELETE",
+            format!("/admin/brokers/{broker}/drain"),
+            Value::Null,
+        ),
+        Change::SetGrant(name, grant) => (
+            "PUT",
+            format!("/admin/grants/{}", escaped(name)),
+            json!(grant),
+        ),
+        Change::DeleteGrant(name) => (
+            "DELETE",
+            format!("/admin/grants/{}", escaped(name)),
+            Value::Null,
+        ),
         Change::RecordBackup(_) => return None,
         Change::ForgetBroker(_) | Change::StartRebalance | Change::CancelRebalance => return None,
         Change::SetAccountKeys(keys) => ("PUT", "/admin/account-keys".to_owned(), keys.clone()),
@@ -134,26 +200,61 @@ fn topic_route(name: &TopicName, change: &TopicChange) -> Option<Route> {
     let topic = format!("/admin/topics/{}", escaped(name.as_str()));
     Some(match change {
         TopicChange::Unpin => return None,
-        TopicChange::Create { request, take_ownership, .. } => {
-            ("POST", format!("/admin/topics?take_ownership={take_ownership}"), json!(request))
+        TopicChange::Create {
+            request,
+            take_ownership,
+            ..
+        } => (
+            "POST",
+            format!("/admin/topics?take_ownership={take_ownership}"),
+            json!(request),
+        ),
+        TopicChange::Alter {
+            settings,
+            take_ownership,
+        } => (
+            "PATCH",
+            format!("{topic}?take_ownership={take_ownership}"),
+            json!(settings),
+        ),
+        TopicChange::Delete { if_empty } => (
+            "DELETE",
+            format!("{topic}?if_empty={if_empty}"),
+            Value::Null,
+        ),
+        TopicChange::AddReplica(broker) => {
+            ("POST", format!("{topic}/replicas/{broker}"), Value::Null)
         }
-        TopicChange::Alter { settings, take_ownership } => {
-            ("PATCH", format!("{topic}?take_ownership={take_ownership}"), json!(settings))
+        TopicChange::RemoveReplica(broker) => {
+            ("DELETE", format!("{topic}/replicas/{broker}"), Value::Null)
         }
-        TopicChange::Delete { if_empty } => ("DELETE", format!("{topic}?if_empty={if_empty}"), Value::Null),
-        TopicChange::AddReplica(broker) => ("POST", format!("{topic}/replicas/{broker}"), Value::Null),
-        TopicChange::RemoveReplica(broker) => ("DELETE", format!("{topic}/replicas/{broker}"), Value::Null),
         TopicChange::Reassign(moves) => {
             let moves = moves
                 .iter()
                 .map(|(partition, replicas)| json!({"partition": partition, "replicas": replicas}));
-            ("POST", format!("{topic}/reassign"), json!({"moves": moves.collect::<Vec<_>>()}))
+            (
+                "POST",
+                format!("{topic}/reassign"),
+                json!({"moves": moves.collect::<Vec<_>>()}),
+            )
         }
         TopicChange::CancelMoves => ("DELETE", format!("{topic}/reassign"), Value::Null),
-        TopicChange::Elect { partition, broker, unclean } => {
-            let partition = partition.map(|partition| format!("&partition={partition}")).unwrap_or_default();
-            let broker = broker.map(|broker| format!("&broker_id={broker}")).unwrap_or_default();
-            ("POST", format!("{topic}/elect?unclean={unclean}{partition}{broker}"), Value::Null)
+        TopicChange::Elect {
+            partition,
+            broker,
+            unclean,
+        } => {
+            let partition = partition
+                .map(|partition| format!("&partition={partition}"))
+                .unwrap_or_default();
+            let broker = broker
+                .map(|broker| format!("&broker_id={broker}"))
+                .unwrap_or_default();
+            (
+                "POST",
+                format!("{topic}/elect?unclean={unclean}{partition}{broker}"),
+                Value::Null,
+            )
         }
     })
 }
@@ -162,12 +263,25 @@ fn topic_route(name: &TopicName, change: &TopicChange) -> Option<Route> {
 fn batch_route(changes: &[Change]) -> Option<Route> {
     let (mut topics, mut take) = (Vec::new(), false);
     for change in changes {
-        let Change::Topic { change, .. } = change else { return None };
-        let TopicChange::Create { request, take_ownership, .. } = &**change else { return None };
+        let Change::Topic { change, .. } = change else {
+            return None;
+        };
+        let TopicChange::Create {
+            request,
+            take_ownership,
+            ..
+        } = &**change
+        else {
+            return None;
+        };
         topics.push(request);
         take = *take_ownership;
     }
-    Some(("POST", format!("/admin/topics:batch?take_ownership={take}"), json!({ "topics": topics })))
+    Some((
+        "POST",
+        format!("/admin/topics:batch?take_ownership={take}"),
+        json!({ "topics": topics }),
+    ))
 }
 
 fn escaped(text: &str) -> String {
@@ -178,7 +292,10 @@ fn escaped(text: &str) -> String {
 }
 
 fn as_typed(request: &Request, response: &http::Response<Bytes>, image: &Image) -> Option<Bytes> {
-    let (header, body) = (|name| response.headers().get(name)?.to_str().ok(), response.body());
+    let (header, body) = (
+        |name| response.headers().get(name)?.to_str().ok(),
+        response.body(),
+    );
     if !response.status().is_success() {
         let problem: Problem = serde_json::from_slice(body).ok()?;
         return Some(match request {
@@ -191,11 +308,19 @@ fn as_typed(request: &Request, response: &http::Response<Bytes>, image: &Image) 
     let head = match request {
         Request::ListOffset(..) => {
             let polled: Polled = serde_json::from_slice(body).ok()?;
-            json!(polled.records.first().map_or(polled.next_offset, |record| record.offset))
+            json!(
+                polled
+                    .records
+                    .first()
+                    .map_or(polled.next_offset, |record| record.offset)
+            )
         }
         Request::Propose { changes, .. } => {
             let (epoch, version) = header(METADATA_HEADER)?.split_once('.')?;
-            let at = At { epoch: ControllerEpoch(epoch.parse().ok()?), version: version.parse().ok()? };
+            let at = At {
+                epoch: ControllerEpoch(epoch.parse().ok()?),
+                version: version.parse().ok()?,
+            };
             json!(results(changes, at, body, image)?)
         }
         _ => serde_json::from_slice(body).ok()?,
@@ -203,7 +328,12 @@ fn as_typed(request: &Request, response: &http::Response<Bytes>, image: &Image) 
     Some(write_head(&json!({ "Ok": head })))
 }
 
-fn results(changes: &[Change], at: At, body: &[u8], image: &Image) -> Option<Vec<Result<Applied, Problem>>> {
+fn results(
+    changes: &[Change],
+    at: At,
+    body: &[u8],
+    image: &Image,
+) -> Option<Vec<Result<Applied, Problem>>> {
     if let [change] = changes {
         let body: Value = serde_json::from_slice(body).ok()?;
         // Responses about replicas do not have the topic's id.
@@ -211,13 +341,23 @@ fn results(changes: &[Change], at: At, body: &[u8], image: &Image) -> Option<Vec
             Change::Topic { name, .. } => image.topic_by_name(name).map(|(id, _)| id),
             _ => None,
         };
-        let topic =
-            serde_json::from_value(body["id"].clone()).ok().or(known).unwrap_or(TopicId(uuid::Uuid::nil()));
-        return Some(vec![Ok(Applied { at, topic, created: body["created"] == true })]);
+        let topic = serde_json::from_value(body["id"].clone())
+            .ok()
+            .or(known)
+            .unwrap_or(TopicId(uuid::Uuid::nil()));
+        return Some(vec![Ok(Applied {
+            at,
+            topic,
+            created: body["created"] == true,
+        })]);
     }
     let TopicsCreated { results } = serde_json::from_slice(body).ok()?;
     let results = results.into_iter().map(|result| match result.done {
-        Some(done) => Some(Ok(Applied { at: done.at, topic: done.id, created: done.created })),
+        Some(done) => Some(Ok(Applied {
+            at: done.at,
+            topic: done.id,
+            created: done.created,
+        })),
         None => result.problem.map(Err),
     });
     results.collect()

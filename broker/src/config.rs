@@ -102,7 +102,12 @@ pub struct Args {
     #[arg(long, env = "PUBSUB_STORAGE_KEY", hide_env_values = true)]
     storage_key: Option<String>,
     /// Previous storage keys, comma-separated. Used only for decryption.
-    #[arg(long, env = "PUBSUB_STORAGE_KEYS_OLD", hide_env_values = true, value_delimiter = ',')]
+    #[arg(
+        long,
+        env = "PUBSUB_STORAGE_KEYS_OLD",
+        hide_env_values = true,
+        value_delimiter = ','
+    )]
     storage_keys_old: Vec<String>,
     /// Refuse publishes when the volume has fewer free bytes than this [default: 5 % of the volume, but at least 256 MiB].
     #[arg(long, env = "PUBSUB_MIN_FREE_BYTES")]
@@ -149,7 +154,12 @@ pub struct Args {
     preempt: bool,
     /// Rebalance replicas and leaders when brokers are added or drained: "on", "off", or "auto", which acts as "on" if the
     /// cluster was first started with "auto". Use the same value on every broker.
-    #[arg(long, env = "PUBSUB_BALANCE", value_name = "MODE", default_value = "off")]
+    #[arg(
+        long,
+        env = "PUBSUB_BALANCE",
+        value_name = "MODE",
+        default_value = "off"
+    )]
     balance: BalanceMode,
     /// File that holds the zone. It is read at startup if --zone is unset or empty.
     #[arg(long, env = "PUBSUB_ZONE_FILE", value_name = "FILE")]
@@ -265,14 +275,23 @@ pub struct Config {
 
 impl Args {
     fn secret(&self) -> anyhow::Result<Option<PeerSecret>> {
-        let secret =
-            self.cluster_secret.as_deref().filter(|text| !text.is_empty()).map(PeerSecret::new).transpose();
+        let secret = self
+            .cluster_secret
+            .as_deref()
+            .filter(|text| !text.is_empty())
+            .map(PeerSecret::new)
+            .transpose();
         let secret = secret.context("PUBSUB_CLUSTER_SECRET")?;
-        let other = self.cluster_secret_other.as_deref().filter(|text| !text.is_empty());
+        let other = self
+            .cluster_secret_other
+            .as_deref()
+            .filter(|text| !text.is_empty());
         let secret = match (secret, other) {
-            (Some(secret), Some(other)) => {
-                Some(secret.accepting(other).context("PUBSUB_CLUSTER_SECRET_OTHER")?)
-            }
+            (Some(secret), Some(other)) => Some(
+                secret
+                    .accepting(other)
+                    .context("PUBSUB_CLUSTER_SECRET_OTHER")?,
+            ),
             (secret, _) => secret,
         };
         if secret.is_none() && !self.election_host.is_loopback() {
@@ -286,20 +305,36 @@ impl Args {
     }
 
     fn access(&self, data_dir: &std::path::Path) -> anyhow::Result<AccessConfig> {
-        let entries =
-            |list: &[String]| list.iter().filter(|entry| !entry.is_empty()).cloned().collect::<Vec<_>>();
+        let entries = |list: &[String]| {
+            list.iter()
+                .filter(|entry| !entry.is_empty())
+                .cloned()
+                .collect::<Vec<_>>()
+        };
         if let Some(fault) = administrators_fault(&self.admins) {
             bail!("PUBSUB_ADMINS: {fault}");
         }
-        let accounts =
-            self.audience.clone().filter(|audience| !audience.is_empty()).map(|audience| AccountPolicy {
+        let accounts = self
+            .audience
+            .clone()
+            .filter(|audience| !audience.is_empty())
+            .map(|audience| AccountPolicy {
                 audience,
                 audiences: entries(&self.account_audiences),
                 issuers: entries(&self.account_issuers),
             });
-        let issuers = self.oidc_issuers.as_deref().filter(|json| !json.is_empty()).unwrap_or("[]");
+        let issuers = self
+            .oidc_issuers
+            .as_deref()
+            .filter(|json| !json.is_empty())
+            .unwrap_or("[]");
         let issuers = Issuers::open(issuers, data_dir).context("PUBSUB_OIDC_ISSUERS")?;
-        Ok(AccessConfig { mode: self.auth, administrators: entries(&self.admins), accounts, issuers })
+        Ok(AccessConfig {
+            mode: self.auth,
+            administrators: entries(&self.admins),
+            accounts,
+            issuers,
+        })
     }
 
     /// Checks everything and fills defaults in.
@@ -308,36 +343,61 @@ impl Args {
     /// Names the setting that is wrong and what it may be.
     pub fn into_config(self) -> anyhow::Result<Config> {
         let broker_id = broker_id(self.broker_id, self.broker_name.as_deref())?;
-        let data_dir = self.data_dir.clone().unwrap_or_else(|| PathBuf::from(format!("data{broker_id}")));
+        let data_dir = self
+            .data_dir
+            .clone()
+            .unwrap_or_else(|| PathBuf::from(format!("data{broker_id}")));
         let access = self.access(&data_dir)?;
         let secret = self.secret()?;
         let key = self.storage_key.as_deref().filter(|text| !text.is_empty());
-        let storage_key = key.map(StorageKey::try_from).transpose().context("PUBSUB_STORAGE_KEY")?;
+        let storage_key = key
+            .map(StorageKey::try_from)
+            .transpose()
+            .context("PUBSUB_STORAGE_KEY")?;
         let keys_old = self.storage_keys_old.iter().filter(|text| !text.is_empty());
         let keys_old = keys_old.map(|text| StorageKey::try_from(text.as_str()));
-        let storage_keys_old = keys_old.collect::<Result<_, _>>().context("PUBSUB_STORAGE_KEYS_OLD")?;
+        let storage_keys_old = keys_old
+            .collect::<Result<_, _>>()
+            .context("PUBSUB_STORAGE_KEYS_OLD")?;
         let port_of = |base: u32, given: Option<u16>, name: &str| match given {
             Some(port) => Ok(port),
             None => u16::try_from(base + broker_id).with_context(|| format!("{name} is required")),
         };
-        let discovery_url = self.discovery_url.or_else(|| std::env::var("DISCOVERY_SERVICE_URL").ok());
+        let discovery_url = self
+            .discovery_url
+            .or_else(|| std::env::var("DISCOVERY_SERVICE_URL").ok());
         let discovery_url = discovery_url.unwrap_or_else(|| "http://127.0.0.1:9090".to_owned());
         let mut voters: Vec<BrokerId> = self.voters.iter().copied().map(BrokerId).collect();
         voters.sort_unstable();
         voters.dedup();
-        let cors_origins = self.cors_origins.iter().map(|it| trimmed(it)).filter(|it| !it.is_empty());
+        let cors_origins = self
+            .cors_origins
+            .iter()
+            .map(|it| trimmed(it))
+            .filter(|it| !it.is_empty());
         Ok(Config {
             broker_id: BrokerId(broker_id),
-            http_addr: (self.http_host, port_of(8080, self.http_port, "BROKER_HTTP_PORT")?),
+            http_addr: (
+                self.http_host,
+                port_of(8080, self.http_port, "BROKER_HTTP_PORT")?,
+            ),
             probe_addr: self.probe_port.map(|port| (self.http_host, port)),
             kafka_addr: self.kafka_port.map(|port| (self.http_host, port)),
             kafka_if_free: self.kafka_if_free,
             kafka_auto_create_topics: self.kafka_auto_create_topics,
             kafka_advertised: self.kafka_advertised.filter(|address| !address.is_empty()),
             kafka_outside_addr: self.kafka_outside_port.map(|port| (self.http_host, port)),
-            kafka_outside_advertised: self.kafka_outside_advertised.filter(|address| !address.is_empty()),
-            peer_addr: (self.election_host, port_of(5000, self.election_port, "ELECTION_PORT")?),
-            api_base: self.api_base.map(|url| trimmed(&url)).or_else(|| std::env::var("SELF_API_BASE").ok()),
+            kafka_outside_advertised: self
+                .kafka_outside_advertised
+                .filter(|address| !address.is_empty()),
+            peer_addr: (
+                self.election_host,
+                port_of(5000, self.election_port, "ELECTION_PORT")?,
+            ),
+            api_base: self
+                .api_base
+                .map(|url| trimmed(&url))
+                .or_else(|| std::env::var("SELF_API_BASE").ok()),
             peer_base: self.peer_base.map(|url| trimmed(&url)),
             peers: peers(&self.peers, &self.api_peers)?,
             discovery_url: Some(trimmed(&discovery_url)).filter(|url| !url.is_empty()),
@@ -352,7 +412,9 @@ impl Args {
             group_expiry_ms: self.group_expiry,
             metrics_partitions_max: self.metrics_max_partitions.unwrap_or(usize::MAX),
             secret,
-            tls_dir: self.tls_dir.filter(|directory| !directory.as_os_str().is_empty()),
+            tls_dir: self
+                .tls_dir
+                .filter(|directory| !directory.as_os_str().is_empty()),
             tls_only: self.tls_only,
             zone: zone(self.zone, self.zone_file)?,
             node: self.node.filter(|node| !node.is_empty()),
@@ -367,14 +429,17 @@ impl Args {
 
 fn zone(given: Option<String>, file: Option<PathBuf>) -> anyhow::Result<Option<String>> {
     let given = given.filter(|zone| !zone.is_empty());
-    let Some(file) = file.filter(|_| given.is_none()) else { return Ok(given) };
+    let Some(file) = file.filter(|_| given.is_none()) else {
+        return Ok(given);
+    };
     let text = std::fs::read_to_string(&file)
         .with_context(|| format!("read PUBSUB_ZONE_FILE {}", file.display()))?;
     Ok(Some(text.trim().to_owned()).filter(|zone| !zone.is_empty()))
 }
 
 fn duration_ms(text: &str) -> Result<u64, &'static str> {
-    pubsub_core::amount::milliseconds(text).ok_or("use a duration above zero with a unit, such as 12h or 30d")
+    pubsub_core::amount::milliseconds(text)
+        .ok_or("use a duration above zero with a unit, such as 12h or 30d")
 }
 
 impl Config {
@@ -393,12 +458,19 @@ impl Config {
 
 /// Returns the delay as given, or its default. A cluster on loopback is for development, where a fast start matters more.
 fn bootstrap_delay_ms(given: Option<u64>, peer_host: IpAddr) -> u64 {
-    given.unwrap_or(if peer_host.is_loopback() { 0 } else { BOOTSTRAP_DELAY_MS })
+    given.unwrap_or(if peer_host.is_loopback() {
+        0
+    } else {
+        BOOTSTRAP_DELAY_MS
+    })
 }
 
 /// Returns the id as given, or as it follows from the pod's name. Ordinals begin at zero, ids at one.
 fn broker_id(given: Option<u32>, name: Option<&str>) -> anyhow::Result<u32> {
-    let ordinal = |name: &str| name.rsplit_once('-').and_then(|(_, digits)| digits.parse::<u32>().ok());
+    let ordinal = |name: &str| {
+        name.rsplit_once('-')
+            .and_then(|(_, digits)| digits.parse::<u32>().ok())
+    };
     let named = match name.filter(|name| !name.is_empty()) {
         Some(name) => {
             let ordinal = ordinal(name).with_context(|| {
@@ -426,12 +498,23 @@ fn trimmed(url: &str) -> String {
 
 fn peers(peer_bases: &str, api_bases: &str) -> anyhow::Result<BTreeMap<BrokerId, Endpoint>> {
     let mut all: BTreeMap<BrokerId, Endpoint> = BTreeMap::new();
-    let empty = || Endpoint { api_base: String::new(), peer_base: String::new() };
-    for entry in peer_bases.split(',').map(str::trim).filter(|entry| !entry.is_empty()) {
-        let (id, url) =
-            entry.split_once('=').with_context(|| format!("BROKER_PEERS: {entry:?} is not id=url"))?;
-        let id =
-            BrokerId(id.trim().parse().with_context(|| format!("BROKER_PEERS: {id:?} is not a broker id"))?);
+    let empty = || Endpoint {
+        api_base: String::new(),
+        peer_base: String::new(),
+    };
+    for entry in peer_bases
+        .split(',')
+        .map(str::trim)
+        .filter(|entry| !entry.is_empty())
+    {
+        let (id, url) = entry
+            .split_once('=')
+            .with_context(|| format!("BROKER_PEERS: {entry:?} is not id=url"))?;
+        let id = BrokerId(
+            id.trim()
+                .parse()
+                .with_context(|| format!("BROKER_PEERS: {id:?} is not a broker id"))?,
+        );
         all.entry(id).or_insert_with(empty).peer_base = trimmed(url);
     }
     let listed: BTreeMap<u32, String> = serde_json::from_str(api_bases)
@@ -461,37 +544,74 @@ mod tests {
     #[test]
     fn the_id_follows_from_the_name_of_a_pod() {
         for (name, id) in [("pubsub-broker-0", 1), ("a-2-11", 12)] {
-            assert_eq!(parse(&["--broker-name", name]).unwrap().broker_id, BrokerId(id), "{name}");
+            assert_eq!(
+                parse(&["--broker-name", name]).unwrap().broker_id,
+                BrokerId(id),
+                "{name}"
+            );
         }
         assert_eq!(broker_id(None, Some("x-999999")).unwrap(), 1_000_000);
         assert_eq!(parse(&[]).unwrap().broker_id, BrokerId(1));
-        assert_eq!(parse(&["--broker-name", ""]).unwrap().broker_id, BrokerId(1));
+        assert_eq!(
+            parse(&["--broker-name", ""]).unwrap().broker_id,
+            BrokerId(1)
+        );
     }
 
     #[test]
     fn a_name_without_a_number_and_an_id_that_contradicts_it_are_refused() {
-        for name in ["broker", "broker-", "broker-x", "broker0", "x-1000000", "x-4294967295", "x-4294967296"]
-        {
+        for name in [
+            "broker",
+            "broker-",
+            "broker-x",
+            "broker0",
+            "x-1000000",
+            "x-4294967295",
+            "x-4294967296",
+        ] {
             assert!(broker_id(None, Some(name)).is_err(), "{name}");
         }
         assert!(parse(&["--broker-name", "b-2", "--broker-id", "3"]).is_ok());
-        let refused = parse(&["--broker-name", "b-2", "--broker-id", "2"]).unwrap_err().to_string();
-        assert!(refused.contains("BROKER_ID is 2, but BROKER_NAME makes it 3"), "{refused}");
+        let refused = parse(&["--broker-name", "b-2", "--broker-id", "2"])
+            .unwrap_err()
+            .to_string();
+        assert!(
+            refused.contains("BROKER_ID is 2, but BROKER_NAME makes it 3"),
+            "{refused}"
+        );
     }
 
     #[test]
     fn a_peer_listener_beyond_loopback_needs_a_secret() {
-        let refused = parse(&["--election-host", "0.0.0.0"]).unwrap_err().to_string();
+        let refused = parse(&["--election-host", "0.0.0.0"])
+            .unwrap_err()
+            .to_string();
         assert!(refused.contains("PUBSUB_CLUSTER_SECRET"), "{refused}");
-        assert!(parse(&["--election-host", "0.0.0.0", "--cluster-secret", "0123456789abcdef"]).is_ok());
+        assert!(
+            parse(&[
+                "--election-host",
+                "0.0.0.0",
+                "--cluster-secret",
+                "0123456789abcdef"
+            ])
+            .is_ok()
+        );
     }
 
     #[test]
     fn configured_peers_of_both_kinds_are_merged_by_id() {
-        let config =
-            parse(&["--peers", "2=http://h:5002/", "--api-peers", r#"{"2":"http://h:8082"}"#]).unwrap();
+        let config = parse(&[
+            "--peers",
+            "2=http://h:5002/",
+            "--api-peers",
+            r#"{"2":"http://h:8082"}"#,
+        ])
+        .unwrap();
         let peer = &config.peers[&BrokerId(2)];
-        assert_eq!((peer.peer_base.as_str(), peer.api_base.as_str()), ("http://h:5002", "http://h:8082"));
+        assert_eq!(
+            (peer.peer_base.as_str(), peer.api_base.as_str()),
+            ("http://h:5002", "http://h:8082")
+        );
         assert!(parse(&["--peers", "http://h:5002"]).is_err());
     }
 }

@@ -79,15 +79,23 @@ impl tower::Service<http::Request<Incoming>> for Api {
     fn call(&mut self, request: http::Request<Incoming>) -> Self::Future {
         let mut request = request.map(Body::new);
         dots::unescape(request.uri_mut());
-        let Some(topic) = self.0.publishing.as_ref().and_then(|_| published_to(&request)) else {
+        let Some(topic) = self
+            .0
+            .publishing
+            .as_ref()
+            .and_then(|_| published_to(&request))
+        else {
             return Box::pin(self.0.routes.clone().oneshot(request));
         };
         let api = Arc::clone(&self.0);
         Box::pin(async move {
             let (app, stamp) = api.publishing.as_ref().expect("checked above");
             let publish = async |request| {
-                let answer =
-                    publish::publish(State(app.clone()), Segments(topic), Call::of(request, &app.memory));
+                let answer = publish::publish(
+                    State(app.clone()),
+                    Segments(topic),
+                    Call::of(request, &app.memory),
+                );
                 AssertUnwindSafe(answer)
                     .catch_unwind()
                     .await
@@ -118,9 +126,15 @@ async fn answer_broker(
     body: Bytes,
 ) -> (AnswerHead, Bytes) {
     let answer = match tunnel::request(from, head, body) {
-        Some(request) => routes.oneshot(request).await.unwrap_or_else(|never| match never {}),
-        None => ServiceError::new(ErrorCode::Internal, "another broker forwarded a malformed request")
-            .into_response(),
+        Some(request) => routes
+            .oneshot(request)
+            .await
+            .unwrap_or_else(|never| match never {}),
+        None => ServiceError::new(
+            ErrorCode::Internal,
+            "another broker forwarded a malformed request",
+        )
+        .into_response(),
     };
     tunnel::written(answer).await
 }
@@ -132,7 +146,8 @@ fn published_to(request: &Request) -> Option<String> {
     let path = request.uri().path();
     let path = path.strip_prefix("/v1").unwrap_or(path);
     let topic = path.strip_prefix("/topics/")?.strip_suffix("/publish")?;
-    let plain = *request.method() == Method::POST && !request.headers().contains_key(header::ORIGIN);
+    let plain =
+        *request.method() == Method::POST && !request.headers().contains_key(header::ORIGIN);
     (plain && !topic.is_empty() && !topic.contains(['/', '%'])).then(|| topic.to_owned())
 }
 
@@ -141,15 +156,37 @@ pub(crate) fn api(service: Service, origins: Origins) -> Api {
     let (cluster, access) = (service.cluster_id(), service.access().clone());
     let app = App::new(service.clone());
     let routes = Router::from(openapi::all_routes());
-    let routes = ui::routes().merge(routes.clone()).nest("/v1", routes).with_state(app.clone());
-    let stamp = Stamp::new(app.id, cluster, app.requests.clone(), Some(access), app.memory.clone());
-    let stamp = Stamp { service: Some(service), ..stamp };
+    let routes = ui::routes()
+        .merge(routes.clone())
+        .nest("/v1", routes)
+        .with_state(app.clone());
+    let stamp = Stamp::new(
+        app.id,
+        cluster,
+        app.requests.clone(),
+        Some(access),
+        app.memory.clone(),
+    );
+    let stamp = Stamp {
+        service: Some(service),
+        ..stamp
+    };
     // With named origins, each answer tells browsers of them.
-    let publishing = origins.named.is_empty().then(|| (app.clone(), stamp.clone()));
+    let publishing = origins
+        .named
+        .is_empty()
+        .then(|| (app.clone(), stamp.clone()));
     // The probe port exists for scrapers that have no token.
     let scraper = Extension(Context::new(Principal::System, "probe", None));
-    let probes = probes().with_state(app).layer(scraper).fallback(error::no_route);
-    Api(Arc::new(Routers { publishing, routes: wrap(routes, stamp, origins), probes }))
+    let probes = probes()
+        .with_state(app)
+        .layer(scraper)
+        .fallback(error::no_route);
+    Api(Arc::new(Routers {
+        publishing,
+        routes: wrap(routes, stamp, origins),
+        probes,
+    }))
 }
 
 fn probes() -> Router<App> {
@@ -166,9 +203,16 @@ fn wrap(routes: Router, stamp: Stamp, origins: Origins) -> Router {
         .method_not_allowed_fallback(error::no_method)
         .layer(CatchPanicLayer::custom(error::panicked));
     let cors = (!origins.named.is_empty()).then(|| cors(&origins.named));
-    let router = if let Some(cors) = cors { router.layer(cors) } else { router };
+    let router = if let Some(cors) = cors {
+        router.layer(cors)
+    } else {
+        router
+    };
     // Outside of CORS, which would answer for the named origins alone what browsers ask for pages of other brokers.
-    let router = router.layer(from_fn_with_state(Arc::new(origins), origin::refuse_foreign));
+    let router = router.layer(from_fn_with_state(
+        Arc::new(origins),
+        origin::refuse_foreign,
+    ));
     router.layer(from_fn_with_state(stamp, stamp_answer))
 }
 
@@ -176,7 +220,11 @@ fn cors(origins: &[String]) -> CorsLayer {
     let origin = if origins.iter().any(|origin| origin == "*") {
         AllowOrigin::from(Any)
     } else {
-        AllowOrigin::list(origins.iter().filter_map(|origin| HeaderValue::from_str(origin).ok()))
+        AllowOrigin::list(
+            origins
+                .iter()
+                .filter_map(|origin| HeaderValue::from_str(origin).ok()),
+        )
     };
     let shown = [
         "retry-after",
@@ -218,7 +266,10 @@ struct RequestIds {
 
 impl RequestIds {
     fn new() -> Self {
-        Self { process: rand::random(), next: AtomicU64::new(0) }
+        Self {
+            process: rand::random(),
+            next: AtomicU64::new(0),
+        }
     }
 
     fn make(&self) -> HeaderValue {
@@ -231,7 +282,11 @@ impl RequestIds {
 async fn stamp_answer(State(stamp): State<Stamp>, request: Request, next: Next) -> Response {
     let route = request.extensions().get::<MatchedPath>().cloned();
     stamp
-        .answer(request, route.as_ref().map(MatchedPath::as_str), async |request| next.run(request).await)
+        .answer(
+            request,
+            route.as_ref().map(MatchedPath::as_str),
+            async |request| next.run(request).await,
+        )
         .await
 }
 
@@ -262,14 +317,27 @@ impl Stamp {
             Some(access) => Context::new(access.who(access::token(headers), via), "http", via),
             None => Context::new(Principal::Anybody, "http", via),
         };
-        let topic = || headers.get(TOPIC_ID_HEADER)?.to_str().ok()?.parse().ok().map(TopicId);
+        let topic = || {
+            headers
+                .get(TOPIC_ID_HEADER)?
+                .to_str()
+                .ok()?
+                .parse()
+                .ok()
+                .map(TopicId)
+        };
         let routing = if headers.contains_key(FORWARDED_HEADER) {
             Routing::Forwarded(topic())
         } else {
             Routing::Anywhere
         };
         let connection = request.extensions().get().cloned();
-        Context { routing, connection, request_id: id.to_str().ok().map(str::to_owned), ..cx }
+        Context {
+            routing,
+            connection,
+            request_id: id.to_str().ok().map(str::to_owned),
+            ..cx
+        }
     }
 
     /// Checks, counts and marks what `answer` does.
@@ -280,9 +348,15 @@ impl Stamp {
         answer: impl AsyncFnOnce(Request) -> Response,
     ) -> Response {
         let started = Instant::now();
-        let given = request.headers().get(REQUEST_ID_HEADER).filter(|id| is_request_id(id)).cloned();
+        let given = request
+            .headers()
+            .get(REQUEST_ID_HEADER)
+            .filter(|id| is_request_id(id))
+            .cloned();
         let mut id = given.unwrap_or_else(|| self.ids.make());
-        request.headers_mut().insert(HeaderName::from_static(REQUEST_ID_HEADER), id.clone());
+        request
+            .headers_mut()
+            .insert(HeaderName::from_static(REQUEST_ID_HEADER), id.clone());
         let (method, version) = (request.method().clone(), request.version());
         let mut cx = self.context(&request, &id);
         if cx.principal.awaits_key() {
@@ -290,14 +364,19 @@ impl Stamp {
             cx = self.context(&request, &id);
         }
         let cluster = *self.cluster.borrow();
-        let allowed =
-            cluster_id::check(request.headers(), cluster).and_then(|()| access::check(&cx, &request, route));
-        let over_quota = self.service.as_ref().filter(|_| allowed.is_ok()).and_then(|service| {
-            quotas::screen(service, &cx, route, || access::writes_to(&request, route)).err()
-        });
+        let allowed = cluster_id::check(request.headers(), cluster)
+            .and_then(|()| access::check(&cx, &request, route));
+        let over_quota = self
+            .service
+            .as_ref()
+            .filter(|_| allowed.is_ok())
+            .and_then(|service| {
+                quotas::screen(service, &cx, route, || access::writes_to(&request, route)).err()
+            });
         let connection = cx.connection.clone();
         request.extensions_mut().insert(cx);
-        let mut response = match allowed.and_then(|()| openapi::parameters::check(&request, route)) {
+        let mut response = match allowed.and_then(|()| openapi::parameters::check(&request, route))
+        {
             Ok(()) => match over_quota {
                 None => answer(request).await,
                 Some(refusal) => Box::pin(refusal.respond(request)).await,
@@ -305,12 +384,19 @@ impl Stamp {
             Err(refused) => refused.into_response(),
         };
         if let (Some(length), Some(connection)) = (unleased_bytes(&response), &connection) {
-            response = Box::pin(lease_late(&self.memory, connection, &method, (response, length))).await;
+            response = Box::pin(lease_late(
+                &self.memory,
+                connection,
+                &method,
+                (response, length),
+            ))
+            .await;
         }
         if let Some(connection) = &connection {
             self.close_if_unusable(connection, version, &mut response);
         }
-        self.requests.note(&method, route, response.status(), started.elapsed());
+        self.requests
+            .note(&method, route, response.status(), started.elapsed());
         if response.status().is_server_error() {
             let status = response.status().as_u16();
             tracing::debug!(request_id = ?id, %method, route, status, "request was not served");
@@ -324,20 +410,29 @@ impl Stamp {
             cluster_id::add(headers, cluster);
         }
         // A passed-on answer names the broker that made it.
-        headers.entry(HeaderName::from_static(BROKER_HEADER)).or_insert_with(|| self.broker.clone());
+        headers
+            .entry(HeaderName::from_static(BROKER_HEADER))
+            .or_insert_with(|| self.broker.clone());
         response
     }
 
     /// Closes a connection on which a retry would fail too, so that a load balancer can choose another broker.
-    fn close_if_unusable(&self, connection: &Connection, version: Version, response: &mut Response) {
-        let is_cut_off =
-            response.status().is_server_error() && self.service.as_ref().is_some_and(Service::is_detached);
+    fn close_if_unusable(
+        &self,
+        connection: &Connection,
+        version: Version,
+        response: &mut Response,
+    ) {
+        let is_cut_off = response.status().is_server_error()
+            && self.service.as_ref().is_some_and(Service::is_detached);
         if is_cut_off || connection.is_over_limit() {
             connection.drain();
         }
 
         if version < Version::HTTP_2 && connection.is_draining() {
-            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+            response
+                .headers_mut()
+                .insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
     }
 }
@@ -364,31 +459,62 @@ mod tests {
         }
         let memory = Memory::new(Default::default());
         let routes = || {
-            Router::new().route("/panics", get(panics)).route("/body", post(takes)).with_state(memory.clone())
+            Router::new()
+                .route("/panics", get(panics))
+                .route("/body", post(takes))
+                .with_state(memory.clone())
         };
-        let origins = Origins { named: vec!["http://page".into()], ..Origins::default() };
-        let stamp = Stamp::new(BrokerId(7), watch::channel(None).1, Requests::new(), None, memory.clone());
-        wrap(Router::new().merge(routes()).nest("/v1", routes()), stamp, origins)
+        let origins = Origins {
+            named: vec!["http://page".into()],
+            ..Origins::default()
+        };
+        let stamp = Stamp::new(
+            BrokerId(7),
+            watch::channel(None).1,
+            Requests::new(),
+            None,
+            memory.clone(),
+        );
+        wrap(
+            Router::new().merge(routes()).nest("/v1", routes()),
+            stamp,
+            origins,
+        )
     }
 
-    async fn answer(request: http::Request<Body>) -> (StatusCode, http::HeaderMap, serde_json::Value) {
+    async fn answer(
+        request: http::Request<Body>,
+    ) -> (StatusCode, http::HeaderMap, serde_json::Value) {
         let response = wrapped().oneshot(request).await.unwrap();
         let (head, body) = response.into_parts();
         let bytes = body.collect().await.unwrap().to_bytes();
-        (head.status, head.headers, serde_json::from_slice(&bytes).unwrap_or_default())
+        (
+            head.status,
+            head.headers,
+            serde_json::from_slice(&bytes).unwrap_or_default(),
+        )
     }
 
     fn request(method: Method, path: &str) -> http::Request<Body> {
-        http::Request::builder().method(method).uri(path).body(Body::empty()).unwrap()
+        http::Request::builder()
+            .method(method)
+            .uri(path)
+            .body(Body::empty())
+            .unwrap()
     }
 
     #[tokio::test]
     async fn unknown_routes_and_methods_are_problems_under_both_prefixes() {
         for prefix in ["", "/v1"] {
-            let (status, headers, body) = answer(request(Method::GET, &format!("{prefix}/nowhere"))).await;
-            assert_eq!((status, body["code"].as_str()), (StatusCode::NOT_FOUND, Some("ROUTE_NOT_FOUND")));
+            let (status, headers, body) =
+                answer(request(Method::GET, &format!("{prefix}/nowhere"))).await;
+            assert_eq!(
+                (status, body["code"].as_str()),
+                (StatusCode::NOT_FOUND, Some("ROUTE_NOT_FOUND"))
+            );
             assert_eq!(headers[BROKER_HEADER], "7");
-            let (status, headers, body) = answer(request(Method::GET, &format!("{prefix}/body"))).await;
+            let (status, headers, body) =
+                answer(request(Method::GET, &format!("{prefix}/body"))).await;
             assert_eq!(
                 (status, body["code"].as_str()),
                 (StatusCode::METHOD_NOT_ALLOWED, Some("METHOD_NOT_ALLOWED"))
@@ -400,27 +526,38 @@ mod tests {
     #[tokio::test]
     async fn a_panic_is_answered_as_a_problem() {
         let (status, headers, body) = answer(request(Method::GET, "/v1/panics")).await;
-        assert_eq!((status, body["code"].as_str()), (StatusCode::INTERNAL_SERVER_ERROR, Some("INTERNAL")));
+        assert_eq!(
+            (status, body["code"].as_str()),
+            (StatusCode::INTERNAL_SERVER_ERROR, Some("INTERNAL"))
+        );
         assert_eq!(headers[BROKER_HEADER], "7");
     }
 
     #[tokio::test]
     async fn a_request_id_is_taken_if_it_is_plain_and_made_if_not() {
         let mut given = request(Method::GET, "/panics");
-        given.headers_mut().insert(REQUEST_ID_HEADER, HeaderValue::from_static("abc-1"));
+        given
+            .headers_mut()
+            .insert(REQUEST_ID_HEADER, HeaderValue::from_static("abc-1"));
         assert_eq!(answer(given).await.1[REQUEST_ID_HEADER], "abc-1");
         let mut odd = request(Method::GET, "/panics");
-        odd.headers_mut().insert(REQUEST_ID_HEADER, HeaderValue::from_static("a b"));
+        odd.headers_mut()
+            .insert(REQUEST_ID_HEADER, HeaderValue::from_static("a b"));
         assert_eq!(answer(odd).await.1[REQUEST_ID_HEADER].len(), 32);
     }
 
     #[tokio::test]
     async fn a_body_past_the_limit_is_a_problem_and_not_a_cut_connection() {
         let big = vec![0_u8; pubsub_core::limits::BODY_BYTES_MAX + 1];
-        let told =
-            http::Request::builder().method(Method::POST).uri("/body").body(Body::from(big.clone())).unwrap();
+        let told = http::Request::builder()
+            .method(Method::POST)
+            .uri("/body")
+            .body(Body::from(big.clone()))
+            .unwrap();
         let stream = futures::stream::iter(
-            big.chunks(1 << 20).map(|chunk| Ok::<_, std::io::Error>(chunk.to_vec())).collect::<Vec<_>>(),
+            big.chunks(1 << 20)
+                .map(|chunk| Ok::<_, std::io::Error>(chunk.to_vec()))
+                .collect::<Vec<_>>(),
         );
         let streamed = http::Request::builder()
             .method(Method::POST)
@@ -439,25 +576,41 @@ mod tests {
     #[tokio::test]
     async fn pages_of_a_named_origin_may_read_and_send_what_they_like() {
         let mut asked = request(Method::OPTIONS, "/body");
-        asked.headers_mut().insert(header::ORIGIN, HeaderValue::from_static("http://page"));
-        asked.headers_mut().insert("access-control-request-method", HeaderValue::from_static("POST"));
+        asked
+            .headers_mut()
+            .insert(header::ORIGIN, HeaderValue::from_static("http://page"));
+        asked.headers_mut().insert(
+            "access-control-request-method",
+            HeaderValue::from_static("POST"),
+        );
         let (_, headers, _) = answer(asked).await;
         assert_eq!(headers[header::ACCESS_CONTROL_ALLOW_ORIGIN], "http://page");
-        assert_eq!(headers[header::ACCESS_CONTROL_ALLOW_HEADERS], "*,authorization");
+        assert_eq!(
+            headers[header::ACCESS_CONTROL_ALLOW_HEADERS],
+            "*,authorization"
+        );
     }
 
     #[tokio::test]
     async fn a_page_from_elsewhere_is_told_what_would_let_it_in() {
         for (origin, status) in [("http://page", 200_u16), ("http://evil.example", 403)] {
             let mut sent = request(Method::POST, "/body");
-            sent.headers_mut().insert(header::ORIGIN, HeaderValue::from_static(origin));
+            sent.headers_mut()
+                .insert(header::ORIGIN, HeaderValue::from_static(origin));
             // Neither does the mark of requests between brokers help.
-            sent.headers_mut().insert(FORWARDED_HEADER, HeaderValue::from_static("1"));
+            sent.headers_mut()
+                .insert(FORWARDED_HEADER, HeaderValue::from_static("1"));
             let (answered, headers, body) = answer(sent).await;
             assert_eq!(answered, status, "{origin}: {body}");
             if status == 403 {
                 assert_eq!(body["code"], "FOREIGN_ORIGIN");
-                assert!(body["detail"].as_str().unwrap().contains("PUBSUB_CORS_ORIGINS"), "{body}");
+                assert!(
+                    body["detail"]
+                        .as_str()
+                        .unwrap()
+                        .contains("PUBSUB_CORS_ORIGINS"),
+                    "{body}"
+                );
                 assert!(!headers.contains_key(header::ACCESS_CONTROL_ALLOW_ORIGIN));
             }
         }

@@ -71,18 +71,28 @@ pub(crate) struct Kafka {
 
 impl Kafka {
     pub(crate) fn new(service: Service, auto_creates_topics: bool) -> Self {
-        Self { service, started: Instant::now(), outside: None, auto_creates_topics }
+        Self {
+            service,
+            started: Instant::now(),
+            outside: None,
+            auto_creates_topics,
+        }
     }
 
     /// Returns the listener for clients that reach only the address of `node`.
     pub(crate) fn behind_one_address(self, node: Node) -> Self {
-        Self { outside: Some(node), ..self }
+        Self {
+            outside: Some(node),
+            ..self
+        }
     }
 
     /// Waits until tokens can be checked, and returns whether they can. Clients give up after an authentication or
     /// authorization error, but reconnect after a closed connection.
     async fn can_check_tokens(&self) -> bool {
-        tokio::time::timeout(START_WAIT, self.service.await_grants()).await.is_ok()
+        tokio::time::timeout(START_WAIT, self.service.await_grants())
+            .await
+            .is_ok()
     }
 
     /// Accepts until cancelled.
@@ -99,7 +109,8 @@ impl Kafka {
         self.service.reaches(LARGE_KAFKA_LEVEL);
 
         let mut admission = Admission::new(Port::Kafka);
-        while let Some((stream, from, admitted)) = accept(&listener, &mut admission, &cancel).await {
+        while let Some((stream, from, admitted)) = accept(&listener, &mut admission, &cancel).await
+        {
             let (kafka, encryption, cancel) = (self.clone(), encryption.clone(), cancel.clone());
             tokio::spawn(cancel.run_until_cancelled_owned(async move {
                 let Some((stream, via)) = greet(stream, from, &encryption).await else { return };
@@ -175,9 +186,15 @@ struct Conversation {
 impl Conversation {
     async fn run(kafka: Kafka, via: Via, stream: Socket, connection: &Connection) {
         let principal = kafka.service.access().who(None, Some(via));
-        let cx =
-            Context { connection: Some(connection.clone()), ..Context::new(principal, "kafka", Some(via)) };
-        let login_deadline = kafka.service.access().requires_token().then(sasl::login_deadline);
+        let cx = Context {
+            connection: Some(connection.clone()),
+            ..Context::new(principal, "kafka", Some(via))
+        };
+        let login_deadline = kafka
+            .service
+            .access()
+            .requires_token()
+            .then(sasl::login_deadline);
         let mut conversation = Self {
             kafka,
             cx,
@@ -190,8 +207,11 @@ impl Conversation {
             member: Arc::default(),
         };
         match conversation.converse(stream, connection).await {
-            Ok(()) | Err(Ended::CutOff | Ended::Broken(_) | Ended::Frame(FrameError::Broken(_))) => {}
-            Err(why) => tracing::info!(from = %via.from, "a connection to the Kafka port was closed: {why}"),
+            Ok(())
+            | Err(Ended::CutOff | Ended::Broken(_) | Ended::Frame(FrameError::Broken(_))) => {}
+            Err(why) => {
+                tracing::info!(from = %via.from, "a connection to the Kafka port was closed: {why}")
+            }
         }
     }
 
@@ -253,7 +273,10 @@ impl Conversation {
         reply: Reply,
         request: RequestLease,
     ) -> impl Future<Output = Option<Pieces>> + Send + use<> {
-        let (memory, connection) = (self.kafka.service.memory.clone(), self.cx.connection.clone());
+        let (memory, connection) = (
+            self.kafka.service.memory.clone(),
+            self.cx.connection.clone(),
+        );
         async move {
             let _request = request;
             let response = match reply {
@@ -274,8 +297,12 @@ impl Conversation {
         }
         let (head, mut request) = match Head::read(frame) {
             Err(HeadError::NewerVersions { correlation }) => {
-                let refuse = |to: &mut Writer| answers::api_versions(to, 0, Code::UnsupportedVersion, false);
-                return Ok(Either::Left(now(Writer::answer(correlation, false, false), refuse)));
+                let refuse =
+                    |to: &mut Writer| answers::api_versions(to, 0, Code::UnsupportedVersion, false);
+                return Ok(Either::Left(now(
+                    Writer::answer(correlation, false, false),
+                    refuse,
+                )));
             }
             read => read?,
         };
@@ -283,18 +310,24 @@ impl Conversation {
         if self.client != head.client {
             head.client.clone_into(&mut self.client);
         }
-        let to =
-            Writer::answer(head.correlation, head.flexible && head.api != Api::ApiVersions, head.flexible);
+        let to = Writer::answer(
+            head.correlation,
+            head.flexible && head.api != Api::ApiVersions,
+            head.flexible,
+        );
         let request = &mut request;
         let answer = match head.api {
-            Api::ApiVersions => {
-                now(to, |to| answers::api_versions(to, v, Code::None, self.kafka.service.has_transactions()))
-            }
+            Api::ApiVersions => now(to, |to| {
+                answers::api_versions(to, v, Code::None, self.kafka.service.has_transactions())
+            }),
             Api::SaslHandshake => self.handshake(requests::sasl_handshake(request)?, to, v),
             Api::SaslAuthenticate => self.authenticate(requests::sasl_token(request)?, to, v)?,
             _ if self.cx.is_authenticated().is_err() => return Err(Ended::Unknown),
             Api::Metadata => self.metadata(request, to, v).await?,
-            Api::FindCoordinator | Api::JoinGroup | Api::Heartbeat | Api::ConsumerGroupHeartbeat
+            Api::FindCoordinator
+            | Api::JoinGroup
+            | Api::Heartbeat
+            | Api::ConsumerGroupHeartbeat
                 if self.kafka.service.has_lost_coordinators() =>
             {
                 return Err(Ended::CutOff);
@@ -364,9 +397,14 @@ fn topic_code(error: &ServiceError) -> Code {
 type Topics<'a, T> = Vec<(&'a str, Vec<(i32, T)>)>;
 
 /// Answers each partition of each topic by itself.
-fn each<T, A>(topics: Topics<'_, T>, mut answer: impl FnMut(&str, i32, T) -> A) -> Vec<answers::OfTopic<A>> {
+fn each<T, A>(
+    topics: Topics<'_, T>,
+    mut answer: impl FnMut(&str, i32, T) -> A,
+) -> Vec<answers::OfTopic<A>> {
     let answered = topics.into_iter().map(|(name, partitions)| {
-        let partitions = partitions.into_iter().map(|(index, asked)| (index, answer(name, index, asked)));
+        let partitions = partitions
+            .into_iter()
+            .map(|(index, asked)| (index, answer(name, index, asked)));
         (name.to_owned(), partitions.collect())
     });
     answered.collect()

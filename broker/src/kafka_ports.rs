@@ -24,7 +24,11 @@ impl Ports {
     /// # Errors
     /// A port in use, or an address that is none.
     pub(crate) fn bind(config: &Config, api_base: &str) -> anyhow::Result<Self> {
-        let each = match config.kafka_addr.map(|address| bind(address, "PUBSUB_KAFKA_PORT")).transpose() {
+        let each = match config
+            .kafka_addr
+            .map(|address| bind(address, "PUBSUB_KAFKA_PORT"))
+            .transpose()
+        {
             Err(error) if config.kafka_if_free => {
                 tracing::warn!("Kafka clients are not served: {error:#}");
                 None
@@ -34,9 +38,19 @@ impl Ports {
         let each = match each {
             Some(listener) => {
                 let port = listener.local_addr()?.port();
-                let host = api_base.parse().ok().and_then(|base: Uri| base.host().map(str::to_owned));
-                let host = host.context("BROKER_API_BASE has no host: set PUBSUB_KAFKA_ADVERTISED")?;
-                Some((listener, config.kafka_advertised.clone().unwrap_or_else(|| format!("{host}:{port}"))))
+                let host = api_base
+                    .parse()
+                    .ok()
+                    .and_then(|base: Uri| base.host().map(str::to_owned));
+                let host =
+                    host.context("BROKER_API_BASE has no host: set PUBSUB_KAFKA_ADVERTISED")?;
+                Some((
+                    listener,
+                    config
+                        .kafka_advertised
+                        .clone()
+                        .unwrap_or_else(|| format!("{host}:{port}")),
+                ))
             }
             None => None,
         };
@@ -45,7 +59,10 @@ impl Ports {
                 let listener = bind(address, "PUBSUB_KAFKA_OUTSIDE_PORT")?;
                 // Where `kubectl port-forward` has it; every certificate that the chart makes is valid for this name.
                 let here = format!("localhost:{}", listener.local_addr()?.port());
-                Some((listener, outside::node(config.kafka_outside_advertised.as_deref().unwrap_or(&here))?))
+                Some((
+                    listener,
+                    outside::node(config.kafka_outside_advertised.as_deref().unwrap_or(&here))?,
+                ))
             }
             None => None,
         };
@@ -65,9 +82,15 @@ impl Ports {
             tasks.spawn("kafka", |cancel| kafka.serve(listener, encryption, cancel));
         }
         if let Some((listener, node)) = self.outside {
-            tracing::info!(host = node.host, port = node.port, "listening for external Kafka clients");
+            tracing::info!(
+                host = node.host,
+                port = node.port,
+                "listening for external Kafka clients"
+            );
             let (kafka, encryption) = (kafka.clone().behind_one_address(node), encryption.clone());
-            tasks.spawn("kafka outside", |cancel| kafka.serve(listener, encryption, cancel));
+            tasks.spawn("kafka outside", |cancel| {
+                kafka.serve(listener, encryption, cancel)
+            });
         }
     }
 }

@@ -63,12 +63,18 @@ pub fn cli_main(args: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
     let args = Args::parse_from(args);
     let log = tracing_subscriber::EnvFilter::try_new(&args.log).context("PUBSUB_LOG")?;
     let colours = std::io::stderr().is_terminal();
-    tracing_subscriber::fmt().with_env_filter(log).with_writer(std::io::stderr).with_ansi(colours).init();
+    tracing_subscriber::fmt()
+        .with_env_filter(log)
+        .with_writer(std::io::stderr)
+        .with_ansi(colours)
+        .init();
     let stop_on_stdin_eof = args.stop_on_stdin_eof;
     let config = args.into_config()?;
     net::descriptors::raise_limit();
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().enable_all().thread_name("pubsub-broker").build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .thread_name("pubsub-broker")
+        .build()?;
     let ended = runtime.block_on(async {
         let running = start(config).await?;
         let signal = shutdown::signal(stop_on_stdin_eof);
@@ -135,7 +141,9 @@ impl Shared {
             );
         }
         let (secret, names) = (config.secret.clone().map(Arc::new), Names::default());
-        let tls = secret.as_deref().map(|secret| PeerTls::new(secret, config.tls_only));
+        let tls = secret
+            .as_deref()
+            .map(|secret| PeerTls::new(secret, config.tls_only));
         Self {
             me: config.broker_id,
             run_id: RunId(uuid::Uuid::new_v4()),
@@ -213,7 +221,13 @@ impl Shared {
     fn leave(&self, control: &ControlHandle, stopping: &CancellationToken) -> Leave {
         // For the control thread, as above.
         let peers = PeerClient::remembering(self.secret.clone(), self.tls.clone(), &self.names);
-        Leave::new(self.me, control, self.endpoints.clone(), peers, stopping.clone())
+        Leave::new(
+            self.me,
+            control,
+            self.endpoints.clone(),
+            peers,
+            stopping.clone(),
+        )
     }
 
     /// Starts the tasks that register with discovery, and that notice when this broker is cut off.
@@ -225,8 +239,9 @@ impl Shared {
         url: Option<String>,
         me: DiscoveryEndpoint,
     ) {
-        tasks
-            .spawn("contact", |cancel| contact::run(broker.clone(), url.clone(), self.timeout_scale, cancel));
+        tasks.spawn("contact", |cancel| {
+            contact::run(broker.clone(), url.clone(), self.timeout_scale, cancel)
+        });
         if let Some(url) = url {
             tasks.spawn("discovery", |cancel| {
                 discovery::register(handle, self.peers.clone(), url, me, cancel)
@@ -236,7 +251,9 @@ impl Shared {
 
     fn access(&self, config: AccessConfig, broker: &Broker) -> Access {
         let status = broker.inner.control.status.clone();
-        Access::new(config, self.secret.clone(), broker.images(), move || status.borrow().registered)
+        Access::new(config, self.secret.clone(), broker.images(), move || {
+            status.borrow().registered
+        })
     }
 
     fn health(
@@ -248,7 +265,13 @@ impl Shared {
     ) -> (HealthTask, HealthHandle) {
         health::task(HealthParts {
             me: self.me,
-            machine: Monitor::new(0, self.me, self.run_id, self.timeout_scale, Rules::default()),
+            machine: Monitor::new(
+                0,
+                self.me,
+                self.run_id,
+                self.timeout_scale,
+                Rules::default(),
+            ),
             control: control.clone(),
             replicas: replicas.clone(),
             store: store.clone(),
@@ -297,33 +320,63 @@ fn spawn_background(
     if expires_groups {
         broker.reaches(pubsub_core::group::coordinator::EXPIRY_LEVEL);
     }
-    running.spawn("OIDC keys", |cancel| service.access().clone().refresh_keys(cancel));
+    running.spawn("OIDC keys", |cancel| {
+        service.access().clone().refresh_keys(cancel)
+    });
     running.spawn("dead letters", |cancel| {
         tasks::dead_letter::run(service.clone(), jobs.dead_letter_jobs, cancel)
     });
-    running.spawn("transactions", |cancel| tasks::transactions::run(service.clone(), jobs.decided, cancel));
-    running.spawn("delayed records", |cancel| tasks::delay::run(service.clone(), cancel));
-    running.spawn("topic names", |cancel| tasks::disk::name_topics(broker.clone(), cancel));
+    running.spawn("transactions", |cancel| {
+        tasks::transactions::run(service.clone(), jobs.decided, cancel)
+    });
+    running.spawn("delayed records", |cancel| {
+        tasks::delay::run(service.clone(), cancel)
+    });
+    running.spawn("topic names", |cancel| {
+        tasks::disk::name_topics(broker.clone(), cancel)
+    });
     running.spawn("handover", |cancel| handover::run(broker.clone(), cancel));
-    running.spawn("retention", |cancel| tasks::retention::run(broker.clone(), cancel));
-    running.spawn("compaction", |cancel| tasks::compaction::run(broker.clone(), cancel));
-    running.spawn("repair", |cancel| tasks::repair::run(broker.clone(), cancel));
-    running.spawn("key index", |cancel| tasks::key_index::run(broker.clone(), cancel));
-    running.spawn("quotas", |cancel| tasks::quotas::run(service.clone(), cancel));
-    running.spawn("rebalance", |cancel| tasks::rebalance::run(service.clone(), cancel));
+    running.spawn("retention", |cancel| {
+        tasks::retention::run(broker.clone(), cancel)
+    });
+    running.spawn("compaction", |cancel| {
+        tasks::compaction::run(broker.clone(), cancel)
+    });
+    running.spawn("repair", |cancel| {
+        tasks::repair::run(broker.clone(), cancel)
+    });
+    running.spawn("key index", |cancel| {
+        tasks::key_index::run(broker.clone(), cancel)
+    });
+    running.spawn("quotas", |cancel| {
+        tasks::quotas::run(service.clone(), cancel)
+    });
+    running.spawn("rebalance", |cancel| {
+        tasks::rebalance::run(service.clone(), cancel)
+    });
     running.spawn("lag", |cancel| tasks::lag::run(service.clone(), cancel));
-    running.spawn("volume", |cancel| tasks::disk::save_and_report(broker.clone(), cancel));
-    running.spawn("space", |cancel| tasks::disk::watch_space(broker.clone(), cancel));
+    running.spawn("volume", |cancel| {
+        tasks::disk::save_and_report(broker.clone(), cancel)
+    });
+    running.spawn("space", |cancel| {
+        tasks::disk::watch_space(broker.clone(), cancel)
+    });
 }
 
 /// Binds the listeners and opens the volume. A corrupt one is replaced if the other brokers hold all its records.
-async fn bind_and_open(config: &Config, shared: &Shared) -> anyhow::Result<(Listeners, store::Opened)> {
+async fn bind_and_open(
+    config: &Config,
+    shared: &Shared,
+) -> anyhow::Result<(Listeners, store::Opened)> {
     let listeners = Listeners::bind(config)?;
     let error = match store::open(config.store_config()) {
         Ok(opened) => return Ok((listeners, opened)),
         Err(error) => error,
     };
-    let volume = error.is_corruption().then(|| CorruptVolume::open(&config.data_dir)).flatten();
+    let volume = error
+        .is_corruption()
+        .then(|| CorruptVolume::open(&config.data_dir))
+        .flatten();
     let Some(volume) = volume.filter(|volume| volume.hard.broker_id == config.broker_id) else {
         return Err(error).context("open the volume");
     };
@@ -341,9 +394,14 @@ async fn bind_and_open(config: &Config, shared: &Shared) -> anyhow::Result<(List
     // Meanwhile connections must be refused, so that clients try another broker.
     drop(listeners);
     if let Err(reason) = rejoin.replace(volume).await {
-        return Err(error).context(format!("the volume is corrupt, and was kept because {reason:#}"));
+        return Err(error).context(format!(
+            "the volume is corrupt, and was kept because {reason:#}"
+        ));
     }
-    Ok((Listeners::bind(config)?, store::open(config.store_config()).context("open the volume")?))
+    Ok((
+        Listeners::bind(config)?,
+        store::open(config.store_config()).context("open the volume")?,
+    ))
 }
 
 /// Opens the volume, binds both listeners and starts all tasks.
@@ -351,7 +409,11 @@ async fn bind_and_open(config: &Config, shared: &Shared) -> anyhow::Result<(List
 /// # Errors
 /// A volume that can't or must not be opened, a port in use, a wrong key: each as a sentence for people.
 pub async fn start(config: Config) -> anyhow::Result<Running> {
-    let certificate = config.tls_dir.as_deref().map(Certificate::open).transpose()?;
+    let certificate = config
+        .tls_dir
+        .as_deref()
+        .map(Certificate::open)
+        .transpose()?;
     let shared = Shared::new(&config);
     let (listeners, opened) = bind_and_open(&config, &shared).await?;
     let (client_addr, peer_addr) = (listeners.client_addr, listeners.peer_addr);
@@ -360,14 +422,28 @@ pub async fn start(config: Config) -> anyhow::Result<Running> {
     }
     let found = Found::of(&opened.hard, &opened.replicas);
     let announcement = listeners.announcement(&opened.hard, shared.run_id);
-    let (control_task, control) = shared.control(&config, &listeners, opened.meta, opened.hard).await?;
+    let (control_task, control) = shared
+        .control(&config, &listeners, opened.meta, opened.hard)
+        .await?;
     let (replicas_task, replicas) = shared.replicas(&control, &opened.store, opened.replicas);
     let (health_task, health) = shared.health(&config, &control, &replicas, &opened.store);
     let (me, questions) = (shared.me, shared.links(&control));
-    let (groups_task, groups, jobs) =
-        groups::task(me, &control, &replicas, &opened.store, &questions, config.group_expiry_ms);
-    let ends = Ends::new(me, control.images.clone(), replicas.clone(), questions.clone());
-    let discovery = discovery::DiscoveryHandle::new(shared.endpoints.clone(), control.inbox.clone());
+    let (groups_task, groups, jobs) = groups::task(
+        me,
+        &control,
+        &replicas,
+        &opened.store,
+        &questions,
+        config.group_expiry_ms,
+    );
+    let ends = Ends::new(
+        me,
+        control.images.clone(),
+        replicas.clone(),
+        questions.clone(),
+    );
+    let discovery =
+        discovery::DiscoveryHandle::new(shared.endpoints.clone(), control.inbox.clone());
     let stopping = CancellationToken::new();
     let broker = Broker {
         inner: Arc::new(Inner {
@@ -396,7 +472,8 @@ pub async fn start(config: Config) -> anyhow::Result<Running> {
     let service = Service::new(broker.clone(), shared.access(config.access, &broker));
     let api = listeners.api(&service, config.cors_origins);
     let kafka = Kafka::new(service.clone(), config.kafka_auto_create_topics);
-    let mut tasks = shutdown::Tasks::new(shared.fatal.clone(), stopping.clone(), opened.store.clone());
+    let mut tasks =
+        shutdown::Tasks::new(shared.fatal.clone(), stopping.clone(), opened.store.clone());
     let served = peer_api::Peers {
         service: service.clone(),
         secret: shared.secret.clone(),
@@ -406,15 +483,39 @@ pub async fn start(config: Config) -> anyhow::Result<Running> {
         ending: tasks.ending(),
         passed_on: api.passed_on(),
     };
-    let encryption = Encryption { cluster: shared.tls.clone(), certificate: None, only: config.tls_only };
-    tasks.control_thread(control_task, listeners.peer, peer_api::router(served), encryption.clone())?;
+    let encryption = Encryption {
+        cluster: shared.tls.clone(),
+        certificate: None,
+        only: config.tls_only,
+    };
+    tasks.control_thread(
+        control_task,
+        listeners.peer,
+        peer_api::router(served),
+        encryption.clone(),
+    )?;
     tasks.spawn("replicas", |cancel| replicas_task.run(cancel));
     tasks.spawn("health", |cancel| health_task.run(cancel));
     tasks.spawn("groups", |cancel| groups_task.run(cancel));
-    tasks.spawn("scrub", |cancel| tasks::scrub::run(broker.clone(), config.scrub_period, cancel));
+    tasks.spawn("scrub", |cancel| {
+        tasks::scrub::run(broker.clone(), config.scrub_period, cancel)
+    });
     spawn_background(&mut tasks, &service, jobs, config.group_expiry_ms.is_some());
-    shared.keep_contact(&mut tasks, &broker, discovery, config.discovery_url, announcement);
-    listeners.doors.open(&mut tasks, (api, kafka), certificate, encryption);
+    shared.keep_contact(
+        &mut tasks,
+        &broker,
+        discovery,
+        config.discovery_url,
+        announcement,
+    );
+    listeners
+        .doors
+        .open(&mut tasks, (api, kafka), certificate, encryption);
     tracing::info!(broker = %me, client = %client_addr, peer = %peer_addr, "serving");
-    Ok(Running { broker, client_addr, peer_addr, tasks })
+    Ok(Running {
+        broker,
+        client_addr,
+        peer_addr,
+        tasks,
+    })
 }

@@ -36,16 +36,36 @@ impl Listeners {
     pub(crate) fn bind(config: &Config) -> anyhow::Result<Self> {
         let client = bind(config.http_addr, "BROKER_HTTP_PORT")?;
         let peer = bind(config.peer_addr, "ELECTION_PORT")?;
-        let probes = config.probe_addr.map(|address| bind(address, "PUBSUB_PROBE_PORT")).transpose()?;
+        let probes = config
+            .probe_addr
+            .map(|address| bind(address, "PUBSUB_PROBE_PORT"))
+            .transpose()?;
         let (client_addr, peer_addr) = (client.local_addr()?, peer.local_addr()?);
-        let mut api_base = config.api_base.clone().unwrap_or_else(|| format!("http://{client_addr}"));
+        let mut api_base = config
+            .api_base
+            .clone()
+            .unwrap_or_else(|| format!("http://{client_addr}"));
         if config.tls_only {
             api_base = api_base.replacen("http://", "https://", 1);
         }
-        let peer_base = config.peer_base.clone().unwrap_or_else(|| format!("http://{peer_addr}"));
+        let peer_base = config
+            .peer_base
+            .clone()
+            .unwrap_or_else(|| format!("http://{peer_addr}"));
         let kafka = kafka_ports::Ports::bind(config, &api_base)?;
-        let doors = Doors { clients: client, probes, kafka };
-        Ok(Self { doors, client_addr, api_base, peer, peer_addr, peer_base })
+        let doors = Doors {
+            clients: client,
+            probes,
+            kafka,
+        };
+        Ok(Self {
+            doors,
+            client_addr,
+            api_base,
+            peer,
+            peer_addr,
+            peer_base,
+        })
     }
 
     pub(crate) fn api(&self, service: &Service, named: Vec<String>) -> http::Api {

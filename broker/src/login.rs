@@ -29,7 +29,9 @@ pub(crate) enum LoginError {
         "redirect_uri must be an http or https URL of at most {REDIRECT_BYTES_MAX} bytes, without a fragment"
     )]
     Redirect,
-    #[error("the provider's response does not belong to this browser's login ({0} differs); sign in again")]
+    #[error(
+        "the provider's response does not belong to this browser's login ({0} differs); sign in again"
+    )]
     Mismatch(&'static str),
     #[error("the provider refused the login: {0}")]
     Refused(String),
@@ -55,7 +57,11 @@ impl Attempt {
             return Err(LoginError::Redirect);
         }
         let secret = URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>());
-        Ok(Self { provider: provider.to_owned(), redirect_uri: url.into(), secret })
+        Ok(Self {
+            provider: provider.to_owned(),
+            redirect_uri: url.into(),
+            secret,
+        })
     }
 
     /// Returns the value of the cookie.
@@ -78,11 +84,20 @@ impl Attempt {
         provider: &LoginProvider,
         prompt: bool,
     ) -> Result<Url, LoginError> {
-        let url = Url::parse(provider.authorization_endpoint.as_str()).ok().filter(is_web);
-        let invalid =
-            || LoginError::Unavailable("its authorization endpoint is not an http or https URL".to_owned());
+        let url = Url::parse(provider.authorization_endpoint.as_str())
+            .ok()
+            .filter(is_web);
+        let invalid = || {
+            LoginError::Unavailable(
+                "its authorization endpoint is not an http or https URL".to_owned(),
+            )
+        };
         let mut url = url.ok_or_else(invalid)?;
-        let others = provider.scopes.iter().map(String::as_str).filter(|scope| *scope != "openid");
+        let others = provider
+            .scopes
+            .iter()
+            .map(String::as_str)
+            .filter(|scope| *scope != "openid");
         let scopes: Vec<&str> = std::iter::once("openid").chain(others).collect();
         url.query_pairs_mut()
             .append_pair("response_type", "code")
@@ -106,7 +121,10 @@ impl Attempt {
         if callback.state != self.derive("state") {
             return Err(LoginError::Mismatch("the state"));
         }
-        if callback.issuer.is_some_and(|issuer| issuer != provider.issuer) {
+        if callback
+            .issuer
+            .is_some_and(|issuer| issuer != provider.issuer)
+        {
             return Err(LoginError::Mismatch("the issuer"));
         }
         let verifier = self.derive("verifier");
@@ -122,9 +140,18 @@ impl Attempt {
     }
 
     fn check_nonce(&self, id_token: &str) -> Result<(), LoginError> {
-        let payload = id_token.split('.').nth(1).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
-        let claims: Value = payload.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
-        if claims["nonce"] == self.derive("nonce") { Ok(()) } else { Err(LoginError::Mismatch("the nonce")) }
+        let payload = id_token
+            .split('.')
+            .nth(1)
+            .and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
+        let claims: Value = payload
+            .and_then(|bytes| serde_json::from_slice(&bytes).ok())
+            .unwrap_or_default();
+        if claims["nonce"] == self.derive("nonce") {
+            Ok(())
+        } else {
+            Err(LoginError::Mismatch("the nonce"))
+        }
     }
 }
 
@@ -155,7 +182,9 @@ async fn post(provider: &LoginProvider, form: &[(&str, &str)]) -> Result<Vec<u8>
             "its token endpoint cannot be reached"
         })
     };
-    let _permit = EXCHANGES.try_acquire().map_err(|_| unavailable("too many logins are waiting for it"))?;
+    let _permit = EXCHANGES
+        .try_acquire()
+        .map_err(|_| unavailable("too many logins are waiting for it"))?;
     // A form is encoded like a query.
     let form = Url::parse_with_params("form:", form).expect("a scheme alone is a URL");
     let request = provider
@@ -167,7 +196,10 @@ async fn post(provider: &LoginProvider, form: &[(&str, &str)]) -> Result<Vec<u8>
         .body(form.query().unwrap_or_default().to_owned());
     let mut response = request.send().await.map_err(failed)?;
     if response.status().is_server_error() {
-        return Err(unavailable(&format!("its token endpoint returned {}", response.status())));
+        return Err(unavailable(&format!(
+            "its token endpoint returned {}",
+            response.status()
+        )));
     }
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(failed)? {
@@ -185,7 +217,10 @@ fn id_token(body: &[u8]) -> Result<String, LoginError> {
     if let Some(token) = response["id_token"].as_str() {
         return Ok(token.to_owned());
     }
-    let cause = match (response["error"].as_str(), response["error_description"].as_str()) {
+    let cause = match (
+        response["error"].as_str(),
+        response["error_description"].as_str(),
+    ) {
         (Some("invalid_client"), _) => {
             "invalid_client: register the console as a public client, without a secret".to_owned()
         }
@@ -215,14 +250,29 @@ mod tests {
     #[test]
     fn a_nonce_fits_only_its_own_attempt_also_after_the_cookie() {
         let (own, other) = (attempt(), attempt());
-        let token = |claims: Value| format!("e30.{}.signature", URL_SAFE_NO_PAD.encode(claims.to_string()));
+        let token = |claims: Value| {
+            format!(
+                "e30.{}.signature",
+                URL_SAFE_NO_PAD.encode(claims.to_string())
+            )
+        };
         let valid = token(json!({"nonce": own.derive("nonce")}));
-        assert_eq!(Attempt::decode(&own.encode()).unwrap().check_nonce(&valid), Ok(()));
+        assert_eq!(
+            Attempt::decode(&own.encode()).unwrap().check_nonce(&valid),
+            Ok(())
+        );
         assert!(other.check_nonce(&valid).is_err());
-        for invalid in
-            [token(json!({})), token(json!({"nonce": own.derive("state")})), token(json!([])), String::new()]
-        {
-            assert_eq!(own.check_nonce(&invalid), Err(LoginError::Mismatch("the nonce")), "{invalid}");
+        for invalid in [
+            token(json!({})),
+            token(json!({"nonce": own.derive("state")})),
+            token(json!([])),
+            String::new(),
+        ] {
+            assert_eq!(
+                own.check_nonce(&invalid),
+                Err(LoginError::Mismatch("the nonce")),
+                "{invalid}"
+            );
         }
         assert!(Attempt::decode("not a cookie").is_none());
     }
@@ -230,25 +280,45 @@ mod tests {
     #[test]
     fn the_redirect_is_a_web_address_that_fits_a_cookie() {
         let long = |bytes: usize| format!("{:a<bytes$}", "https://console.example/");
-        for uri in
-            ["", "ui/", "javascript:void(0)", "https://console.example/#a", &long(REDIRECT_BYTES_MAX + 1)]
-        {
-            assert_eq!(Attempt::new("corp", uri).err(), Some(LoginError::Redirect), "{uri}");
+        for uri in [
+            "",
+            "ui/",
+            "javascript:void(0)",
+            "https://console.example/#a",
+            &long(REDIRECT_BYTES_MAX + 1),
+        ] {
+            assert_eq!(
+                Attempt::new("corp", uri).err(),
+                Some(LoginError::Redirect),
+                "{uri}"
+            );
         }
-        assert!(Attempt::new("corp", &long(REDIRECT_BYTES_MAX)).unwrap().encode().len() < 2_000);
+        assert!(
+            Attempt::new("corp", &long(REDIRECT_BYTES_MAX))
+                .unwrap()
+                .encode()
+                .len()
+                < 2_000
+        );
     }
 
     #[test]
     fn a_refusal_names_its_cause_and_no_token() {
         assert_eq!(id_token(br#"{"id_token": "a.b.c"}"#).unwrap(), "a.b.c");
         for (body, cause) in [
-            (r#"{"error": "invalid_grant", "error_description": "used"}"#, "invalid_grant: used"),
+            (
+                r#"{"error": "invalid_grant", "error_description": "used"}"#,
+                "invalid_grant: used",
+            ),
             (r#"{"error": "invalid_client"}"#, "public client"),
             (r#"{"access_token": "confidential"}"#, "no id_token"),
             ("<html>", "no id_token"),
         ] {
             let text = id_token(body.as_bytes()).unwrap_err().to_string();
-            assert!(text.contains(cause) && !text.contains("confidential"), "{text}");
+            assert!(
+                text.contains(cause) && !text.contains("confidential"),
+                "{text}"
+            );
         }
     }
 }

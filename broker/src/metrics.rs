@@ -140,13 +140,18 @@ struct Latency(Histogram);
 
 impl Default for Latency {
     fn default() -> Self {
-        Self(Histogram::new([0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0]))
+        Self(Histogram::new([
+            0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0,
+        ]))
     }
 }
 
 impl Metrics {
     pub(crate) fn new(partitions_max: usize) -> Self {
-        let mut metrics = Self { partitions_max, ..Self::default() };
+        let mut metrics = Self {
+            partitions_max,
+            ..Self::default()
+        };
         metrics.register();
         metrics.register_state();
         metrics.health.register(&mut metrics.registry);
@@ -155,8 +160,16 @@ impl Metrics {
         metrics.register_transactions();
         metrics.register_tenants();
         metrics.register_delayed("pubsub_delayed");
-        let (to, help) = (&mut metrics.registry, "Delayed records cancelled on this broker");
-        add(to, "pubsub_delayed_cancelled", help, &metrics.delayed_cancelled);
+        let (to, help) = (
+            &mut metrics.registry,
+            "Delayed records cancelled on this broker",
+        );
+        add(
+            to,
+            "pubsub_delayed_cancelled",
+            help,
+            &metrics.delayed_cancelled,
+        );
         // The name in 0.2.0, which dashboards may use.
         metrics.register_delayed("pubsub_later");
         metrics
@@ -166,66 +179,197 @@ impl Metrics {
         let to = self.registry.sub_registry_with_prefix("pubsub");
         let help = "Batches submitted to a leader on this broker, by outcome";
         add(to, "publish_batches", help, &self.publishes);
-        add(to, "records_published", "Records acknowledged by this broker", &self.records_published);
-        add(to, "records_read", "Records read on this broker for consumers", &self.records_read);
+        add(
+            to,
+            "records_published",
+            "Records acknowledged by this broker",
+            &self.records_published,
+        );
+        add(
+            to,
+            "records_read",
+            "Records read on this broker for consumers",
+            &self.records_read,
+        );
         add(
             to,
             "dead_letters_redriven",
             "Dead letters that this broker redrove",
             &self.dead_letters_redriven,
         );
-        add(to, "pushes", "Replication requests sent to followers", &self.pushes);
-        add(to, "pushes_failed", "Replication requests that failed", &self.pushes_failed);
+        add(
+            to,
+            "pushes",
+            "Replication requests sent to followers",
+            &self.pushes,
+        );
+        add(
+            to,
+            "pushes_failed",
+            "Replication requests that failed",
+            &self.pushes_failed,
+        );
         // The second is the name in 0.2.0.
         for name in ["batches_repaired", "batches_mended"] {
-            add(to, name, "Corrupt batches repaired from another replica", &self.batches_mended);
+            add(
+                to,
+                name,
+                "Corrupt batches repaired from another replica",
+                &self.batches_mended,
+            );
         }
-        add(to, "dedup_keys", "Idempotency keys that this broker's replicas remember", &self.dedup_keys);
-        let help =
-            "Idempotency keys that were evicted before their window ended; a repeat is then stored again";
+        add(
+            to,
+            "dedup_keys",
+            "Idempotency keys that this broker's replicas remember",
+            &self.dedup_keys,
+        );
+        let help = "Idempotency keys that were evicted before their window ended; a repeat is then stored again";
         add(to, "dedup_evicted_keys", help, &self.dedup_evicted_keys);
-        add(to, "pushed_bytes", "Bytes of replication requests", &self.bytes_pushed);
-        add(to, "publish_seconds", "Time from append to acknowledgement", &self.publish_seconds.0);
+        add(
+            to,
+            "pushed_bytes",
+            "Bytes of replication requests",
+            &self.bytes_pushed,
+        );
+        add(
+            to,
+            "publish_seconds",
+            "Time from append to acknowledgement",
+            &self.publish_seconds.0,
+        );
         crate::net::descriptors::register_metrics(to);
-        add(to, "alarms", "Invariant violations; any value above zero needs investigation", &self.alarms);
+        add(
+            to,
+            "alarms",
+            "Invariant violations; any value above zero needs investigation",
+            &self.alarms,
+        );
     }
 
     /// What [`Broker`](crate::cluster::broker::Broker) reads from its state when it is asked.
     fn register_state(&mut self) {
         let to = self.registry.sub_registry_with_prefix("pubsub");
-        add(to, "controller_epoch", "Highest controller epoch seen", &self.controller_epoch);
-        add(to, "is_controller", "1 on the controller", &self.is_controller);
-        add(to, "registered", "1 while the cluster counts this process as alive", &self.registered);
-        add(to, "partitions_held", "Replicas on this broker", &self.partitions_held);
-        let help = "Partitions led by this broker that have fewer live in-sync replicas than min_isr";
-        add(to, "partitions_below_min_isr", help, &self.partitions_below_min_isr);
+        add(
+            to,
+            "controller_epoch",
+            "Highest controller epoch seen",
+            &self.controller_epoch,
+        );
+        add(
+            to,
+            "is_controller",
+            "1 on the controller",
+            &self.is_controller,
+        );
+        add(
+            to,
+            "registered",
+            "1 while the cluster counts this process as alive",
+            &self.registered,
+        );
+        add(
+            to,
+            "partitions_held",
+            "Replicas on this broker",
+            &self.partitions_held,
+        );
+        let help =
+            "Partitions led by this broker that have fewer live in-sync replicas than min_isr";
+        add(
+            to,
+            "partitions_below_min_isr",
+            help,
+            &self.partitions_below_min_isr,
+        );
         let help = "Partitions in the cluster without a leader, as seen by this broker";
-        add(to, "partitions_without_leader", help, &self.partitions_without_leader);
+        add(
+            to,
+            "partitions_without_leader",
+            help,
+            &self.partitions_without_leader,
+        );
         let help = "When a scheduled backup last succeeded; 0 if none has";
-        add(to, "backup_last_success_timestamp_seconds", help, &self.last_backup);
-        add(to, "rebalance_running", "1 while a rebalance is running", &self.rebalance_running);
+        add(
+            to,
+            "backup_last_success_timestamp_seconds",
+            help,
+            &self.last_backup,
+        );
+        add(
+            to,
+            "rebalance_running",
+            "1 while a rebalance is running",
+            &self.rebalance_running,
+        );
         add(
             to,
             "rebalance_waiting",
             "1 while a rebalance waits for a healthy cluster",
             &self.rebalance_waiting,
         );
-        add(to, "rebalance_moves_left", "Planned moves that have not started", &self.rebalance_moves_left);
-        add(to, "brokers_down", "Registered brokers that are down", &self.brokers_down);
+        add(
+            to,
+            "rebalance_moves_left",
+            "Planned moves that have not started",
+            &self.rebalance_moves_left,
+        );
+        add(
+            to,
+            "brokers_down",
+            "Registered brokers that are down",
+            &self.brokers_down,
+        );
         let help = "High watermark: consumers can read below this offset";
         add(to, "high_watermark", help, &self.high_watermark);
         add(to, "log_end", "Next offset to be appended", &self.log_end);
-        add(to, "isr_size", "Live in-sync replicas of a partition led by this broker", &self.isr_size);
-        let help = "Lag per group and topic, for groups coordinated by this broker; the 1,000 largest";
+        add(
+            to,
+            "isr_size",
+            "Live in-sync replicas of a partition led by this broker",
+            &self.isr_size,
+        );
+        let help =
+            "Lag per group and topic, for groups coordinated by this broker; the 1,000 largest";
         add(to, "group_lag", help, &self.group_lag);
-        add(to, "store_free_bytes", "Free bytes of the volume", &self.store_free_bytes);
+        add(
+            to,
+            "store_free_bytes",
+            "Free bytes of the volume",
+            &self.store_free_bytes,
+        );
         let help = "Free bytes below which publishes are refused";
         add(to, "store_free_bytes_min", help, &self.store_free_bytes_min);
-        add(to, "store_wal_bytes", "Bytes of SQLite's write-ahead log", &self.store_wal_bytes);
-        add(to, "store_key_bytes", "Stored bytes that may need a storage key", &self.store_key_bytes);
-        add(to, "store_commits", "Transactions synced since the start", &self.store_commits);
-        add(to, "key_index_bytes", "Bytes of the key index of compacted topics", &self.key_index_bytes);
-        add(to, "key_index_lag", "Offsets that the key index has yet to read", &self.key_index_lag);
+        add(
+            to,
+            "store_wal_bytes",
+            "Bytes of SQLite's write-ahead log",
+            &self.store_wal_bytes,
+        );
+        add(
+            to,
+            "store_key_bytes",
+            "Stored bytes that may need a storage key",
+            &self.store_key_bytes,
+        );
+        add(
+            to,
+            "store_commits",
+            "Transactions synced since the start",
+            &self.store_commits,
+        );
+        add(
+            to,
+            "key_index_bytes",
+            "Bytes of the key index of compacted topics",
+            &self.key_index_bytes,
+        );
+        add(
+            to,
+            "key_index_lag",
+            "Offsets that the key index has yet to read",
+            &self.key_index_lag,
+        );
         add(
             to,
             "corrupt_replicas",
@@ -238,8 +382,18 @@ impl Metrics {
             "Directories of corrupt files on the volume",
             &self.quarantined_volumes,
         );
-        add(to, "scrubbed_bytes", "Bytes of batches that the scrubber has verified", &self.scrubbed_bytes);
-        add(to, "scrub_passes", "Times that the scrubber has read all batches", &self.scrub_passes);
+        add(
+            to,
+            "scrubbed_bytes",
+            "Bytes of batches that the scrubber has verified",
+            &self.scrubbed_bytes,
+        );
+        add(
+            to,
+            "scrub_passes",
+            "Times that the scrubber has read all batches",
+            &self.scrub_passes,
+        );
     }
 
     /// Single records of groups that are coordinated here.
@@ -247,24 +401,70 @@ impl Metrics {
         let to = self.registry.sub_registry_with_prefix("pubsub_group");
         let help = "Records in flight (out), waiting for a retry, or being dead-lettered (dying)";
         add(to, "open", help, &self.group_open);
-        add(to, "paused", "1 while the work queue is paused", &self.group_paused);
+        add(
+            to,
+            "paused",
+            "1 while the work queue is paused",
+            &self.group_paused,
+        );
         let help = "Records redelivered after a failure or an acknowledgement timeout";
         add(to, "redeliveries", help, &self.group_redeliveries);
-        add(to, "oldest_unfinished_seconds", "Age of the oldest unacknowledged record", &self.group_oldest);
-        add(to, "dead_letters", "Records that were dead-lettered", &self.group_dead_letters);
-        add(to, "expired", "Records removed from the log before they were acknowledged", &self.group_expired);
-        add(to, "filtered", "Records that the group's filter skipped", &self.group_filtered);
+        add(
+            to,
+            "oldest_unfinished_seconds",
+            "Age of the oldest unacknowledged record",
+            &self.group_oldest,
+        );
+        add(
+            to,
+            "dead_letters",
+            "Records that were dead-lettered",
+            &self.group_dead_letters,
+        );
+        add(
+            to,
+            "expired",
+            "Records removed from the log before they were acknowledged",
+            &self.group_expired,
+        );
+        add(
+            to,
+            "filtered",
+            "Records that the group's filter skipped",
+            &self.group_filtered,
+        );
         let help = "Dead letters of other groups that the group skipped";
-        add(to, "skipped_dead_letters", help, &self.group_skipped_dead_letters);
+        add(
+            to,
+            "skipped_dead_letters",
+            help,
+            &self.group_skipped_dead_letters,
+        );
     }
 
     fn register_memory(&mut self) {
         let to = self.registry.sub_registry_with_prefix("pubsub");
-        add(to, "memory_request_bytes", "Memory held by requests", &self.memory_request_bytes);
+        add(
+            to,
+            "memory_request_bytes",
+            "Memory held by requests",
+            &self.memory_request_bytes,
+        );
         let help = "Memory held by responses that are being read or sent";
-        add(to, "memory_response_bytes", help, &self.memory_response_bytes);
-        let help = "Connections closed because they did not read a response while others needed memory";
-        add(to, "stalled_connections_closed", help, &self.stalled_connections_closed);
+        add(
+            to,
+            "memory_response_bytes",
+            help,
+            &self.memory_response_bytes,
+        );
+        let help =
+            "Connections closed because they did not read a response while others needed memory";
+        add(
+            to,
+            "stalled_connections_closed",
+            help,
+            &self.stalled_connections_closed,
+        );
     }
 
     fn register_tenants(&mut self) {
@@ -275,7 +475,12 @@ impl Metrics {
             "What a tenant uses in the whole cluster, in the unit of the quota",
             &self.tenant_usage,
         );
-        add(to, "quota", "The quotas that are set for a tenant", &self.tenant_quota);
+        add(
+            to,
+            "quota",
+            "The quotas that are set for a tenant",
+            &self.tenant_quota,
+        );
         let help = "Requests that this broker refused or delayed because of a tenant's quota";
         add(to, "throttled", help, &self.tenant_throttled);
     }
@@ -283,7 +488,9 @@ impl Metrics {
     fn register_transactions(&mut self) {
         // A series that first appears with 1 would hide that transaction from `rate`.
         for outcome in ["commit", "abort"] {
-            self.transactions.get_or_create(&OutcomeLabel { outcome }).inc_by(0);
+            self.transactions
+                .get_or_create(&OutcomeLabel { outcome })
+                .inc_by(0);
         }
         let to = self.registry.sub_registry_with_prefix("pubsub");
         let help = "Transactions that this broker completed as their coordinator, by outcome";
@@ -291,18 +498,40 @@ impl Metrics {
         let help = "First offset of the oldest open transaction in a partition led by this broker";
         add(to, "last_stable_offset", help, &self.last_stable_offset);
         let help = "Offsets between the last stable offset and the high watermark";
-        add(to, "last_stable_offset_lag", help, &self.last_stable_offset_lag);
+        add(
+            to,
+            "last_stable_offset_lag",
+            help,
+            &self.last_stable_offset_lag,
+        );
     }
 
     fn register_delayed(&mut self, prefix: &str) {
         let to = self.registry.sub_registry_with_prefix(prefix);
-        add(to, "waiting", "Delayed publishes waiting on this broker", &self.delayed_waiting);
-        add(to, "published", "Delayed records published by this broker", &self.delayed_published);
-        add(to, "dropped", "Delayed records dropped because their topic was deleted", &self.delayed_dropped);
+        add(
+            to,
+            "waiting",
+            "Delayed publishes waiting on this broker",
+            &self.delayed_waiting,
+        );
+        add(
+            to,
+            "published",
+            "Delayed records published by this broker",
+            &self.delayed_published,
+        );
+        add(
+            to,
+            "dropped",
+            "Delayed records dropped because their topic was deleted",
+            &self.delayed_dropped,
+        );
     }
 
     pub(crate) fn publish(&self, outcome: &'static str, records: u64, seconds: f64) {
-        self.publishes.get_or_create(&OutcomeLabel { outcome }).inc();
+        self.publishes
+            .get_or_create(&OutcomeLabel { outcome })
+            .inc();
         if outcome == "acked" {
             self.records_published.inc_by(records);
             self.publish_seconds.0.observe(seconds);
@@ -312,12 +541,18 @@ impl Metrics {
     /// Counts a transaction whose markers are all written.
     pub(crate) fn transaction_completed(&self, commits: bool) {
         self.transactions
-            .get_or_create(&OutcomeLabel { outcome: if commits { "commit" } else { "abort" } })
+            .get_or_create(&OutcomeLabel {
+                outcome: if commits { "commit" } else { "abort" },
+            })
             .inc();
     }
 
     pub(crate) fn alarm(&self, id: Invariant) {
-        self.alarms.get_or_create(&InvariantLabel { invariant: format!("{id:?}") }).inc();
+        self.alarms
+            .get_or_create(&InvariantLabel {
+                invariant: format!("{id:?}"),
+            })
+            .inc();
     }
 
     /// Returns everything in Prometheus' text format.

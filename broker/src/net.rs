@@ -14,7 +14,11 @@ const BACKLOG: u32 = 4_096;
 /// Listens on an address. `name` is the setting that an error names.
 pub(crate) fn bind(addr: (std::net::IpAddr, u16), name: &str) -> anyhow::Result<TcpListener> {
     let listen = || {
-        let socket = if addr.0.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+        let socket = if addr.0.is_ipv4() {
+            TcpSocket::new_v4()?
+        } else {
+            TcpSocket::new_v6()?
+        };
         // Connections of the process before may still be closing.
         socket.set_reuseaddr(true)?;
         socket.bind(addr.into())?;

@@ -77,7 +77,10 @@ pub(crate) fn router(peers: Peers) -> Router {
         .route("/internal/coverage", post(coverage))
         .route("/internal/discovery/update", post(discovered))
         .layer(from_fn_with_state(
-            (peers.secret.clone(), Arc::new(Semaphore::new(UNVERIFIED_BYTES_MAX))),
+            (
+                peers.secret.clone(),
+                Arc::new(Semaphore::new(UNVERIFIED_BYTES_MAX)),
+            ),
             authenticate,
         ))
         .layer(DefaultBodyLimit::disable())
@@ -93,23 +96,40 @@ struct Refusal {
 
 impl IntoResponse for Refusal {
     fn into_response(self) -> Response {
-        let Self { status, code, detail } = self;
+        let Self {
+            status,
+            code,
+            detail,
+        } = self;
         let title = status.canonical_reason().unwrap_or("refused");
         let body = serde_json::json!({
             "type": "about:blank", "title": title, "status": status.as_u16(), "code": code, "detail": detail,
         });
-        (status, [("content-type", "application/problem+json")], body.to_string()).into_response()
+        (
+            status,
+            [("content-type", "application/problem+json")],
+            body.to_string(),
+        )
+            .into_response()
     }
 }
 
 impl From<serde_json::Error> for Refusal {
     fn from(error: serde_json::Error) -> Self {
-        refuse(StatusCode::UNPROCESSABLE_ENTITY, "MALFORMED", &error.to_string())
+        refuse(
+            StatusCode::UNPROCESSABLE_ENTITY,
+            "MALFORMED",
+            &error.to_string(),
+        )
     }
 }
 
 fn refuse(status: StatusCode, code: &'static str, detail: &str) -> Refusal {
-    Refusal { status, code, detail: detail.to_owned() }
+    Refusal {
+        status,
+        code,
+        detail: detail.to_owned(),
+    }
 }
 
 /// Refuses what is not signed by the cluster's secret, before anything is parsed, and what names no signature before
@@ -121,19 +141,33 @@ async fn authenticate(
     next: Next,
 ) -> Result<Response, Refusal> {
     let (parts, body) = request.into_parts();
-    let signature = parts.headers.get(PEER_AUTH_HEADER).and_then(|value| value.to_str().ok());
+    let signature = parts
+        .headers
+        .get(PEER_AUTH_HEADER)
+        .and_then(|value| value.to_str().ok());
     let signature = signature.ok_or_else(unauthenticated)?;
     let read = async {
-        let announced = body.size_hint().exact().and_then(|length| usize::try_from(length).ok());
+        let announced = body
+            .size_hint()
+            .exact()
+            .and_then(|length| usize::try_from(length).ok());
         let length = announced.unwrap_or(usize::MAX).min(MESSAGES_BYTES_MAX);
-        let charged = u32::try_from(length).ok().filter(|_| length > UNCHARGED_BYTES_MAX);
+        let charged = u32::try_from(length)
+            .ok()
+            .filter(|_| length > UNCHARGED_BYTES_MAX);
         let _permit = OptionFuture::from(charged.map(|bytes| budget.acquire_many(bytes))).await;
         to_bytes(body, MESSAGES_BYTES_MAX).await
     };
     let too_large = "the body is larger than any peer sends";
     let body = tokio::time::timeout(Duration::from_millis(BODY_TIMEOUT_MS), read)
         .await
-        .map_err(|_| refuse(StatusCode::REQUEST_TIMEOUT, "TIMEOUT", "the body did not arrive in time"))?
+        .map_err(|_| {
+            refuse(
+                StatusCode::REQUEST_TIMEOUT,
+                "TIMEOUT",
+                "the body did not arrive in time",
+            )
+        })?
         .map_err(|_| refuse(StatusCode::PAYLOAD_TOO_LARGE, "BODY_TOO_LARGE", too_large))?;
     if let Some(secret) = &secret {
         let path = parts.uri.path_and_query().map_or("", |path| path.as_str());
@@ -171,7 +205,11 @@ async fn parse<T: Send + 'static>(
 }
 
 fn stopping() -> Refusal {
-    refuse(StatusCode::SERVICE_UNAVAILABLE, "STOPPING", "this broker is stopping")
+    refuse(
+        StatusCode::SERVICE_UNAVAILABLE,
+        "STOPPING",
+        "this broker is stopping",
+    )
 }
 
 /// Refuses a sender that means another broker, or belongs to another cluster.
@@ -193,13 +231,24 @@ async fn messages(State(peers): State<Peers>, body: Bytes) -> Result<StatusCode,
     let header = bundle.header;
     if header.proto != PROTO {
         let detail = "this build does not support that protocol version";
-        return Err(refuse(StatusCode::UPGRADE_REQUIRED, "OTHER_PROTOCOL", detail));
+        return Err(refuse(
+            StatusCode::UPGRADE_REQUIRED,
+            "OTHER_PROTOCOL",
+            detail,
+        ));
     }
     check_recipient(&peers, header.to, header.cluster_id)?;
     let inbox = &peers.service.cluster_layer().inner.control.inbox;
     for message in bundle.messages {
-        let input = Input::Message { from: header.from, from_storage: header.from_storage, message };
-        inbox.send(ToControl::Input(input)).await.map_err(|_| stopping())?;
+        let input = Input::Message {
+            from: header.from,
+            from_storage: header.from_storage,
+            message,
+        };
+        inbox
+            .send(ToControl::Input(input))
+            .await
+            .map_err(|_| stopping())?;
     }
     Ok(StatusCode::NO_CONTENT)
 }
@@ -208,12 +257,22 @@ async fn notices(State(peers): State<Peers>, body: Bytes) -> Result<StatusCode, 
     let envelope = parse(body, Envelope::from_json).await?;
     check_recipient(&peers, envelope.to, envelope.cluster_id)?;
     for notice in envelope.notices {
-        peers.service.cluster_layer().inner.health.receive(envelope.from, notice);
+        peers
+            .service
+            .cluster_layer()
+            .inner
+            .health
+            .receive(envelope.from, notice);
     }
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn piece(pieces: Pieces, peers: State<Peers>, Query(piece): Query<Piece>, body: Bytes) -> Response {
+async fn piece(
+    pieces: Pieces,
+    peers: State<Peers>,
+    Query(piece): Query<Piece>,
+    body: Bytes,
+) -> Response {
     match pieces.take(piece, body) {
         Ok(None) => StatusCode::NO_CONTENT.into_response(),
         Ok(Some(body)) => messages(peers, body).await.into_response(),
@@ -232,7 +291,11 @@ struct Sender {
 }
 
 /// Another broker wants a lasting connection.
-async fn link(State(peers): State<Peers>, Query(link): Query<Sender>, mut request: Request) -> Response {
+async fn link(
+    State(peers): State<Peers>,
+    Query(link): Query<Sender>,
+    mut request: Request,
+) -> Response {
     if let Err(refusal) = check_recipient(&peers, BrokerId(link.to), link.cluster) {
         return refusal.into_response();
     }
@@ -243,20 +306,38 @@ async fn link(State(peers): State<Peers>, Query(link): Query<Sender>, mut reques
         (CHALLENGE_HEADER, &challenge),
         (NEWEST_KIND_HEADER, &newest_kind().to_string()),
     ];
-    let is_encrypted = request.extensions().get::<Via>().is_some_and(|via| via.encrypted);
+    let is_encrypted = request
+        .extensions()
+        .get::<Via>()
+        .is_some_and(|via| via.encrypted);
     let sign_once = is_encrypted.then_some([(SIGN_ONCE_HEADER, "1")]);
     let answer = (StatusCode::SWITCHING_PROTOCOLS, headers, sign_once, ()).into_response();
     let upgrade = hyper::upgrade::on(&mut request);
 
-    let Peers { service, ending, passed_on, runtime, secret, .. } = peers;
+    let Peers {
+        service,
+        ending,
+        passed_on,
+        runtime,
+        secret,
+        ..
+    } = peers;
     let groups = move |session: Option<&str>| Groups::new(secret.as_deref(), &challenge, session);
-    let accepted = Accepted { service, from: BrokerId(link.from), ending, passed_on };
+    let accepted = Accepted {
+        service,
+        from: BrokerId(link.from),
+        ending,
+        passed_on,
+    };
     tokio::spawn(accepted.move_to(runtime, upgrade, groups));
     answer
 }
 
 /// Another broker checks whether it is still a live member.
-async fn membership(State(peers): State<Peers>, Query(sender): Query<Sender>) -> Result<Response, Refusal> {
+async fn membership(
+    State(peers): State<Peers>,
+    Query(sender): Query<Sender>,
+) -> Result<Response, Refusal> {
     check_recipient(&peers, BrokerId(sender.to), sender.cluster)?;
 
     let local = peers.service.cluster_layer().local_contact();
@@ -283,7 +364,9 @@ async fn coverage(State(peers): State<Peers>, body: Bytes) -> Result<Response, R
 
     let broker = peers.service.cluster_layer();
     let status = broker.status();
-    let image = broker.image().filter(|_| status.registered && status.controller.is_some());
+    let image = broker
+        .image()
+        .filter(|_| status.registered && status.controller.is_some());
     let is_intact = |partition| !broker.inner.store.corruption().affects(partition);
     match image.and_then(|image| Coverage::of(&image, broker.id(), request.from, is_intact)) {
         Some(coverage) => Ok(axum::Json(coverage).into_response()),
@@ -309,14 +392,31 @@ async fn batch(
 ) -> Result<Vec<u8>, Refusal> {
     let (partition, offset): (TopicPartition, Offset) = serde_json::from_slice(&body)?;
     let bytes_max = limit.bytes.unwrap_or(1).clamp(1, LOAD_BYTES_MAX);
-    let read =
-        peers.service.cluster_layer().inner.store.read(partition, offset, Offset::MAX, bytes_max).await;
-    let batches =
-        read.ok().filter(|batches| batches.first().is_some_and(|first| first.base_offset() <= offset));
-    let batch =
-        batches.map(|batches| batches.iter().map(|batch| &batch.bytes()[..]).collect::<Vec<_>>().concat());
+    let read = peers
+        .service
+        .cluster_layer()
+        .inner
+        .store
+        .read(partition, offset, Offset::MAX, bytes_max)
+        .await;
+    let batches = read.ok().filter(|batches| {
+        batches
+            .first()
+            .is_some_and(|first| first.base_offset() <= offset)
+    });
+    let batch = batches.map(|batches| {
+        batches
+            .iter()
+            .map(|batch| &batch.bytes()[..])
+            .collect::<Vec<_>>()
+            .concat()
+    });
     batch.ok_or_else(|| {
-        refuse(StatusCode::NOT_FOUND, "NOT_HERE", "this broker has no intact copy of the batch")
+        refuse(
+            StatusCode::NOT_FOUND,
+            "NOT_HERE",
+            "this broker has no intact copy of the batch",
+        )
     })
 }
 
@@ -335,14 +435,21 @@ mod tests {
 
     async fn status(secret: Option<&str>, header: Option<&str>) -> StatusCode {
         let secret = secret.map(|text| Arc::new(PeerSecret::new(text).unwrap()));
-        let router = Router::new().route("/internal/messages", post(async || StatusCode::NO_CONTENT)).layer(
-            from_fn_with_state((secret, Arc::new(Semaphore::new(UNVERIFIED_BYTES_MAX))), authenticate),
-        );
+        let router = Router::new()
+            .route("/internal/messages", post(async || StatusCode::NO_CONTENT))
+            .layer(from_fn_with_state(
+                (secret, Arc::new(Semaphore::new(UNVERIFIED_BYTES_MAX))),
+                authenticate,
+            ));
         let mut request = Request::post("/internal/messages");
         if let Some(header) = header {
             request = request.header(PEER_AUTH_HEADER, header);
         }
-        router.oneshot(request.body(Body::from("{}")).unwrap()).await.unwrap().status()
+        router
+            .oneshot(request.body(Body::from("{}")).unwrap())
+            .await
+            .unwrap()
+            .status()
     }
 
     #[tokio::test]
@@ -354,8 +461,13 @@ mod tests {
     #[tokio::test]
     async fn with_a_secret_only_its_signature_opens() {
         let text = "correct horse battery staple";
-        let signature = PeerSecret::new(text).unwrap().sign("POST", "/internal/messages", b"{}");
-        assert_eq!(status(Some(text), Some(&signature)).await, StatusCode::NO_CONTENT);
+        let signature = PeerSecret::new(text)
+            .unwrap()
+            .sign("POST", "/internal/messages", b"{}");
+        assert_eq!(
+            status(Some(text), Some(&signature)).await,
+            StatusCode::NO_CONTENT
+        );
         for other in [None, Some(UNSIGNED), Some("00")] {
             assert_eq!(status(Some(text), other).await, StatusCode::UNAUTHORIZED);
         }

@@ -57,7 +57,9 @@ impl Tasks {
         tracker.spawn(async move {
             let error = writer.failed().await;
             if !matches!(*error, crate::store::StoreError::Closed) {
-                let error = anyhow::anyhow!("records could not be synced, so the process must exit: {error}");
+                let error = anyhow::anyhow!(
+                    "records could not be synced, so the process must exit: {error}"
+                );
                 // Full: another failure is reported already.
                 let _ = report.try_send(error);
             }
@@ -78,7 +80,11 @@ impl Tasks {
 
     /// Returns what links are told of the end.
     pub(crate) fn ending(&self) -> Ending {
-        Ending { closing: self.listeners.clone(), at_work: self.appends.clone(), ended: self.fatal.clone() }
+        Ending {
+            closing: self.listeners.clone(),
+            at_work: self.appends.clone(),
+            ended: self.fatal.clone(),
+        }
     }
 
     /// Spawns a task that may end only when cancelled.
@@ -100,7 +106,12 @@ impl Tasks {
         });
     }
 
-    pub(crate) fn client_server(&mut self, listener: TcpListener, api: Api, encryption: Encryption) {
+    pub(crate) fn client_server(
+        &mut self,
+        listener: TcpListener,
+        api: Api,
+        encryption: Encryption,
+    ) {
         let cancel = self.listeners.clone();
         let report = self.failures.clone();
         self.server = Some(tokio::spawn(async move {
@@ -120,12 +131,20 @@ impl Tasks {
         encryption: Encryption,
     ) -> anyhow::Result<()> {
         let (cancel, report) = (self.fatal.clone(), self.failures.clone());
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
         let listener = listener.into_std()?;
         let body = move || {
             let ended = runtime.block_on(caught(async {
                 let listener = TcpListener::from_std(listener).context("move the peer listener")?;
-                let served = tokio::spawn(serve(listener, Port::Peer, router, encryption, cancel.clone()));
+                let served = tokio::spawn(serve(
+                    listener,
+                    Port::Peer,
+                    router,
+                    encryption,
+                    cancel.clone(),
+                ));
                 control.run(cancel.clone()).await?;
                 served.await.context("the peer listener panicked")?
             }));
@@ -136,14 +155,19 @@ impl Tasks {
                 let _ = report.try_send(anyhow::anyhow!("the control thread exited unexpectedly"));
             }
         };
-        let thread = std::thread::Builder::new().name("pubsub-control".to_owned()).spawn(body)?;
+        let thread = std::thread::Builder::new()
+            .name("pubsub-control".to_owned())
+            .spawn(body)?;
         self.thread = Some(thread);
         Ok(())
     }
 
     pub(crate) async fn failed(&self) -> anyhow::Error {
         let mut failed = self.failed.lock().await;
-        failed.recv().await.unwrap_or_else(|| anyhow::anyhow!("all tasks ended"))
+        failed
+            .recv()
+            .await
+            .unwrap_or_else(|| anyhow::anyhow!("all tasks ended"))
     }
 
     pub(crate) async fn stop(mut self, broker: &Broker) {
@@ -153,7 +177,14 @@ impl Tasks {
         }
         let (done, handed_over) = oneshot::channel();
         let hand_over = async {
-            if broker.inner.control.inbox.send(ToControl::Stop(done)).await.is_ok() {
+            if broker
+                .inner
+                .control
+                .inbox
+                .send(ToControl::Stop(done))
+                .await
+                .is_ok()
+            {
                 // An error means that the control thread is gone, and with it what there was to hand over.
                 let _ = handed_over.await;
             }
@@ -169,7 +200,10 @@ impl Tasks {
             tracing::warn!("the client listener panicked");
         }
         self.appends.close();
-        if tokio::time::timeout(APPENDS, self.appends.wait()).await.is_err() {
+        if tokio::time::timeout(APPENDS, self.appends.wait())
+            .await
+            .is_err()
+        {
             tracing::warn!("forwarded records were still not replicated at shutdown");
         }
         self.tracker.close();
@@ -177,12 +211,18 @@ impl Tasks {
         if let Err(error) = self.store.close(Duration::from_secs(2)).await {
             tracing::warn!(%error, "the store was not closed cleanly; it recovers at the next start");
         }
-        if tokio::time::timeout(Duration::from_secs(2), self.tracker.wait()).await.is_err() {
+        if tokio::time::timeout(Duration::from_secs(2), self.tracker.wait())
+            .await
+            .is_err()
+        {
             tracing::warn!("some tasks were still running at shutdown");
         }
         let thread = self.thread.take();
         let joined = tokio::task::spawn_blocking(|| thread.map(std::thread::JoinHandle::join));
-        if tokio::time::timeout(Duration::from_secs(3), joined).await.is_err() {
+        if tokio::time::timeout(Duration::from_secs(3), joined)
+            .await
+            .is_err()
+        {
             tracing::warn!("the control thread was still running at shutdown");
         }
     }
@@ -192,17 +232,22 @@ impl Tasks {
 async fn caught(task: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     // The panic hook has told where and why.
     let panicked = |_| Err(anyhow::anyhow!("it panicked; the process must exit"));
-    AssertUnwindSafe(task).catch_unwind().await.unwrap_or_else(panicked)
+    AssertUnwindSafe(task)
+        .catch_unwind()
+        .await
+        .unwrap_or_else(panicked)
 }
 
 /// Has the process end even if it hangs on the way. Whoever stops it may have allowed for a long wait before the signal, and
 /// would give a process that hangs all the rest of that time.
 pub(crate) fn end_at_last() {
-    let ending = std::thread::Builder::new().name("pubsub-end".to_owned()).spawn(|| {
-        std::thread::sleep(END_MAX);
-        tracing::error!("the process did not exit in time");
-        std::process::exit(1);
-    });
+    let ending = std::thread::Builder::new()
+        .name("pubsub-end".to_owned())
+        .spawn(|| {
+            std::thread::sleep(END_MAX);
+            tracing::error!("the process did not exit in time");
+            std::process::exit(1);
+        });
     if let Err(error) = ending {
         tracing::warn!(%error, "the shutdown watchdog could not be started");
     }
@@ -254,14 +299,21 @@ mod tests {
             "--data-dir",
             dir.to_str().unwrap(),
         ];
-        crate::config::Args::try_parse_from(args).unwrap().into_config().unwrap()
+        crate::config::Args::try_parse_from(args)
+            .unwrap()
+            .into_config()
+            .unwrap()
     }
 
     /// Returns status and body of a request to a broker.
     async fn asked(addr: std::net::SocketAddr, method: Method, path: &str) -> (u16, String) {
         let client = Client::builder(TokioExecutor::new()).build_http::<Full<Bytes>>();
         let uri = format!("http://{addr}{path}");
-        let request = http::Request::builder().method(method).uri(uri).body(Full::default()).unwrap();
+        let request = http::Request::builder()
+            .method(method)
+            .uri(uri)
+            .body(Full::default())
+            .unwrap();
         let answer = client.request(request).await.unwrap();
         let status = answer.status().as_u16();
         let body = answer.into_body().collect().await.unwrap().to_bytes();
@@ -278,23 +330,36 @@ mod tests {
                 tokio::task::yield_now().await
             }
         };
-        tokio::time::timeout(Duration::from_secs(20), up).await.unwrap();
+        tokio::time::timeout(Duration::from_secs(20), up)
+            .await
+            .unwrap();
         let (status, body) = asked(addr, Method::POST, "/admin/topics?name=t&partitions=1").await;
         assert!(status < 300, "{body}");
         // A read that is answered early would never be waiting.
-        let paths = ["/topics/t/records?wait_ms=60000", "/poll?topic=t&timeout_ms=60000"];
+        let paths = [
+            "/topics/t/records?wait_ms=60000",
+            "/poll?topic=t&timeout_ms=60000",
+        ];
         let reads = paths.map(|path| tokio::spawn(asked(addr, Method::GET, path)));
         let view = async {
             // Each waiting reader watches the view of the one partition.
             let views = || {
-                running.broker.views().into_keys().find(|at| running.broker.inner.replicas.watchers(*at) >= 2)
+                running
+                    .broker
+                    .views()
+                    .into_keys()
+                    .find(|at| running.broker.inner.replicas.watchers(*at) >= 2)
             };
             while views().is_none() && !reads.iter().any(tokio::task::JoinHandle::is_finished) {
                 tokio::task::yield_now().await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(20), view).await.unwrap();
-        tokio::time::timeout(Duration::from_secs(20), running.stop()).await.unwrap();
+        tokio::time::timeout(Duration::from_secs(20), view)
+            .await
+            .unwrap();
+        tokio::time::timeout(Duration::from_secs(20), running.stop())
+            .await
+            .unwrap();
         for read in reads {
             let (status, body) = read.await.unwrap();
             assert_eq!(status, 200, "{body}");

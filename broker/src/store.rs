@@ -157,7 +157,9 @@ pub struct Store {
 
 impl std::fmt::Debug for Store {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Store").field("dir", &self.shared.segments.paths.dir).finish_non_exhaustive()
+        f.debug_struct("Store")
+            .field("dir", &self.shared.segments.paths.dir)
+            .finish_non_exhaustive()
     }
 }
 
@@ -179,9 +181,20 @@ impl Store {
         writes: Vec<ReplicaWrite>,
         done: impl FnOnce(WriteId) + Send + 'static,
     ) -> Result<(), StoreError> {
-        let writes = writes.into_iter().map(|write| SealedWrite::new(write, &self.shared.sealer)).collect();
-        let job = Job::Write { id, writes, done: Box::new(done) };
-        self.threads.jobs.send(job).await.map_err(|_| StoreError::Closed)
+        let writes = writes
+            .into_iter()
+            .map(|write| SealedWrite::new(write, &self.shared.sealer))
+            .collect();
+        let job = Job::Write {
+            id,
+            writes,
+            done: Box::new(done),
+        };
+        self.threads
+            .jobs
+            .send(job)
+            .await
+            .map_err(|_| StoreError::Closed)
     }
 
     /// Has the rows of replicas written that are behind their batches, for whoever reads the file.
@@ -198,7 +211,11 @@ impl Store {
     /// # Errors
     /// [`StoreError::Closed`].
     pub async fn name_topics(&self, names: Vec<(TopicId, TopicName)>) -> Result<(), StoreError> {
-        self.threads.jobs.send(Job::NameTopics(names)).await.map_err(|_| StoreError::Closed)
+        self.threads
+            .jobs
+            .send(Job::NameTopics(names))
+            .await
+            .map_err(|_| StoreError::Closed)
     }
 
     /// Returns whole batches that hold records of `[from, end)`, oldest first; the first may begin before `from` and the last
@@ -218,7 +235,8 @@ impl Store {
         end: Offset,
         bytes_max: usize,
     ) -> Result<Vec<Batch>, StoreError> {
-        self.read_as(partition, from, end, (bytes_max, Form::Stored)).await
+        self.read_as(partition, from, end, (bytes_max, Form::Stored))
+            .await
     }
 
     /// As [`Store::read`], of batches in the wanted form, and about so many bytes of that.
@@ -241,8 +259,18 @@ impl Store {
         wanted: Range<Offset>,
         bytes_max: usize,
     ) -> Result<Vec<Batch>, StoreError> {
-        debug_assert!(wanted.end <= view.last_stable(), "transactions beyond it are undecided");
-        self.readers.read(partition, wanted, (bytes_max, Form::Plain), Some(view.clone())).await
+        debug_assert!(
+            wanted.end <= view.last_stable(),
+            "transactions beyond it are undecided"
+        );
+        self.readers
+            .read(
+                partition,
+                wanted,
+                (bytes_max, Form::Plain),
+                Some(view.clone()),
+            )
+            .await
     }
 
     /// Returns the corrupt batches that are known and not repaired yet. Asking it reads no file.
@@ -257,7 +285,10 @@ impl Store {
 
     /// Waits for a turn to read on behalf of background work, of which there may be far more than of consumers' reads.
     pub(crate) async fn background_turn(&self) -> SemaphorePermit<'_> {
-        self.background.acquire().await.expect("the semaphore is never closed")
+        self.background
+            .acquire()
+            .await
+            .expect("the semaphore is never closed")
     }
 
     /// Returns where each leader's records begin in a log, in their order.
@@ -268,8 +299,12 @@ impl Store {
         &self,
         partition: TopicPartition,
     ) -> Result<Vec<(LeaderEpoch, Offset)>, StoreError> {
-        let part = self.shared.part(partition).ok_or(StoreError::UnknownPartition { partition })?;
-        self.read_tracked(move |sql| parts::epochs(sql, part.id)).await
+        let part = self
+            .shared
+            .part(partition)
+            .ok_or(StoreError::UnknownPartition { partition })?;
+        self.read_tracked(move |sql| parts::epochs(sql, part.id))
+            .await
     }
 
     /// Reads between two commits with the write connection, which knows the digests of each replica's rows.
@@ -278,8 +313,13 @@ impl Store {
         read: impl FnOnce(&rusqlite::Connection) -> rusqlite::Result<T> + Send + 'static,
     ) -> Result<T, StoreError> {
         // The turn bounds the threads that wait for the writer. A failed read leaves the committer usable.
-        let (_turn, turns) = (self.background_turn().await, Arc::clone(&self.threads.turns));
-        self.readers.with(move |_, _| Ok(turns.with(|committer| Ok(read(&committer.connection)))??)).await
+        let (_turn, turns) = (
+            self.background_turn().await,
+            Arc::clone(&self.threads.turns),
+        );
+        self.readers
+            .with(move |_, _| Ok(turns.with(|committer| Ok(read(&committer.connection)))??))
+            .await
     }
 
     /// Returns how far a log is compacted, and where its batches begin that are remembered for idempotent producers.
@@ -290,11 +330,14 @@ impl Store {
         &self,
         partition: TopicPartition,
     ) -> Result<(Clean, BTreeSet<Offset>), StoreError> {
-        let Some(part) = self.shared.part(partition) else { return Ok(Default::default()) };
+        let Some(part) = self.shared.part(partition) else {
+            return Ok(Default::default());
+        };
         if part.is_unsaved {
             self.save_parts().await;
         }
-        self.read_tracked(move |sql| compaction::clean(sql, part.id)).await
+        self.read_tracked(move |sql| compaction::clean(sql, part.id))
+            .await
     }
 
     /// Has batches below the high watermark take the places of others. Returns whether it did: not if any of
@@ -310,15 +353,28 @@ impl Store {
         clean: Option<Clean>,
     ) -> Result<bool, StoreError> {
         let row = |batch| Row::new(partition, &batch, &self.shared.sealer);
-        let changes =
-            changes.into_iter().map(|Change { old, new }| (Header::of(&old), new.map(row))).collect();
+        let changes = changes
+            .into_iter()
+            .map(|Change { old, new }| (Header::of(&old), new.map(row)))
+            .collect();
         let (done, applied) = oneshot::channel();
-        self.request(Request::Replace(Replace { partition, high_watermark, changes, clean, done })).await?;
+        self.request(Request::Replace(Replace {
+            partition,
+            high_watermark,
+            changes,
+            clean,
+            done,
+        }))
+        .await?;
         applied.await.map_err(|_| StoreError::Closed)
     }
 
     async fn request(&self, request: Request) -> Result<(), StoreError> {
-        self.threads.requests.send(request).await.map_err(|_| StoreError::Closed)?;
+        self.threads
+            .requests
+            .send(request)
+            .await
+            .map_err(|_| StoreError::Closed)?;
         self.threads.rewriter.unpark();
         Ok(())
     }
@@ -330,18 +386,28 @@ impl Store {
     ///
     /// # Cancel safety
     /// May be dropped at any time.
-    pub(crate) async fn expired(&self, partition: TopicPartition, kept: Kept) -> Result<Expired, StoreError> {
+    pub(crate) async fn expired(
+        &self,
+        partition: TopicPartition,
+        kept: Kept,
+    ) -> Result<Expired, StoreError> {
         match retention::expired_in_head(&self.shared, partition, kept) {
             Some(found) => Ok(found),
             None => {
-                self.readers.with(move |shared, sql| retention::expired(shared, sql, partition, kept)).await
+                self.readers
+                    .with(move |shared, sql| retention::expired(shared, sql, partition, kept))
+                    .await
             }
         }
     }
 
     /// Returns the bytes that each replica takes.
     pub(crate) fn sizes(&self) -> BTreeMap<TopicPartition, u64> {
-        self.shared.logs().iter().map(|(partition, log)| (*partition, log.bytes())).collect()
+        self.shared
+            .logs()
+            .iter()
+            .map(|(partition, log)| (*partition, log.bytes()))
+            .collect()
     }
 
     /// Returns the stored bytes under each storage key, by its id; nothing if no key was given.
@@ -360,7 +426,9 @@ impl Store {
     /// # Errors
     /// As [`Store::read`].
     pub async fn plaintext_batches(&self) -> Result<u64, StoreError> {
-        self.readers.with(|shared, sql| keys::count_batches(shared, sql, None, u64::MAX)).await
+        self.readers
+            .with(|shared, sql| keys::count_batches(shared, sql, None, u64::MAX))
+            .await
     }
 
     /// Returns whether new batches are sealed.
@@ -420,7 +488,9 @@ impl Store {
     pub async fn failed(&self) -> Arc<StoreError> {
         let mut ended = self.threads.ended.clone();
         match ended.wait_for(Option::is_some).await {
-            Ok(error) => error.clone().unwrap_or_else(|| Arc::new(StoreError::Closed)),
+            Ok(error) => error
+                .clone()
+                .unwrap_or_else(|| Arc::new(StoreError::Closed)),
             Err(_) => Arc::new(StoreError::Panicked),
         }
     }

@@ -180,7 +180,8 @@ pub(crate) fn parse() -> Cli {
     if is_quiet(&matches) {
         be_quiet();
     }
-    Cli::from_arg_matches_mut(&mut matches).unwrap_or_else(|error| error.format(&mut command()).exit())
+    Cli::from_arg_matches_mut(&mut matches)
+        .unwrap_or_else(|error| error.format(&mut command()).exit())
 }
 
 /// Returns whether the command, at any depth, has `--quiet` and was given it.
@@ -215,7 +216,11 @@ fn joined(help: &str) -> String {
     while let Some(line) = lines.next() {
         text.push_str(line);
         if let Some(next) = lines.peek() {
-            text.push(if is_prose(line) && is_prose(next) { ' ' } else { '\n' });
+            text.push(if is_prose(line) && is_prose(next) {
+                ' '
+            } else {
+                '\n'
+            });
         }
     }
     text
@@ -229,9 +234,9 @@ fn with_exit_codes(command: clap::Command) -> clap::Command {
     if command.has_subcommands() {
         return command.mut_subcommands(with_exit_codes);
     }
-    let help = command
-        .get_after_help()
-        .map_or_else(String::new, |help| format!("{}\n\n", help.to_string().trim_end()));
+    let help = command.get_after_help().map_or_else(String::new, |help| {
+        format!("{}\n\n", help.to_string().trim_end())
+    });
     command.after_long_help(format!("{help}{EXIT_CODES}"))
 }
 
@@ -247,8 +252,11 @@ mod tests {
 
     #[test]
     fn a_brokers_own_arguments_reach_it_untouched() {
-        let cli = Cli::try_parse_from(["pubsub", "run-broker", "--stop-on-stdin-eof", "--help"]).unwrap();
-        let Command::RunBroker { args } = cli.command else { panic!("another command") };
+        let cli =
+            Cli::try_parse_from(["pubsub", "run-broker", "--stop-on-stdin-eof", "--help"]).unwrap();
+        let Command::RunBroker { args } = cli.command else {
+            panic!("another command")
+        };
         assert_eq!(args, ["--stop-on-stdin-eof", "--help"]);
     }
 
@@ -279,8 +287,17 @@ mod tests {
             crate::restore::EXAMPLES,
             crate::work::EXAMPLES,
         ] {
-            for line in text.lines().filter_map(|line| line.trim_start().strip_prefix("pubsub ")) {
-                let command = line.split("  ").next().unwrap().split(" > ").next().unwrap();
+            for line in text
+                .lines()
+                .filter_map(|line| line.trim_start().strip_prefix("pubsub "))
+            {
+                let command = line
+                    .split("  ")
+                    .next()
+                    .unwrap()
+                    .split(" > ")
+                    .next()
+                    .unwrap();
                 let words = std::iter::once("pubsub").chain(command.split_whitespace());
                 Cli::try_parse_from(words).unwrap_or_else(|error| panic!("{line}: {error}"));
             }

@@ -115,15 +115,24 @@ struct Outcome {
 
 /// Makes a progress bar; without a length it only counts.
 pub(crate) fn progress(quiet: bool, length: Option<u64>, template: &str) -> ProgressBar {
-    let target = if quiet { ProgressDrawTarget::hidden() } else { ProgressDrawTarget::stderr() };
+    let target = if quiet {
+        ProgressDrawTarget::hidden()
+    } else {
+        ProgressDrawTarget::stderr()
+    };
     let bar = ProgressBar::with_draw_target(length, target);
-    bar.set_style(ProgressStyle::with_template(template).expect("the templates are constant and right"));
+    bar.set_style(
+        ProgressStyle::with_template(template).expect("the templates are constant and right"),
+    );
     bar
 }
 
 /// Returns whether brokers refused because some of them are too old to export or import.
 pub(crate) fn is_unsupported(error: &CallError) -> bool {
-    matches!(error.code(), Some(ErrorCode::RouteNotFound | ErrorCode::Unsupported))
+    matches!(
+        error.code(),
+        Some(ErrorCode::RouteNotFound | ErrorCode::Unsupported)
+    )
 }
 
 /// Saves what is not saved yet.
@@ -137,26 +146,38 @@ pub(crate) async fn run(args: BackupArgs) -> Result<(), Failure> {
         }
         None => to_directory(&client, &args).await?,
     }
-    let reported = if args.report { client.admin().record_backup().await } else { Ok(()) };
+    let reported = if args.report {
+        client.admin().record_backup().await
+    } else {
+        Ok(())
+    };
     if let Some((bucket, keep)) = bucket.zip(args.keep) {
         let pruned = prune::prune(&bucket, keep).await;
-        let pruned = pruned.map_err(|failure| failure.about("the backup is complete, but pruning failed"))?;
+        let pruned = pruned
+            .map_err(|failure| failure.about("the backup is complete, but pruning failed"))?;
         if !args.quiet {
             say(&format!("[info] {}", shown_pruned(&pruned)));
         }
     }
-    reported.map_err(|error| Failure::from(error).about("the backup is complete, but could not be reported"))
+    reported.map_err(|error| {
+        Failure::from(error).about("the backup is complete, but could not be reported")
+    })
 }
 
 async fn to_bucket(client: &Client, args: &BackupArgs, bucket: &Bucket) -> Result<(), Failure> {
     let mut manifest = plan(client, args).await?;
     if manifest.version == FORMAT_PLAIN {
-        return Err(Failure::local("a backup into object storage needs brokers of version 0.3.0 or later")
-            .hint("upgrade the brokers, or back up into a directory"));
+        return Err(Failure::local(
+            "a backup into object storage needs brokers of version 0.3.0 or later",
+        )
+        .hint("upgrade the brokers, or back up into a directory"));
     }
     // It would count as the successor of the backups that the token made while it had rights.
     if manifest.topics.is_empty() && !manifest.omitted.is_empty() {
-        return Err(Failure::refused(ErrorCode::Forbidden, "your token is not allowed to read any topic"));
+        return Err(Failure::refused(
+            ErrorCode::Forbidden,
+            "your token is not allowed to read any topic",
+        ));
     }
     manifest.version = FORMAT_CHUNKED;
     let upload = Upload::start(bucket, &manifest, args.full).await?;
@@ -169,36 +190,59 @@ async fn to_bucket(client: &Client, args: &BackupArgs, bucket: &Bucket) -> Resul
             // Without it, the next run only uploads a little more.
             let _ = upload.write_checkpoint().await;
         }
-        return Err(
-            failure.hint("earlier backups are unaffected. To resume, run the command again, without --full")
-        );
+        return Err(failure.hint(
+            "earlier backups are unaffected. To resume, run the command again, without --full",
+        ));
     }
     upload.commit(&manifest).await?;
     warn_of_omissions(&manifest);
     let (backup, uploaded_bytes) = (Summary::of(&upload.id, &manifest), upload.bytes.get());
-    args.output.print(&Outcome { backup, uploaded_bytes, omitted: manifest.omitted.clone() }, |_| {
-        format!(
-            "{}\nsaved as backup {}, {} uploaded",
-            shown(&manifest),
-            upload.id,
-            HumanBytes(uploaded_bytes)
-        )
-    });
+    args.output.print(
+        &Outcome {
+            backup,
+            uploaded_bytes,
+            omitted: manifest.omitted.clone(),
+        },
+        |_| {
+            format!(
+                "{}\nsaved as backup {}, {} uploaded",
+                shown(&manifest),
+                upload.id,
+                HumanBytes(uploaded_bytes)
+            )
+        },
+    );
     Ok(())
 }
 
 async fn to_directory(client: &Client, args: &BackupArgs) -> Result<(), Failure> {
     let dir = args.dir.as_path();
     let mut manifest = match Manifest::load(dir)? {
-        Some(Manifest { finished: Some(at), .. }) => {
-            let text = format!("directory {} already contains a backup, completed at {at}", dir.display());
+        Some(Manifest {
+            finished: Some(at), ..
+        }) => {
+            let text = format!(
+                "directory {} already contains a backup, completed at {at}",
+                dir.display()
+            );
             return Err(Failure::usage(text).hint("choose another directory"));
         }
         Some(begun) => go_on(client, args, begun).await?,
         None => begin(client, args).await?,
     };
-    let saved = save(client, Destination::Directory(dir), &mut manifest, args.quiet).await;
-    saved.map_err(|failure| failure.hint(format!("`pubsub backup {}` resumes the backup", dir.display())))?;
+    let saved = save(
+        client,
+        Destination::Directory(dir),
+        &mut manifest,
+        args.quiet,
+    )
+    .await;
+    saved.map_err(|failure| {
+        failure.hint(format!(
+            "`pubsub backup {}` resumes the backup",
+            dir.display()
+        ))
+    })?;
     manifest.store(dir)?;
     warn_of_omissions(&manifest);
     args.output.print(&manifest, shown);
@@ -216,7 +260,11 @@ async fn save(
         state::save(client, to, manifest).await?;
     }
     warn_of_transactions(client, manifest).await;
-    let bar = progress(quiet, None, "{spinner} {pos} records saved, {per_sec}, {elapsed}");
+    let bar = progress(
+        quiet,
+        None,
+        "{spinner} {pos} records saved, {per_sec}, {elapsed}",
+    );
     let saved = save_all(client, to, manifest, &bar).await;
     bar.finish_and_clear();
     saved?;
@@ -226,8 +274,12 @@ async fn save(
 }
 
 async fn go_on(client: &Client, args: &BackupArgs, begun: Manifest) -> Result<Manifest, Failure> {
-    if begun.cluster_id.is_some() && client.admin().metadata().await?.cluster_id != begun.cluster_id {
-        let text = format!("directory {} holds an incomplete backup of another cluster", args.dir.display());
+    if begun.cluster_id.is_some() && client.admin().metadata().await?.cluster_id != begun.cluster_id
+    {
+        let text = format!(
+            "directory {} holds an incomplete backup of another cluster",
+            args.dir.display()
+        );
         return Err(Failure::usage(text).hint("choose another directory"));
     }
     if !args.topics.is_empty() {
@@ -236,7 +288,10 @@ async fn go_on(client: &Client, args: &BackupArgs, begun: Manifest) -> Result<Ma
         ));
     }
     if !args.quiet {
-        say(&format!("[info] resuming the backup that was started at {}", begun.started));
+        say(&format!(
+            "[info] resuming the backup that was started at {}",
+            begun.started
+        ));
     }
     Ok(begun)
 }
@@ -249,7 +304,10 @@ async fn begin(client: &Client, args: &BackupArgs) -> Result<Manifest, Failure> 
         Ok(std::fs::read_dir(dir)?.next().is_none())
     };
     if !list().map_err(|error| at_path("use", dir, &error))? {
-        let text = format!("directory {} is not empty, and holds no backup to resume", dir.display());
+        let text = format!(
+            "directory {} is not empty, and holds no backup to resume",
+            dir.display()
+        );
         return Err(Failure::usage(text).hint("choose another directory"));
     }
     let manifest = plan(client, args).await?;
@@ -271,9 +329,18 @@ async fn plan(client: &Client, args: &BackupArgs) -> Result<Manifest, Failure> {
         }
         Err(error) => return Err(error.into()),
     };
-    let topics = admin.topics(false).await?.topics.into_iter().map(SavedTopic::from);
-    let mut manifest =
-        Manifest::begin(version, cluster_id, topics.collect(), groups(client, &mut omitted).await?);
+    let topics = admin
+        .topics(false)
+        .await?
+        .topics
+        .into_iter()
+        .map(SavedTopic::from);
+    let mut manifest = Manifest::begin(
+        version,
+        cluster_id,
+        topics.collect(),
+        groups(client, &mut omitted).await?,
+    );
     manifest.omitted = omitted;
     manifest.only(&args.topics)?;
     manifest.selected.clone_from(&args.topics);
@@ -295,7 +362,10 @@ async fn groups(client: &Client, omitted: &mut Vec<String>) -> Result<Vec<SavedG
     let (admin, mut groups) = (client.admin(), Vec::new());
     for group in admin.groups().await?.groups {
         let (positions, work) = match admin.group_status(&group.group_id).await {
-            Ok(found) => (found.partitions, found.work.into_iter().map(Into::into).collect()),
+            Ok(found) => (
+                found.partitions,
+                found.work.into_iter().map(Into::into).collect(),
+            ),
             // It ended since.
             Err(error) if error.code() == Some(ErrorCode::GroupNotFound) => continue,
             Err(error) if error.code() == Some(ErrorCode::ValidationFailed) => {
@@ -305,7 +375,9 @@ async fn groups(client: &Client, omitted: &mut Vec<String>) -> Result<Vec<SavedG
                 ));
                 continue;
             }
-            Err(error) => return Err(Failure::from(error).about(&format!("group {}", group.group_id))),
+            Err(error) => {
+                return Err(Failure::from(error).about(&format!("group {}", group.group_id)));
+            }
         };
         let positions = positions.into_iter().map(|place| SavedPosition {
             topic: place.topic,
@@ -314,25 +386,42 @@ async fn groups(client: &Client, omitted: &mut Vec<String>) -> Result<Vec<SavedG
         });
         let name = GroupId::try_from(group.group_id.as_str());
         let name = name.map_err(|error| Failure::local(error.to_string()))?;
-        groups.push(SavedGroup { group: name, positions: positions.collect(), work });
+        groups.push(SavedGroup {
+            group: name,
+            positions: positions.collect(),
+            work,
+        });
     }
     Ok(groups)
 }
 
 /// Leaves out what a caller who is no administrator may not read, and records that. A topic that was `named` is an error.
-async fn leave_out_unreadable(client: &Client, manifest: &mut Manifest, named: bool) -> Result<(), Failure> {
+async fn leave_out_unreadable(
+    client: &Client,
+    manifest: &mut Manifest,
+    named: bool,
+) -> Result<(), Failure> {
     for topic in std::mem::take(&mut manifest.topics) {
         match Source::new(client, manifest.version, &topic, 0).end().await {
-            Err(error) if error.code() == Some(ErrorCode::Forbidden) && named => return Err(error.into()),
+            Err(error) if error.code() == Some(ErrorCode::Forbidden) && named => {
+                return Err(error.into());
+            }
             Err(error) if error.code() == Some(ErrorCode::Forbidden) => {
-                manifest.omitted.push(format!("topic {}: your token is not allowed to read it", topic.name));
+                manifest.omitted.push(format!(
+                    "topic {}: your token is not allowed to read it",
+                    topic.name
+                ));
             }
             // Any other error shows again when the topic is saved.
             Ok(_) | Err(_) => manifest.topics.push(topic),
         }
     }
     manifest.drop_lost_positions();
-    let what = if named { "groups" } else { "grants, tenants, and any other topics and groups" };
+    let what = if named {
+        "groups"
+    } else {
+        "grants, tenants, and any other topics and groups"
+    };
     manifest.omitted.push(format!(
         "{what} that your token is not allowed to read. To back up everything, use an administrator's token"
     ));
@@ -354,9 +443,12 @@ async fn save_all(
             missing.push((index, source, file, topic.ends.get(&partition).copied()));
         }
     }
-    let saving = missing
-        .into_iter()
-        .map(|(index, source, file, end)| async move { (index, source.save(to, file, end, bar).await) });
+    let saving =
+        missing
+            .into_iter()
+            .map(|(index, source, file, end)| async move {
+                (index, source.save(to, file, end, bar).await)
+            });
     let mut saving = futures::stream::iter(saving).buffer_unordered(AT_ONCE);
     let (mut stored, mut failures) = (Instant::now(), Failures::default());
     while let Some((index, saved)) = saving.next().await {
@@ -385,13 +477,22 @@ async fn save_all(
 
 /// Leaves out topics that were deleted while they were saved, also if others of their names are there now.
 async fn leave_out_replaced(client: &Client, manifest: &mut Manifest) -> Result<(), Failure> {
-    let there: BTreeMap<String, TopicId> =
-        client.admin().topics(false).await?.topics.into_iter().map(|topic| (topic.name, topic.id)).collect();
+    let there: BTreeMap<String, TopicId> = client
+        .admin()
+        .topics(false)
+        .await?
+        .topics
+        .into_iter()
+        .map(|topic| (topic.name, topic.id))
+        .collect();
     manifest.topics.retain(|topic| {
         // A broker that lags may still list a topic that was deleted between two of its partitions.
         let stays = there.get(&topic.name) == Some(&topic.id) && topic.is_complete();
         if !stays {
-            say(&format!("[WARN] topic {} was deleted during the backup and is skipped", topic.name));
+            say(&format!(
+                "[WARN] topic {} was deleted during the backup and is skipped",
+                topic.name
+            ));
         }
         stays
     });
@@ -402,10 +503,21 @@ async fn leave_out_replaced(client: &Client, manifest: &mut Manifest) -> Result<
 /// Names the topics in which an open transaction may keep acknowledged records out of the backup.
 async fn warn_of_transactions(client: &Client, manifest: &Manifest) {
     // Brokers of 0.2.0 have no such route, and no transactions.
-    let Ok(all) = client.admin().transactions(None).await else { return };
-    let open = all.transactions.iter().flat_map(|it| &it.topics).map(|it| &it.topic);
-    let open: std::collections::BTreeSet<_> = open.chain(all.hanging.iter().map(|it| &it.topic)).collect();
-    for topic in manifest.topics.iter().filter(|topic| open.contains(&topic.name)) {
+    let Ok(all) = client.admin().transactions(None).await else {
+        return;
+    };
+    let open = all
+        .transactions
+        .iter()
+        .flat_map(|it| &it.topics)
+        .map(|it| &it.topic);
+    let open: std::collections::BTreeSet<_> =
+        open.chain(all.hanging.iter().map(|it| &it.topic)).collect();
+    for topic in manifest
+        .topics
+        .iter()
+        .filter(|topic| open.contains(&topic.name))
+    {
         say(&format!(
             "[WARN] topic {} has an open transaction: while it stays open, the records behind it are not saved",
             topic.name
@@ -415,7 +527,10 @@ async fn warn_of_transactions(client: &Client, manifest: &Manifest) {
 
 /// Prints what a backup lacks.
 pub(crate) fn warn_of_omissions(manifest: &Manifest) {
-    manifest.omitted.iter().for_each(|omitted| say(&format!("[WARN] not in the backup: {omitted}")));
+    manifest
+        .omitted
+        .iter()
+        .for_each(|omitted| say(&format!("[WARN] not in the backup: {omitted}")));
 }
 
 /// Lists what a backup holds.
@@ -428,12 +543,19 @@ pub(crate) fn shown(manifest: &Manifest) -> String {
             topic.partitions.to_string(),
             topic.records().to_string(),
             HumanBytes(topic.files().map(|file| file.bytes).sum()).to_string(),
-            topic.delayed_records.unwrap_or_else(|| entries(&topic.delayed)).to_string(),
+            topic
+                .delayed_records
+                .unwrap_or_else(|| entries(&topic.delayed))
+                .to_string(),
         ]);
     }
     let (groups, grants) = (manifest.groups.len(), entries(&manifest.grants));
     let tenants = entries(&manifest.tenants);
-    let tenants = if tenants == 0 { String::new() } else { format!(", {tenants} tenant(s)") };
+    let tenants = if tenants == 0 {
+        String::new()
+    } else {
+        format!(", {tenants} tenant(s)")
+    };
     format!(
         "{rows}\n\nand {groups} consumer group(s){tenants} and {grants} grant(s), started at {}",
         manifest.started

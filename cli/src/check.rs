@@ -65,8 +65,10 @@ pub(crate) async fn run(args: CheckArgs) -> Result<(), Failure> {
     let client = args.connection.client(RETRY_DEADLINE).await?;
     let topic = client.admin().topic(&args.topic).await?;
     let brokers = client.admin().brokers().await?.brokers;
-    let addresses: BTreeMap<BrokerId, String> =
-        brokers.into_iter().map(|broker| (broker.broker_id, broker.api_base)).collect();
+    let addresses: BTreeMap<BrokerId, String> = brokers
+        .into_iter()
+        .map(|broker| (broker.broker_id, broker.api_base))
+        .collect();
     let partitions: Vec<&PartitionDescription> = topic
         .partitions
         .iter()
@@ -94,15 +96,31 @@ pub(crate) async fn run(args: CheckArgs) -> Result<(), Failure> {
     }
     bar.finish_and_clear();
     let consistent = reports.iter().all(|report| report.finding.is_none());
-    let report = Report { topic: args.topic, consistent, partitions: reports };
+    let report = Report {
+        topic: args.topic,
+        consistent,
+        partitions: reports,
+    };
     args.output.print(&report, report_table);
-    if consistent { Ok(()) } else { Err(Failure::local("the replicas differ, or some could not be read")) }
+    if consistent {
+        Ok(())
+    } else {
+        Err(Failure::local(
+            "the replicas differ, or some could not be read",
+        ))
+    }
 }
 
 fn progress(quiet: bool) -> ProgressBar {
-    let target = if quiet { ProgressDrawTarget::hidden() } else { ProgressDrawTarget::stderr() };
+    let target = if quiet {
+        ProgressDrawTarget::hidden()
+    } else {
+        ProgressDrawTarget::stderr()
+    };
     let bar = ProgressBar::with_draw_target(None, target);
-    let style = ProgressStyle::with_template("{spinner} {msg}: {pos} records compared, {per_sec}, {elapsed}");
+    let style = ProgressStyle::with_template(
+        "{spinner} {msg}: {pos} records compared, {per_sec}, {elapsed}",
+    );
     bar.set_style(style.expect("the template is constant and right"));
     bar
 }
@@ -125,8 +143,16 @@ impl PartitionCheck<'_> {
             notes: Vec::new(),
             finding: None,
         };
-        let mut replicas: Vec<Replica> = self.partition.replicas.iter().map(|id| Replica::new(*id)).collect();
-        report.finding = self.walk(&mut replicas, &mut report.compared, &mut report.notes).await.err();
+        let mut replicas: Vec<Replica> = self
+            .partition
+            .replicas
+            .iter()
+            .map(|id| Replica::new(*id))
+            .collect();
+        report.finding = self
+            .walk(&mut replicas, &mut report.compared, &mut report.notes)
+            .await
+            .err();
         report
     }
 
@@ -150,7 +176,10 @@ impl PartitionCheck<'_> {
                 continue;
             }
             let end = replicas.iter().map(Replica::end).max().unwrap_or(0);
-            let short: Vec<&Replica> = replicas.iter().filter(|replica| replica.end() < end).collect();
+            let short: Vec<&Replica> = replicas
+                .iter()
+                .filter(|replica| replica.end() < end)
+                .collect();
             if short.is_empty() {
                 let left = superseded.and_then(Superseded::left);
                 return left.map_or(Ok(()), |found| Err(Finding::Difference(found)));
@@ -161,7 +190,11 @@ impl PartitionCheck<'_> {
             }
             let in_sync = |replica: &&Replica| self.partition.isr.contains(&replica.broker);
             if let Some(replica) = short.iter().copied().find(in_sync) {
-                return Err(Finding::Difference(Difference::behind(replica.broker, replica.end(), end)));
+                return Err(Finding::Difference(Difference::behind(
+                    replica.broker,
+                    replica.end(),
+                    end,
+                )));
             }
             notes.extend(short.iter().map(|replica| {
                 format!(
@@ -177,10 +210,13 @@ impl PartitionCheck<'_> {
 
     /// Reads on in every replica that has nothing left to compare, and returns whether one of them had more.
     async fn fill(&self, replicas: &mut [Replica]) -> Result<bool, Finding> {
-        let reads = replicas.iter_mut().filter(|replica| replica.needs_more()).map(|replica| async move {
-            let page = self.read(replica.broker, replica.next()).await;
-            (replica, page)
-        });
+        let reads = replicas
+            .iter_mut()
+            .filter(|replica| replica.needs_more())
+            .map(|replica| async move {
+                let page = self.read(replica.broker, replica.next()).await;
+                (replica, page)
+            });
         let mut read_on = false;
         for (replica, page) in join_all(reads).await {
             match page {
@@ -201,11 +237,18 @@ impl PartitionCheck<'_> {
         let Some(address) = self.addresses.get(&broker) else {
             return Err("the broker's address is unknown".to_owned());
         };
-        let read = self.client.admin().local_records(address, self.topic, self.partition.id, from).await;
+        let read = self
+            .client
+            .admin()
+            .local_records(address, self.topic, self.partition.id, from)
+            .await;
         let page = read.map_err(|error| error.to_string())?;
         if page.replica_id != broker {
             // Comparing another replica with itself would find nothing, whatever this one holds.
-            return Err(format!("broker {} responded instead of the requested broker", page.replica_id));
+            return Err(format!(
+                "broker {} responded instead of the requested broker",
+                page.replica_id
+            ));
         }
         Ok(page)
     }

@@ -14,7 +14,9 @@ use clap::Subcommand;
 use futures::future::join_all;
 use pubsub_client::Client;
 use pubsub_client::transport::{Request, Transport};
-use pubsub_core::wire::admin::{BrokerDescription, BrokerList, BrokerStanding, ControllerDescription};
+use pubsub_core::wire::admin::{
+    BrokerDescription, BrokerList, BrokerStanding, ControllerDescription,
+};
 use serde::Serialize;
 use std::time::Duration;
 
@@ -47,7 +49,9 @@ pub(crate) enum ClusterCommand {
     )]
     Events(events::EventsArgs),
     /// Move all replicas off a broker before removing it
-    #[command(after_help = "Examples:\n  pubsub cluster drain 5 --wait\n  pubsub cluster drain 5 --cancel")]
+    #[command(
+        after_help = "Examples:\n  pubsub cluster drain 5 --wait\n  pubsub cluster drain 5 --cancel"
+    )]
     Drain(drain::DrainArgs),
     /// Remove a drained and stopped broker from the cluster's metadata
     #[command(after_help = "Examples:\n  pubsub cluster forget 5")]
@@ -116,38 +120,73 @@ async fn status(output: OutputArgs, client: &Client) -> Result<(), Failure> {
     }
 
     output.print(&status, status_table);
-    status.warnings.iter().for_each(|warning| say(&format!("warning: {warning}")));
+    status
+        .warnings
+        .iter()
+        .for_each(|warning| say(&format!("warning: {warning}")));
     let problems = problems(&status);
-    if problems.is_empty() { Ok(()) } else { Err(Failure::local(problems.join("; "))) }
+    if problems.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::local(problems.join("; ")))
+    }
 }
 
 async fn observe(client: &Client, source: &Transport, brokers: BrokerList) -> Status {
-    let asked = brokers.brokers.iter().map(|broker| ask(client, broker.broker_id, &broker.api_base));
-    Status { answers: join_all(asked).await, warnings: warnings(source).await, brokers }
+    let asked = brokers
+        .brokers
+        .iter()
+        .map(|broker| ask(client, broker.broker_id, &broker.api_base));
+    Status {
+        answers: join_all(asked).await,
+        warnings: warnings(source).await,
+        brokers,
+    }
 }
 
 /// Returns the broker that reports being the controller, if the list of brokers does not show it as that.
 fn better_source(client: &Client, status: &Status) -> Option<Transport> {
-    let (controller, _) = status.brokers.brokers.iter().zip(&status.answers).find(|(broker, answer)| {
-        let reported = answer.controller.as_ref().and_then(|seen| seen.leader_id);
-        answer.ready && reported == Some(broker.broker_id) && !broker.controller
-    })?;
-    client.transport().only_advertised(&controller.api_base).ok()
+    let (controller, _) =
+        status
+            .brokers
+            .brokers
+            .iter()
+            .zip(&status.answers)
+            .find(|(broker, answer)| {
+                let reported = answer.controller.as_ref().and_then(|seen| seen.leader_id);
+                answer.ready && reported == Some(broker.broker_id) && !broker.controller
+            })?;
+    client
+        .transport()
+        .only_advertised(&controller.api_base)
+        .ok()
 }
 
 /// Returns the health warnings. There are none from older brokers, or for a token that may not read the health.
 async fn warnings(source: &Transport) -> Vec<String> {
-    let health = source.json::<serde_json::Value>(once("/healthz/cluster")).await.ok();
-    health.and_then(|health| serde_json::from_value(health["warnings"].clone()).ok()).unwrap_or_default()
+    let health = source
+        .json::<serde_json::Value>(once("/healthz/cluster"))
+        .await
+        .ok();
+    health
+        .and_then(|health| serde_json::from_value(health["warnings"].clone()).ok())
+        .unwrap_or_default()
 }
 
 /// Asks a broker about itself, without a second try.
 fn once(path: &str) -> Request {
-    Request::get(path).deadline(Duration::ZERO).patience(ANSWER_TIMEOUT)
+    Request::get(path)
+        .deadline(Duration::ZERO)
+        .patience(ANSWER_TIMEOUT)
 }
 
 async fn ask(client: &Client, broker_id: pubsub_core::ids::BrokerId, url: &str) -> BrokerAnswer {
-    let mut answer = BrokerAnswer { broker_id, ready: false, controller: None, problem: None };
+    let mut answer = BrokerAnswer {
+        broker_id,
+        ready: false,
+        controller: None,
+        problem: None,
+    };
     match client.transport().only_advertised(url) {
         Ok(only) => {
             match only.send(once("/readyz")).await {
@@ -163,7 +202,8 @@ async fn ask(client: &Client, broker_id: pubsub_core::ids::BrokerId, url: &str) 
 
 fn problems(status: &Status) -> Vec<String> {
     let brokers = status.brokers.brokers.iter().zip(&status.answers);
-    let may_be_gone = |broker: &BrokerDescription| broker.state == BrokerStanding::Drained && !broker.voter;
+    let may_be_gone =
+        |broker: &BrokerDescription| broker.state == BrokerStanding::Drained && !broker.voter;
     let mut problems: Vec<String> = brokers
         .filter(|(broker, answer)| !answer.ready && !may_be_gone(broker))
         .map(|(broker, answer)| match &answer.problem {
@@ -202,7 +242,11 @@ fn status_table(status: &Status) -> String {
     for (broker, answer) in status.brokers.brokers.iter().zip(&status.answers) {
         let state = serde_json::to_value(broker.state).ok();
         rows.add_row([
-            format!("{}{}", broker.broker_id, if broker.controller { " *" } else { "" }),
+            format!(
+                "{}{}",
+                broker.broker_id,
+                if broker.controller { " *" } else { "" }
+            ),
             broker.api_base.clone(),
             or_dash(state.as_ref().and_then(serde_json::Value::as_str)),
             if answer.ready { "yes" } else { "no" }.to_owned(),
@@ -210,9 +254,16 @@ fn status_table(status: &Status) -> String {
             if broker.voter { "yes" } else { "no" }.to_owned(),
             broker.leads.to_string(),
             broker.holds.to_string(),
-            or_dash(broker.sealed.map(|sealed| if sealed { "yes" } else { "no" })),
+            or_dash(
+                broker
+                    .sealed
+                    .map(|sealed| if sealed { "yes" } else { "no" }),
+            ),
             or_dash(broker.zone.as_ref()),
         ]);
     }
-    format!("controller: broker {} (*)\n\n{rows}", or_dash(status.brokers.leader_id))
+    format!(
+        "controller: broker {} (*)\n\n{rows}",
+        or_dash(status.brokers.leader_id)
+    )
 }

@@ -31,7 +31,9 @@ fn tell(notice: &Notice) {
             line_start(),
             &format!("[WARN] no broker has responded yet, retrying; last error: {last}"),
         ),
-        Notice::Answered { broker } => say_after(line_start(), &format!("[info] {broker} is responding")),
+        Notice::Answered { broker } => {
+            say_after(line_start(), &format!("[info] {broker} is responding"))
+        }
     }
 }
 
@@ -42,7 +44,11 @@ fn warn(text: &str) {
 
 /// Returns what clears the progress line of a terminal.
 fn line_start() -> &'static str {
-    if std::io::stderr().is_terminal() { "\r\x1b[K" } else { "" }
+    if std::io::stderr().is_terminal() {
+        "\r\x1b[K"
+    } else {
+        ""
+    }
 }
 
 /// Options of every command that talks to brokers.
@@ -80,17 +86,22 @@ impl Connection {
         let urls = parse_list(&self.list(|name| std::env::var(name).ok()))
             .map_err(|error| Failure::usage(error.to_string()))?;
         let notice = (!QUIET.load(Ordering::Relaxed)).then_some(tell as fn(&Notice));
-        let mut config = TransportConfig { notice, ..TransportConfig::default() };
+        let mut config = TransportConfig {
+            notice,
+            ..TransportConfig::default()
+        };
         if let Some(fault) = config.credentials.fault() {
             return Err(Failure::usage(fault));
         }
         config.retry.deadline = patience;
         if let Some(file) = &self.ca_file {
-            let pem = std::fs::read(file)
-                .map_err(|error| Failure::usage(format!("can't read {}: {error}", file.display())))?;
+            let pem = std::fs::read(file).map_err(|error| {
+                Failure::usage(format!("can't read {}: {error}", file.display()))
+            })?;
             config.ca_pem.push(pem);
         }
-        let client = Client::with_config(&urls, config).map_err(|error| Failure::usage(error.to_string()))?;
+        let client = Client::with_config(&urls, config)
+            .map_err(|error| Failure::usage(error.to_string()))?;
         client.transport().on_warning(warn);
         skip_hung_brokers(client.transport()).await;
         Ok(client)
@@ -115,8 +126,12 @@ async fn skip_hung_brokers(transport: &Transport) {
     }
 
     for url in urls {
-        let Ok(broker) = transport.only(&url) else { continue };
-        let probe = Request::get("/livez").patience(PROBE_TIMEOUT).deadline(Duration::ZERO);
+        let Ok(broker) = transport.only(&url) else {
+            continue;
+        };
+        let probe = Request::get("/livez")
+            .patience(PROBE_TIMEOUT)
+            .deadline(Duration::ZERO);
         if !matches!(broker.send(probe).await, Err(CallError::Unavailable { .. })) {
             return transport.prefer(&url);
         }
@@ -128,7 +143,11 @@ mod tests {
     use super::*;
 
     fn connection(brokers: Option<&str>, broker: Option<&str>) -> Connection {
-        Connection { brokers: brokers.map(str::to_owned), broker: broker.map(str::to_owned), ca_file: None }
+        Connection {
+            brokers: brokers.map(str::to_owned),
+            broker: broker.map(str::to_owned),
+            ca_file: None,
+        }
     }
 
     #[test]
@@ -138,9 +157,15 @@ mod tests {
             connection(Some("http://b:1"), Some("http://a:1")).list(environment),
             "http://a:1,http://b:1"
         );
-        assert_eq!(connection(None, None).list(environment), "http://PUBSUB_BROKERS:1");
+        assert_eq!(
+            connection(None, None).list(environment),
+            "http://PUBSUB_BROKERS:1"
+        );
         let seed = |name: &str| (name == "BROKER_API").then(|| "http://x:1".to_owned());
         assert_eq!(connection(None, None).list(seed), "http://x:1");
-        assert_eq!(connection(None, None).list(|_| Some(String::new())), DEFAULT_BROKERS);
+        assert_eq!(
+            connection(None, None).list(|_| Some(String::new())),
+            DEFAULT_BROKERS
+        );
     }
 }

@@ -76,7 +76,16 @@ pub(crate) struct Target {
 /// Runs one of the commands.
 pub(crate) async fn run(command: DelayedCommand) -> Result<(), Failure> {
     match command {
-        DelayedCommand::List { target: Target { topic, output, connection }, limit, after } => {
+        DelayedCommand::List {
+            target:
+                Target {
+                    topic,
+                    output,
+                    connection,
+                },
+            limit,
+            after,
+        } => {
             let page = connection
                 .client(TIMEOUT)
                 .await?
@@ -85,13 +94,38 @@ pub(crate) async fn run(command: DelayedCommand) -> Result<(), Failure> {
                 .await?;
             output.print(&page, listed);
         }
-        DelayedCommand::Count(Target { topic, output, connection }) => {
-            let count = connection.client(TIMEOUT).await?.admin().count_delayed(&topic).await?;
-            output.print(&json!({"topic": topic, "count": count}), |_| count.to_string());
+        DelayedCommand::Count(Target {
+            topic,
+            output,
+            connection,
+        }) => {
+            let count = connection
+                .client(TIMEOUT)
+                .await?
+                .admin()
+                .count_delayed(&topic)
+                .await?;
+            output.print(&json!({"topic": topic, "count": count}), |_| {
+                count.to_string()
+            });
         }
-        DelayedCommand::Cancel { target: Target { topic, output, connection }, id, yes, .. } => {
+        DelayedCommand::Cancel {
+            target:
+                Target {
+                    topic,
+                    output,
+                    connection,
+                },
+            id,
+            yes,
+            ..
+        } => {
             let question = format!("cancel all delayed records of topic {topic}");
-            if id.is_none() && !yes && std::io::stdin().is_terminal() && !confirmed(&question, &topic)? {
+            if id.is_none()
+                && !yes
+                && std::io::stdin().is_terminal()
+                && !confirmed(&question, &topic)?
+            {
                 return Err(Failure::local("nothing was cancelled"));
             }
             let admin = connection.client(TIMEOUT).await?.admin();
@@ -100,7 +134,10 @@ pub(crate) async fn run(command: DelayedCommand) -> Result<(), Failure> {
                 None => admin.cancel_all_delayed(&topic).await?,
             };
             output.print(&result, |it| {
-                format!("cancelled {} delayed record(s) of topic {topic}", it.cancelled)
+                format!(
+                    "cancelled {} delayed record(s) of topic {topic}",
+                    it.cancelled
+                )
             });
         }
     }
@@ -121,7 +158,11 @@ fn listed(page: &DelayedList) -> String {
             cell(&one_line(record.value.get())),
         ]);
     }
-    let summary = format!("{rows}\n\n{} of {} pending record(s)", page.records.len(), page.count);
+    let summary = format!(
+        "{rows}\n\n{} of {} pending record(s)",
+        page.records.len(),
+        page.count
+    );
     match &page.next {
         Some(next) => format!("{summary}; continue with --after={next}"),
         None => summary,

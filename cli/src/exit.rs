@@ -20,12 +20,20 @@ pub(crate) struct Failure {
 impl Failure {
     /// Something failed here, not at a broker.
     pub(crate) fn local(text: impl Into<String>) -> Self {
-        Self { code: 1, text: text.into(), hints: Vec::new() }
+        Self {
+            code: 1,
+            text: text.into(),
+            hints: Vec::new(),
+        }
     }
 
     /// An argument that clap could not check.
     pub(crate) fn usage(text: impl Into<String>) -> Self {
-        Self { code: 2, text: text.into(), hints: Vec::new() }
+        Self {
+            code: 2,
+            text: text.into(),
+            hints: Vec::new(),
+        }
     }
 
     /// No broker answered.
@@ -38,12 +46,20 @@ impl Failure {
 
     /// A broker said no.
     pub(crate) fn refused(code: ErrorCode, text: impl Into<String>) -> Self {
-        Self { code: 4, text: text.into(), hints: hint_for(code).into_iter().map(str::to_owned).collect() }
+        Self {
+            code: 4,
+            text: text.into(),
+            hints: hint_for(code).into_iter().map(str::to_owned).collect(),
+        }
     }
 
     /// The user stopped it.
     pub(crate) fn interrupted(text: impl Into<String>) -> Self {
-        Self { code: 130, text: text.into(), hints: Vec::new() }
+        Self {
+            code: 130,
+            text: text.into(),
+            hints: Vec::new(),
+        }
     }
 
     /// Says what to do next, behind what was said before.
@@ -81,8 +97,7 @@ impl Failure {
     }
 }
 
-const QUOTA_HINT: &str =
-    "`pubsub quota show` shows quotas and usage; an administrator can raise them with `pubsub quota set`";
+const QUOTA_HINT: &str = "`pubsub quota show` shows quotas and usage; an administrator can raise them with `pubsub quota set`";
 
 /// Returns what a user can do about an error code of the API.
 fn hint_for(code: ErrorCode) -> Option<&'static str> {
@@ -116,9 +131,14 @@ fn hint_for(code: ErrorCode) -> Option<&'static str> {
 /// Makes the list of all fields in serde's words on an unknown one shorter: the one that was perhaps meant.
 pub(crate) fn with_nearest(error: &str) -> String {
     let parts: Vec<&str> = error.split('`').collect();
-    let [before, given, _, known @ ..] = parts.as_slice() else { return error.to_owned() };
+    let [before, given, _, known @ ..] = parts.as_slice() else {
+        return error.to_owned();
+    };
     // Between the names are "or" and commas.
-    let names = known.iter().step_by(2).filter(|_| before.ends_with("unknown field "));
+    let names = known
+        .iter()
+        .step_by(2)
+        .filter(|_| before.ends_with("unknown field "));
     let near = |name: &&&str| strsim::jaro_winkler(given, name);
     let Some(nearest) = names.max_by(|one, other| near(one).total_cmp(&near(other))) else {
         return error.to_owned();
@@ -137,14 +157,29 @@ impl From<CallError> for Failure {
                 Self::refused(problem.code, text).hint(QUOTA_HINT)
             }
             CallError::Refused { problem, .. } => Self::refused(problem.code, text),
-            CallError::Unavailable { last, .. } if last.contains(ExtendedCode::RateLimited.as_str()) => {
-                Self { code: 3, text, hints: Vec::new() }.hint(QUOTA_HINT)
+            CallError::Unavailable { last, .. }
+                if last.contains(ExtendedCode::RateLimited.as_str()) =>
+            {
+                Self {
+                    code: 3,
+                    text,
+                    hints: Vec::new(),
+                }
+                .hint(QUOTA_HINT)
             }
             CallError::Unavailable { .. } => Self::unreached(text),
-            CallError::Unknown { .. } => Self { code: 5, text, hints: Vec::new() }
-                .hint("the request may have succeeded: check whether it took effect before you retry"),
-            CallError::Malformed { .. } => Self { code: 1, text, hints: Vec::new() }
-                .hint("is this a Pubsub broker, and is its version compatible with this program?"),
+            CallError::Unknown { .. } => Self {
+                code: 5,
+                text,
+                hints: Vec::new(),
+            }
+            .hint("the request may have succeeded: check whether it took effect before you retry"),
+            CallError::Malformed { .. } => Self {
+                code: 1,
+                text,
+                hints: Vec::new(),
+            }
+            .hint("is this a Pubsub broker, and is its version compatible with this program?"),
         }
     }
 }
@@ -160,8 +195,14 @@ mod tests {
                 "topics[0]: unknown field `partitons`, expected one of `name`, `partitions`, `rf` at line 3 column 5",
                 "topics[0]: unknown field `partitons`; did you mean `partitions`? at line 3 column 5",
             ),
-            ("unknown field `nmae`, expected `name` or `rf`", "unknown field `nmae`; did you mean `name`?"),
-            ("missing field `name` at line 1 column 2", "missing field `name` at line 1 column 2"),
+            (
+                "unknown field `nmae`, expected `name` or `rf`",
+                "unknown field `nmae`; did you mean `name`?",
+            ),
+            (
+                "missing field `name` at line 1 column 2",
+                "missing field `name` at line 1 column 2",
+            ),
             ("expected value", "expected value"),
         ] {
             assert_eq!(with_nearest(error), told);

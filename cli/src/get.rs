@@ -41,19 +41,34 @@ pub(crate) struct GetArgs {
 /// Prints the record.
 pub(crate) async fn run(args: GetArgs) -> Result<(), Failure> {
     let key = if args.base64 {
-        let standard = args.key.trim_end_matches('=').replace('-', "+").replace('_', "/");
-        BASE64_STANDARD_NO_PAD.decode(standard).map_err(|_| Failure::usage("the key is not valid base64"))?
+        let standard = args
+            .key
+            .trim_end_matches('=')
+            .replace('-', "+")
+            .replace('_', "/");
+        BASE64_STANDARD_NO_PAD
+            .decode(standard)
+            .map_err(|_| Failure::usage("the key is not valid base64"))?
     } else {
         args.key.into_bytes()
     };
-    let Some(record) = args.connection.client(TIMEOUT).await?.get(&args.topic, key).await? else {
+    let Some(record) = args
+        .connection
+        .client(TIMEOUT)
+        .await?
+        .get(&args.topic, key)
+        .await?
+    else {
         let topic = args.topic;
         return Err(Failure::local(format!(
             "topic {topic} has no record with this key, or the key was deleted"
         )));
     };
     let mut out = std::io::stdout().lock();
-    match Printer::new(args.format).print(&mut out, &record, None, None).and_then(|()| out.flush()) {
+    match Printer::new(args.format)
+        .print(&mut out, &record, None, None)
+        .and_then(|()| out.flush())
+    {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {
             Err(Failure::local(format!("can't print: {error}")))
         }

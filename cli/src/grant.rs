@@ -94,22 +94,40 @@ pub(crate) async fn run(command: GrantCommand) -> Result<(), Failure> {
                 Allowed::Manage => Permission::Manage,
                 Allowed::Monitor => Permission::Monitor,
             };
-            let token = |hash: String| TokenHash { sha256: hash.to_lowercase(), expires_ms: None };
+            let token = |hash: String| TokenHash {
+                sha256: hash.to_lowercase(),
+                expires_ms: None,
+            };
             let mut grant = GrantSpec::default();
             grant.service_accounts = args.service_account;
             grant.tokens = args.token_sha256.into_iter().map(token).collect();
             (grant.users, grant.user_groups) = (args.user, args.user_group);
             (grant.topics, grant.groups) = (args.topic, args.group);
             grant.allow = args.allow.into_iter().map(permission).collect();
-            args.connection.client(RETRY_DEADLINE).await?.admin().set_grant_spec(&args.name, &grant).await?;
+            args.connection
+                .client(RETRY_DEADLINE)
+                .await?
+                .admin()
+                .set_grant_spec(&args.name, &grant)
+                .await?;
             crate::output::line(&format!("grant {} is in effect", args.name));
         }
         GrantCommand::List { output, connection } => {
-            let grants = connection.client(RETRY_DEADLINE).await?.admin().grant_specs().await?;
+            let grants = connection
+                .client(RETRY_DEADLINE)
+                .await?
+                .admin()
+                .grant_specs()
+                .await?;
             output.print(&grants, listed);
         }
         GrantCommand::Delete { name, connection } => {
-            connection.client(RETRY_DEADLINE).await?.admin().delete_grant(&name).await?;
+            connection
+                .client(RETRY_DEADLINE)
+                .await?
+                .admin()
+                .delete_grant(&name)
+                .await?;
             crate::output::line(&format!("deleted grant {name}"));
         }
     }
@@ -122,11 +140,23 @@ fn listed(grants: &GrantSpecs) -> String {
     }
     let mut rows = table(&["grant", "for", "topics", "groups", "allow"]);
     for (name, grant) in grants {
-        let tokens =
-            grant.tokens.iter().map(|token| format!("token {}…", token.sha256.get(..8).unwrap_or_default()));
-        let mut subjects: Vec<_> = grant.service_accounts.iter().cloned().chain(tokens).collect();
+        let tokens = grant
+            .tokens
+            .iter()
+            .map(|token| format!("token {}…", token.sha256.get(..8).unwrap_or_default()));
+        let mut subjects: Vec<_> = grant
+            .service_accounts
+            .iter()
+            .cloned()
+            .chain(tokens)
+            .collect();
         subjects.extend(grant.users.iter().map(|user| format!("user {user}")));
-        subjects.extend(grant.user_groups.iter().map(|group| format!("user group {group}")));
+        subjects.extend(
+            grant
+                .user_groups
+                .iter()
+                .map(|group| format!("user group {group}")),
+        );
         let allow: Vec<_> = grant.allow.iter().map(ToString::to_string).collect();
         rows.add_row([
             name.clone(),

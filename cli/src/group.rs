@@ -44,8 +44,10 @@ pub(crate) enum GroupCommand {
         connection: Connection,
     },
     /// Show a group's total lag in a topic
-    #[command(after_help = "Examples:\n  pubsub group lag mailers --topic orders\n  \
-                            pubsub group lag mailers --topic orders -o json")]
+    #[command(
+        after_help = "Examples:\n  pubsub group lag mailers --topic orders\n  \
+                            pubsub group lag mailers --topic orders -o json"
+    )]
     Lag {
         /// Name of the group; one that does not exist yet has the lag of all retained records
         #[arg(value_parser = group_name)]
@@ -59,12 +61,16 @@ pub(crate) enum GroupCommand {
         connection: Connection,
     },
     /// List a work queue's open jobs, with their attempts, last error and next attempt
-    #[command(after_help = "Examples:\n  pubsub group jobs mailers --topic orders\n  \
-                            pubsub group jobs mailers --topic orders --state waiting -o json")]
+    #[command(
+        after_help = "Examples:\n  pubsub group jobs mailers --topic orders\n  \
+                            pubsub group jobs mailers --topic orders --state waiting -o json"
+    )]
     Jobs(jobs::JobsArgs),
     /// Retry waiting jobs now, without waiting for their backoff to end
-    #[command(after_help = "Examples:\n  pubsub group retry mailers --topic orders\n  \
-                            pubsub group retry mailers --topic orders --job 0:41 --job 2:7")]
+    #[command(
+        after_help = "Examples:\n  pubsub group retry mailers --topic orders\n  \
+                            pubsub group retry mailers --topic orders --job 0:41 --job 2:7"
+    )]
     Retry(jobs::RetryArgs),
     /// Stop delivering jobs to a group's workers; jobs in flight can finish
     #[command(
@@ -80,9 +86,11 @@ pub(crate) enum GroupCommand {
     #[command(after_help = set::EXAMPLES)]
     Set(set::SetArgs),
     /// Reset a group's committed offsets; stop the group's consumers first
-    #[command(after_help = "Examples:\n  pubsub group reset billing --to earliest\n  \
+    #[command(
+        after_help = "Examples:\n  pubsub group reset billing --to earliest\n  \
                             pubsub group reset billing --topic events --partition 2 --to 1500\n  \
-                            pubsub group reset billing --to 2026-05-01 --dry-run")]
+                            pubsub group reset billing --to 2026-05-01 --dry-run"
+    )]
     Reset(reset::ResetArgs),
     /// List the dead letters of a group's work queue, with their reasons
     #[command(after_help = redrive::LIST_EXAMPLES)]
@@ -107,17 +115,44 @@ pub(crate) enum GroupCommand {
 pub(crate) async fn run(command: GroupCommand) -> Result<(), Failure> {
     match command {
         GroupCommand::List { output, connection } => {
-            output.print(&connection.client(RETRY_DEADLINE).await?.admin().groups().await?, list);
+            output.print(
+                &connection
+                    .client(RETRY_DEADLINE)
+                    .await?
+                    .admin()
+                    .groups()
+                    .await?,
+                list,
+            );
         }
-        GroupCommand::Describe { group, output, connection } => {
+        GroupCommand::Describe {
+            group,
+            output,
+            connection,
+        } => {
             let admin = connection.client(RETRY_DEADLINE).await?.admin();
-            output.print(&known(&admin, admin.group_status(group.as_str()).await).await?, describe);
+            output.print(
+                &known(&admin, admin.group_status(group.as_str()).await).await?,
+                describe,
+            );
         }
-        GroupCommand::Lag { group, topic, output, connection } => {
+        GroupCommand::Lag {
+            group,
+            topic,
+            output,
+            connection,
+        } => {
             let admin = connection.client(RETRY_DEADLINE).await?.admin();
-            output.print(&admin.group_lag(group.as_str(), topic.as_str()).await?, |total| {
-                format!("{}{}", total.lag, if total.paused { " (paused)" } else { "" })
-            });
+            output.print(
+                &admin.group_lag(group.as_str(), topic.as_str()).await?,
+                |total| {
+                    format!(
+                        "{}{}",
+                        total.lag,
+                        if total.paused { " (paused)" } else { "" }
+                    )
+                },
+            );
         }
         GroupCommand::Jobs(args) => jobs::list(args).await?,
         GroupCommand::Retry(args) => jobs::retry(args).await?,
@@ -127,10 +162,16 @@ pub(crate) async fn run(command: GroupCommand) -> Result<(), Failure> {
         GroupCommand::Reset(args) => reset::run(args).await?,
         GroupCommand::DeadLetters(args) => redrive::list(args).await?,
         GroupCommand::Redrive(args) => redrive::run(args).await?,
-        GroupCommand::Delete { group, output, connection } => {
+        GroupCommand::Delete {
+            group,
+            output,
+            connection,
+        } => {
             let admin = connection.client(RETRY_DEADLINE).await?.admin();
             let deleted = known(&admin, admin.delete_group(group.as_str()).await).await?;
-            output.print(&deleted, |deleted| format!("deleted group {}", deleted.group_id));
+            output.print(&deleted, |deleted| {
+                format!("deleted group {}", deleted.group_id)
+            });
         }
     }
     Ok(())
@@ -150,9 +191,20 @@ async fn known<T>(admin: &Admin, answer: Result<T, CallError>) -> Result<T, Fail
     let failure = Failure::from(error);
     match admin.groups().await {
         Ok(groups) if unknown && !groups.groups.is_empty() => {
-            let names = groups.groups.iter().take(NAMED_MAX).map(|group| group.group_id.as_str());
-            let more = if groups.groups.len() > NAMED_MAX { " and more: `pubsub group list`" } else { "" };
-            Err(failure.hint(format!("existing groups: {}{more}", crate::output::list(names))))
+            let names = groups
+                .groups
+                .iter()
+                .take(NAMED_MAX)
+                .map(|group| group.group_id.as_str());
+            let more = if groups.groups.len() > NAMED_MAX {
+                " and more: `pubsub group list`"
+            } else {
+                ""
+            };
+            Err(failure.hint(format!(
+                "existing groups: {}{more}",
+                crate::output::list(names)
+            )))
         }
         _ => Err(failure),
     }
@@ -163,13 +215,25 @@ fn list(groups: &GroupList) -> String {
         return "no groups; a group is created by its first consumer: `pubsub subscribe TOPIC --group-id GROUP`"
             .to_owned();
     }
-    let names: Vec<&str> = groups.groups.iter().map(|group| group.group_id.as_str()).collect();
+    let names: Vec<&str> = groups
+        .groups
+        .iter()
+        .map(|group| group.group_id.as_str())
+        .collect();
     names.join("\n")
 }
 
 fn describe(group: &GroupStatus) -> String {
-    let mut places =
-        table(&["topic", "partition", "committed", "next", "high watermark", "lag", "consumer", ""]);
+    let mut places = table(&[
+        "topic",
+        "partition",
+        "committed",
+        "next",
+        "high watermark",
+        "lag",
+        "consumer",
+        "",
+    ]);
     for place in &group.partitions {
         places.add_row([
             place.topic.clone(),
@@ -179,28 +243,50 @@ fn describe(group: &GroupStatus) -> String {
             or_dash(place.high_watermark),
             or_dash(place.lag),
             or_dash(place.consumer_id.as_ref()),
-            if place.stuck { "has lag but no consumer" } else { "" }.to_owned(),
+            if place.stuck {
+                "has lag but no consumer"
+            } else {
+                ""
+            }
+            .to_owned(),
         ]);
     }
     let mut members = table(&["consumer", "reads", "session expires in"]);
     for member in &group.members {
-        let reads = member.assigned.iter().map(|part| format!("{}/{}", part.topic, part.partition));
+        let reads = member
+            .assigned
+            .iter()
+            .map(|part| format!("{}/{}", part.topic, part.partition));
         members.add_row([
             member.consumer_id.clone(),
             crate::output::list(reads),
             format!("{} ms", member.expires_in_ms),
         ]);
     }
-    let members = if group.members.is_empty() { "no members".to_owned() } else { members.to_string() };
-    let work: String = group.work.iter().map(|work| format!("\n\n{}", set::shown(work))).collect();
+    let members = if group.members.is_empty() {
+        "no members".to_owned()
+    } else {
+        members.to_string()
+    };
+    let work: String = group
+        .work
+        .iter()
+        .map(|work| format!("\n\n{}", set::shown(work)))
+        .collect();
     let totals = totals(group);
     let notes = group.assignment.as_ref().map(notes).unwrap_or_default();
-    format!("group {}, epoch {}{notes}\n\n{members}\n\n{places}{totals}{work}", group.group_id, group.epoch)
+    format!(
+        "group {}, epoch {}{notes}\n\n{members}\n\n{places}{totals}{work}",
+        group.group_id, group.epoch
+    )
 }
 
 /// Returns a line with the total lag for each topic that has several partitions.
 fn totals(group: &GroupStatus) -> String {
-    let topics = group.partitions.chunk_by(|one, next| one.topic == next.topic).filter(|all| all.len() > 1);
+    let topics = group
+        .partitions
+        .chunk_by(|one, next| one.topic == next.topic)
+        .filter(|all| all.len() > 1);
     let line = |all: &[GroupPartition]| {
         let lag: Option<u64> = all.iter().map(|partition| partition.lag).sum();
         format!(
@@ -214,11 +300,24 @@ fn totals(group: &GroupStatus) -> String {
 
 /// Says what differs from a stable group that the broker assigns for in the usual way.
 fn notes(assignment: &GroupAssignment) -> String {
-    let GroupAssignment { protocol_type, assignor, .. } = assignment;
+    let GroupAssignment {
+        protocol_type,
+        assignor,
+        ..
+    } = assignment;
     let notes = [
-        (assignment.client_side, format!(", client-side assignment ({protocol_type}/{assignor})")),
-        (assignment.consumer_protocol, ", consumer protocol (KIP-848)".to_owned()),
+        (
+            assignment.client_side,
+            format!(", client-side assignment ({protocol_type}/{assignor})"),
+        ),
+        (
+            assignment.consumer_protocol,
+            ", consumer protocol (KIP-848)".to_owned(),
+        ),
         (assignment.rebalancing, ", rebalancing".to_owned()),
     ];
-    notes.into_iter().filter_map(|(applies, note)| applies.then_some(note)).collect()
+    notes
+        .into_iter()
+        .filter_map(|(applies, note)| applies.then_some(note))
+        .collect()
 }

@@ -67,19 +67,35 @@ pub(crate) fn run(args: &InspectArgs) -> Result<(), Failure> {
     if let Some(statement) = &args.sql {
         return stream(&inspector, statement, &[], args.output.output);
     }
-    let selection = [args.topic.clone(), args.partition.map(|partition| partition.to_string())];
+    let selection = [
+        args.topic.clone(),
+        args.partition.map(|partition| partition.to_string()),
+    ];
     let (mut replicas, mut table) = (Vec::new(), None);
-    let listing =
-        inspector.query(&format!("SELECT * FROM v_partitions {SELECTED}"), &selection, |names, cells| {
+    let listing = inspector.query(
+        &format!("SELECT * FROM v_partitions {SELECTED}"),
+        &selection,
+        |names, cells| {
             let headings = || names.iter().map(String::as_str).collect::<Vec<_>>();
-            table.get_or_insert_with(|| output::table(&headings())).add_row(cells.iter().map(text));
-            replicas.push(names.iter().cloned().zip(cells.iter().map(value)).collect::<Value>());
+            table
+                .get_or_insert_with(|| output::table(&headings()))
+                .add_row(cells.iter().map(text));
+            replicas.push(
+                names
+                    .iter()
+                    .cloned()
+                    .zip(cells.iter().map(value))
+                    .collect::<Value>(),
+            );
             ControlFlow::Continue(())
-        });
+        },
+    );
     listing.map_err(failure)?;
     if let (Some(topic), true) = (&args.topic, replicas.is_empty()) {
-        let partition =
-            args.partition.map(|partition| format!("partition {partition} of ")).unwrap_or_default();
+        let partition = args
+            .partition
+            .map(|partition| format!("partition {partition} of "))
+            .unwrap_or_default();
         return Err(Failure::local(format!(
             "{} has no replica of {partition}topic {topic}",
             args.data.display()
@@ -90,7 +106,9 @@ pub(crate) fn run(args: &InspectArgs) -> Result<(), Failure> {
     } else if args.dump {
         dump(&inspector, args, &selection)
     } else {
-        args.output.print(&replicas, |_| table.map_or("no replicas".to_owned(), |table| table.to_string()));
+        args.output.print(&replicas, |_| {
+            table.map_or("no replicas".to_owned(), |table| table.to_string())
+        });
         Ok(())
     }
 }
@@ -106,11 +124,14 @@ pub(crate) fn failure(error: impl Into<anyhow::Error>) -> Failure {
 fn keys() -> Result<Vec<StorageKey>, Failure> {
     let mut keys = Vec::new();
     for variable in ["PUBSUB_STORAGE_KEY", "PUBSUB_STORAGE_KEYS_OLD"] {
-        for text in
-            std::env::var(variable).unwrap_or_default().split(',').filter(|text| !text.trim().is_empty())
+        for text in std::env::var(variable)
+            .unwrap_or_default()
+            .split(',')
+            .filter(|text| !text.trim().is_empty())
         {
             keys.push(
-                StorageKey::try_from(text).map_err(|error| Failure::usage(format!("{variable}: {error}")))?,
+                StorageKey::try_from(text)
+                    .map_err(|error| Failure::usage(format!("{variable}: {error}")))?,
             );
         }
     }
@@ -118,22 +139,42 @@ fn keys() -> Result<Vec<StorageKey>, Failure> {
 }
 
 /// Prints all intact records, since this may be the last way to save them, and then fails if there were others.
-fn dump(inspector: &Inspector, args: &InspectArgs, selection: &[Option<String>]) -> Result<(), Failure> {
+fn dump(
+    inspector: &Inspector,
+    args: &InspectArgs,
+    selection: &[Option<String>],
+) -> Result<(), Failure> {
     inspector.skip_corrupt();
-    stream(inspector, &format!("SELECT * FROM v_records {SELECTED}"), selection, Output::Json)?;
+    stream(
+        inspector,
+        &format!("SELECT * FROM v_records {SELECTED}"),
+        selection,
+        Output::Json,
+    )?;
     if !inspector.has_skipped() {
         return Ok(());
     }
 
-    let replicas = inspector.verify(|topic, partition| args.selects(topic, partition)).map_err(failure)?;
+    let replicas = inspector
+        .verify(|topic, partition| args.selects(topic, partition))
+        .map_err(failure)?;
     problem_lines(&replicas).for_each(|line| say(&line));
     Err(Failure::local("the corrupt batches above were left out"))
 }
 
 fn problem_lines(replicas: &[Verified]) -> impl Iterator<Item = String> {
-    replicas.iter().flat_map(|Verified { topic, partition, problems, .. }| {
-        problems.iter().map(move |problem| format!("{topic}/{partition}, {problem}"))
-    })
+    replicas.iter().flat_map(
+        |Verified {
+             topic,
+             partition,
+             problems,
+             ..
+         }| {
+            problems
+                .iter()
+                .map(move |problem| format!("{topic}/{partition}, {problem}"))
+        },
+    )
 }
 
 /// Prints each row as it is found, because a volume may hold more than fits in memory.
@@ -161,7 +202,10 @@ fn stream(
 
 /// Returns a row as a JSON object with its columns in their order.
 fn object(names: &[String], cells: &[Cell<'_>]) -> String {
-    let members = names.iter().zip(cells).map(|(name, cell)| format!("{}:{}", json!(name), value(cell)));
+    let members = names
+        .iter()
+        .zip(cells)
+        .map(|(name, cell)| format!("{}:{}", json!(name), value(cell)));
     output::escaped_lines(&format!("{{{}}}", members.collect::<Vec<_>>().join(",")))
 }
 
@@ -187,9 +231,14 @@ fn text(cell: &Cell<'_>) -> String {
 
 fn verify(inspector: &Inspector, args: &InspectArgs) -> Result<(), Failure> {
     let files = inspector.verify_files();
-    let replicas = inspector.verify(|topic, partition| args.selects(topic, partition)).map_err(failure)?;
+    let replicas = inspector
+        .verify(|topic, partition| args.selects(topic, partition))
+        .map_err(failure)?;
     let sum = |count: fn(&Verified) -> u64| replicas.iter().map(count).sum::<u64>();
-    let (intact, encrypted) = (sum(|replica| replica.batches), sum(|replica| replica.encrypted));
+    let (intact, encrypted) = (
+        sum(|replica| replica.batches),
+        sum(|replica| replica.encrypted),
+    );
     let problems = sum(|replica| replica.problems.len() as u64) + files.len() as u64;
     args.output.print(&replicas, |replicas| {
         let lines = problem_lines(replicas).map(|line| line + "\n");
@@ -208,8 +257,10 @@ fn verify(inspector: &Inspector, args: &InspectArgs) -> Result<(), Failure> {
              restart if a file was deleted",
         ))
     } else if encrypted > 0 {
-        Err(Failure::local(format!("encrypted batches that were not checked: {encrypted}"))
-            .hint("set PUBSUB_STORAGE_KEY, and PUBSUB_STORAGE_KEYS_OLD if the key was rotated"))
+        Err(Failure::local(format!(
+            "encrypted batches that were not checked: {encrypted}"
+        ))
+        .hint("set PUBSUB_STORAGE_KEY, and PUBSUB_STORAGE_KEYS_OLD if the key was rotated"))
     } else {
         Ok(())
     }

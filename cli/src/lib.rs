@@ -41,9 +41,9 @@ pub fn main() -> ExitCode {
     };
     match (outcome, output::failure()) {
         (Ok(()), None) => ExitCode::SUCCESS,
-        (Ok(()), Some(text)) => {
-            Failure::local(text).hint("the command itself succeeded; only its output was lost").report()
-        }
+        (Ok(()), Some(text)) => Failure::local(text)
+            .hint("the command itself succeeded; only its output was lost")
+            .report(),
         (Err(failure), _) => failure.report(),
     }
 }
@@ -102,9 +102,9 @@ async fn command_of(command: Command) -> Result<(), Failure> {
         Command::Backup(args) => backup::run(args).await,
         Command::Backups(command) => backup::catalog::run(command).await,
         Command::Restore(args) => restore::run(args).await,
-        Command::Bench(args) => {
-            pubsub_bench::run(args).await.map_err(|error| Failure::local(format!("{error:#}")))
-        }
+        Command::Bench(args) => pubsub_bench::run(args)
+            .await
+            .map_err(|error| Failure::local(format!("{error:#}"))),
         Command::Completions { .. } | Command::RunBroker { .. } | Command::RunDiscovery { .. } => {
             unreachable!("answered before a runtime is made")
         }

@@ -100,17 +100,31 @@ struct Cluster {
 pub(crate) async fn run(args: LocalArgs) -> Result<(), Failure> {
     let (plan, _port_claim) = prepare(&args)?;
     let secret = secret(&plan.secret_file())?;
-    let executable = std::env::current_exe()
-        .map_err(|error| Failure::local(format!("can't find this program's executable: {error}")))?;
+    let executable = std::env::current_exe().map_err(|error| {
+        Failure::local(format!("can't find this program's executable: {error}"))
+    })?;
     let (sender, events) = mpsc::channel(EVENTS_MAX);
     let stop = CancellationToken::new();
-    let supervision =
-        Supervision { executable, secret, restart: !args.no_restart, stop: stop.clone(), events: sender };
-    let mut cluster = Cluster { plan, stop, children: JoinSet::new(), events, pids: BTreeMap::new() };
+    let supervision = Supervision {
+        executable,
+        secret,
+        restart: !args.no_restart,
+        stop: stop.clone(),
+        events: sender,
+    };
+    let mut cluster = Cluster {
+        plan,
+        stop,
+        children: JoinSet::new(),
+        events,
+        pids: BTreeMap::new(),
+    };
     let mut plans = vec![cluster.plan.discovery()];
     plans.extend((1..=cluster.plan.brokers).map(|id| cluster.plan.broker(id)));
     for child in plans {
-        cluster.children.spawn(supervise(child, supervision.clone()));
+        cluster
+            .children
+            .spawn(supervise(child, supervision.clone()));
     }
     // The clones in the children are the only ones left, so that the channel ends with the last child.
     drop(supervision);
@@ -140,14 +154,20 @@ fn prepare(args: &LocalArgs) -> Result<(LocalPlan, Option<UdpSocket>), Failure> 
         kafka_port_base: args.kafka_port_base,
         discovery_port: args.discovery_port,
     };
-    let free_claim = args.free_ports.then(|| claim_free_ports(&mut plan)).transpose()?;
+    let free_claim = args
+        .free_ports
+        .then(|| claim_free_ports(&mut plan))
+        .transpose()?;
     let busy = plan.busy_ports().map_err(Failure::usage)?;
     if !busy.is_empty() {
         return Err(busy_failure(&busy));
     }
     std::fs::create_dir_all(plan.log_dir()).map_err(|error| {
-        Failure::local(format!("can't create {}: {error}", plan.log_dir().display()))
-            .hint("choose another directory with --data DIR")
+        Failure::local(format!(
+            "can't create {}: {error}",
+            plan.log_dir().display()
+        ))
+        .hint("choose another directory with --data DIR")
     })?;
     plan.founders = founders(&plan)?;
     let claim = match plan.kafka_port_base {
@@ -165,7 +185,10 @@ fn prepare(args: &LocalArgs) -> Result<(LocalPlan, Option<UdpSocket>), Failure> 
 
 /// Adds Kafka's usual ports to the plan, unless they are in use.
 fn claim_kafka_ports(plan: &mut LocalPlan) -> Option<UdpSocket> {
-    let with_kafka = LocalPlan { kafka_port_base: Some(KAFKA_PORT_BASE), ..plan.clone() };
+    let with_kafka = LocalPlan {
+        kafka_port_base: Some(KAFKA_PORT_BASE),
+        ..plan.clone()
+    };
     let claim = claim_ports(&with_kafka, KAFKA_PORT_BASE + 1)?;
 
     *plan = with_kafka;
@@ -174,7 +197,9 @@ fn claim_kafka_ports(plan: &mut LocalPlan) -> Option<UdpSocket> {
 
 /// Moves all of the plan's ports to a random block that is not in use.
 fn claim_free_ports(plan: &mut LocalPlan) -> Result<UdpSocket, Failure> {
-    let mut blocks: Vec<u16> = FREE_PORTS.step_by(usize::from(3 * PORT_BASE_STEP)).collect();
+    let mut blocks: Vec<u16> = FREE_PORTS
+        .step_by(usize::from(3 * PORT_BASE_STEP))
+        .collect();
     blocks.shuffle(&mut rand::rng());
 
     for first in blocks {
@@ -187,7 +212,11 @@ fn claim_free_ports(plan: &mut LocalPlan) -> Result<UdpSocket, Failure> {
             return Ok(claim);
         }
     }
-    Err(Failure::local(format!("no ports are free from {} to {}", FREE_PORTS.start, FREE_PORTS.end - 1)))
+    Err(Failure::local(format!(
+        "no ports are free from {} to {}",
+        FREE_PORTS.start,
+        FREE_PORTS.end - 1
+    )))
 }
 
 /// Returns a lock on the plan's ports if they are all free.
@@ -226,7 +255,12 @@ fn founders(plan: &LocalPlan) -> Result<u32, Failure> {
             write_private(&file, &plan.brokers.to_string())?;
             return Ok(plan.brokers);
         }
-        Err(error) => return Err(Failure::local(format!("can't read {}: {error}", file.display()))),
+        Err(error) => {
+            return Err(Failure::local(format!(
+                "can't read {}: {error}",
+                file.display()
+            )));
+        }
     };
     let founders: u32 = written.trim().parse().map_err(|_| {
         Failure::local(format!(
@@ -241,19 +275,26 @@ fn founders(plan: &LocalPlan) -> Result<u32, Failure> {
             plan.data.display(),
             plan.brokers
         ))
-        .hint(format!("use --brokers {founders}, or create a new cluster with another --data DIR")));
+        .hint(format!(
+            "use --brokers {founders}, or create a new cluster with another --data DIR"
+        )));
     }
     Ok(founders)
 }
 
 fn write_private(file: &Path, text: &str) -> Result<(), Failure> {
     let write = || {
-        let mut handle = std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(file)?;
+        let mut handle = std::fs::OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(file)?;
         handle.write_all(text.as_bytes())?;
         handle.sync_all()
     };
-    write()
-        .map_err(|error: std::io::Error| Failure::local(format!("can't write {}: {error}", file.display())))
+    write().map_err(|error: std::io::Error| {
+        Failure::local(format!("can't write {}: {error}", file.display()))
+    })
 }
 
 /// Returns the cluster's secret, made at the first start.
@@ -268,7 +309,12 @@ fn secret(file: &Path) -> Result<String, Failure> {
             .hint("delete the file to generate a new secret"));
         }
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-        Err(error) => return Err(Failure::local(format!("can't read {}: {error}", file.display()))),
+        Err(error) => {
+            return Err(Failure::local(format!(
+                "can't read {}: {error}",
+                file.display()
+            )));
+        }
     }
     let bytes: [u8; SECRET_BYTES] = rand::random();
     let text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -280,13 +326,18 @@ impl Cluster {
     /// Waits for readiness, prints what to try, and tells what happens to the children; ends only with a failure.
     async fn serve(&mut self, args: &LocalArgs) -> Result<(), Failure> {
         let topic = args.topic.as_str();
-        self.wait_ready(Duration::from_secs(args.ready_timeout)).await?;
+        self.wait_ready(Duration::from_secs(args.ready_timeout))
+            .await?;
         if !topic.is_empty() {
             self.create_topic(topic).await?;
         }
 
         match args.output.output {
-            Output::Table => self.print_ready(if topic.is_empty() { "demo-topic" } else { topic }),
+            Output::Table => self.print_ready(if topic.is_empty() {
+                "demo-topic"
+            } else {
+                topic
+            }),
             // One line, because the program that reads it can't wait for the end of the output.
             Output::Json => crate::output::line(&self.addresses().to_string()),
         }
@@ -295,12 +346,22 @@ impl Cluster {
             self.note(&event);
             match event {
                 ChildEvent::Started { name, pid } => say(&format!("{name} restarted (pid {pid})")),
-                ChildEvent::Died { name, how, log, restarts } => {
-                    let next =
-                        if restarts { "restarting it in 3 s" } else { "not restarting it (--no-restart)" };
+                ChildEvent::Died {
+                    name,
+                    how,
+                    log,
+                    restarts,
+                } => {
+                    let next = if restarts {
+                        "restarting it in 3 s"
+                    } else {
+                        "not restarting it (--no-restart)"
+                    };
                     say(&format!("{name} {how}; {next}; log: {}", log.display()));
                 }
-                ChildEvent::Broken { name, reason } => say(&format!("{name} can't be restarted: {reason}")),
+                ChildEvent::Broken { name, reason } => {
+                    say(&format!("{name} can't be restarted: {reason}"))
+                }
             }
         }
         Err(Failure::local("all processes have exited"))
@@ -319,12 +380,22 @@ impl Cluster {
 
     async fn wait_ready(&mut self, ready_timeout: Duration) -> Result<(), Failure> {
         let urls = self.plan.broker_urls();
-        let config = TransportConfig { answer_timeout: Duration::from_secs(2), ..TransportConfig::default() };
-        let transport = Transport::new(&urls, config).map_err(|error| Failure::local(error.to_string()))?;
-        say(&format!("starting {} brokers in {}", urls.len(), self.plan.data.display()));
+        let config = TransportConfig {
+            answer_timeout: Duration::from_secs(2),
+            ..TransportConfig::default()
+        };
+        let transport =
+            Transport::new(&urls, config).map_err(|error| Failure::local(error.to_string()))?;
+        say(&format!(
+            "starting {} brokers in {}",
+            urls.len(),
+            self.plan.data.display()
+        ));
         let mut ready = JoinSet::new();
         for url in urls {
-            let broker = transport.only(&url).map_err(|error| Failure::local(error.to_string()))?;
+            let broker = transport
+                .only(&url)
+                .map_err(|error| Failure::local(error.to_string()))?;
             ready.spawn(until_ready(broker));
         }
         let deadline = Instant::now() + ready_timeout;
@@ -351,15 +422,27 @@ impl Cluster {
 
     /// Creates the topic to try things with; nothing is asked of its shape, so that an existing one is left as it is.
     async fn create_topic(&self, topic: &str) -> Result<(), Failure> {
-        let failed = |what: String| Failure::local(format!("topic {topic} was not created: {what}"));
+        let failed =
+            |what: String| Failure::local(format!("topic {topic} was not created: {what}"));
         // They may run with PUBSUB_AUTH=on.
         let secret = PeerSecret::new(&secret(&self.plan.secret_file())?);
         let credentials = secret.map_or(Credentials::None, Credentials::Secret);
-        let config = TransportConfig { credentials, ..TransportConfig::default() };
+        let config = TransportConfig {
+            credentials,
+            ..TransportConfig::default()
+        };
         let client = Client::with_config(&self.plan.broker_urls(), config);
         let client = client.map_err(|error| failed(error.to_string()))?;
-        let wanted = CreateTopicRequest { name: topic.to_owned(), ..CreateTopicRequest::default() };
-        client.admin().create_topic(&wanted).await.map(drop).map_err(|error| failed(error.to_string()))
+        let wanted = CreateTopicRequest {
+            name: topic.to_owned(),
+            ..CreateTopicRequest::default()
+        };
+        client
+            .admin()
+            .create_topic(&wanted)
+            .await
+            .map(drop)
+            .map_err(|error| failed(error.to_string()))
     }
 
     fn addresses(&self) -> Value {
@@ -380,16 +463,29 @@ impl Cluster {
             let pid = self.pids.get(&name).map(u32::to_string).unwrap_or_default();
             table.add_row([name, pid, url]);
         }
-        let (options, url, program) = (self.plan.client_options(), self.plan.broker_url(1), program());
+        let (options, url, program) = (
+            self.plan.client_options(),
+            self.plan.broker_url(1),
+            program(),
+        );
         // What the brokers were given, too.
         let closed = std::env::var("PUBSUB_AUTH").is_ok_and(|mode| mode == "on");
         let ticket = match closed {
-            true => format!("\n  export PUBSUB_TOKEN=$({program} token --data {})", self.plan.data.display()),
+            true => format!(
+                "\n  export PUBSUB_TOKEN=$({program} token --data {})",
+                self.plan.data.display()
+            ),
             false => String::new(),
         };
         let kafka = self.plan.kafka_address(1);
-        let kafka = kafka.map(|address| format!("\nKafka clients connect to {address}.")).unwrap_or_default();
-        let header = if closed { " -H \"Authorization: Bearer $PUBSUB_TOKEN\"" } else { "" };
+        let kafka = kafka
+            .map(|address| format!("\nKafka clients connect to {address}."))
+            .unwrap_or_default();
+        let header = if closed {
+            " -H \"Authorization: Bearer $PUBSUB_TOKEN\""
+        } else {
+            ""
+        };
         crate::output::line(&format!(
             "{table}\n\nAll brokers are ready. Open {url}/ in a browser, or try, in another terminal:\n{ticket}\
              \n  seq 1 1000 | {program} publish {topic}{options}\
@@ -416,7 +512,9 @@ impl Cluster {
 fn program() -> String {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let own = std::env::current_exe().ok();
-    let found = std::env::split_paths(&path).map(|dir| dir.join("pubsub")).find(|file| file.is_file());
+    let found = std::env::split_paths(&path)
+        .map(|dir| dir.join("pubsub"))
+        .find(|file| file.is_file());
     let same = found.and_then(|file| file.canonicalize().ok())
         == own.as_deref().and_then(|file| file.canonicalize().ok());
     match own {
@@ -436,7 +534,11 @@ fn failed_start(event: ChildEvent) -> Option<Failure> {
     match event {
         ChildEvent::Started { .. } => None,
         ChildEvent::Died { name, how, log, .. } => {
-            let hint = format!("its log is {}, ending in:\n{}", log.display(), log_tail(&log));
+            let hint = format!(
+                "its log is {}, ending in:\n{}",
+                log.display(),
+                log_tail(&log)
+            );
             Some(Failure::local(format!("{name} {how} while the cluster was starting")).hint(hint))
         }
         ChildEvent::Broken { name, reason } => {
@@ -451,7 +553,10 @@ fn log_tail(log: &Path) -> String {
     let text = String::from_utf8_lossy(&bytes[from..]).into_owned();
     let lines: Vec<&str> = text.lines().collect();
     let from = lines.len().saturating_sub(LOG_TAIL_LINES);
-    lines[from..].iter().map(|line| format!("  {line}\n")).collect()
+    lines[from..]
+        .iter()
+        .map(|line| format!("  {line}\n"))
+        .collect()
 }
 
 #[cfg(test)]
@@ -479,7 +584,10 @@ mod tests {
         let first = secret(&file).unwrap();
         assert_eq!(first.len(), 2 * SECRET_BYTES);
         assert_eq!(secret(&file).unwrap(), first);
-        assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(
+            std::fs::metadata(&file).unwrap().permissions().mode() & 0o777,
+            0o600
+        );
         std::fs::write(&file, "short").unwrap();
         assert!(secret(&file).is_err());
     }
@@ -488,7 +596,11 @@ mod tests {
     fn a_cluster_is_not_run_with_fewer_brokers_than_founded_it() {
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(founders(&plan(folder.path(), 3)).unwrap(), 3);
-        assert_eq!(founders(&plan(folder.path(), 5)).unwrap(), 3, "brokers that came later are no founders");
+        assert_eq!(
+            founders(&plan(folder.path(), 5)).unwrap(),
+            3,
+            "brokers that came later are no founders"
+        );
         assert!(founders(&plan(folder.path(), 1)).is_err());
     }
 
@@ -499,6 +611,9 @@ mod tests {
         let text: String = (0..100).map(|line| format!("line {line}\n")).collect();
         std::fs::write(&log, text).unwrap();
         let tail = log_tail(&log);
-        assert!(tail.starts_with("  line 85\n") && tail.ends_with("  line 99\n"), "{tail}");
+        assert!(
+            tail.starts_with("  line 85\n") && tail.ends_with("  line 99\n"),
+            "{tail}"
+        );
     }
 }

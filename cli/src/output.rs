@@ -46,7 +46,8 @@ impl OutputArgs {
             Output::Table => line(&table(result)),
             Output::Json => {
                 line(
-                    &serde_json::to_string_pretty(result).expect("answers came from JSON and go back to it"),
+                    &serde_json::to_string_pretty(result)
+                        .expect("answers came from JSON and go back to it"),
                 );
             }
         }
@@ -56,7 +57,9 @@ impl OutputArgs {
 /// Makes a table with the given headings.
 pub(crate) fn table(headings: &[&str]) -> Table {
     let mut table = Table::new();
-    table.load_style(NOTHING).set_content_arrangement(ContentArrangement::Disabled);
+    table
+        .load_style(NOTHING)
+        .set_content_arrangement(ContentArrangement::Disabled);
     table.set_header(headings.iter().map(|heading| heading.to_uppercase()));
     table
 }
@@ -122,8 +125,8 @@ pub(crate) fn fault() -> Option<String> {
     let out = std::io::stdout();
     let error = match FileType::from_raw_mode(fstat(&out).ok()?.st_mode) {
         FileType::RegularFile => {
-            let is_full =
-                fstatvfs(&out).is_ok_and(|disk| disk.f_blocks > 0 && disk.f_bavail < FREE_BLOCKS_MIN);
+            let is_full = fstatvfs(&out)
+                .is_ok_and(|disk| disk.f_blocks > 0 && disk.f_bavail < FREE_BLOCKS_MIN);
             is_full.then_some(Errno::NOSPC)
         }
         FileType::CharacterDevice => rustix::io::write(&out, &[]).err(),
@@ -137,7 +140,10 @@ fn closed_within(timeout: Option<&Timespec>) -> bool {
     // Errors and hang-ups are reported without being requested.
     let mut watched = [PollFd::new(&out, PollFlags::empty())];
     let polled = retry_on_intr(|| poll(&mut watched, timeout));
-    polled.is_ok() && watched[0].revents().intersects(PollFlags::ERR | PollFlags::HUP)
+    polled.is_ok()
+        && watched[0]
+            .revents()
+            .intersects(PollFlags::ERR | PollFlags::HUP)
 }
 
 /// Waits until nobody reads the output any more. Writing tells that only once there is something to write, which may take for
@@ -146,7 +152,10 @@ fn closed_within(timeout: Option<&Timespec>) -> bool {
 /// # Cancel safety
 /// A thread goes on waiting until the process ends: call it once.
 pub(crate) async fn unread() {
-    if !tokio::task::spawn_blocking(|| closed_within(None)).await.unwrap_or(false) {
+    if !tokio::task::spawn_blocking(|| closed_within(None))
+        .await
+        .unwrap_or(false)
+    {
         std::future::pending().await
     }
 }
@@ -154,7 +163,11 @@ pub(crate) async fn unread() {
 /// Joins values with commas; a dash stands for none.
 pub(crate) fn list<T: Display>(values: impl IntoIterator<Item = T>) -> String {
     let texts: Vec<String> = values.into_iter().map(|value| value.to_string()).collect();
-    if texts.is_empty() { "-".to_owned() } else { texts.join(",") }
+    if texts.is_empty() {
+        "-".to_owned()
+    } else {
+        texts.join(",")
+    }
 }
 
 /// Returns the value's text, or a dash.

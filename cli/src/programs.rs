@@ -55,8 +55,14 @@ mod tests {
     #[test]
     fn the_name_alone_tells_which_program_it_is_wherever_it_lies() {
         let called = |name: &str| Program::called(OsStr::new(name));
-        assert_eq!(called("/pubsub-broker"), Some(Program::Broker("pubsub-broker")));
-        assert_eq!(called("bin/pubsub-discovery"), Some(Program::Discovery("pubsub-discovery")));
+        assert_eq!(
+            called("/pubsub-broker"),
+            Some(Program::Broker("pubsub-broker"))
+        );
+        assert_eq!(
+            called("bin/pubsub-discovery"),
+            Some(Program::Discovery("pubsub-discovery"))
+        );
         for name in ["pubsub", "/pubsub-broker/pubsub", "pubsub-brokers", ""] {
             assert_eq!(called(name), None, "{name}");
         }

@@ -15,7 +15,9 @@ use clap::{Args, ValueEnum};
 use encoding_rs::Encoding;
 use failed::{Failed, settle};
 use lines::{Bad, Line, Lines, Reading};
-use pubsub_client::producer::{BatchProducer, Due, IdempotencyKey, ProducerConfig, PublishError, Ticket};
+use pubsub_client::producer::{
+    BatchProducer, Due, IdempotencyKey, ProducerConfig, PublishError, Ticket,
+};
 use pubsub_client::record::NewRecord;
 use pubsub_core::limits::DELAY_MS_MAX;
 use pubsub_core::partition::Acks;
@@ -132,7 +134,9 @@ impl PublishArgs {
         match self {
             Self { json: true, .. } => Content::Json,
             Self { bytes: true, .. } => Content::Bytes,
-            Self { records: true, .. } => Content::Record { keep_partition: self.keep_partitions },
+            Self { records: true, .. } => Content::Record {
+                keep_partition: self.keep_partitions,
+            },
             _ => Content::Text,
         }
     }
@@ -162,28 +166,34 @@ impl From<AcksArg> for Acks {
 
 fn header(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
-        Some((name, value)) if !name.trim().is_empty() => Ok((name.trim().to_owned(), value.to_owned())),
+        Some((name, value)) if !name.trim().is_empty() => {
+            Ok((name.trim().to_owned(), value.to_owned()))
+        }
         Some(_) | None => Err(format!("{text:?} is not a valid header: use NAME=VALUE")),
     }
 }
 
 fn encoding(name: &str) -> Result<&'static Encoding, String> {
     Encoding::for_label(name.as_bytes()).ok_or_else(|| {
-        format!("{name:?} is not a known encoding: use one such as windows-1252, utf-16le or shift_jis")
+        format!(
+            "{name:?} is not a known encoding: use one such as windows-1252, utf-16le or shift_jis"
+        )
     })
 }
 
 fn rate(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(rate) if rate.is_finite() && rate > 0.0 => Ok(rate),
-        Ok(_) | Err(_) => {
-            Err(format!("{text:?} is not a valid rate: use records per second, such as 100 or 0.5"))
-        }
+        Ok(_) | Err(_) => Err(format!(
+            "{text:?} is not a valid rate: use records per second, such as 100 or 0.5"
+        )),
     }
 }
 
 fn delay(text: &str) -> Result<Duration, String> {
-    let delay = time_or_zero(text).ok().filter(|delay| *delay <= Duration::from_millis(DELAY_MS_MAX));
+    let delay = time_or_zero(text)
+        .ok()
+        .filter(|delay| *delay <= Duration::from_millis(DELAY_MS_MAX));
     delay.ok_or_else(|| {
         format!("{text:?} is not a valid delay: use a number and a unit, such as 90s, 10m or 7d; at most 30d")
     })
@@ -191,12 +201,17 @@ fn delay(text: &str) -> Result<Duration, String> {
 
 /// Reads a time with a unit, or a number of seconds.
 fn seconds(text: &str) -> Result<u64, String> {
-    text.parse()
-        .or_else(|_| time_or_zero(text).map(|time| time.as_secs() + u64::from(time.subsec_nanos() > 0)))
+    text.parse().or_else(|_| {
+        time_or_zero(text).map(|time| time.as_secs() + u64::from(time.subsec_nanos() > 0))
+    })
 }
 
 fn retry_deadline(retry_for: Option<u64>, typed: bool) -> Duration {
-    let usual = if typed { INTERACTIVE_TIMEOUT } else { RETRY_DEADLINE };
+    let usual = if typed {
+        INTERACTIVE_TIMEOUT
+    } else {
+        RETRY_DEADLINE
+    };
     retry_for.map_or(usual, Duration::from_secs)
 }
 
@@ -208,7 +223,12 @@ pub(crate) async fn run(mut args: PublishArgs) -> Result<(), Failure> {
     let recipe = Recipe {
         content: args.content(),
         key: args.key.clone(),
-        headers: args.headers.iter().cloned().map(|(name, value)| (name, value.into())).collect(),
+        headers: args
+            .headers
+            .iter()
+            .cloned()
+            .map(|(name, value)| (name, value.into()))
+            .collect(),
         trace: recipe::inherited_trace(),
     };
     let reading = Reading {
@@ -218,9 +238,16 @@ pub(crate) async fn run(mut args: PublishArgs) -> Result<(), Failure> {
         from_line: args.from_line,
         arrays: args.records,
     };
-    let from_stdin = args.values.is_empty() && args.file.as_ref().is_none_or(|file| file.as_os_str() == "-");
+    let from_stdin = args.values.is_empty()
+        && args
+            .file
+            .as_ref()
+            .is_none_or(|file| file.as_os_str() == "-");
     let typed = from_stdin && !args.whole && std::io::stdin().is_terminal();
-    let client = args.connection.lasting_client(retry_deadline(args.retry_for, typed)).await?;
+    let client = args
+        .connection
+        .lasting_client(retry_deadline(args.retry_for, typed))
+        .await?;
     let config = ProducerConfig {
         acks: args.acks.into(),
         partition: args.partition,
@@ -232,12 +259,22 @@ pub(crate) async fn run(mut args: PublishArgs) -> Result<(), Failure> {
         ..ProducerConfig::default()
     };
     let mut lines = if args.values.is_empty() {
-        Lines::open(if from_stdin { None } else { args.file.as_deref() }, reading)?
+        Lines::open(
+            if from_stdin {
+                None
+            } else {
+                args.file.as_deref()
+            },
+            reading,
+        )?
     } else {
         Lines::of(args.values, args.from_line)
     };
     let producer = client.producer_with(&args.topic, config);
-    let producer = args.at.map(|at| producer.with_due(Due::At(at))).unwrap_or(producer);
+    let producer = args
+        .at
+        .map(|at| producer.with_due(Due::At(at)))
+        .unwrap_or(producer);
     if let Some(key) = &args.idempotency_key {
         return once::publish(&producer, key, (lines, &recipe), args.quiet).await;
     }
@@ -263,14 +300,17 @@ pub(crate) async fn run(mut args: PublishArgs) -> Result<(), Failure> {
     };
     report.finish();
     match outcome {
-        Err(failure) if lines.is_array() => {
-            Err(failure.hint("the input is a JSON array, so \"line N\" here means element N of the array"))
-        }
+        Err(failure) if lines.is_array() => Err(failure
+            .hint("the input is a JSON array, so \"line N\" here means element N of the array")),
         outcome => outcome,
     }
 }
 
-async fn interactive(producer: &BatchProducer, mut lines: Lines, recipe: &Recipe) -> Result<(), Failure> {
+async fn interactive(
+    producer: &BatchProducer,
+    mut lines: Lines,
+    recipe: &Recipe,
+) -> Result<(), Failure> {
     say("Type messages and press <enter> to publish. Use /quit or Ctrl-D to exit.");
     while let Some(line) = lines.next().await.map_err(failure_at)? {
         match line.bytes.trim_ascii() {
@@ -297,7 +337,9 @@ async fn interactive(producer: &BatchProducer, mut lines: Lines, recipe: &Recipe
                     None => format!("-> published offset {}", delivery.placed.offset),
                 });
                 if delivery.perhaps_twice {
-                    say("[WARN] a response was lost and the record was sent again, so it may be duplicated");
+                    say(
+                        "[WARN] a response was lost and the record was sent again, so it may be duplicated",
+                    );
                 }
             }
             Err(error) => say(&format!("[ERROR] publish failed: {error}")),
@@ -354,7 +396,9 @@ async fn stream(
     match done {
         Ok((Ok(true), ())) => {}
         Ok((Ok(false), ())) => {
-            return Err(report.way_on(Failure::interrupted("interrupted before the end of the input")));
+            return Err(report.way_on(Failure::interrupted(
+                "interrupted before the end of the input",
+            )));
         }
         Ok((Err(bad), ())) => {
             report.stopped_at(bad.line);
@@ -375,19 +419,31 @@ async fn feed(
 ) -> Result<(), Bad> {
     let started = Instant::now();
     let mut sent: u32 = 0;
-    while let Some(Line { number: line, bytes }) = lines.next().await? {
+    while let Some(Line {
+        number: line,
+        bytes,
+    }) = lines.next().await?
+    {
         let at_line = |refusal| Bad { line, refusal };
-        let Some((partition, record)) = recipe.record(&bytes).map_err(at_line)? else { continue };
+        let Some((partition, record)) = recipe.record(&bytes).map_err(at_line)? else {
+            continue;
+        };
         if let Some(rate) = rate {
             let due = Duration::try_from_secs_f64(f64::from(sent) / rate).unwrap_or(Duration::MAX);
             tokio::time::sleep_until(started + due).await;
         }
         sent = sent.saturating_add(1);
         // Room for the ticket comes first: a record that was accepted is counted, wherever this is given up.
-        let Ok(room) = tickets.reserve().await else { return Ok(()) };
+        let Ok(room) = tickets.reserve().await else {
+            return Ok(());
+        };
         let bytes = record.bytes();
         match send(producer, partition, record).await {
-            Ok(ticket) => room.send(Sent { line, bytes, ticket }),
+            Ok(ticket) => room.send(Sent {
+                line,
+                bytes,
+                ticket,
+            }),
             // The batch that failed tells why.
             Err(PublishError::Closed) => return Ok(()),
             Err(error) => return Err(at_line(Refusal::new(error.to_string()))),
@@ -398,8 +454,18 @@ async fn feed(
 
 /// Counts what became of the records, in their order, up to the first that failed.
 async fn count(outcomes: &mut mpsc::Receiver<Sent>, report: &Report) -> Result<(), Failed> {
-    while let Some(Sent { line, bytes, ticket }) = outcomes.recv().await {
-        report.acked(&ticket.await.map_err(|error| Failed { line, bytes, error })?, line);
+    while let Some(Sent {
+        line,
+        bytes,
+        ticket,
+    }) = outcomes.recv().await
+    {
+        report.acked(
+            &ticket
+                .await
+                .map_err(|error| Failed { line, bytes, error })?,
+            line,
+        );
     }
     Ok(())
 }
@@ -412,10 +478,16 @@ mod tests {
     #[test]
     fn brokers_are_tried_for_as_long_as_it_was_said_at_a_terminal_too() {
         assert_eq!(
-            [retry_deadline(Some(5), true), retry_deadline(Some(5), false)],
+            [
+                retry_deadline(Some(5), true),
+                retry_deadline(Some(5), false)
+            ],
             [Duration::from_secs(5); 2]
         );
-        assert!(retry_deadline(None, true) < retry_deadline(None, false), "somebody is waiting");
+        assert!(
+            retry_deadline(None, true) < retry_deadline(None, false),
+            "somebody is waiting"
+        );
     }
 
     #[test]

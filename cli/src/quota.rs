@@ -73,11 +73,14 @@ fn count(text: &str) -> Result<Limit, &'static str> {
     if text == "none" {
         return Ok(Limit(None));
     }
-    text.parse().map(|count| Limit(Some(count))).map_err(|_| "use a whole number, or none")
+    text.parse()
+        .map(|count| Limit(Some(count)))
+        .map_err(|_| "use a whole number, or none")
 }
 
 fn size(text: &str) -> Result<Limit, &'static str> {
-    let with_unit = || amount::bytes(text.strip_suffix('B').unwrap_or(text)).map(|bytes| Limit(Some(bytes)));
+    let with_unit =
+        || amount::bytes(text.strip_suffix('B').unwrap_or(text)).map(|bytes| Limit(Some(bytes)));
     count(text)
         .ok()
         .or_else(with_unit)
@@ -91,7 +94,11 @@ fn rate(text: &str) -> Result<Limit, &'static str> {
 /// Runs one of the commands.
 pub(crate) async fn run(command: QuotaCommand) -> Result<(), Failure> {
     match command {
-        QuotaCommand::Set { tenant: name, limits, connection } => {
+        QuotaCommand::Set {
+            tenant: name,
+            limits,
+            connection,
+        } => {
             let admin = connection.client(TIMEOUT).await?.admin();
             let mut tenant = changeable(admin.tenant(&name).await?)?;
             let quotas = &mut tenant.quotas;
@@ -106,12 +113,16 @@ pub(crate) async fn run(command: QuotaCommand) -> Result<(), Failure> {
             }
             line(&shown(&[admin.set_tenant(&name, &tenant).await?]));
         }
-        QuotaCommand::Show { tenant, output, connection } => {
+        QuotaCommand::Show {
+            tenant,
+            output,
+            connection,
+        } => {
             let admin = connection.client(TIMEOUT).await?.admin();
             match tenant {
-                Some(name) => {
-                    output.print(&admin.tenant(&name).await?, |one| shown(std::slice::from_ref(one)))
-                }
+                Some(name) => output.print(&admin.tenant(&name).await?, |one| {
+                    shown(std::slice::from_ref(one))
+                }),
                 None => output.print(&admin.tenants().await?, |all| shown(all)),
             }
         }
@@ -123,12 +134,26 @@ fn shown(all: &[TenantDescription]) -> String {
     if all.is_empty() {
         return "no tenants; create one with `pubsub tenant set`".to_owned();
     }
-    let (number, per_second) = (|count: u64| count.to_string(), |bytes| format!("{}/s", readable(bytes)));
+    let (number, per_second) = (
+        |count: u64| count.to_string(),
+        |bytes| format!("{}/s", readable(bytes)),
+    );
     let mut rows = table(&["tenant", "quota", "used", "limit"]);
-    for TenantDescription { name, tenant, usage, .. } in all {
+    for TenantDescription {
+        name,
+        tenant,
+        usage,
+        ..
+    } in all
+    {
         let quotas = tenant.quotas;
         let each: [(_, _, _, Unit); 5] = [
-            ("stored_bytes", usage.stored_bytes, quotas.stored_bytes, readable),
+            (
+                "stored_bytes",
+                usage.stored_bytes,
+                quotas.stored_bytes,
+                readable,
+            ),
             ("partitions", usage.partitions, quotas.partitions, number),
             (
                 "publish_bytes_per_second",
@@ -136,11 +161,21 @@ fn shown(all: &[TenantDescription]) -> String {
                 quotas.publish_bytes_per_second,
                 per_second,
             ),
-            ("read_bytes_per_second", usage.read_bytes_per_second, quotas.read_bytes_per_second, per_second),
+            (
+                "read_bytes_per_second",
+                usage.read_bytes_per_second,
+                quotas.read_bytes_per_second,
+                per_second,
+            ),
             ("connections", usage.connections, quotas.connections, number),
         ];
         for (quota, used, limit, written) in each {
-            rows.add_row([name.clone(), quota.to_owned(), written(used), or_dash(limit.map(written))]);
+            rows.add_row([
+                name.clone(),
+                quota.to_owned(),
+                written(used),
+                or_dash(limit.map(written)),
+            ]);
         }
     }
     rows.to_string()
@@ -162,19 +197,28 @@ mod tests {
 
     #[test]
     fn limits_are_read_as_people_write_them() {
-        for (text, limit) in
-            [("none", None), ("0", Some(0)), ("5Mi", Some(5 << 20)), ("5MiB/s", Some(5 << 20))]
-        {
+        for (text, limit) in [
+            ("none", None),
+            ("0", Some(0)),
+            ("5Mi", Some(5 << 20)),
+            ("5MiB/s", Some(5 << 20)),
+        ] {
             assert_eq!(rate(text), Ok(Limit(limit)), "{text}");
         }
         assert_eq!(size("20GB"), Ok(Limit(Some(20_000_000_000))));
         assert!(
-            size("5Mi/s").is_err() && size("5Mb").is_err() && size("-1").is_err() && count("1k").is_err()
+            size("5Mi/s").is_err()
+                && size("5Mb").is_err()
+                && size("-1").is_err()
+                && count("1k").is_err()
         );
     }
 
     #[test]
     fn sizes_are_shown_in_binary_units() {
-        assert_eq!([1_023, 1_536, 50 << 30].map(readable), ["1023 B", "1.5 KiB", "50.0 GiB"]);
+        assert_eq!(
+            [1_023, 1_536, 50 << 30].map(readable),
+            ["1023 B", "1.5 KiB", "50.0 GiB"]
+        );
     }
 }

@@ -5,8 +5,8 @@ mod import;
 mod state;
 
 use crate::backup::{
-    AT_ONCE, Bucket, FORMAT_PLAIN, Failures, Manifest, Origin, SavedGroup, SavedTopic, StorageArgs, Verifier,
-    catalog, is_unsupported, progress, shown, warn_of_omissions,
+    AT_ONCE, Bucket, FORMAT_PLAIN, Failures, Manifest, Origin, SavedGroup, SavedTopic, StorageArgs,
+    Verifier, catalog, is_unsupported, progress, shown, warn_of_omissions,
 };
 use crate::connection::Connection;
 use crate::exit::Failure;
@@ -155,7 +155,9 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
             }
             (Origin::Bucket(bucket), manifest)
         }
-        None if args.backup.is_some() => return Err(Failure::usage("--backup applies only to s3:// URLs")),
+        None if args.backup.is_some() => {
+            return Err(Failure::usage("--backup applies only to s3:// URLs"));
+        }
         None => (Origin::Directory(&args.dir), finished_manifest(&args.dir)?),
     };
     manifest.only(&args.topics)?;
@@ -167,8 +169,15 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
     }
     warn_of_omissions(&manifest);
     let bytes = manifest.files().map(|file| file.bytes).sum();
-    let bar = progress(args.quiet, Some(bytes), "{bar:30} checking {bytes} of {total_bytes}, {eta} left");
-    let mut failures = Verifier::new(origin, args.dry_run).await?.check(&mut manifest, &bar).await?;
+    let bar = progress(
+        args.quiet,
+        Some(bytes),
+        "{bar:30} checking {bytes} of {total_bytes}, {eta} left",
+    );
+    let mut failures = Verifier::new(origin, args.dry_run)
+        .await?
+        .check(&mut manifest, &bar)
+        .await?;
     bar.finish_and_clear();
     if args.dry_run {
         args.output.print(&manifest, shown);
@@ -183,11 +192,15 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
     if let Some(restored) = restore.all(&mut failures).await {
         args.output.print(&restored, restored_table);
     }
-    failures.into_result().map_err(|failure| failure.hint(again))
+    failures
+        .into_result()
+        .map_err(|failure| failure.hint(again))
 }
 
 fn is_over_quota(error: &CallError) -> bool {
-    error.problem().is_some_and(|problem| problem.extended_code() == Some(ExtendedCode::QuotaExceeded))
+    error
+        .problem()
+        .is_some_and(|problem| problem.extended_code() == Some(ExtendedCode::QuotaExceeded))
 }
 
 fn finished_manifest(dir: &Path) -> Result<Manifest, Failure> {
@@ -196,9 +209,10 @@ fn finished_manifest(dir: &Path) -> Result<Manifest, Failure> {
         .ok_or_else(|| nothing().hint("specify the directory that `pubsub backup` wrote"))?;
     if manifest.finished.is_none() {
         let text = format!("the backup in {} is incomplete", dir.display());
-        return Err(
-            Failure::local(text).hint(format!("`pubsub backup {}` completes the backup", dir.display()))
-        );
+        return Err(Failure::local(text).hint(format!(
+            "`pubsub backup {}` completes the backup",
+            dir.display()
+        )));
     }
     Ok(manifest)
 }
@@ -217,14 +231,19 @@ impl<'a> Restore<'a> {
         targets.retain(|target| !failures.has(&target.topic.name));
         let mut groups_of: BTreeMap<&str, Vec<&SavedGroup>> = BTreeMap::new();
         for group in &self.manifest.groups {
-            let topics =
-                group.positions.iter().map(|at| &at.topic).chain(group.work.iter().map(|work| &work.topic));
+            let topics = group
+                .positions
+                .iter()
+                .map(|at| &at.topic)
+                .chain(group.work.iter().map(|work| &work.topic));
             for topic in topics.collect::<BTreeSet<_>>() {
                 groups_of.entry(topic).or_default().push(group);
             }
         }
         let finishing = targets.iter().map(|target| {
-            let groups = groups_of.get(target.topic.name.as_str()).map_or(&[][..], Vec::as_slice);
+            let groups = groups_of
+                .get(target.topic.name.as_str())
+                .map_or(&[][..], Vec::as_slice);
             async move { (target, groups, self.finish(*target, groups).await) }
         });
         let mut finishing = futures::stream::iter(finishing).buffered(AT_ONCE);
@@ -239,8 +258,15 @@ impl<'a> Restore<'a> {
             self.can_continue().await.then_some(())?;
         }
         // Last, so that no application can publish into a topic that is not restored yet, and no quota refuses its records.
-        let (admin, mut restored) =
-            (self.client.admin(), Restored { topics, groups: restored_groups.len(), grants: 0, tenants: 0 });
+        let (admin, mut restored) = (
+            self.client.admin(),
+            Restored {
+                topics,
+                groups: restored_groups.len(),
+                grants: 0,
+                tenants: 0,
+            },
+        );
         if let Some(file) = &self.manifest.tenants {
             let names = self.manifest.topics.iter().map(|topic| topic.name.as_str());
             let unfinished: Vec<_> = names.filter(|name| failures.has(name)).collect();
@@ -265,7 +291,11 @@ impl<'a> Restore<'a> {
         let is_plain = self.manifest.version == FORMAT_PLAIN;
         for topic in &self.manifest.topics {
             // An empty import changes nothing, and shows whether imports are supported and allowed.
-            let probe = if too_old { Ok(()) } else { backup.import(&topic.name, 0, 0..0, &[]).await };
+            let probe = if too_old {
+                Ok(())
+            } else {
+                backup.import(&topic.name, 0, 0..0, &[]).await
+            };
             let republished = match probe {
                 Ok(()) => Ok(too_old),
                 Err(error) if is_unsupported(&error) && !is_plain => {
@@ -287,11 +317,13 @@ impl<'a> Restore<'a> {
                 },
             };
             let created = match republished {
-                Ok(republished) => create(&admin, topic, self.args.rf).await.map(|owned| Target {
-                    topic,
-                    republished,
-                    owned,
-                }),
+                Ok(republished) => create(&admin, topic, self.args.rf)
+                    .await
+                    .map(|owned| Target {
+                        topic,
+                        republished,
+                        owned,
+                    }),
                 Err(failure) => Err(failure),
             };
             match created {
@@ -314,24 +346,50 @@ impl<'a> Restore<'a> {
     }
 
     async fn fill(&self, targets: &[Target<'a>], failures: &mut Failures) -> Option<()> {
-        let logs =
-            || targets.iter().flat_map(|target| target.topic.logs.iter().map(move |log| (target, log)));
+        let logs = || {
+            targets
+                .iter()
+                .flat_map(|target| target.topic.logs.iter().map(move |log| (target, log)))
+        };
         let offsets = logs().map(|(_, log)| log.end - log.start).sum();
         let template = "{bar:30} {pos} of {len} offsets restored, {per_sec}, {eta} left";
-        let (origin, bar) = (self.origin, &progress(self.args.quiet, Some(offsets), template));
-        let fills = logs().map(|(&Target { topic, republished, .. }, log)| async move {
-            let filled = if republished {
-                Fill::new(origin, (topic, log), self.client.partition_log(&topic.name, log.partition), bar)
+        let (origin, bar) = (
+            self.origin,
+            &progress(self.args.quiet, Some(offsets), template),
+        );
+        let fills = logs().map(
+            |(
+                &Target {
+                    topic, republished, ..
+                },
+                log,
+            )| async move {
+                let filled = if republished {
+                    Fill::new(
+                        origin,
+                        (topic, log),
+                        self.client.partition_log(&topic.name, log.partition),
+                        bar,
+                    )
                     .run()
                     .await
-            } else {
-                Import { origin, topic: &topic.name, log, backup: Backup::new(&self.client), bar, shown: 0 }
+                } else {
+                    Import {
+                        origin,
+                        topic: &topic.name,
+                        log,
+                        backup: Backup::new(&self.client),
+                        bar,
+                        shown: 0,
+                    }
                     .run()
                     .await
-            };
-            filled.map_err(|failure| (topic, failure))
-        });
-        let (mut fills, mut responds) = (futures::stream::iter(fills).buffer_unordered(AT_ONCE), true);
+                };
+                filled.map_err(|failure| (topic, failure))
+            },
+        );
+        let (mut fills, mut responds) =
+            (futures::stream::iter(fills).buffer_unordered(AT_ONCE), true);
         while responds && let Some(filled) = fills.next().await {
             if let Err((topic, failure)) = filled {
                 failures.add(&topic.name, failure);
@@ -345,7 +403,11 @@ impl<'a> Restore<'a> {
     /// Restores what depends on a topic's records.
     async fn finish(
         &self,
-        Target { topic, republished, owned }: Target<'a>,
+        Target {
+            topic,
+            republished,
+            owned,
+        }: Target<'a>,
         groups: &[&SavedGroup],
     ) -> Failures {
         let (backup, admin, origin) = (Backup::new(&self.client), self.client.admin(), self.origin);
@@ -377,7 +439,11 @@ impl<'a> Restore<'a> {
             }
             // After the records: those that are overdue are published at once.
             state::import_delayed(&backup, origin, topic).await?;
-            if owned { Ok(()) } else { bound(&admin, topic).await }
+            if owned {
+                Ok(())
+            } else {
+                bound(&admin, topic).await
+            }
         };
         if let Err(failure) = finished.await {
             failures.add(&topic.name, failure);
@@ -389,14 +455,16 @@ impl<'a> Restore<'a> {
 /// Creates a topic without the bounds that would refuse or delete some of its records at once. Returns whether it has an owner.
 async fn create(admin: &Admin, topic: &SavedTopic, rf: Option<u32>) -> Result<bool, Failure> {
     match admin.topic(&topic.name).await {
-        Ok(found) if found.partitions.len() == topic.logs.len() => return Ok(found.config.owner.is_some()),
+        Ok(found) if found.partitions.len() == topic.logs.len() => {
+            return Ok(found.config.owner.is_some());
+        }
         Ok(found) => {
             let (has, wants) = (found.partitions.len(), topic.logs.len());
-            let text =
-                format!("the topic already exists with {has} partition(s), but in the backup it has {wants}");
-            return Err(
-                Failure::local(text).hint("restore into a cluster that does not have the backup's topics")
+            let text = format!(
+                "the topic already exists with {has} partition(s), but in the backup it has {wants}"
             );
+            return Err(Failure::local(text)
+                .hint("restore into a cluster that does not have the backup's topics"));
         }
         Err(error) if error.code() == Some(ErrorCode::TopicNotFound) => {}
         Err(error) => return Err(error.into()),
@@ -414,47 +482,90 @@ async fn create(admin: &Admin, topic: &SavedTopic, rf: Option<u32>) -> Result<bo
         Err(error) => {
             let few = error.code() == Some(ErrorCode::TooFewBrokers);
             let failure = Failure::from(error);
-            Err(if few { failure.hint("use --rf for fewer replicas") } else { failure })
+            Err(if few {
+                failure.hint("use --rf for fewer replicas")
+            } else {
+                failure
+            })
         }
     }
 }
 
 /// Gives a topic the settings that it was created without.
 async fn bound(admin: &Admin, topic: &SavedTopic) -> Result<(), Failure> {
-    let change =
-        TopicSettings { replication_factor: None, min_isr: None, ..TopicSettings::like(&topic.config) };
+    let change = TopicSettings {
+        replication_factor: None,
+        min_isr: None,
+        ..TopicSettings::like(&topic.config)
+    };
     let options = TopicOptions::like(&topic.config);
     if change != TopicSettings::default() || options != TopicOptions::default() {
-        admin.alter_topic_with_options(&topic.name, &change, &options, &Guard::default()).await?;
+        admin
+            .alter_topic_with_options(&topic.name, &change, &options, &Guard::default())
+            .await?;
     }
     Ok(())
 }
 
-fn outcome(Target { topic, republished, .. }: Target<'_>) -> RestoredTopic {
+fn outcome(
+    Target {
+        topic, republished, ..
+    }: Target<'_>,
+) -> RestoredTopic {
     let moved = topic.logs.iter().filter(|log| republished && log.start > 0);
     RestoredTopic {
         topic: topic.name.clone(),
         partitions: topic.partitions,
         records: topic.records(),
         delayed_records: topic.delayed_records,
-        moved: moved.map(|log| MovedPartition { partition: log.partition, by: log.start }).collect(),
+        moved: moved
+            .map(|log| MovedPartition {
+                partition: log.partition,
+                by: log.start,
+            })
+            .collect(),
     }
 }
 
 fn restored_table(restored: &Restored) -> String {
     let mut rows = table(&["topic", "partitions", "records", "offsets"]);
     for topic in &restored.topics {
-        let moved = topic.moved.iter().map(|part| format!("partition {}: {} less", part.partition, part.by));
+        let moved = topic
+            .moved
+            .iter()
+            .map(|part| format!("partition {}: {} less", part.partition, part.by));
         let offsets = if topic.moved.is_empty() {
             "as they were".to_owned()
         } else {
             moved.collect::<Vec<_>>().join("; ")
         };
-        rows.add_row([topic.topic.clone(), topic.partitions.to_string(), topic.records.to_string(), offsets]);
+        rows.add_row([
+            topic.topic.clone(),
+            topic.partitions.to_string(),
+            topic.records.to_string(),
+            offsets,
+        ]);
     }
-    let Restored { groups, grants, tenants, .. } = restored;
-    let tenants = if *tenants == 0 { String::new() } else { format!(", {tenants} tenant(s)") };
-    let delayed: u64 = restored.topics.iter().filter_map(|topic| topic.delayed_records).sum();
-    let delayed = if delayed == 0 { String::new() } else { format!(", {delayed} delayed record(s)") };
+    let Restored {
+        groups,
+        grants,
+        tenants,
+        ..
+    } = restored;
+    let tenants = if *tenants == 0 {
+        String::new()
+    } else {
+        format!(", {tenants} tenant(s)")
+    };
+    let delayed: u64 = restored
+        .topics
+        .iter()
+        .filter_map(|topic| topic.delayed_records)
+        .sum();
+    let delayed = if delayed == 0 {
+        String::new()
+    } else {
+        format!(", {delayed} delayed record(s)")
+    };
     format!("{rows}\n\nand {groups} consumer group(s){delayed}{tenants} and {grants} grant(s)")
 }

@@ -11,8 +11,9 @@ pub(crate) async fn stop_signal() -> &'static str {
     let mut terminate =
         signal(SignalKind::terminate()).expect("signal handlers can be installed at the start");
     // A handler would undo `nohup`, which has the signal ignored so that the program outlives its terminal.
-    let mut hang_up = (!ignores_hang_up())
-        .then(|| signal(SignalKind::hangup()).expect("signal handlers can be installed at the start"));
+    let mut hang_up = (!ignores_hang_up()).then(|| {
+        signal(SignalKind::hangup()).expect("signal handlers can be installed at the start")
+    });
     tokio::select! {
         _ = tokio::signal::ctrl_c() => "Ctrl-C",
         _ = terminate.recv() => "SIGTERM",
@@ -30,7 +31,9 @@ pub(crate) async fn stdin_closed() {
 fn ignores_hang_up() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let mask = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or_default();
+    let mask = ignored
+        .and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
+        .unwrap_or_default();
     // The lowest bit is signal 1, which is SIGHUP.
     mask & 1 == 1
 }
@@ -43,5 +46,9 @@ pub(crate) fn say(line: &str) {
 /// Prints a terminal control sequence unchanged, and then a line in which control characters are escaped.
 pub(crate) fn say_after(control: &'static str, line: &str) {
     // The terminal may be closed, and what runs has to go on, or to stop in good order, all the same.
-    let _ = writeln!(std::io::stderr(), "{control}{}", crate::output::escaped_lines(line));
+    let _ = writeln!(
+        std::io::stderr(),
+        "{control}{}",
+        crate::output::escaped_lines(line)
+    );
 }

@@ -174,9 +174,13 @@ pub(crate) async fn run(args: SubscribeArgs) -> Result<(), Failure> {
 /// Reads a time with a unit, or a number of milliseconds.
 fn poll_timeout(text: &str) -> Result<u64, String> {
     let timeout = text.parse().ok().or_else(|| amount::milliseconds(text));
-    timeout.filter(|ms| *ms <= POLL_TIMEOUT_MS_MAX).ok_or_else(|| {
-        format!("use a number of milliseconds up to {POLL_TIMEOUT_MS_MAX}, or a time such as 5s")
-    })
+    timeout
+        .filter(|ms| *ms <= POLL_TIMEOUT_MS_MAX)
+        .ok_or_else(|| {
+            format!(
+                "use a number of milliseconds up to {POLL_TIMEOUT_MS_MAX}, or a time such as 5s"
+            )
+        })
 }
 
 fn config_of(args: &SubscribeArgs) -> ConsumerConfig {
@@ -188,7 +192,11 @@ fn config_of(args: &SubscribeArgs) -> ConsumerConfig {
         start: args.from.unwrap_or_default(),
         prefer_replica: args.prefer_replica.filter(|id| *id != 0),
         max_records: args.max_records,
-        wait: if args.until_end { wait.min(LAST_WAIT) } else { wait },
+        wait: if args.until_end {
+            wait.min(LAST_WAIT)
+        } else {
+            wait
+        },
         commit_start: !args.no_commit,
         ..ConsumerConfig::anonymous(&args.topic)
     }
@@ -200,9 +208,9 @@ async fn join(client: &Client, config: ConsumerConfig) -> Result<Consumer, Failu
     loop {
         let reason = match client.consumer(config.clone()).await {
             Ok(consumer) => return Ok(consumer),
-            Err(ConsumeError::Call(error @ (CallError::Unavailable { .. } | CallError::Unknown { .. }))) => {
-                error.to_string()
-            }
+            Err(ConsumeError::Call(
+                error @ (CallError::Unavailable { .. } | CallError::Unknown { .. }),
+            )) => error.to_string(),
             Err(error) => return Err(failure_of(error)),
         };
         if started.elapsed() + PAUSE >= START_WAIT {
@@ -237,7 +245,9 @@ mod tests {
         let address = holder.local_addr().unwrap().to_string();
         drop(holder);
         let client = Client::new(&[address]).unwrap();
-        let failure = join(&client, ConsumerConfig::anonymous("t")).await.unwrap_err();
+        let failure = join(&client, ConsumerConfig::anonymous("t"))
+            .await
+            .unwrap_err();
         assert_eq!(failure.report(), ExitCode::from(3));
     }
 }

@@ -72,10 +72,18 @@ pub(crate) async fn run(command: TenantCommand) -> Result<(), Failure> {
     match command {
         TenantCommand::Set(args) => set(args).await?,
         TenantCommand::List { output, connection } => {
-            output.print(&connection.client(TIMEOUT).await?.admin().tenants().await?, |all| listed(all));
+            output.print(
+                &connection.client(TIMEOUT).await?.admin().tenants().await?,
+                |all| listed(all),
+            );
         }
         TenantCommand::Delete { name, connection } => {
-            connection.client(TIMEOUT).await?.admin().delete_tenant(&name).await?;
+            connection
+                .client(TIMEOUT)
+                .await?
+                .admin()
+                .delete_tenant(&name)
+                .await?;
             line(&format!("deleted tenant {name}; its topics remain"));
         }
     }
@@ -84,16 +92,26 @@ pub(crate) async fn run(command: TenantCommand) -> Result<(), Failure> {
 
 async fn set(args: SetArgs) -> Result<(), Failure> {
     let admin = args.connection.client(TIMEOUT).await?.admin();
-    let existing = admin.tenants().await?.into_iter().find(|found| found.name == args.name);
+    let existing = admin
+        .tenants()
+        .await?
+        .into_iter()
+        .find(|found| found.name == args.name);
     let mut tenant = existing.map(changeable).transpose()?.unwrap_or_default();
-    let token = |hash: String| TokenHash { sha256: hash.to_lowercase(), expires_ms: None };
+    let token = |hash: String| TokenHash {
+        sha256: hash.to_lowercase(),
+        expires_ms: None,
+    };
     tenant.prefix = args.prefix.unwrap_or(tenant.prefix);
     tenant.members.service_accounts = args.service_account;
     tenant.members.tokens = args.token_sha256.into_iter().map(token).collect();
     tenant.members.users = args.user;
     tenant.members.user_groups = args.user_group;
     let stored = admin.set_tenant(&args.name, &tenant).await?;
-    line(&format!("tenant {} owns the names that start with {}", stored.name, stored.tenant.prefix));
+    line(&format!(
+        "tenant {} owns the names that start with {}",
+        stored.name, stored.tenant.prefix
+    ));
     Ok(())
 }
 
@@ -102,10 +120,12 @@ pub(crate) fn changeable(
     TenantDescription { name, tenant, .. }: TenantDescription,
 ) -> Result<Tenant, Failure> {
     match &tenant.owner {
-        Some(owner) => {
-            Err(Failure::local(format!("tenant {name} is managed by {owner}, which would undo the change"))
-                .hint(format!("change its Tenant resource instead: kubectl edit tenant {name}")))
-        }
+        Some(owner) => Err(Failure::local(format!(
+            "tenant {name} is managed by {owner}, which would undo the change"
+        ))
+        .hint(format!(
+            "change its Tenant resource instead: kubectl edit tenant {name}"
+        ))),
         None => Ok(tenant),
     }
 }
@@ -122,9 +142,25 @@ fn listed(all: &[TenantDescription]) -> String {
             .iter()
             .map(|token| format!("token {}…", token.sha256.get(..8).unwrap_or_default()));
         let users = members.users.iter().map(|user| format!("user {user}"));
-        let groups = members.user_groups.iter().map(|group| format!("group {group}"));
-        let members = list(members.service_accounts.iter().cloned().chain(tokens).chain(users).chain(groups));
-        rows.add_row([name.clone(), tenant.prefix.clone(), members, or_dash(tenant.owner.as_ref())]);
+        let groups = members
+            .user_groups
+            .iter()
+            .map(|group| format!("group {group}"));
+        let members = list(
+            members
+                .service_accounts
+                .iter()
+                .cloned()
+                .chain(tokens)
+                .chain(users)
+                .chain(groups),
+        );
+        rows.add_row([
+            name.clone(),
+            tenant.prefix.clone(),
+            members,
+            or_dash(tenant.owner.as_ref()),
+        ]);
     }
     rows.to_string()
 }

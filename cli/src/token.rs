@@ -58,8 +58,14 @@ enum TokenCommand {
 
 fn duration(text: &str) -> Result<Duration, String> {
     let milliseconds = amount::milliseconds(text).filter(|ms| *ms > 0);
-    let life = milliseconds.map(Duration::from_millis).ok_or("use a time such as 30m or 8h")?;
-    if life <= ticket::TICKET_LIFE_MAX { Ok(life) } else { Err("the maximum is 12h".to_owned()) }
+    let life = milliseconds
+        .map(Duration::from_millis)
+        .ok_or("use a time such as 30m or 8h")?;
+    if life <= ticket::TICKET_LIFE_MAX {
+        Ok(life)
+    } else {
+        Err("the maximum is 12h".to_owned())
+    }
 }
 
 /// A new token.

@@ -19,7 +19,8 @@ use pubsub_core::ids::{BrokerId, TopicName};
 use pubsub_core::limits::{PARTITIONS_MAX, REPLICATION_FACTOR_MAX};
 use pubsub_core::record::Compression;
 use pubsub_core::wire::admin::{
-    CreateTopicRequest, PartitionDescription, TopicDescription, TopicList, TopicOptions, TopicSettings,
+    CreateTopicRequest, PartitionDescription, TopicDescription, TopicList, TopicOptions,
+    TopicSettings,
 };
 use serde_json::Value;
 use std::io::{BufRead, IsTerminal, Write};
@@ -42,7 +43,9 @@ pub(crate) enum TopicCommand {
     )]
     CreateAll(batch::CreateAllArgs),
     /// List topics with their leaders and in-sync replicas
-    #[command(after_help = "Examples:\n  pubsub topic list\n  pubsub topic list --internal -o json")]
+    #[command(
+        after_help = "Examples:\n  pubsub topic list\n  pubsub topic list --internal -o json"
+    )]
     List {
         /// Also list internal topics
         #[arg(long)]
@@ -65,12 +68,16 @@ pub(crate) enum TopicCommand {
         connection: Connection,
     },
     /// Change a topic's settings; settings that you omit keep their values
-    #[command(after_help = "Examples:\n  pubsub topic alter events --retention 24h\n  \
-                            pubsub topic alter events --retention none --min-isr 1")]
+    #[command(
+        after_help = "Examples:\n  pubsub topic alter events --retention 24h\n  \
+                            pubsub topic alter events --retention none --min-isr 1"
+    )]
     Alter(AlterArgs),
     /// Reassign a partition to other brokers, and wait until its replicas have moved
-    #[command(after_help = "Examples:\n  pubsub topic move events --partition 2 --to 4,1,5\n  \
-                            pubsub topic move events --cancel")]
+    #[command(
+        after_help = "Examples:\n  pubsub topic move events --partition 2 --to 4,1,5\n  \
+                            pubsub topic move events --cancel"
+    )]
     Move(moves::MoveArgs),
     /// Elect new partition leaders: each partition's preferred replica, or a broker that you choose
     #[command(after_help = "Examples:\n  pubsub topic elect events\n  \
@@ -233,7 +240,9 @@ fn number_or_none(text: &str) -> Result<Limit, String> {
 
 fn time_or_none(text: &str) -> Result<Limit, String> {
     match amount::milliseconds(text) {
-        None if text != "none" => Err("use a time with a unit, such as 12h or 7d, or `none`".to_owned()),
+        None if text != "none" => {
+            Err("use a time with a unit, such as 12h or 7d, or `none`".to_owned())
+        }
         limit => Ok(Limit(limit)),
     }
 }
@@ -244,7 +253,11 @@ fn size(text: &str) -> Result<u64, String> {
 }
 
 fn size_or_none(text: &str) -> Result<Limit, String> {
-    if text == "none" { Ok(Limit(None)) } else { size(text).map(|bytes| Limit(Some(bytes))) }
+    if text == "none" {
+        Ok(Limit(None))
+    } else {
+        size(text).map(|bytes| Limit(Some(bytes)))
+    }
 }
 
 /// How a topic is to be compressed, if at all.
@@ -269,13 +282,31 @@ pub(crate) async fn run(command: TopicCommand) -> Result<(), Failure> {
     match command {
         TopicCommand::Create(args) => create(args).await,
         TopicCommand::CreateAll(args) => batch::run(args).await,
-        TopicCommand::List { internal, output, connection } => {
-            let topics = connection.client(RETRY_DEADLINE).await?.admin().topics(internal).await?;
+        TopicCommand::List {
+            internal,
+            output,
+            connection,
+        } => {
+            let topics = connection
+                .client(RETRY_DEADLINE)
+                .await?
+                .admin()
+                .topics(internal)
+                .await?;
             output.print(&topics, list_table);
             Ok(())
         }
-        TopicCommand::Describe { name, output, connection } => {
-            let topic = connection.client(RETRY_DEADLINE).await?.admin().topic(&checked(&name)?).await?;
+        TopicCommand::Describe {
+            name,
+            output,
+            connection,
+        } => {
+            let topic = connection
+                .client(RETRY_DEADLINE)
+                .await?
+                .admin()
+                .topic(&checked(&name)?)
+                .await?;
             output.print(&topic, describe);
             Ok(())
         }
@@ -284,22 +315,35 @@ pub(crate) async fn run(command: TopicCommand) -> Result<(), Failure> {
         TopicCommand::Elect(args) => elect::run(args).await,
         TopicCommand::Move(args) => moves::run(args).await,
         TopicCommand::Purge(args) => purge::run(args).await,
-        TopicCommand::Delete { name, if_empty, owner_uid, yes, output, connection } => {
+        TopicCommand::Delete {
+            name,
+            if_empty,
+            owner_uid,
+            yes,
+            output,
+            connection,
+        } => {
             let name = checked(&name)?;
             let question = format!("delete topic {name} and all of its records");
             if !yes && std::io::stdin().is_terminal() && !confirmed(&question, &name)? {
                 return Err(Failure::local("nothing was deleted"));
             }
             let admin = connection.client(RETRY_DEADLINE).await?.admin();
-            let deleted = admin.delete_topic_as(&name, if_empty, owner_uid.as_deref()).await?;
-            output.print(&deleted, |deleted| format!("deleted topic {}", deleted.topic));
+            let deleted = admin
+                .delete_topic_as(&name, if_empty, owner_uid.as_deref())
+                .await?;
+            output.print(&deleted, |deleted| {
+                format!("deleted topic {}", deleted.topic)
+            });
             Ok(())
         }
     }
 }
 
 fn checked(name: &str) -> Result<String, Failure> {
-    TopicName::try_from(name).map(String::from).map_err(|error| Failure::usage(error.to_string()))
+    TopicName::try_from(name)
+        .map(String::from)
+        .map_err(|error| Failure::usage(error.to_string()))
 }
 
 pub(crate) fn confirmed(question: &str, name: &str) -> Result<bool, Failure> {
@@ -319,7 +363,10 @@ async fn create(args: CreateArgs) -> Result<(), Failure> {
         partitions: args.partitions,
         replication_factor: args.rf,
         min_isr: args.min_isr,
-        retention_ms: args.retention.map(|limit| limit.0).or(args.retention_ms.map(Some)),
+        retention_ms: args
+            .retention
+            .map(|limit| limit.0)
+            .or(args.retention_ms.map(Some)),
         retention_bytes: args.retention_bytes.map(Some),
         compact: args.compact.then_some(true),
         max_record_bytes: args.max_record_bytes.map(Some),
@@ -328,12 +375,24 @@ async fn create(args: CreateArgs) -> Result<(), Failure> {
         owner: args.owner.map(Some),
     };
     let owner_id = args.owner_id.map(BrokerId);
-    let request = CreateTopicRequest { owner_id, ..CreateTopicRequest::new(checked(&args.name)?, settings) };
-    let guard = Guard { take_ownership: args.take_ownership, ..Guard::default() };
+    let request = CreateTopicRequest {
+        owner_id,
+        ..CreateTopicRequest::new(checked(&args.name)?, settings)
+    };
+    let guard = Guard {
+        take_ownership: args.take_ownership,
+        ..Guard::default()
+    };
     let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
-    let created = admin.create_topic_with_options(&request, &args.options.options(), &guard).await?;
+    let created = admin
+        .create_topic_with_options(&request, &args.options.options(), &guard)
+        .await?;
     args.output.print(&created, |created| {
-        let done = if created.created { "created topic" } else { "found existing topic" };
+        let done = if created.created {
+            "created topic"
+        } else {
+            "found existing topic"
+        };
         format!(
             "{done} {}: {} partition(s), {} replica(s), led by broker {}",
             created.topic,
@@ -356,22 +415,35 @@ async fn alter(args: AlterArgs) -> Result<(), Failure> {
         max_record_bytes: args.max_record_bytes.map(|limit| limit.0),
         compression: args.compression.map(|how| how.0),
         unclean_election: args.unclean_election,
-        owner: args.owner.map(|owner| Some(owner).filter(|owner| !owner.is_null())),
+        owner: args
+            .owner
+            .map(|owner| Some(owner).filter(|owner| !owner.is_null())),
     };
     let options = args.options.options();
     if change == TopicSettings::default() && options == TopicOptions::default() {
-        return Err(
-            Failure::usage("no setting to change was specified").hint("see `pubsub topic alter --help`")
-        );
+        return Err(Failure::usage("no setting to change was specified")
+            .hint("see `pubsub topic alter --help`"));
     }
     let client = args.connection.client(RETRY_DEADLINE).await?;
-    let guard = Guard { owner_uid: args.owner_uid, take_ownership: args.take_ownership };
-    let altered =
-        client.admin().alter_topic_with_options(&checked(&args.name)?, &change, &options, &guard).await?;
-    altered.warnings.iter().for_each(|warning| crate::signals::say(&format!("[WARN] {warning}")));
+    let guard = Guard {
+        owner_uid: args.owner_uid,
+        take_ownership: args.take_ownership,
+    };
+    let altered = client
+        .admin()
+        .alter_topic_with_options(&checked(&args.name)?, &change, &options, &guard)
+        .await?;
+    altered
+        .warnings
+        .iter()
+        .for_each(|warning| crate::signals::say(&format!("[WARN] {warning}")));
     let topic = altered.topic;
     let waits = args.rf.is_some() && !args.no_wait;
-    let topic = if waits { moves::until_over(&client, topic).await? } else { topic };
+    let topic = if waits {
+        moves::until_over(&client, topic).await?
+    } else {
+        topic
+    };
     args.output.print(&topic, describe);
     match args.rf {
         Some(rf) if waits => {
@@ -384,11 +456,24 @@ async fn alter(args: AlterArgs) -> Result<(), Failure> {
 
 fn list_table(topics: &TopicList) -> String {
     if topics.topics.is_empty() {
-        return "no topics are visible to you; create one with `pubsub topic create NAME`".to_owned();
+        return "no topics are visible to you; create one with `pubsub topic create NAME`"
+            .to_owned();
     }
-    let mut rows = table(&["topic", "partitions", "rf", "leader", "replicas", "isr", "under-replicated"]);
+    let mut rows = table(&[
+        "topic",
+        "partitions",
+        "rf",
+        "leader",
+        "replicas",
+        "isr",
+        "under-replicated",
+    ]);
     for topic in &topics.topics {
-        let behind = topic.partitions.iter().filter(|part| part.isr.len() < part.replicas.len()).count();
+        let behind = topic
+            .partitions
+            .iter()
+            .filter(|part| part.isr.len() < part.replicas.len())
+            .count();
         rows.add_row([
             topic.name.clone(),
             topic.partition_count.to_string(),
@@ -405,11 +490,16 @@ fn list_table(topics: &TopicList) -> String {
 fn describe(topic: &TopicDescription) -> String {
     let config = &topic.config;
     let age = config.retention_ms.map_or("forever".to_owned(), |limit| {
-        format!("{limit} ms ({})", HumanDuration(Duration::from_millis(limit)))
+        format!(
+            "{limit} ms ({})",
+            HumanDuration(Duration::from_millis(limit))
+        )
     });
-    let size = config.retention_bytes.map_or("any size".to_owned(), |limit| {
-        format!("{limit} bytes ({}) per partition", HumanBytes(limit))
-    });
+    let size = config
+        .retention_bytes
+        .map_or("any size".to_owned(), |limit| {
+            format!("{limit} bytes ({}) per partition", HumanBytes(limit))
+        });
     let mut rows = table(&[
         "partition",
         "leader",
@@ -444,13 +534,19 @@ fn describe(topic: &TopicDescription) -> String {
         age,
         size,
         if config.compact { "yes" } else { "no" },
-        config.max_record_bytes.map_or("default".to_owned(), |most| format!("{most} bytes")),
+        config
+            .max_record_bytes
+            .map_or("default".to_owned(), |most| format!("{most} bytes")),
         match config.compression {
             Some(Compression::Lz4) => "lz4",
             Some(Compression::Zstd) => "zstd",
             None => "as sent by the producer",
         },
-        if config.unclean_election { "yes, records may be lost" } else { "no" },
+        if config.unclean_election {
+            "yes, records may be lost"
+        } else {
+            "no"
+        },
         or_dash(config.owner.as_ref()),
         options::describe(config),
     )

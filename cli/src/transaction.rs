@@ -73,28 +73,59 @@ pub(crate) struct HangingArgs {
 /// Runs one of the commands.
 pub(crate) async fn run(command: TransactionCommand) -> Result<(), Failure> {
     match command {
-        TransactionCommand::List { topic, output, connection } => {
+        TransactionCommand::List {
+            topic,
+            output,
+            connection,
+        } => {
             output.print(
-                &connection.client(TIMEOUT).await?.admin().transactions(topic.as_deref()).await?,
+                &connection
+                    .client(TIMEOUT)
+                    .await?
+                    .admin()
+                    .transactions(topic.as_deref())
+                    .await?,
                 listed,
             );
         }
         TransactionCommand::Abort {
-            place: Some(HangingArgs { topic, partition, first_offset }),
+            place:
+                Some(HangingArgs {
+                    topic,
+                    partition,
+                    first_offset,
+                }),
             output,
             connection,
             ..
         } => {
             let request = AbortHangingRequest::new(topic, partition, first_offset);
-            let aborted =
-                connection.client(TIMEOUT).await?.admin().abort_hanging_transaction(&request).await?;
+            let aborted = connection
+                .client(TIMEOUT)
+                .await?
+                .admin()
+                .abort_hanging_transaction(&request)
+                .await?;
             output.print(&aborted, |it| {
-                format!("aborted the transaction at offset {first_offset} of {}/{partition}", it.topic)
+                format!(
+                    "aborted the transaction at offset {first_offset} of {}/{partition}",
+                    it.topic
+                )
             });
         }
-        TransactionCommand::Abort { id, output, connection, .. } => {
+        TransactionCommand::Abort {
+            id,
+            output,
+            connection,
+            ..
+        } => {
             let id = id.ok_or_else(|| Failure::usage("name a transactional id"))?;
-            let aborted = connection.client(TIMEOUT).await?.admin().abort_transaction(id.as_str()).await?;
+            let aborted = connection
+                .client(TIMEOUT)
+                .await?
+                .admin()
+                .abort_transaction(id.as_str())
+                .await?;
             output.print(&aborted, |aborted| {
                 format!("aborted the transaction of {}", aborted.transactional_id)
             });
@@ -125,7 +156,14 @@ fn listed(all: &TransactionList) -> String {
     parts.join("\n\n")
 }
 
-fn abort_command(HangingTransaction { topic, partition, first_offset, .. }: &HangingTransaction) -> String {
+fn abort_command(
+    HangingTransaction {
+        topic,
+        partition,
+        first_offset,
+        ..
+    }: &HangingTransaction,
+) -> String {
     format!(
         "  pubsub transaction abort --topic={topic} --partition={partition} --first-offset={first_offset}"
     )
@@ -136,7 +174,14 @@ fn incomplete(all: &TransactionList) -> String {
         return "no transactions in progress, among those that you may see".to_owned();
     }
     let seconds = |ms: u64| format!("{:.1?}", Duration::from_millis(ms));
-    let mut rows = table(&["transactional id", "state", "open for", "timeout", "partitions", "groups"]);
+    let mut rows = table(&[
+        "transactional id",
+        "state",
+        "open for",
+        "timeout",
+        "partitions",
+        "groups",
+    ]);
     for transaction in &all.transactions {
         rows.add_row([
             transaction.transactional_id.clone(),
@@ -149,14 +194,22 @@ fn incomplete(all: &TransactionList) -> String {
     }
     match all.total.saturating_sub(all.transactions.len()) {
         0 => rows.to_string(),
-        more => format!("{rows}\n\n{more} newer transactions are not listed; --topic narrows the list"),
+        more => {
+            format!("{rows}\n\n{more} newer transactions are not listed; --topic narrows the list")
+        }
     }
 }
 
 fn partitions(transaction: &TransactionDetail) -> String {
     let topics = transaction.topics.iter();
-    list(topics.map(|it| match it.partitions.len() {
-        count if count > PARTITIONS_NAMED_MAX => format!("{} ({count} partitions)", it.topic),
-        _ => list(it.partitions.iter().map(|partition| format!("{}/{partition}", it.topic))),
+    list(topics.map(|it| {
+        match it.partitions.len() {
+            count if count > PARTITIONS_NAMED_MAX => format!("{} ({count} partitions)", it.topic),
+            _ => list(
+                it.partitions
+                    .iter()
+                    .map(|partition| format!("{}/{partition}", it.topic)),
+            ),
+        }
     }))
 }

@@ -120,13 +120,22 @@ pub(crate) fn time(text: &str) -> Result<Duration, String> {
 
 /// As [`time`], but also accepts zero, with any unit or none.
 pub(crate) fn time_or_zero(text: &str) -> Result<Duration, String> {
-    if ["0", "0ms", "0s", "0m", "0h", "0d"].contains(&text) { Ok(Duration::ZERO) } else { time(text) }
+    if ["0", "0ms", "0s", "0m", "0h", "0d"].contains(&text) {
+        Ok(Duration::ZERO)
+    } else {
+        time(text)
+    }
 }
 
 fn delay(text: &str) -> Result<Duration, String> {
     let most = Duration::from_millis(WORK_DELAY_MS_MAX);
-    time_or_zero(text)
-        .and_then(|delay| if delay > most { Err("the maximum is 1d".to_owned()) } else { Ok(delay) })
+    time_or_zero(text).and_then(|delay| {
+        if delay > most {
+            Err("the maximum is 1d".to_owned())
+        } else {
+            Ok(delay)
+        }
+    })
 }
 
 /// Works until the wanted number, until nothing is left, or until Ctrl-C.
@@ -141,7 +150,9 @@ pub(crate) async fn run(args: WorkArgs) -> Result<(), Failure> {
         ..WorkConfig::new(&args.topic, &args.group)
     };
     let client = args.connection.lasting_client(RETRY_DEADLINE).await?;
-    let worker = client.worker(config).map_err(|error| Failure::usage(error.to_string()))?;
+    let worker = client
+        .worker(config)
+        .map_err(|error| Failure::usage(error.to_string()))?;
     Shift::new(&args, target).work(&worker).await
 }
 
@@ -152,9 +163,11 @@ fn target(args: &WorkArgs) -> Result<(Target, Duration), Failure> {
         return Ok((Target::Endpoint(endpoint), time_limit));
     }
     let Some((program, arguments)) = args.exec.split_first() else {
-        let example = format!("pubsub work {} --group {} --exec ./send-mail.sh", args.topic, args.group);
-        let text =
-            "specify a command to run for each record, with --exec, or a URL to send it to, with --post";
+        let example = format!(
+            "pubsub work {} --group {} --exec ./send-mail.sh",
+            args.topic, args.group
+        );
+        let text = "specify a command to run for each record, with --exec, or a URL to send it to, with --post";
         return Err(Failure::usage(text).hint(format!(
             "`{example}` runs the script with the record's value on standard input; exit code 0 acknowledges the record, and after a failure the record is retried"
         )));

@@ -11,7 +11,13 @@ use std::process::{Command, Output};
 fn pubsub(arguments: &[String]) -> Output {
     // The help is laid out for the width that is told here, whatever the terminal.
     let mut command = Command::new(env!("CARGO_BIN_EXE_pubsub"));
-    command.args(arguments).env_clear().env("COLUMNS", "110").env("LINES", "40").output().unwrap()
+    command
+        .args(arguments)
+        .env_clear()
+        .env("COLUMNS", "110")
+        .env("LINES", "40")
+        .output()
+        .unwrap()
 }
 
 fn help(path: &[String], flag: &str) -> String {
@@ -23,8 +29,10 @@ fn help(path: &[String], flag: &str) -> String {
 /// Returns the commands that a help lists.
 fn subcommands(help: &str) -> Vec<String> {
     let section = help.split("\nCommands:\n").nth(1).unwrap_or_default();
-    let listed =
-        section.lines().take_while(|line| !line.is_empty()).filter_map(|line| line.strip_prefix("  "));
+    let listed = section
+        .lines()
+        .take_while(|line| !line.is_empty())
+        .filter_map(|line| line.strip_prefix("  "));
     // What is indented further is the rest of a description.
     let names = listed
         .filter(|line| !line.starts_with(' '))
@@ -39,15 +47,22 @@ fn commands() -> Vec<Vec<String>> {
     while let Some(path) = found.get(at).cloned() {
         at += 1;
         found.extend(
-            subcommands(&help(&path, "-h")).into_iter().map(|name| [path.clone(), vec![name]].concat()),
+            subcommands(&help(&path, "-h"))
+                .into_iter()
+                .map(|name| [path.clone(), vec![name]].concat()),
         );
     }
     found
 }
 
 fn golden(path: &[String]) -> PathBuf {
-    let name = std::iter::once("pubsub").chain(path.iter().map(String::as_str)).collect::<Vec<_>>().join("-");
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden/help").join(format!("{name}.txt"))
+    let name = std::iter::once("pubsub")
+        .chain(path.iter().map(String::as_str))
+        .collect::<Vec<_>>()
+        .join("-");
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../tests/golden/help")
+        .join(format!("{name}.txt"))
 }
 
 #[test]
@@ -61,13 +76,23 @@ fn the_help_of_every_command_is_as_recorded() {
             fs::write(&file, &text).unwrap();
         }
         let recorded = fs::read_to_string(&file).unwrap_or_default();
-        assert_eq!(text, recorded, "{}: UPDATE_GOLDEN=1 records it anew", file.display());
+        assert_eq!(
+            text,
+            recorded,
+            "{}: UPDATE_GOLDEN=1 records it anew",
+            file.display()
+        );
         expected.insert(file.file_name().unwrap().to_owned());
     }
     let directory = golden(&[]).parent().unwrap().to_owned();
-    let recorded: BTreeSet<_> =
-        fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-    assert_eq!(recorded, expected, "of commands that are gone the record goes too");
+    let recorded: BTreeSet<_> = fs::read_dir(directory)
+        .unwrap()
+        .map(|entry| entry.unwrap().file_name())
+        .collect();
+    assert_eq!(
+        recorded, expected,
+        "of commands that are gone the record goes too"
+    );
 }
 
 #[test]
@@ -88,7 +113,10 @@ fn paragraphs_fill_their_lines() {
         for (line, next) in text.lines().zip(text.lines().skip(1)) {
             let word = next.split(' ').next().unwrap();
             let is_full = line.chars().count() + 1 + word.chars().count() >= 110;
-            assert!(is_full || !is_prose(line) || !is_prose(next), "{path:?}: a short line: {line}");
+            assert!(
+                is_full || !is_prose(line) || !is_prose(next),
+                "{path:?}: a short line: {line}"
+            );
         }
     }
 }
@@ -99,13 +127,23 @@ fn every_example_is_understood() {
     for path in commands() {
         let text = help(&path, "--help");
         let examples = text.split("Example").nth(1).unwrap_or_default();
-        for line in
-            examples.lines().filter_map(|line| line.trim().split_once("pubsub ").map(|(_, rest)| rest))
+        for line in examples
+            .lines()
+            .filter_map(|line| line.trim().split_once("pubsub ").map(|(_, rest)| rest))
         {
-            let command = line.split("  ").next().unwrap().split(['>', '|']).next().unwrap();
+            let command = line
+                .split("  ")
+                .next()
+                .unwrap()
+                .split(['>', '|'])
+                .next()
+                .unwrap();
             let words: Vec<String> = command.split_whitespace().map(str::to_owned).collect();
             // Of a command that is understood but not run, only its help is asked for. What follows --exec is not its own.
-            let end = words.iter().position(|word| word == "--exec").unwrap_or(words.len());
+            let end = words
+                .iter()
+                .position(|word| word == "--exec")
+                .unwrap_or(words.len());
             let output = pubsub(&[&words[..end], &["--help".to_owned()]].concat());
             assert!(output.status.success(), "{path:?}: {line}");
             seen += 1;
@@ -117,18 +155,32 @@ fn every_example_is_understood() {
 #[test]
 fn a_mistake_is_exit_code_2_and_no_broker_is_exit_code_3() {
     let words = |line: &str| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
-    for line in
-        ["topic", "topic create", "publish t --rate nothing", "subscribe t --from nowhere", "nonsense"]
-    {
+    for line in [
+        "topic",
+        "topic create",
+        "publish t --rate nothing",
+        "subscribe t --from nowhere",
+        "nonsense",
+    ] {
         assert_eq!(pubsub(&words(line)).status.code(), Some(2), "{line}");
     }
     // It has a port and does not listen.
     let holder = tokio::net::TcpSocket::new_v4().unwrap();
     holder.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let port = holder.local_addr().unwrap().port();
-    let nobody = pubsub(&words(&format!("topic list --brokers http://127.0.0.1:{port}")));
-    assert_eq!(nobody.status.code(), Some(3), "{}", String::from_utf8_lossy(&nobody.stderr));
-    assert!(String::from_utf8_lossy(&nobody.stderr).contains("hint: "), "it says what to do");
+    let nobody = pubsub(&words(&format!(
+        "topic list --brokers http://127.0.0.1:{port}"
+    )));
+    assert_eq!(
+        nobody.status.code(),
+        Some(3),
+        "{}",
+        String::from_utf8_lossy(&nobody.stderr)
+    );
+    assert!(
+        String::from_utf8_lossy(&nobody.stderr).contains("hint: "),
+        "it says what to do"
+    );
 }
 
 #[test]

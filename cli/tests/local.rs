@@ -28,18 +28,39 @@ impl Cluster {
     fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let ports = [(); 3].map(|()| reserved_port());
-        let [clients, peers, discovery] = ports.each_ref().map(|port| port.local_addr().unwrap().port());
+        let [clients, peers, discovery] = ports
+            .each_ref()
+            .map(|port| port.local_addr().unwrap().port());
         let mut command = Command::new(env!("CARGO_BIN_EXE_pubsub"));
-        command.args(["local", "--brokers", "1", "--topic", "", "--data"]).arg(dir.path().join("data"));
+        command
+            .args(["local", "--brokers", "1", "--topic", "", "--data"])
+            .arg(dir.path().join("data"));
         command.args(["--port-base", &(clients - 1).to_string()]);
         command.args(["--election-port-base", &(peers - 1).to_string()]);
         command.args(["--discovery-port", &discovery.to_string()]);
-        let mut process = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut process = command
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
         let mut lines = BufReader::new(process.stdout.take().unwrap()).lines();
         let said = lines.by_ref().map(Result::unwrap);
-        let greeting: Vec<String> = said.take_while(|line| !line.starts_with("Ctrl-C stops")).collect();
-        assert!(greeting.iter().any(|line| line.starts_with("All brokers are ready")), "it does not start");
-        Self { process, _output: lines, greeting, url: format!("http://127.0.0.1:{clients}"), dir }
+        let greeting: Vec<String> = said
+            .take_while(|line| !line.starts_with("Ctrl-C stops"))
+            .collect();
+        assert!(
+            greeting
+                .iter()
+                .any(|line| line.starts_with("All brokers are ready")),
+            "it does not start"
+        );
+        Self {
+            process,
+            _output: lines,
+            greeting,
+            url: format!("http://127.0.0.1:{clients}"),
+            dir,
+        }
     }
 
     fn file(&self, name: &str, bytes: &[u8]) -> PathBuf {
@@ -51,7 +72,10 @@ impl Cluster {
     fn run(&self, arguments: &[&str], input: &[u8]) -> Output {
         let mut command = Command::new(env!("CARGO_BIN_EXE_pubsub"));
         command.args(arguments).env("PUBSUB_BROKERS", &self.url);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
         // A program that refuses at once does not read its input.
         let _ = child.stdin.take().unwrap().write_all(input);
@@ -61,7 +85,11 @@ impl Cluster {
     /// Runs a command that must succeed, and returns what it printed.
     fn done(&self, arguments: &[&str], input: &[u8]) -> Vec<u8> {
         let output = self.run(arguments, input);
-        assert!(output.status.success(), "{arguments:?}: {}", text(&output.stderr));
+        assert!(
+            output.status.success(),
+            "{arguments:?}: {}",
+            text(&output.stderr)
+        );
         output.stdout
     }
 
@@ -71,17 +99,31 @@ impl Cluster {
 
     /// Returns the first records of a topic, in order of partition and offset.
     fn records(&self, topic: &str, count: usize) -> Vec<Value> {
-        let arguments = ["subscribe", topic, "--from", "earliest", "--format", "json", "--quiet", "--max"];
+        let arguments = [
+            "subscribe",
+            topic,
+            "--from",
+            "earliest",
+            "--format",
+            "json",
+            "--quiet",
+            "--max",
+        ];
         let printed = self.done(&[&arguments[..], &[&count.to_string()]].concat(), b"");
-        let mut records: Vec<Value> =
-            text(&printed).lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        let mut records: Vec<Value> = text(&printed)
+            .lines()
+            .map(|line| serde_json::from_str(line).unwrap())
+            .collect();
         records.sort_by_key(|record| (record["partition"].as_u64(), record["offset"].as_u64()));
         records
     }
 
     /// Returns the values of a topic's only partition.
     fn values(&self, topic: &str, count: usize) -> Vec<Value> {
-        self.records(topic, count).into_iter().map(|mut record| record["value"].take()).collect()
+        self.records(topic, count)
+            .into_iter()
+            .map(|mut record| record["value"].take())
+            .collect()
     }
 }
 
@@ -130,7 +172,10 @@ fn clusters_on_free_ports_print_their_addresses_and_stop_when_their_input_closes
             "2",
             "--data",
         ]);
-        command.arg(dir.path()).stdin(Stdio::piped()).stdout(Stdio::piped());
+        command
+            .arg(dir.path())
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
         (command.spawn().unwrap(), dir)
     };
     let mut clusters = [start(), start()];
@@ -138,7 +183,9 @@ fn clusters_on_free_ports_print_their_addresses_and_stop_when_their_input_closes
     let mut addresses = BTreeSet::new();
     for (process, _) in &mut clusters {
         let mut line = String::new();
-        BufReader::new(process.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
+        BufReader::new(process.stdout.as_mut().unwrap())
+            .read_line(&mut line)
+            .unwrap();
         let cluster: Value = serde_json::from_str(&line).unwrap();
 
         for broker in cluster["brokers"].as_array().unwrap() {
@@ -156,7 +203,11 @@ fn clusters_on_free_ports_print_their_addresses_and_stop_when_their_input_closes
         drop(process.stdin.take());
         assert!(process.wait().unwrap().success());
     }
-    assert!(addresses.iter().all(|address| TcpStream::connect(address).is_err()));
+    assert!(
+        addresses
+            .iter()
+            .all(|address| TcpStream::connect(address).is_err())
+    );
 }
 
 #[test]
@@ -172,12 +223,24 @@ fn a_copied_topic_has_the_same_records_in_the_same_partitions() {
 {"key": "", "value": "text"}
 "#;
     cluster.done(&["publish", "one", "--records"], records);
-    let arguments = ["subscribe", "one", "--from", "earliest", "--format", "json", "--quiet", "--max", "4"];
+    let arguments = [
+        "subscribe",
+        "one",
+        "--from",
+        "earliest",
+        "--format",
+        "json",
+        "--quiet",
+        "--max",
+        "4",
+    ];
     let dump = cluster.done(&arguments, b"");
     cluster.done(&["publish", "two", "--records", "--keep-partitions"], &dump);
     let parts = |topic| {
         let mut records = cluster.records(topic, 4);
-        records.iter_mut().for_each(|record| record["ts_ms"] = Value::Null);
+        records
+            .iter_mut()
+            .for_each(|record| record["ts_ms"] = Value::Null);
         records
     };
     assert_eq!(parts("one"), parts("two"));
@@ -193,32 +256,80 @@ fn a_file_that_fails_at_a_line_says_how_to_go_on_from_there() {
     let failed = cluster.run(&["publish", "t", "--file", path], b"");
     let said = text(&failed.stderr);
     assert_eq!(failed.status.code(), Some(1), "{said}");
-    for part in ["line 3: not UTF-8 text", "--bytes", "2 record(s) were published", "--from-line 3"] {
+    for part in [
+        "line 3: not UTF-8 text",
+        "--bytes",
+        "2 record(s) were published",
+        "--from-line 3",
+    ] {
         assert!(said.contains(part), "{part}: {said}");
     }
-    let rest = ["publish", "t", "--file", path, "--from-line", "3", "--encoding", "windows-1252"];
+    let rest = [
+        "publish",
+        "t",
+        "--file",
+        path,
+        "--from-line",
+        "3",
+        "--encoding",
+        "windows-1252",
+    ];
     cluster.done(&rest, b"");
     assert_eq!(cluster.values("t", 4), ["a", "b", "ü", "d"]);
     // Refused by the broker, in the middle of a batch.
     let refused = cluster.run(&["publish", "t", "--json"], b"1\n\n2\n1e999\n3\n");
     let said = text(&refused.stderr);
-    assert!(refused.status.code() == Some(4) && said.contains("line 4: value: "), "{said}");
+    assert!(
+        refused.status.code() == Some(4) && said.contains("line 4: value: "),
+        "{said}"
+    );
 }
 
 #[test]
 fn whole_files_are_single_records() {
     let cluster = Cluster::start();
     cluster.topic("t", "1");
-    let document = cluster.file("document.json", b"\xef\xbb\xbf[\r\n  1.10,\r\n  {\"a\": \" b \"}\r\n]\r\n");
+    let document = cluster.file(
+        "document.json",
+        b"\xef\xbb\xbf[\r\n  1.10,\r\n  {\"a\": \" b \"}\r\n]\r\n",
+    );
     let document = document.to_str().unwrap();
     let split = cluster.run(&["publish", "t", "--json", "--file", document], b"");
-    assert!(text(&split.stderr).contains("--whole"), "{}", text(&split.stderr));
+    assert!(
+        text(&split.stderr).contains("--whole"),
+        "{}",
+        text(&split.stderr)
+    );
     let bytes: Vec<u8> = (0..1 << 20).map(|at: u32| at.to_le_bytes()[0]).collect();
     let binary = cluster.file("binary", &bytes);
-    cluster.done(&["publish", "t", "--json", "--whole", "--file", document], b"");
-    cluster.done(&["publish", "t", "--bytes", "--whole", "--file", binary.to_str().unwrap()], b"");
+    cluster.done(
+        &["publish", "t", "--json", "--whole", "--file", document],
+        b"",
+    );
+    cluster.done(
+        &[
+            "publish",
+            "t",
+            "--bytes",
+            "--whole",
+            "--file",
+            binary.to_str().unwrap(),
+        ],
+        b"",
+    );
     cluster.done(&["publish", "t", "--whole"], b"a\nb\n");
-    let printed = cluster.done(&["subscribe", "t", "--from", "earliest", "--max", "3", "--quiet"], b"");
+    let printed = cluster.done(
+        &[
+            "subscribe",
+            "t",
+            "--from",
+            "earliest",
+            "--max",
+            "3",
+            "--quiet",
+        ],
+        b"",
+    );
     // Each record is one line: bytes with line breaks are written as base64, such texts as JSON.
     let bytes = base64::engine::general_purpose::STANDARD.encode(bytes);
     let expected = format!("[1.10,{{\"a\": \" b \"}}]\n{bytes}\n\"a\\nb\\n\"\n");
@@ -234,9 +345,14 @@ fn topics_are_made_anew_from_what_was_printed() {
     let printed = cluster.done(&["topic", "list", "-o", "json"], b"");
     cluster.done(&["topic", "delete", "orders", "--yes"], b"");
     // As a shell of Windows writes it.
-    let printed: Vec<u8> =
-        format!("\u{feff}{}", text(&printed)).encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let printed: Vec<u8> = format!("\u{feff}{}", text(&printed))
+        .encode_utf16()
+        .flat_map(u16::to_le_bytes)
+        .collect();
     cluster.done(&["topic", "create-all", "-"], &printed);
     let described = cluster.done(&["topic", "describe", "orders", "-o", "json"], b"");
-    assert_eq!(serde_json::from_slice::<Value>(&described).unwrap()["partition_count"], 4);
+    assert_eq!(
+        serde_json::from_slice::<Value>(&described).unwrap()["partition_count"],
+        4
+    );
 }

@@ -48,7 +48,13 @@ async fn append(State(broker): State<Broker>, Json(body): Json<Value>) -> Json<V
 }
 
 async fn subscribe(State(broker): State<Broker>) -> Json<Value> {
-    let committed = broker.committed.lock().unwrap().last().copied().unwrap_or(-1);
+    let committed = broker
+        .committed
+        .lock()
+        .unwrap()
+        .last()
+        .copied()
+        .unwrap_or(-1);
     Json(json!({
         "topic": "t", "start_offset": committed + 1, "committed": committed, "replica_id": 1,
         "partitions": [{"partition": 0, "start_offset": committed + 1, "committed": committed, "leader": 1}],
@@ -56,10 +62,15 @@ async fn subscribe(State(broker): State<Broker>) -> Json<Value> {
     }))
 }
 
-async fn poll(State(broker): State<Broker>, Query(query): Query<HashMap<String, String>>) -> Json<Value> {
+async fn poll(
+    State(broker): State<Broker>,
+    Query(query): Query<HashMap<String, String>>,
+) -> Json<Value> {
     let log = broker.log.lock().unwrap();
     let from: usize = query["from_offset"].parse().unwrap();
-    let next = log.len().min(from + query["max_records"].parse::<usize>().unwrap());
+    let next = log
+        .len()
+        .min(from + query["max_records"].parse::<usize>().unwrap());
     let records: Vec<Value> = (from..next)
         .map(|at| json!({"partition": 0, "offset": at, "ts_ms": 0, "key": null, "value": log[at], "headers": {}}))
         .collect();
@@ -83,7 +94,10 @@ async fn unsubscribe(State(broker): State<Broker>) -> Json<Value> {
     Json(json!({"topic": "t", "group_id": "g", "replica_id": 1}))
 }
 
-async fn commit(State(broker): State<Broker>, Json(body): Json<Value>) -> (StatusCode, Json<Value>) {
+async fn commit(
+    State(broker): State<Broker>,
+    Json(body): Json<Value>,
+) -> (StatusCode, Json<Value>) {
     if broker.fences.load(Ordering::SeqCst) {
         let taken_over = broker.taken_over.load(Ordering::SeqCst);
         let fenced = json!({
@@ -95,8 +109,13 @@ async fn commit(State(broker): State<Broker>, Json(body): Json<Value>) -> (Statu
         broker.commits.notify_one();
         std::future::pending::<()>().await;
     }
-    broker.committed.lock().unwrap().push(body["offset"].as_i64().unwrap());
-    let committed = json!({"topic": "t", "partition": 0, "committed": body["offset"], "replica_id": 1});
+    broker
+        .committed
+        .lock()
+        .unwrap()
+        .push(body["offset"].as_i64().unwrap());
+    let committed =
+        json!({"topic": "t", "partition": 0, "committed": body["offset"], "replica_id": 1});
     (StatusCode::OK, Json(committed))
 }
 
@@ -108,12 +127,17 @@ async fn start(broker: &Broker) -> String {
 fn router(broker: &Broker) -> Router {
     let unknown = (
         StatusCode::NOT_FOUND,
-        Json(json!({"status": 404, "detail": "there is no topic nothing", "code": "TOPIC_NOT_FOUND"})),
+        Json(
+            json!({"status": 404, "detail": "there is no topic nothing", "code": "TOPIC_NOT_FOUND"}),
+        ),
     );
     let described = Json(json!({"topic": "t", "partition_count": 1}));
     Router::new()
         .route("/topics/t/publish", post(append))
-        .route("/admin/topics", get(|| async { Json(json!({"topics": []})) }))
+        .route(
+            "/admin/topics",
+            get(|| async { Json(json!({"topics": []})) }),
+        )
         .route("/admin/topics/t", get(move || async move { described }))
         .route("/admin/topics/nothing", get(move || async move { unknown }))
         .route("/subscribe", post(subscribe))
@@ -134,8 +158,14 @@ async fn serve(router: Router) -> String {
 /// Runs the program with `input` on its standard input.
 async fn pubsub(brokers: &str, arguments: &[&str], input: String) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_pubsub"));
-    command.args(arguments).env("PUBSUB_BROKERS", brokers).env_remove("BROKER_API");
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+        .args(arguments)
+        .env("PUBSUB_BROKERS", brokers)
+        .env_remove("BROKER_API");
+    command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
     let run = move || {
         let mut child = command.spawn().unwrap();
         // A program that refuses at once does not read its input.
@@ -156,13 +186,32 @@ async fn the_lines_that_went_in_come_out_and_are_committed() {
     let lines: String = (1..=20_000).map(|number| format!("{number}\n")).collect();
     let published = pubsub(&url, &["publish", "t"], lines.clone()).await;
     assert!(published.status.success(), "{}", text(&published.stderr));
-    assert!(text(&published.stderr).contains("acked 20000 records"), "{}", text(&published.stderr));
-    let arguments = ["subscribe", "t", "--group-id", "g", "--consumer-id", "c", "--max"];
+    assert!(
+        text(&published.stderr).contains("acked 20000 records"),
+        "{}",
+        text(&published.stderr)
+    );
+    let arguments = [
+        "subscribe",
+        "t",
+        "--group-id",
+        "g",
+        "--consumer-id",
+        "c",
+        "--max",
+    ];
     let first = pubsub(&url, &[&arguments[..], &["5500"]].concat(), String::new()).await;
     assert!(first.status.success(), "{}", text(&first.stderr));
-    assert_eq!(broker.committed.lock().unwrap().last(), Some(&5499), "only what was printed is committed");
+    assert_eq!(
+        broker.committed.lock().unwrap().last(),
+        Some(&5499),
+        "only what was printed is committed"
+    );
     let rest = pubsub(&url, &[&arguments[..], &["14500"]].concat(), String::new()).await;
-    assert!(text(&first.stdout) + &text(&rest.stdout) == lines, "the lines differ");
+    assert!(
+        text(&first.stdout) + &text(&rest.stdout) == lines,
+        "the lines differ"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -171,11 +220,21 @@ async fn a_reader_that_stops_early_is_no_error() {
     let url = start(&broker).await;
     let lines: String = (1..=20_000).map(|number| format!("{number}\n")).collect();
     pubsub(&url, &["publish", "t", "--quiet"], lines).await;
-    let script = format!("'{}' subscribe t --quiet | head -n 3", env!("CARGO_BIN_EXE_pubsub"));
+    let script = format!(
+        "'{}' subscribe t --quiet | head -n 3",
+        env!("CARGO_BIN_EXE_pubsub")
+    );
     let mut shell = Command::new("bash");
-    shell.args(["-o", "pipefail", "-c", &script]).env("PUBSUB_BROKERS", &url);
-    let output = tokio::task::spawn_blocking(move || shell.output().unwrap()).await.unwrap();
-    assert_eq!((text(&output.stdout).as_str(), output.status.code()), ("1\n2\n3\n", Some(0)));
+    shell
+        .args(["-o", "pipefail", "-c", &script])
+        .env("PUBSUB_BROKERS", &url);
+    let output = tokio::task::spawn_blocking(move || shell.output().unwrap())
+        .await
+        .unwrap();
+    assert_eq!(
+        (text(&output.stdout).as_str(), output.status.code()),
+        ("1\n2\n3\n", Some(0))
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -185,14 +244,30 @@ async fn failures_have_their_exit_code_and_say_what_to_do() {
     let refused = pubsub(&url, &["publish", "nothing"], "a\n".to_owned()).await;
     assert_eq!(refused.status.code(), Some(4));
     let said = text(&refused.stderr);
-    assert!(said.contains("there is no topic nothing") && said.contains("pubsub topic create"), "{said}");
+    assert!(
+        said.contains("there is no topic nothing") && said.contains("pubsub topic create"),
+        "{said}"
+    );
     let wrong = pubsub(&url, &["publish", "t", "--json"], "{\n".to_owned()).await;
     assert_eq!(wrong.status.code(), Some(1));
-    assert!(text(&wrong.stderr).contains("line 1: invalid JSON payload"), "{}", text(&wrong.stderr));
+    assert!(
+        text(&wrong.stderr).contains("line 1: invalid JSON payload"),
+        "{}",
+        text(&wrong.stderr)
+    );
     let (_socket, url) = refusing();
-    let nobody = pubsub(&url, &["publish", "t", "--retry-for", "1"], "a\n".to_owned()).await;
+    let nobody = pubsub(
+        &url,
+        &["publish", "t", "--retry-for", "1"],
+        "a\n".to_owned(),
+    )
+    .await;
     assert_eq!(nobody.status.code(), Some(3), "{}", text(&nobody.stderr));
-    assert!(text(&nobody.stderr).contains("pubsub local"), "{}", text(&nobody.stderr));
+    assert!(
+        text(&nobody.stderr).contains("pubsub local"),
+        "{}",
+        text(&nobody.stderr)
+    );
 }
 
 /// Returns a socket whose port is its own and refuses connections until it listens, and its address.
@@ -207,10 +282,21 @@ fn refusing() -> (TcpSocket, String) {
 /// standard error, and the program.
 async fn wait_for_broker(
     url: &str,
-) -> (String, tokio::io::Lines<impl AsyncBufRead + Unpin>, tokio::process::Child) {
+) -> (
+    String,
+    tokio::io::Lines<impl AsyncBufRead + Unpin>,
+    tokio::process::Child,
+) {
     let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_pubsub"));
-    command.args(["publish", "t"]).env("PUBSUB_BROKERS", url).kill_on_drop(true);
-    let mut child = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    command
+        .args(["publish", "t"])
+        .env("PUBSUB_BROKERS", url)
+        .kill_on_drop(true);
+    let mut child = command
+        .stdin(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
     child.stdin.take().unwrap().write_all(b"a\n").await.unwrap();
     let mut said = tokio::io::BufReader::new(child.stderr.take().unwrap()).lines();
     let told = said.next_line().await.unwrap().unwrap();
@@ -221,12 +307,24 @@ async fn wait_for_broker(
 async fn a_broker_that_is_not_there_is_told_of_once_and_so_is_its_return() {
     let (socket, url) = refusing();
     let (told, mut said, mut child) = wait_for_broker(&url).await;
-    assert!(told.contains("no broker has responded yet") && told.contains("refused"), "{told}");
+    assert!(
+        told.contains("no broker has responded yet") && told.contains("refused"),
+        "{told}"
+    );
     let listener = socket.listen(16).unwrap();
     let router = router(&Broker::default());
     tokio::spawn(async move { axum::serve(listener, router).await });
-    assert_eq!(said.next_line().await.unwrap().unwrap(), format!("[info] {url} is responding"));
-    assert!(said.next_line().await.unwrap().unwrap().starts_with("acked 1 records"));
+    assert_eq!(
+        said.next_line().await.unwrap().unwrap(),
+        format!("[info] {url} is responding")
+    );
+    assert!(
+        said.next_line()
+            .await
+            .unwrap()
+            .unwrap()
+            .starts_with("acked 1 records")
+    );
     assert!(child.wait().await.unwrap().success());
 }
 
@@ -238,21 +336,43 @@ async fn a_broker_that_does_not_answer_is_told_of_but_not_to_the_quiet() {
     let (told, ..) = wait_for_broker(&url).await;
     assert!(told.contains(&format!("{url}: no response yet")), "{told}");
     let (_socket, url) = refusing();
-    let quiet = pubsub(&url, &["publish", "t", "--quiet", "--retry-for", "2"], "a\n".to_owned());
+    let quiet = pubsub(
+        &url,
+        &["publish", "t", "--quiet", "--retry-for", "2"],
+        "a\n".to_owned(),
+    );
     assert!(text(&quiet.await.stderr).starts_with("error: "));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_cannot_be_written_is_a_failure() {
     let url = start(&Broker::default()).await;
-    for arguments in [&["topic", "list", "-o", "json"][..], &["completions", "bash"]] {
+    for arguments in [
+        &["topic", "list", "-o", "json"][..],
+        &["completions", "bash"],
+    ] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_pubsub"));
         // Every write to it fails as on a full disk.
         let full = OpenOptions::new().write(true).open("/dev/full").unwrap();
-        command.args(arguments).env("PUBSUB_BROKERS", &url).stdout(full).stderr(Stdio::piped());
-        let output = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
-        assert_eq!(output.status.code(), Some(1), "{arguments:?}: {}", text(&output.stderr));
-        assert!(text(&output.stderr).contains("can't print"), "{arguments:?}: {}", text(&output.stderr));
+        command
+            .args(arguments)
+            .env("PUBSUB_BROKERS", &url)
+            .stdout(full)
+            .stderr(Stdio::piped());
+        let output = tokio::task::spawn_blocking(move || command.output().unwrap())
+            .await
+            .unwrap();
+        assert_eq!(
+            output.status.code(),
+            Some(1),
+            "{arguments:?}: {}",
+            text(&output.stderr)
+        );
+        assert!(
+            text(&output.stderr).contains("can't print"),
+            "{arguments:?}: {}",
+            text(&output.stderr)
+        );
     }
 }
 
@@ -279,8 +399,14 @@ async fn publish_to_two(answer: fn() -> Response) -> Output {
         .route("/topics/t/publish", post(publish))
         .route("/admin/topics/t", get(move || async move { described }));
     let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_pubsub"));
-    command.args(["publish", "t", "--retry-for", "1"]).env("PUBSUB_BROKERS", serve(router).await);
-    let mut child = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    command
+        .args(["publish", "t", "--retry-for", "1"])
+        .env("PUBSUB_BROKERS", serve(router).await);
+    let mut child = command
+        .stdin(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
     let mut input = child.stdin.take().unwrap();
     input.write_all(b"a\n").await.unwrap();
     first.notified().await;
@@ -290,7 +416,8 @@ async fn publish_to_two(answer: fn() -> Response) -> Output {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_another_partition_takes_after_a_refusal_is_counted() {
-    let taken = || Json(json!({"topic": "t", "results": [{"partition": 1, "offset": 0}]})).into_response();
+    let taken =
+        || Json(json!({"topic": "t", "results": [{"partition": 1, "offset": 0}]})).into_response();
     let output = publish_to_two(taken).await;
     let said = text(&output.stderr);
     assert_eq!(output.status.code(), Some(4), "{said}");
@@ -312,14 +439,27 @@ fn interrupt(child: &Child, signal: Signal) {
 async fn interrupted(url: &str, signal: Signal, arguments: &[&str]) -> Option<i32> {
     // Under `nohup` the tests ignore one of the signals, and what they start would too.
     let mut command = Command::new("env");
-    command.args(["--default-signal=HUP", env!("CARGO_BIN_EXE_pubsub"), "subscribe", "t", "--quiet"]);
+    command.args([
+        "--default-signal=HUP",
+        env!("CARGO_BIN_EXE_pubsub"),
+        "subscribe",
+        "t",
+        "--quiet",
+    ]);
     command.args(arguments).env("PUBSUB_BROKERS", url);
     command.stdout(Stdio::piped()).stderr(Stdio::null());
     let run = move || {
         let mut child = command.spawn().unwrap();
         // Open until the end: without a reader it would end by itself.
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        assert_eq!(lines.by_ref().take(3).map(Result::unwrap).collect::<Vec<_>>(), ["1", "2", "3"]);
+        assert_eq!(
+            lines
+                .by_ref()
+                .take(3)
+                .map(Result::unwrap)
+                .collect::<Vec<_>>(),
+            ["1", "2", "3"]
+        );
         interrupt(&child, signal);
         child.wait().unwrap().code()
     };
@@ -331,8 +471,15 @@ async fn who_is_interrupted_has_not_printed_all_that_was_asked_for() {
     let broker = Broker::default();
     let url = start(&broker).await;
     pubsub(&url, &["publish", "t", "--quiet"], "1\n2\n3\n".to_owned()).await;
-    assert_eq!(interrupted(&url, Signal::INT, &["--max", "4"]).await, Some(130));
-    assert_eq!(interrupted(&url, Signal::INT, &[]).await, Some(0), "there is no other way to end it");
+    assert_eq!(
+        interrupted(&url, Signal::INT, &["--max", "4"]).await,
+        Some(130)
+    );
+    assert_eq!(
+        interrupted(&url, Signal::INT, &[]).await,
+        Some(0),
+        "there is no other way to end it"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -341,8 +488,16 @@ async fn whoever_ends_a_worker_it_commits_and_leaves_its_group() {
         let broker = Broker::default();
         let url = start(&broker).await;
         pubsub(&url, &["publish", "t", "--quiet"], "1\n2\n3\n".to_owned()).await;
-        assert_eq!(interrupted(&url, signal, &["--group-id", "g"]).await, Some(0), "{signal:?}");
-        assert_eq!(broker.committed.lock().unwrap().last(), Some(&2), "{signal:?}");
+        assert_eq!(
+            interrupted(&url, signal, &["--group-id", "g"]).await,
+            Some(0),
+            "{signal:?}"
+        );
+        assert_eq!(
+            broker.committed.lock().unwrap().last(),
+            Some(&2),
+            "{signal:?}"
+        );
         assert_eq!(broker.left.load(Ordering::SeqCst), 1, "{signal:?}");
     }
 }
@@ -357,9 +512,18 @@ async fn a_worker_whose_name_was_taken_over_says_so_in_one_line_and_ends() {
     let arguments = ["subscribe", "t", "--group-id", "g", "--consumer-id", "c"];
     let output = pubsub(&url, &arguments, String::new()).await;
     let said = text(&output.stderr);
-    let told: Vec<_> = said.lines().filter(|line| !line.starts_with("[info] consuming")).collect();
-    assert!(told.len() == 1 && told[0].contains("has taken over"), "{said}");
-    assert_eq!((output.status.code(), broker.left.load(Ordering::SeqCst)), (Some(1), 0));
+    let told: Vec<_> = said
+        .lines()
+        .filter(|line| !line.starts_with("[info] consuming"))
+        .collect();
+    assert!(
+        told.len() == 1 && told[0].contains("has taken over"),
+        "{said}"
+    );
+    assert_eq!(
+        (output.status.code(), broker.left.load(Ordering::SeqCst)),
+        (Some(1), 0)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -367,8 +531,16 @@ async fn reading_can_end_where_the_topic_ends() {
     let broker = Broker::default();
     let url = start(&broker).await;
     let nothing = pubsub(&url, &["subscribe", "t", "--until-end"], String::new()).await;
-    assert_eq!((text(&nothing.stdout).as_str(), nothing.status.code()), ("", Some(0)));
-    pubsub(&url, &["publish", "t", "--quiet"], "1\n2\n3\n4\n".to_owned()).await;
+    assert_eq!(
+        (text(&nothing.stdout).as_str(), nothing.status.code()),
+        ("", Some(0))
+    );
+    pubsub(
+        &url,
+        &["publish", "t", "--quiet"],
+        "1\n2\n3\n4\n".to_owned(),
+    )
+    .await;
     for (arguments, printed) in [
         (&[][..], "1\n2\n3\n4\n"),
         (&["--last", "2"], "3\n4\n"),
@@ -377,7 +549,11 @@ async fn reading_can_end_where_the_topic_ends() {
     ] {
         let arguments = [&["subscribe", "t", "--until-end"], arguments].concat();
         let output = pubsub(&url, &arguments, String::new()).await;
-        assert!(output.status.success(), "{arguments:?}: {}", text(&output.stderr));
+        assert!(
+            output.status.success(),
+            "{arguments:?}: {}",
+            text(&output.stderr)
+        );
         assert_eq!(text(&output.stdout), printed, "{arguments:?}");
     }
 }
@@ -387,7 +563,12 @@ async fn an_offset_that_the_topic_does_not_have_is_refused_with_what_was_meant()
     let broker = Broker::default();
     let url = start(&broker).await;
     pubsub(&url, &["publish", "t", "--quiet"], "1\n".to_owned()).await;
-    let output = pubsub(&url, &["subscribe", "t", "--from", "1797646553000"], String::new()).await;
+    let output = pubsub(
+        &url,
+        &["subscribe", "t", "--from", "1797646553000"],
+        String::new(),
+    )
+    .await;
     let said = text(&output.stderr);
     assert_eq!(output.status.code(), Some(2), "{said}");
     assert!(
@@ -402,7 +583,15 @@ async fn a_worker_says_where_its_group_goes_on_if_that_is_elsewhere() {
     let url = start(&broker).await;
     pubsub(&url, &["publish", "t", "--quiet"], "1\n2\n3\n".to_owned()).await;
     broker.committed.lock().unwrap().push(1);
-    let arguments = ["subscribe", "t", "--group-id", "g", "--from", "earliest", "--until-end"];
+    let arguments = [
+        "subscribe",
+        "t",
+        "--group-id",
+        "g",
+        "--from",
+        "earliest",
+        "--until-end",
+    ];
     let output = pubsub(&url, &arguments, String::new()).await;
     assert_eq!(text(&output.stdout), "3\n");
     assert!(
@@ -411,8 +600,17 @@ async fn a_worker_says_where_its_group_goes_on_if_that_is_elsewhere() {
         text(&output.stderr)
     );
     broker.committed.lock().unwrap().push(1);
-    let output = pubsub(&url, &[&arguments[..], &["--no-commit"]].concat(), String::new()).await;
-    assert_eq!(text(&output.stdout), "1\n2\n3\n", "who does not commit reads again");
+    let output = pubsub(
+        &url,
+        &[&arguments[..], &["--no-commit"]].concat(),
+        String::new(),
+    )
+    .await;
+    assert_eq!(
+        text(&output.stdout),
+        "1\n2\n3\n",
+        "who does not commit reads again"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -422,13 +620,21 @@ async fn who_interrupts_twice_waits_for_no_commit() {
     pubsub(&url, &["publish", "t", "--quiet"], "1\n2\n3\n".to_owned()).await;
     broker.silent.store(true, Ordering::SeqCst);
     let mut command = Command::new(env!("CARGO_BIN_EXE_pubsub"));
-    command.args(["subscribe", "t", "--group-id", "g", "--quiet"]).env("PUBSUB_BROKERS", url);
-    let mut child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    command
+        .args(["subscribe", "t", "--group-id", "g", "--quiet"])
+        .env("PUBSUB_BROKERS", url);
+    let mut child = command
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap();
     for _ in 0..2 {
         broker.commits.notified().await;
         interrupt(&child, Signal::INT);
     }
-    let status = tokio::task::spawn_blocking(move || child.wait().unwrap()).await.unwrap();
+    let status = tokio::task::spawn_blocking(move || child.wait().unwrap())
+        .await
+        .unwrap();
     assert_eq!(status.code(), Some(130));
 }
 
@@ -440,17 +646,31 @@ async fn printed_records_whose_commit_was_refused_are_a_failure() {
     broker.fences.store(true, Ordering::SeqCst);
     let arguments = ["subscribe", "t", "--group-id", "g", "--max", "3", "--quiet"];
     let output = pubsub(&url, &arguments, String::new()).await;
-    assert_eq!((text(&output.stdout).as_str(), output.status.code()), ("1\n2\n3\n", Some(1)));
-    assert!(text(&output.stderr).contains("does not own partition 0"), "{}", text(&output.stderr));
+    assert_eq!(
+        (text(&output.stdout).as_str(), output.status.code()),
+        ("1\n2\n3\n", Some(1))
+    );
+    assert!(
+        text(&output.stderr).contains("does not own partition 0"),
+        "{}",
+        text(&output.stderr)
+    );
 }
 
 /// Runs `pubsub ARGUMENTS | head -n 3` and returns what `head` printed, and the exit code of `pubsub`.
 async fn first_three(url: &str, arguments: &str) -> (String, Option<i32>) {
     // Whoever waits for more than there is would wait for ever.
-    let script = format!("timeout 60 '{}' {arguments} | head -n 3", env!("CARGO_BIN_EXE_pubsub"));
+    let script = format!(
+        "timeout 60 '{}' {arguments} | head -n 3",
+        env!("CARGO_BIN_EXE_pubsub")
+    );
     let mut shell = Command::new("bash");
-    shell.args(["-o", "pipefail", "-c", &script]).env("PUBSUB_BROKERS", url);
-    let output = tokio::task::spawn_blocking(move || shell.output().unwrap()).await.unwrap();
+    shell
+        .args(["-o", "pipefail", "-c", &script])
+        .env("PUBSUB_BROKERS", url);
+    let output = tokio::task::spawn_blocking(move || shell.output().unwrap())
+        .await
+        .unwrap();
     (text(&output.stdout), output.status.code())
 }
 
@@ -459,14 +679,19 @@ async fn a_reader_that_has_enough_is_noticed_without_another_record() {
     let broker = Broker::default();
     let url = start(&broker).await;
     pubsub(&url, &["publish", "t", "--quiet"], "1\n2\n3\n".to_owned()).await;
-    assert_eq!(first_three(&url, "subscribe t --group-id g").await, ("1\n2\n3\n".to_owned(), Some(0)));
+    assert_eq!(
+        first_three(&url, "subscribe t --group-id g").await,
+        ("1\n2\n3\n".to_owned(), Some(0))
+    );
     assert_eq!(broker.committed.lock().unwrap().last(), Some(&2));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reader_of_events_that_has_enough_is_noticed_without_another_event() {
     let events = async || {
-        let event = |id| format!("id: {id}\ndata: {{\"id\": \"{id}\", \"at_ms\": 0, \"event\": \"e\"}}\n\n");
+        let event = |id| {
+            format!("id: {id}\ndata: {{\"id\": \"{id}\", \"at_ms\": 0, \"event\": \"e\"}}\n\n")
+        };
         let three = futures::stream::iter((1..=3).map(move |id| Ok::<_, Infallible>(event(id))));
         let body = Body::from_stream(three.chain(futures::stream::pending()));
         ([("content-type", "text/event-stream")], body)
@@ -496,15 +721,29 @@ async fn a_move_that_somebody_else_takes_back_is_a_failure() {
         .route("/admin/topics/t/reassign", post(moving).delete(moving))
         .route("/admin/topics/t", taken_back.patch(moving));
     let url = serve(router).await;
-    for arguments in [&["topic", "move", "t", "--to", "1,3"][..], &["topic", "alter", "t", "--rf", "3"]] {
+    for arguments in [
+        &["topic", "move", "t", "--to", "1,3"][..],
+        &["topic", "alter", "t", "--rf", "3"],
+    ] {
         let output = pubsub(&url, arguments, String::new()).await;
         let said = text(&output.stderr);
         assert_eq!(output.status.code(), Some(1), "{arguments:?}: {said}");
-        assert!(said.contains("partition 0 of topic t is on brokers 1,2, not on"), "{arguments:?}: {said}");
+        assert!(
+            said.contains("partition 0 of topic t is on brokers 1,2, not on"),
+            "{arguments:?}: {said}"
+        );
     }
-    for arguments in [&["topic", "move", "t", "--cancel"][..], &["topic", "alter", "t", "--rf", "2"]] {
+    for arguments in [
+        &["topic", "move", "t", "--cancel"][..],
+        &["topic", "alter", "t", "--rf", "2"],
+    ] {
         let output = pubsub(&url, arguments, String::new()).await;
-        assert_eq!(output.status.code(), Some(0), "{arguments:?}: {}", text(&output.stderr));
+        assert_eq!(
+            output.status.code(),
+            Some(0),
+            "{arguments:?}: {}",
+            text(&output.stderr)
+        );
     }
 }
 
@@ -513,7 +752,13 @@ async fn replica(id: u32, begin: usize, forged: Option<usize>) -> String {
     let records = async move |Query(query): Query<HashMap<String, String>>| {
         let from = query["from"].parse::<usize>().unwrap().max(begin);
         let next = 2_500.min(from + 1_000);
-        let value = |at| if forged == Some(at) { json!("forged") } else { json!(at) };
+        let value = |at| {
+            if forged == Some(at) {
+                json!("forged")
+            } else {
+                json!(at)
+            }
+        };
         let records: Vec<Value> = (from..next)
             .map(|at| json!({"partition": 0, "offset": at, "ts_ms": 0, "key": null, "value": value(at), "headers": {}}))
             .collect();
@@ -537,9 +782,17 @@ async fn replicas_are_compared_from_where_the_last_of_them_begins() {
         });
         let brokers = Json(json!({"leader_id": 1, "brokers": brokers.collect::<Vec<_>>()}));
         let router = Router::new()
-            .route("/admin/topics/t", get(|| async { Json(topic(&[1, 2], &[])) }))
+            .route(
+                "/admin/topics/t",
+                get(|| async { Json(topic(&[1, 2], &[])) }),
+            )
             .route("/admin/brokers", get(move || async move { brokers }));
-        let output = pubsub(&serve(router).await, &["check", "t", "-o", "json"], String::new()).await;
+        let output = pubsub(
+            &serve(router).await,
+            &["check", "t", "-o", "json"],
+            String::new(),
+        )
+        .await;
         assert_eq!(output.status.code(), Some(code), "{}", text(&output.stderr));
         let report: Value = serde_json::from_slice(&output.stdout).unwrap();
         let found = &report["partitions"][0];

@@ -14,7 +14,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         brokers.push("http://127.0.0.1:8081".to_owned());
     }
     let client = Client::new(&brokers)?;
-    let mut consumer = client.consumer(ConsumerConfig::worker(&topic, "example")).await?;
+    let mut consumer = client
+        .consumer(ConsumerConfig::worker(&topic, "example"))
+        .await?;
     loop {
         let batch = consumer.poll().await?;
         for record in &batch.records {

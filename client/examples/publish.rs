@@ -18,7 +18,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let producer = client.producer(&topic);
     for number in 0..10 {
-        let delivery = producer.publish(&NewRecord::json(&number)?.key("example")).await?;
+        let delivery = producer
+            .publish(&NewRecord::json(&number)?.key("example"))
+            .await?;
         eprintln!("{number} is at offset {}", delivery.placed.offset);
     }
 

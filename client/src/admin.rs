@@ -7,9 +7,10 @@ use pubsub_core::ids::{BrokerId, Offset};
 use pubsub_core::limits::{POLL_RECORDS_MAX, REQUEST_TIMEOUT_MS_MAX};
 use pubsub_core::wire::admin::{
     AlterTopicRequest, BrokerDescription, BrokerList, ControllerDescription, CreateTopicRequest,
-    CreateTopicsRequest, EventList, FoundAnewRequest, GroupDeleted, GroupDetail, GroupList, GroupReset,
-    GroupStatus, Metadata, ReassignRequest, ResetGroupRequest, TopicAltered, TopicCreated, TopicDeleted,
-    TopicDescription, TopicList, TopicOptions, TopicReplicas, TopicsCreated, WithOptions,
+    CreateTopicsRequest, EventList, FoundAnewRequest, GroupDeleted, GroupDetail, GroupList,
+    GroupReset, GroupStatus, Metadata, ReassignRequest, ResetGroupRequest, TopicAltered,
+    TopicCreated, TopicDeleted, TopicDescription, TopicList, TopicOptions, TopicReplicas,
+    TopicsCreated, WithOptions,
 };
 use pubsub_core::wire::client::{CommitRequest, Committed, FORWARDED_HEADER, Polled};
 use pubsub_core::wire::work::{GroupSettingsRequest, GroupWork, WorkSettings, WorkStatus};
@@ -59,15 +60,24 @@ impl Admin {
     /// Begins the request for a change, which waits for the controller and for the commit.
     pub(crate) fn change(&self, method: Method, path: impl Into<String>) -> Request {
         let patience = self.transport.config().answer_timeout;
-        let timeout = patience.saturating_sub(ANSWER_SLACK).max(patience / 2).as_millis();
-        Request::new(method, path).query("timeout_ms", timeout.clamp(1, REQUEST_TIMEOUT_MS_MAX.into()))
+        let timeout = patience
+            .saturating_sub(ANSWER_SLACK)
+            .max(patience / 2)
+            .as_millis();
+        Request::new(method, path).query(
+            "timeout_ms",
+            timeout.clamp(1, REQUEST_TIMEOUT_MS_MAX.into()),
+        )
     }
 
     /// Creates a topic; a topic with the same settings may be there already ([`TopicCreated::created`]).
     ///
     /// # Errors
     /// `TOPIC_EXISTS` for one with other settings, and whatever [`CallError`] tells.
-    pub async fn create_topic(&self, request: &CreateTopicRequest) -> Result<TopicCreated, CallError> {
+    pub async fn create_topic(
+        &self,
+        request: &CreateTopicRequest,
+    ) -> Result<TopicCreated, CallError> {
         self.create_topic_as(request, &Guard::default()).await
     }
 
@@ -81,7 +91,8 @@ impl Admin {
         request: &CreateTopicRequest,
         guard: &Guard,
     ) -> Result<TopicCreated, CallError> {
-        self.create_topic_with_options(request, &TopicOptions::default(), guard).await
+        self.create_topic_with_options(request, &TopicOptions::default(), guard)
+            .await
     }
 
     /// As [`Admin::create_topic_as`], with a partitioner or Kafka settings.
@@ -94,9 +105,12 @@ impl Admin {
         options: &TopicOptions,
         guard: &Guard,
     ) -> Result<TopicCreated, CallError> {
-        let call =
-            self.change(Method::POST, "/admin/topics").json(&WithOptions::new(request, options.clone()));
-        self.transport.json(call.query_opt("take_ownership", guard.take_ownership.then_some(true))).await
+        let call = self
+            .change(Method::POST, "/admin/topics")
+            .json(&WithOptions::new(request, options.clone()));
+        self.transport
+            .json(call.query_opt("take_ownership", guard.take_ownership.then_some(true)))
+            .await
     }
 
     /// Returns all grants by name, without what only [`Admin::grant_specs`] can express.
@@ -104,7 +118,12 @@ impl Admin {
     /// # Errors
     /// See [`CallError`].
     pub async fn grants(&self) -> Result<Grants, CallError> {
-        Ok(self.grant_specs().await?.into_iter().map(|(name, grant)| (name, grant.to_grant())).collect())
+        Ok(self
+            .grant_specs()
+            .await?
+            .into_iter()
+            .map(|(name, grant)| (name, grant.to_grant()))
+            .collect())
     }
 
     /// Makes a grant, or replaces the one of that name.
@@ -113,7 +132,9 @@ impl Admin {
     /// See [`CallError`].
     pub async fn set_grant(&self, name: &str, grant: &Grant) -> Result<Grant, CallError> {
         let path = format!("/admin/grants/{}", segment(name));
-        self.transport.json(self.change(Method::PUT, path).json(grant)).await
+        self.transport
+            .json(self.change(Method::PUT, path).json(grant))
+            .await
     }
 
     /// Tells brokers the keys with which Kubernetes signs the tokens of service accounts.
@@ -121,7 +142,9 @@ impl Admin {
     /// # Errors
     /// See [`CallError`].
     pub async fn set_account_keys(&self, keys: &Value) -> Result<(), CallError> {
-        let request = self.change(Method::PUT, "/admin/account-keys".to_owned()).json(keys);
+        let request = self
+            .change(Method::PUT, "/admin/account-keys".to_owned())
+            .json(keys);
         self.transport.json::<Value>(request).await.map(drop)
     }
 
@@ -131,7 +154,10 @@ impl Admin {
     /// `GRANT_NOT_FOUND`, and whatever [`CallError`] tells.
     pub async fn delete_grant(&self, name: &str) -> Result<(), CallError> {
         let path = format!("/admin/grants/{}", segment(name));
-        self.transport.json::<Value>(self.change(Method::DELETE, path)).await.map(drop)
+        self.transport
+            .json::<Value>(self.change(Method::DELETE, path))
+            .await
+            .map(drop)
     }
 
     /// Creates topics, each as [`Admin::create_topic_as`] does, committed together.
@@ -143,9 +169,12 @@ impl Admin {
         request: &CreateTopicsRequest,
         guard: &Guard,
     ) -> Result<TopicsCreated, CallError> {
-        let topics =
-            request.topics.iter().map(|topic| WithOptions::new(topic.clone(), TopicOptions::default()));
-        self.create_topics_with_options(&topics.collect::<Vec<_>>(), guard).await
+        let topics = request
+            .topics
+            .iter()
+            .map(|topic| WithOptions::new(topic.clone(), TopicOptions::default()));
+        self.create_topics_with_options(&topics.collect::<Vec<_>>(), guard)
+            .await
     }
 
     /// As [`Admin::create_topics`], with partitioners or Kafka settings.
@@ -157,8 +186,12 @@ impl Admin {
         topics: &[WithOptions<CreateTopicRequest>],
         guard: &Guard,
     ) -> Result<TopicsCreated, CallError> {
-        let call = self.change(Method::POST, "/admin/topics:batch").json(&json!({ "topics": topics }));
-        self.transport.json(call.query_opt("take_ownership", guard.take_ownership.then_some(true))).await
+        let call = self
+            .change(Method::POST, "/admin/topics:batch")
+            .json(&json!({ "topics": topics }));
+        self.transport
+            .json(call.query_opt("take_ownership", guard.take_ownership.then_some(true)))
+            .await
     }
 
     /// Returns all topics in order of name; internal ones only if asked for.
@@ -175,7 +208,9 @@ impl Admin {
     /// # Errors
     /// See [`CallError`].
     pub async fn topic(&self, name: &str) -> Result<TopicDescription, CallError> {
-        self.transport.json(Request::get(format!("/admin/topics/{}", segment(name)))).await
+        self.transport
+            .json(Request::get(format!("/admin/topics/{}", segment(name))))
+            .await
     }
 
     /// Changes a topic's settings.
@@ -200,7 +235,10 @@ impl Admin {
         change: &AlterTopicRequest,
         guard: &Guard,
     ) -> Result<TopicDescription, CallError> {
-        Ok(self.alter_topic_with_warnings(name, change, guard).await?.topic)
+        Ok(self
+            .alter_topic_with_warnings(name, change, guard)
+            .await?
+            .topic)
     }
 
     /// As [`Admin::alter_topic_as`], and also returns the brokers' warnings about the change.
@@ -213,7 +251,8 @@ impl Admin {
         change: &AlterTopicRequest,
         guard: &Guard,
     ) -> Result<TopicAltered, CallError> {
-        self.alter_topic_with_options(name, change, &TopicOptions::default(), guard).await
+        self.alter_topic_with_options(name, change, &TopicOptions::default(), guard)
+            .await
     }
 
     /// As [`Admin::alter_topic_with_warnings`], and also changes the partitioner or Kafka settings.
@@ -228,7 +267,9 @@ impl Admin {
         guard: &Guard,
     ) -> Result<TopicAltered, CallError> {
         let call = self.change(Method::PATCH, format!("/admin/topics/{}", segment(name)));
-        self.transport.json(guard.on(call.json(&WithOptions::new(change, options.clone())))).await
+        self.transport
+            .json(guard.on(call.json(&WithOptions::new(change, options.clone()))))
+            .await
     }
 
     /// Moves partitions of a topic to other brokers. It is over once their `adding` and `removing` are empty.
@@ -241,7 +282,9 @@ impl Admin {
         request: &ReassignRequest,
     ) -> Result<TopicDescription, CallError> {
         let path = format!("/admin/topics/{}/reassign", segment(name));
-        self.transport.json(self.change(Method::POST, path).json(request)).await
+        self.transport
+            .json(self.change(Method::POST, path).json(request))
+            .await
     }
 
     /// Takes back every move of a topic that is under way.
@@ -257,7 +300,11 @@ impl Admin {
     ///
     /// # Errors
     /// `TOPIC_NOT_EMPTY` with `if_empty`, and whatever [`CallError`] tells.
-    pub async fn delete_topic(&self, name: &str, if_empty: bool) -> Result<TopicDeleted, CallError> {
+    pub async fn delete_topic(
+        &self,
+        name: &str,
+        if_empty: bool,
+    ) -> Result<TopicDeleted, CallError> {
         self.delete_topic_as(name, if_empty, None).await
     }
 
@@ -284,7 +331,9 @@ impl Admin {
     /// # Errors
     /// See [`CallError`].
     pub async fn replicas(&self, topic: &str) -> Result<TopicReplicas, CallError> {
-        self.transport.json(Request::get(format!("/replicas/{}", segment(topic)))).await
+        self.transport
+            .json(Request::get(format!("/replicas/{}", segment(topic))))
+            .await
     }
 
     /// Returns the registered brokers.
@@ -301,8 +350,12 @@ impl Admin {
     /// # Errors
     /// See [`CallError`].
     pub async fn events(&self, after: Option<&str>, limit: u32) -> Result<EventList, CallError> {
-        let request = Request::get("/admin/events").query_opt("after", after).query("limit", limit);
-        self.transport.json(request.header("accept", HeaderValue::from_static("application/json"))).await
+        let request = Request::get("/admin/events")
+            .query_opt("after", after)
+            .query("limit", limit);
+        self.transport
+            .json(request.header("accept", HeaderValue::from_static("application/json")))
+            .await
     }
 
     /// Returns a stream of events behind the one with the id `after`, or from now on. Nothing is sent yet.
@@ -315,7 +368,9 @@ impl Admin {
     /// # Errors
     /// `CONFLICT` if a topic's replicas would not fit on the other brokers, and whatever [`CallError`] tells.
     pub async fn drain(&self, broker: BrokerId) -> Result<BrokerDescription, CallError> {
-        self.transport.json(self.change(Method::POST, format!("/admin/brokers/{broker}/drain"))).await
+        self.transport
+            .json(self.change(Method::POST, format!("/admin/brokers/{broker}/drain")))
+            .await
     }
 
     /// Lets a broker that was being emptied take part again.
@@ -323,7 +378,9 @@ impl Admin {
     /// # Errors
     /// See [`CallError`].
     pub async fn cancel_drain(&self, broker: BrokerId) -> Result<BrokerDescription, CallError> {
-        self.transport.json(self.change(Method::DELETE, format!("/admin/brokers/{broker}/drain"))).await
+        self.transport
+            .json(self.change(Method::DELETE, format!("/admin/brokers/{broker}/drain")))
+            .await
     }
 
     /// Recovers a cluster whose `lost` voters permanently lost their volumes, by making `broker` the only voter. The client
@@ -349,7 +406,10 @@ impl Admin {
         lost: BTreeSet<BrokerId>,
     ) -> Result<BrokerDescription, CallError> {
         let path = format!("/admin/brokers/{broker}/found-anew");
-        let request = self.change(Method::POST, path).json(&FoundAnewRequest { lost }).effect(Effect::Once);
+        let request = self
+            .change(Method::POST, path)
+            .json(&FoundAnewRequest { lost })
+            .effect(Effect::Once);
         self.transport.json(request).await
     }
 
@@ -366,7 +426,10 @@ impl Admin {
         unclean: bool,
     ) -> Result<TopicDescription, CallError> {
         let request = self
-            .change(Method::POST, format!("/admin/topics/{}/elect", segment(name)))
+            .change(
+                Method::POST,
+                format!("/admin/topics/{}/elect", segment(name)),
+            )
             .query_opt("partition", partition)
             .query_opt("broker_id", broker)
             .query_opt("unclean", unclean.then_some(true));
@@ -402,7 +465,9 @@ impl Admin {
     /// # Errors
     /// See [`CallError`].
     pub async fn group(&self, id: &str) -> Result<GroupDetail, CallError> {
-        self.transport.json(Request::get(format!("/groups/{}", segment(id)))).await
+        self.transport
+            .json(Request::get(format!("/groups/{}", segment(id))))
+            .await
     }
 
     /// As [`Admin::group`], with all settings and counts of the group's work queues.
@@ -410,16 +475,24 @@ impl Admin {
     /// # Errors
     /// See [`CallError`].
     pub async fn group_status(&self, id: &str) -> Result<GroupStatus, CallError> {
-        self.transport.json(Request::get(format!("/groups/{}", segment(id)))).await
+        self.transport
+            .json(Request::get(format!("/groups/{}", segment(id))))
+            .await
     }
 
     /// As [`Admin::set_group`], with all settings.
     ///
     /// # Errors
     /// See [`CallError`].
-    pub async fn configure_group(&self, id: &str, settings: &WorkSettings) -> Result<WorkStatus, CallError> {
+    pub async fn configure_group(
+        &self,
+        id: &str,
+        settings: &WorkSettings,
+    ) -> Result<WorkStatus, CallError> {
         let path = format!("/groups/{}", segment(id));
-        self.transport.json(Request::new(Method::PATCH, path).json(settings)).await
+        self.transport
+            .json(Request::new(Method::PATCH, path).json(settings))
+            .await
     }
 
     /// Deletes a group without members, and its positions.
@@ -435,18 +508,30 @@ impl Admin {
     ///
     /// # Errors
     /// See [`CallError`].
-    pub async fn set_group(&self, id: &str, settings: &GroupSettingsRequest) -> Result<GroupWork, CallError> {
+    pub async fn set_group(
+        &self,
+        id: &str,
+        settings: &GroupSettingsRequest,
+    ) -> Result<GroupWork, CallError> {
         let path = format!("/groups/{}", segment(id));
-        self.transport.json(Request::new(Method::PATCH, path).json(settings)).await
+        self.transport
+            .json(Request::new(Method::PATCH, path).json(settings))
+            .await
     }
 
     /// Has a group that nobody reads for begin somewhere else.
     ///
     /// # Errors
     /// `GROUP_NOT_EMPTY` while a member reads one of the topics, and whatever [`CallError`] tells.
-    pub async fn reset_group(&self, id: &str, request: &ResetGroupRequest) -> Result<GroupReset, CallError> {
+    pub async fn reset_group(
+        &self,
+        id: &str,
+        request: &ResetGroupRequest,
+    ) -> Result<GroupReset, CallError> {
         let path = format!("/groups/{}/reset", segment(id));
-        self.transport.json(Request::new(Method::POST, path).json(request)).await
+        self.transport
+            .json(Request::new(Method::POST, path).json(request))
+            .await
     }
 
     /// Sets how far a group has come that nobody reads for; there need not be such a group before.
@@ -454,7 +539,9 @@ impl Admin {
     /// # Errors
     /// `MEMBER_FENCED` while a member reads the topic, and whatever [`CallError`] tells.
     pub async fn set_position(&self, position: &CommitRequest) -> Result<Committed, CallError> {
-        self.transport.json(Request::new(Method::POST, "/commit").json(position)).await
+        self.transport
+            .json(Request::new(Method::POST, "/commit").json(position))
+            .await
     }
 
     /// Commits an offset for a group: the standard name of [`Admin::set_position`].
@@ -478,11 +565,14 @@ impl Admin {
         partition: u32,
         from: Offset,
     ) -> Result<Polled, CallError> {
-        let only = self.transport.only_advertised(broker).map_err(|error| CallError::Unavailable {
-            tries: 0,
-            waited: Duration::ZERO,
-            last: error.to_string(),
-        })?;
+        let only =
+            self.transport
+                .only_advertised(broker)
+                .map_err(|error| CallError::Unavailable {
+                    tries: 0,
+                    waited: Duration::ZERO,
+                    last: error.to_string(),
+                })?;
         let request = Request::get(format!("/topics/{}/records", segment(topic)))
             .query("partition", partition)
             .query("from", from)

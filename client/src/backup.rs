@@ -41,25 +41,36 @@ pub struct Backup {
 impl Backup {
     /// Creates the calls for a client's cluster.
     pub fn new(client: &crate::Client) -> Self {
-        Self { transport: client.transport().fork() }
+        Self {
+            transport: client.transport().fork(),
+        }
     }
 
     /// Returns about 4 MiB of batches, starting with the one that contains `from`.
     ///
     /// # Errors
     /// See [`CallError`].
-    pub async fn export(&self, topic: &str, partition: u32, from: Offset) -> Result<ExportPage, CallError> {
+    pub async fn export(
+        &self,
+        topic: &str,
+        partition: u32,
+        from: Offset,
+    ) -> Result<ExportPage, CallError> {
         let request = Request::get(format!("/topics/{}/export", segment(topic)));
         let request = request.query("partition", partition).query("from", from);
         let answer = self.transport.send(request.patience(TIMEOUT)).await?;
-        let malformed = |reason: String| CallError::Malformed { broker: answer.broker.clone(), reason };
+        let malformed = |reason: String| CallError::Malformed {
+            broker: answer.broker.clone(),
+            reason,
+        };
         let offset = |name: &str| {
             let value = answer.header(name).and_then(|text| text.parse().ok());
             value.ok_or_else(|| malformed(format!("it has no valid {name} header")))
         };
         let (mut batches, mut bytes) = (Vec::new(), answer.body.clone());
         while !bytes.is_empty() {
-            let batch = Batch::decode(bytes.clone()).map_err(|error| malformed(error.to_string()))?;
+            let batch =
+                Batch::decode(bytes.clone()).map_err(|error| malformed(error.to_string()))?;
             bytes = bytes.split_off(batch.bytes().len());
             batches.push(batch);
         }
@@ -85,8 +96,12 @@ impl Backup {
         batches: &[Batch],
     ) -> Result<(), CallError> {
         let parts: Vec<&[u8]> = batches.iter().map(|batch| &batch.bytes()[..]).collect();
-        let request = post(topic, "").query("partition", partition).query("from", span.start);
-        let request = request.query("end", span.end).body(BATCH_MEDIA_TYPE, Bytes::from(parts.concat()));
+        let request = post(topic, "")
+            .query("partition", partition)
+            .query("from", span.start);
+        let request = request
+            .query("end", span.end)
+            .body(BATCH_MEDIA_TYPE, Bytes::from(parts.concat()));
         self.transport.send(request).await.map(drop)
     }
 
@@ -95,7 +110,13 @@ impl Backup {
     /// # Errors
     /// See [`CallError`].
     pub async fn export_progress(&self, cursor: u64) -> Result<ProgressPage, CallError> {
-        self.transport.json(Request::get("/export/progress").query("cursor", cursor).patience(TIMEOUT)).await
+        self.transport
+            .json(
+                Request::get("/export/progress")
+                    .query("cursor", cursor)
+                    .patience(TIMEOUT),
+            )
+            .await
     }
 
     /// Moves a group or consumer forward to exported progress.
@@ -103,7 +124,10 @@ impl Backup {
     /// # Errors
     /// `GROUP_NOT_EMPTY` while the group consumes the topic; see [`CallError`].
     pub async fn import_progress(&self, topic: &str, progress: &Progress) -> Result<(), CallError> {
-        self.transport.send(post(topic, "/progress").json(progress)).await.map(drop)
+        self.transport
+            .send(post(topic, "/progress").json(progress))
+            .await
+            .map(drop)
     }
 
     /// Returns a page of delayed records; the first cursor is 0.
@@ -111,15 +135,28 @@ impl Backup {
     /// # Errors
     /// See [`CallError`].
     pub async fn export_delayed(&self, cursor: u64) -> Result<DelayedPage, CallError> {
-        self.transport.json(Request::get("/export/delayed").query("cursor", cursor).patience(TIMEOUT)).await
+        self.transport
+            .json(
+                Request::get("/export/delayed")
+                    .query("cursor", cursor)
+                    .patience(TIMEOUT),
+            )
+            .await
     }
 
     /// Imports delayed records of one partition.
     ///
     /// # Errors
     /// See [`CallError`].
-    pub async fn import_delayed(&self, topic: &str, import: &DelayedImport) -> Result<(), CallError> {
-        self.transport.send(post(topic, "/delayed").json(import)).await.map(drop)
+    pub async fn import_delayed(
+        &self,
+        topic: &str,
+        import: &DelayedImport,
+    ) -> Result<(), CallError> {
+        self.transport
+            .send(post(topic, "/delayed").json(import))
+            .await
+            .map(drop)
     }
 }
 
@@ -129,10 +166,17 @@ impl crate::admin::Admin {
     /// # Errors
     /// See [`CallError`].
     pub async fn record_backup(&self) -> Result<(), CallError> {
-        self.transport.send(self.change(Method::POST, "/admin/backups")).await.map(drop)
+        self.transport
+            .send(self.change(Method::POST, "/admin/backups"))
+            .await
+            .map(drop)
     }
 }
 
 fn post(topic: &str, what: &str) -> Request {
-    Request::new(Method::POST, format!("/topics/{}/import{what}", segment(topic))).patience(TIMEOUT)
+    Request::new(
+        Method::POST,
+        format!("/topics/{}/import{what}", segment(topic)),
+    )
+    .patience(TIMEOUT)
 }

@@ -29,10 +29,16 @@ pub enum InvalidBroker {
 /// # Errors
 /// [`InvalidBroker::Url`] when the text is no `http://` or `https://` URL with a host.
 pub fn base_url(given: &str) -> Result<String, InvalidBroker> {
-    let refused = || InvalidBroker::Url { given: given.chars().take(80).collect() };
+    let refused = || InvalidBroker::Url {
+        given: given.chars().take(80).collect(),
+    };
     let trimmed = given.trim();
     // A bare host:port is what people type; it can only mean plain HTTP.
-    let full = if trimmed.contains("://") { trimmed.to_owned() } else { format!("http://{trimmed}") };
+    let full = if trimmed.contains("://") {
+        trimmed.to_owned()
+    } else {
+        format!("http://{trimmed}")
+    };
     let url = reqwest::Url::parse(&full).map_err(|_| refused())?;
     if !matches!(url.scheme(), "http" | "https") || url.host_str().is_none_or(str::is_empty) {
         return Err(refused());
@@ -48,9 +54,15 @@ pub fn base_url(given: &str) -> Result<String, InvalidBroker> {
 /// # Errors
 /// See [`base_url`]; [`InvalidBroker::None`] when nothing is left.
 pub fn parse_list(text: &str) -> Result<Vec<String>, InvalidBroker> {
-    let parts = text.split([',', ' ', '\n', '\t']).filter(|part| !part.trim().is_empty());
+    let parts = text
+        .split([',', ' ', '\n', '\t'])
+        .filter(|part| !part.trim().is_empty());
     let list: Vec<String> = parts.map(base_url).collect::<Result<_, _>>()?;
-    if list.is_empty() { Err(InvalidBroker::None) } else { Ok(list) }
+    if list.is_empty() {
+        Err(InvalidBroker::None)
+    } else {
+        Ok(list)
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -73,9 +85,16 @@ impl BrokerBook {
     /// # Errors
     /// [`InvalidBroker::None`] when the list is empty.
     pub fn new(urls: impl IntoIterator<Item = String>) -> Result<Self, InvalidBroker> {
-        let mut book = Self { entries: Vec::new(), current: 0 };
+        let mut book = Self {
+            entries: Vec::new(),
+            current: 0,
+        };
         book.learn(urls);
-        if book.entries.is_empty() { Err(InvalidBroker::None) } else { Ok(book) }
+        if book.entries.is_empty() {
+            Err(InvalidBroker::None)
+        } else {
+            Ok(book)
+        }
     }
 
     /// Adds addresses that are not known yet, behind the others, up to [`BROKERS_MAX`].
@@ -83,7 +102,11 @@ impl BrokerBook {
         for url in urls {
             let known = self.entries.iter().any(|entry| entry.url == url);
             if !known && self.entries.len() < BROKERS_MAX {
-                self.entries.push(Entry { url, failures: 0, usable_from: None });
+                self.entries.push(Entry {
+                    url,
+                    failures: 0,
+                    usable_from: None,
+                });
             }
         }
     }
@@ -117,7 +140,9 @@ impl BrokerBook {
     pub fn pick(&mut self, now: Instant) -> &str {
         let count = self.entries.len();
         let usable = |entry: &Entry| entry.usable_from.is_none_or(|from| from <= now);
-        let next = (0..count).map(|step| (self.current + step) % count).find(|at| usable(&self.entries[*at]));
+        let next = (0..count)
+            .map(|step| (self.current + step) % count)
+            .find(|at| usable(&self.entries[*at]));
         self.current = next.unwrap_or_else(|| {
             (0..count)
                 .min_by_key(|at| self.entries[*at].usable_from)
@@ -136,8 +161,11 @@ impl BrokerBook {
 
     /// Notes that a broker could not be reached or can't serve now, so that the next pick is another one.
     pub fn failed(&mut self, url: &str, now: Instant) {
-        let Some(entry) = self.entries.iter_mut().find(|entry| entry.url == url) else { return };
-        let doubled = PENALTY_FIRST.saturating_mul(1_u32.checked_shl(entry.failures).unwrap_or(u32::MAX));
+        let Some(entry) = self.entries.iter_mut().find(|entry| entry.url == url) else {
+            return;
+        };
+        let doubled =
+            PENALTY_FIRST.saturating_mul(1_u32.checked_shl(entry.failures).unwrap_or(u32::MAX));
         entry.usable_from = now.checked_add(doubled.min(PENALTY_CAP));
         entry.failures = entry.failures.saturating_add(1);
     }
@@ -161,9 +189,18 @@ mod tests {
 
     #[test]
     fn addresses_are_taken_as_people_write_them() {
-        assert_eq!(base_url("http://127.0.0.1:8081/").unwrap(), "http://127.0.0.1:8081");
-        assert_eq!(base_url("broker-0.pubsub:8081").unwrap(), "http://broker-0.pubsub:8081");
-        assert_eq!(base_url("https://example:443/pubsub/").unwrap(), "https://example/pubsub");
+        assert_eq!(
+            base_url("http://127.0.0.1:8081/").unwrap(),
+            "http://127.0.0.1:8081"
+        );
+        assert_eq!(
+            base_url("broker-0.pubsub:8081").unwrap(),
+            "http://broker-0.pubsub:8081"
+        );
+        assert_eq!(
+            base_url("https://example:443/pubsub/").unwrap(),
+            "https://example/pubsub"
+        );
         for bad in ["", "ftp://a", "http://", "http://a:99999", "http://a?x=1"] {
             assert!(base_url(bad).is_err(), "{bad:?} was taken");
         }
@@ -201,7 +238,11 @@ mod tests {
     #[test]
     fn learned_brokers_come_last_once_each_and_not_without_bound() {
         let mut book = book(&["a:1"]);
-        book.learn(["http://b:1".to_owned(), "http://a:1".to_owned(), "http://b:1".to_owned()]);
+        book.learn([
+            "http://b:1".to_owned(),
+            "http://a:1".to_owned(),
+            "http://b:1".to_owned(),
+        ]);
         assert_eq!(book.urls(), ["http://a:1", "http://b:1"]);
         book.learn((0..1000).map(|port| format!("http://c:{port}")));
         assert_eq!(book.len(), BROKERS_MAX);

@@ -70,7 +70,9 @@ pub struct Consumer {
 
 impl std::fmt::Debug for Consumer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Consumer").field("config", &self.config).finish_non_exhaustive()
+        f.debug_struct("Consumer")
+            .field("config", &self.config)
+            .finish_non_exhaustive()
     }
 }
 
@@ -194,9 +196,12 @@ impl Consumer {
                     self.take_up(subscribed, false).await?;
                     continue;
                 }
-                Some(Done::Polled { partition, from, asked_at, result }) => {
-                    (partition, from, asked_at, result)
-                }
+                Some(Done::Polled {
+                    partition,
+                    from,
+                    asked_at,
+                    result,
+                }) => (partition, from, asked_at, result),
             };
             if self.places.next(partition) != from || !self.assigned.contains(&partition) {
                 // The partition went elsewhere, or was sought, while the answer was on its way.
@@ -234,7 +239,10 @@ impl Consumer {
         let mut outcome = Ok(());
         for (partition, offset) in self.places.due() {
             let committed = self.commit_at(partition, offset).await;
-            let goes_on = committed.as_ref().err().is_none_or(ConsumeError::is_refusal);
+            let goes_on = committed
+                .as_ref()
+                .err()
+                .is_none_or(ConsumeError::is_refusal);
             outcome = outcome.and(committed);
             if !goes_on {
                 break;
@@ -251,7 +259,8 @@ impl Consumer {
     /// # Cancel safety
     /// Dropping the future leaves it unknown whether the commit was made; making it again is harmless.
     pub async fn commit_to(&mut self, partition: u32, offset: Offset) -> Result<(), ConsumeError> {
-        self.commit_at(partition, i64::try_from(offset).unwrap_or(i64::MAX)).await
+        self.commit_at(partition, i64::try_from(offset).unwrap_or(i64::MAX))
+            .await
     }
 
     /// Commits where reading begins, where that must be the same for whoever takes over.
@@ -261,7 +270,9 @@ impl Consumer {
                 // The partition is another's by now, as the next renewal will tell.
                 Ok(()) | Err(ConsumeError::Fenced { .. }) => {}
                 // It does not reach that far yet, which no position can say.
-                Err(ConsumeError::Call(error)) if error.code() == Some(ErrorCode::OffsetOutOfRange) => {
+                Err(ConsumeError::Call(error))
+                    if error.code() == Some(ErrorCode::OffsetOutOfRange) =>
+                {
                     self.places.forget_start(partition);
                 }
                 Err(error) => return Err(error),
@@ -275,10 +286,14 @@ impl Consumer {
             return Err(ConsumeError::TakenOver);
         }
         self.places.committing(partition, offset);
-        let sent = self.transport.json::<Committed>(self.reader.commit(partition, offset)).await;
+        let sent = self
+            .transport
+            .json::<Committed>(self.reader.commit(partition, offset))
+            .await;
         match sent {
             Ok(committed) => {
-                self.places.committed(partition, committed.committed.max(offset));
+                self.places
+                    .committed(partition, committed.committed.max(offset));
                 Ok(())
             }
             Err(error) => {
@@ -307,7 +322,11 @@ impl Consumer {
 
     /// Returns when to ask for the partitions again. Those that can't be taken up cost the others time each time.
     fn renewal_at(&self) -> Instant {
-        let put_off = if self.put_off.is_empty() { Duration::ZERO } else { self.session / 3 };
+        let put_off = if self.put_off.is_empty() {
+            Duration::ZERO
+        } else {
+            self.session / 3
+        };
         self.subscribed_at + SHARE_EVERY.max(put_off)
     }
 
@@ -321,7 +340,11 @@ impl Consumer {
     pub async fn leave(mut self) -> Result<(), ConsumeError> {
         self.heartbeat.stop();
         self.in_flight = InFlight::default();
-        if let Some(request) = self.reader.unsubscription().filter(|_| !self.heartbeat.has_ended()) {
+        if let Some(request) = self
+            .reader
+            .unsubscription()
+            .filter(|_| !self.heartbeat.has_ended())
+        {
             self.transport.json::<Unsubscribed>(request).await?;
         }
         Ok(())
@@ -335,7 +358,8 @@ impl Consumer {
                 Ok(subscribed) => return Ok(subscribed),
                 Err(error) => error,
             };
-            let fenced = self.reader.member_epoch.is_some() && error.code() == Some(ErrorCode::MemberFenced);
+            let fenced =
+                self.reader.member_epoch.is_some() && error.code() == Some(ErrorCode::MemberFenced);
             match self.failure(error) {
                 ConsumeError::Call(_) if fenced => self.forget_membership(),
                 error => return Err(error),
@@ -371,7 +395,8 @@ impl Consumer {
     /// Takes note of what may be read now, and finds out where partitions begin that are new.
     async fn take_up(&mut self, subscribed: Subscribed, first: bool) -> Result<(), ConsumeError> {
         let grouped = self.config.group.is_some();
-        self.transport.learn(subscribed.brokers.iter().map(|broker| &broker.api_base));
+        self.transport
+            .learn(subscribed.brokers.iter().map(|broker| &broker.api_base));
         if self.places.is_other_topic(subscribed.topic_id) {
             // What is on its way may be of the topic that is gone.
             self.in_flight = InFlight::default();
@@ -379,11 +404,18 @@ impl Consumer {
         }
         let mut given = self.reader.wanted(&subscribed);
         self.reader.member_epoch = grouped.then_some(subscribed.member_epoch);
-        self.session =
-            if grouped { Duration::from_millis(subscribed.session_timeout_ms) } else { Duration::ZERO };
+        self.session = if grouped {
+            Duration::from_millis(subscribed.session_timeout_ms)
+        } else {
+            Duration::ZERO
+        };
         if grouped {
             // Also while it is found out where to begin, which may take longer than the session.
-            self.heartbeat.keep(&self.transport, self.reader.subscription(None), self.session);
+            self.heartbeat.keep(
+                &self.transport,
+                self.reader.subscription(None),
+                self.session,
+            );
         }
         let found = self.starts(&given, first).await;
         // From here on nothing is waited for: a caller that goes away leaves everything as it was, or as it is to be.
@@ -411,7 +443,10 @@ impl Consumer {
         }
         let assigned = given.iter().map(|given| given.partition).collect();
         let before = std::mem::replace(&mut self.assigned, assigned);
-        self.releasing = grouped && before.iter().any(|partition| !self.assigned.contains(partition));
+        self.releasing = grouped
+            && before
+                .iter()
+                .any(|partition| !self.assigned.contains(partition));
         self.subscribed_at = Instant::now();
         Ok(())
     }
@@ -423,27 +458,44 @@ impl Consumer {
         first: bool,
     ) -> Vec<(SubscribedPartition, Result<Option<Offset>, CallError>)> {
         // Later on there are others to be read, which one that nobody serves must not hold up.
-        let deadline = if first { self.transport.config().retry.deadline } else { Duration::ZERO };
-        let new = given.iter().filter(|given| !self.assigned.contains(&given.partition));
+        let deadline = if first {
+            self.transport.config().retry.deadline
+        } else {
+            Duration::ZERO
+        };
+        let new = given
+            .iter()
+            .filter(|given| !self.assigned.contains(&given.partition));
         let starts = new.map(async |given| {
             let late = self.put_off.contains(&given.partition);
             let since = (!first && (late || self.config.commit_start)).then_some(self.began_ms);
             let beginning = self.places.beginning(given, first || late).late(since);
             let of = (self.config.topic.as_str(), given.partition);
-            (*given, start::find(&self.transport, of, beginning, deadline).await)
+            (
+                *given,
+                start::find(&self.transport, of, beginning, deadline).await,
+            )
         });
         join_all(starts).await
     }
 
     /// Returns how long one poll waits for records.
     fn wait(&self) -> Duration {
-        if self.session.is_zero() { self.config.wait } else { self.config.wait.min(self.session / 3) }
+        if self.session.is_zero() {
+            self.config.wait
+        } else {
+            self.config.wait.min(self.session / 3)
+        }
     }
 
     /// Starts a long-poll for every partition that has none on its way.
     fn ask(&mut self) {
         if self.config.group.is_none() {
-            self.in_flight.poll_subscription(&self.transport, self.reader.subscription(None), POLL_INTERVAL);
+            self.in_flight.poll_subscription(
+                &self.transport,
+                self.reader.subscription(None),
+                POLL_INTERVAL,
+            );
         }
         let wait = self.wait();
         let bytes_max = WAITING_BYTES_MAX / self.assigned.len().max(1);
@@ -461,7 +513,8 @@ impl Consumer {
                 .query("timeout_ms", wait.as_millis())
                 .query_opt("prefer_replica", self.config.prefer_replica)
                 .patience(wait + ANSWER_SLACK);
-            self.in_flight.poll(&self.transport, request, partition, from);
+            self.in_flight
+                .poll(&self.transport, request, partition, from);
         }
     }
 
@@ -474,7 +527,9 @@ impl Consumer {
 
     /// Decides what a poll's failure means: `Ok` is to go on.
     async fn refused(&mut self, error: CallError) -> Result<(), ConsumeError> {
-        let CallError::Refused { broker, problem } = &error else { return Err(error.into()) };
+        let CallError::Refused { broker, problem } = &error else {
+            return Err(error.into());
+        };
         match problem.code {
             _ if problem.taken_over == Some(true) => Err(self.failure(error)),
             ErrorCode::MemberFenced | ErrorCode::GroupBusy if self.config.group.is_some() => {
@@ -483,7 +538,9 @@ impl Consumer {
                 tokio::time::sleep(self.transport.config().retry.first).await;
                 self.join(false).await
             }
-            ErrorCode::TopicNotFound | ErrorCode::PartitionNotFound | ErrorCode::OffsetOutOfRange => {
+            ErrorCode::TopicNotFound
+            | ErrorCode::PartitionNotFound
+            | ErrorCode::OffsetOutOfRange => {
                 self.refusals += 1;
                 if self.refusals >= REFUSALS_MIN.max(self.transport.brokers().len()) {
                     self.refusals = 0;

@@ -49,17 +49,28 @@ impl Credentials {
     /// Returns what the environment has: `PUBSUB_TOKEN`; the secret in a pod of the cluster itself, whose holder may do everything anyway;
     /// the file that `PUBSUB_TOKEN_FILE` names, or the one in other pods; the token that every pod has, unless that variable is empty.
     pub fn from_environment() -> Self {
-        let set = |name| std::env::var(name).ok().filter(|value| !value.trim().is_empty());
+        let set = |name| {
+            std::env::var(name)
+                .ok()
+                .filter(|value| !value.trim().is_empty())
+        };
         if let Some(token) = set("PUBSUB_TOKEN") {
             return Self::Token(token);
         }
-        if let Some(secret) = set("PUBSUB_CLUSTER_SECRET").and_then(|text| PeerSecret::new(&text).ok()) {
+        if let Some(secret) =
+            set("PUBSUB_CLUSTER_SECRET").and_then(|text| PeerSecret::new(&text).ok())
+        {
             return Self::Secret(secret);
         }
         let there = |file| Some(PathBuf::from(file)).filter(|file| file.exists());
-        let file = set("PUBSUB_TOKEN_FILE").map(PathBuf::from).or_else(|| there(TOKEN_FILE));
-        let pod = || there(POD_TOKEN_FILE).filter(|_| std::env::var_os("PUBSUB_TOKEN_FILE").is_none());
-        file.map(Self::File).or_else(|| pod().map(Self::Pod)).unwrap_or_default()
+        let file = set("PUBSUB_TOKEN_FILE")
+            .map(PathBuf::from)
+            .or_else(|| there(TOKEN_FILE));
+        let pod =
+            || there(POD_TOKEN_FILE).filter(|_| std::env::var_os("PUBSUB_TOKEN_FILE").is_none());
+        file.map(Self::File)
+            .or_else(|| pod().map(Self::Pod))
+            .unwrap_or_default()
     }
 
     /// Returns what is wrong with them, for people: a broker would only say that there is no token.
@@ -70,7 +81,10 @@ impl Credentials {
             }
             Self::File(file) => {
                 let error = std::fs::read_to_string(file).err()?;
-                Some(format!("can't read {} (PUBSUB_TOKEN_FILE): {error}", file.display()))
+                Some(format!(
+                    "can't read {} (PUBSUB_TOKEN_FILE): {error}",
+                    file.display()
+                ))
             }
             _ => None,
         }
@@ -92,19 +106,25 @@ impl Credentials {
             Self::Token(token) => Some(token.clone()),
             // A broker says what is wrong with a request without one.
             Self::File(file) | Self::Pod(file) => std::fs::read_to_string(file).ok(),
-            Self::Secret(secret) => Some(ticket::issue(secret, Subject::Administrator, TICKET_LIFE)),
+            Self::Secret(secret) => {
+                Some(ticket::issue(secret, Subject::Administrator, TICKET_LIFE))
+            }
         }
     }
 }
 
 /// Returns whether an address is a name that only the DNS of a Kubernetes cluster knows.
 fn is_inside(url: &str) -> bool {
-    let host = reqwest::Url::parse(url).ok().and_then(|url| Some(url.domain()?.to_owned()));
-    host.is_some_and(|host| match host.split('.').collect::<Vec<_>>().as_slice() {
-        // Any other SERVICE.NAMESPACE could be a public domain. The default namespace is no top-level domain.
-        [_] | [_, "pubsub"] => true,
-        labels => labels.contains(&"svc"),
-    })
+    let host = reqwest::Url::parse(url)
+        .ok()
+        .and_then(|url| Some(url.domain()?.to_owned()));
+    host.is_some_and(
+        |host| match host.split('.').collect::<Vec<_>>().as_slice() {
+            // Any other SERVICE.NAMESPACE could be a public domain. The default namespace is no top-level domain.
+            [_] | [_, "pubsub"] => true,
+            labels => labels.contains(&"svc"),
+        },
+    )
 }
 
 /// The header that is sent now; clones share it.
@@ -133,7 +153,9 @@ impl Bearer {
     pub(crate) fn value(&self, credentials: &Credentials, url: &str) -> Option<HeaderValue> {
         match credentials {
             Credentials::None => return None,
-            Credentials::Pod(_) if !self.asked.load(Ordering::Relaxed) || !is_inside(url) => return None,
+            Credentials::Pod(_) if !self.asked.load(Ordering::Relaxed) || !is_inside(url) => {
+                return None;
+            }
             _ => {}
         }
         let mut kept = self.shown.lock().expect("no holder of this lock panics");
@@ -145,7 +167,10 @@ impl Bearer {
             value.set_sensitive(true);
             Some(value)
         });
-        *kept = Some(Shown { since: Instant::now(), value: value.clone() });
+        *kept = Some(Shown {
+            since: Instant::now(),
+            value: value.clone(),
+        });
         value
     }
 }
@@ -180,17 +205,39 @@ mod tests {
 
     #[test]
     fn a_token_is_sent_without_the_line_end_of_its_file_and_never_printed() {
-        let shown = |credentials: &Credentials| Bearer::default().value(credentials, "http://a").unwrap();
+        let shown =
+            |credentials: &Credentials| Bearer::default().value(credentials, "http://a").unwrap();
         let token = Credentials::Token("pst_abc\n".to_owned());
         assert_eq!(shown(&token), "Bearer pst_abc");
         assert!(!format!("{token:?} {:?}", shown(&token)).contains("abc"));
         let secret = PeerSecret::new("the secret of this cluster").unwrap();
         let ticket = shown(&Credentials::Secret(secret.clone()));
-        let ticket = ticket.to_str().unwrap().strip_prefix("Bearer ").unwrap().to_owned();
-        assert_eq!(ticket::read(&secret, &ticket).unwrap().0, Subject::Administrator);
-        assert_eq!(Bearer::default().value(&Credentials::None, "http://a"), None);
+        let ticket = ticket
+            .to_str()
+            .unwrap()
+            .strip_prefix("Bearer ")
+            .unwrap()
+            .to_owned();
+        assert_eq!(
+            ticket::read(&secret, &ticket).unwrap().0,
+            Subject::Administrator
+        );
+        assert_eq!(
+            Bearer::default().value(&Credentials::None, "http://a"),
+            None
+        );
         assert_eq!(token.fault(), None);
-        assert!(Credentials::Token("pst_…".to_owned()).fault().unwrap().contains("copy it again"));
-        assert!(Credentials::File("/no/such/file".into()).fault().unwrap().contains("/no/such/file"));
+        assert!(
+            Credentials::Token("pst_…".to_owned())
+                .fault()
+                .unwrap()
+                .contains("copy it again")
+        );
+        assert!(
+            Credentials::File("/no/such/file".into())
+                .fault()
+                .unwrap()
+                .contains("/no/such/file")
+        );
     }
 }

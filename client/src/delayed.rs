@@ -21,7 +21,9 @@ impl Admin {
         limit: u32,
         after: Option<&str>,
     ) -> Result<DelayedList, CallError> {
-        let request = Request::get(path(topic)).query("limit", limit).query_opt("after", after);
+        let request = Request::get(path(topic))
+            .query("limit", limit)
+            .query_opt("after", after);
         self.transport.json(request.patience(TIMEOUT)).await
     }
 
@@ -38,8 +40,14 @@ impl Admin {
     /// # Errors
     /// `DELAYED_RECORD_NOT_FOUND` with status 404 if there are none, and see [`CallError`]. A request whose response is lost is not
     /// repeated, because the repeat could not tell cancelled records from delivered ones.
-    pub async fn cancel_delayed(&self, topic: &str, id: &str) -> Result<DelayedCancelled, CallError> {
-        self.transport.json(cancel(format!("{}/{}", path(topic), segment(id)))).await
+    pub async fn cancel_delayed(
+        &self,
+        topic: &str,
+        id: &str,
+    ) -> Result<DelayedCancelled, CallError> {
+        self.transport
+            .json(cancel(format!("{}/{}", path(topic), segment(id))))
+            .await
     }
 
     /// Cancels all pending records of a topic.
@@ -56,5 +64,7 @@ fn path(topic: &str) -> String {
 }
 
 fn cancel(path: String) -> Request {
-    Request::new(Method::DELETE, path).effect(Effect::Once).patience(TIMEOUT)
+    Request::new(Method::DELETE, path)
+        .effect(Effect::Once)
+        .patience(TIMEOUT)
 }

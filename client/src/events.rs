@@ -43,7 +43,11 @@ struct Open {
 
 impl EventStream {
     pub(crate) fn new(transport: Transport, after: Option<String>) -> Self {
-        Self { transport, last_id: after, open: None }
+        Self {
+            transport,
+            last_id: after,
+            open: None,
+        }
     }
 
     /// Returns where the stream is: what `after` takes it from there, at the same broker.
@@ -97,13 +101,18 @@ impl EventStream {
 }
 
 async fn connect(transport: &Transport, last_id: Option<&str>) -> Result<Open, CallError> {
-    let mut request =
-        Request::get("/admin/events").header("accept", HeaderValue::from_static("text/event-stream"));
+    let mut request = Request::get("/admin/events")
+        .header("accept", HeaderValue::from_static("text/event-stream"));
     if let Some(id) = last_id.and_then(|id| HeaderValue::from_str(id).ok()) {
         request = request.header("last-event-id", id);
     }
     let (broker, response) = transport.open(&request).await?;
-    Ok(Open { broker, response, lines: Lines::default(), since: Instant::now() })
+    Ok(Open {
+        broker,
+        response,
+        lines: Lines::default(),
+        since: Instant::now(),
+    })
 }
 
 /// One message of an event stream.
@@ -164,14 +173,20 @@ mod tests {
     use super::*;
 
     fn message(id: Option<&str>, event: &str, data: &str) -> Message {
-        Message { id: id.map(str::to_owned), event: event.to_owned(), data: data.to_owned() }
+        Message {
+            id: id.map(str::to_owned),
+            event: event.to_owned(),
+            data: data.to_owned(),
+        }
     }
 
     #[test]
     fn messages_are_cut_from_any_pieces_and_comments_are_none() {
-        let text =
-            "id: 1-a-5\n\n: keep-alive\n\nid: 1-a-6\nevent: topic_created\ndata: {\"a\":1}\n\nretry: 500\n\n";
-        let expected = [message(Some("1-a-5"), "", ""), message(Some("1-a-6"), "topic_created", "{\"a\":1}")];
+        let text = "id: 1-a-5\n\n: keep-alive\n\nid: 1-a-6\nevent: topic_created\ndata: {\"a\":1}\n\nretry: 500\n\n";
+        let expected = [
+            message(Some("1-a-5"), "", ""),
+            message(Some("1-a-6"), "topic_created", "{\"a\":1}"),
+        ];
         for size in [1, 7, text.len()] {
             let mut lines = Lines::default();
             let mut found = Vec::new();

@@ -19,9 +19,15 @@ impl Admin {
     ///
     /// # Errors
     /// See [`CallError`].
-    pub async fn set_grant_spec(&self, name: &str, grant: &GrantSpec) -> Result<GrantSpec, CallError> {
+    pub async fn set_grant_spec(
+        &self,
+        name: &str,
+        grant: &GrantSpec,
+    ) -> Result<GrantSpec, CallError> {
         let path = format!("/admin/grants/{}", segment(name));
-        self.transport.json(self.change(Method::PUT, path).json(grant)).await
+        self.transport
+            .json(self.change(Method::PUT, path).json(grant))
+            .await
     }
 
     /// Returns what was last given to [`Admin::set_account_keys`], if anything.
@@ -29,6 +35,8 @@ impl Admin {
     /// # Errors
     /// See [`CallError`].
     pub async fn account_keys(&self) -> Result<Option<AccountKeys>, CallError> {
-        self.transport.json(Request::get("/admin/account-keys")).await
+        self.transport
+            .json(Request::get("/admin/account-keys"))
+            .await
     }
 }

@@ -32,9 +32,15 @@ impl Admin {
     ///
     /// # Errors
     /// `GROUP_NOT_FOUND`, `TOPIC_NOT_FOUND`, `PARTITION_NOT_FOUND`, and see [`CallError`].
-    pub async fn retry_jobs(&self, group: &str, request: &RetryRequest) -> Result<Retried, CallError> {
+    pub async fn retry_jobs(
+        &self,
+        group: &str,
+        request: &RetryRequest,
+    ) -> Result<Retried, CallError> {
         let path = format!("/groups/{}/retry", segment(group));
-        self.transport.json(Request::new(Method::POST, path).json(request)).await
+        self.transport
+            .json(Request::new(Method::POST, path).json(request))
+            .await
     }
 
     /// Returns a group's lag over all partitions of a topic. The group need not exist.

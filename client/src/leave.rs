@@ -27,7 +27,11 @@ impl Leaving {
     /// See [`ConnectError`].
     pub fn new(broker: &str, peer: &str, secret: Option<PeerSecret>) -> Result<Self, ConnectError> {
         let to = |url: &str| Transport::new(&[url], TransportConfig::default());
-        Ok(Self { clients: to(broker)?, peers: to(peer)?, secret })
+        Ok(Self {
+            clients: to(broker)?,
+            peers: to(peer)?,
+            secret,
+        })
     }
 
     /// Says that the broker is about to be stopped, and returns whether that should be done now. Tries once.
@@ -42,9 +46,15 @@ impl Leaving {
         // The other listener has a thread of its own, and may answer when this one hangs.
         self.clients.send(once(Request::get("/livez"))).await?;
         let body = Bytes::from(serde_json::to_vec(&request).expect("plain data"));
-        let signature = self.secret.as_ref().map(|secret| secret.sign("POST", PATH, &body));
-        let signature = HeaderValue::try_from(signature.as_deref().unwrap_or(UNSIGNED)).expect("plain text");
+        let signature = self
+            .secret
+            .as_ref()
+            .map(|secret| secret.sign("POST", PATH, &body));
+        let signature =
+            HeaderValue::try_from(signature.as_deref().unwrap_or(UNSIGNED)).expect("plain text");
         let question = Request::new(Method::POST, PATH).header(PEER_AUTH_HEADER, signature);
-        self.peers.json(once(question.body("application/json", body))).await
+        self.peers
+            .json(once(question.body("application/json", body)))
+            .await
     }
 }

@@ -85,8 +85,13 @@ impl Client {
     ///
     /// # Errors
     /// See [`ConnectError`].
-    pub fn with_config<S: AsRef<str>>(brokers: &[S], config: TransportConfig) -> Result<Self, ConnectError> {
-        Ok(Self { transport: Transport::new(brokers, config)? })
+    pub fn with_config<S: AsRef<str>>(
+        brokers: &[S],
+        config: TransportConfig,
+    ) -> Result<Self, ConnectError> {
+        Ok(Self {
+            transport: Transport::new(brokers, config)?,
+        })
     }
 
     /// Returns a client that shares connections but asks only the broker at this address.
@@ -94,7 +99,9 @@ impl Client {
     /// # Errors
     /// When it is no broker's address.
     pub fn only(&self, broker: &str) -> Result<Self, InvalidBroker> {
-        Ok(Self { transport: self.transport.only(broker)? })
+        Ok(Self {
+            transport: self.transport.only(broker)?,
+        })
     }
 
     /// Returns what sends the requests.

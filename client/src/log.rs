@@ -5,8 +5,8 @@ use pubsub_core::ids::Offset;
 use pubsub_core::limits::POLL_RECORDS_MAX;
 use pubsub_core::record::{Batch, HEADER_BYTES};
 use pubsub_core::wire::client::{
-    BATCH_MEDIA_TYPE, EXPECTED_OFFSET_HEADER, HIGH_WATERMARK_HEADER, LARGE_BATCH_MEDIA_TYPE, LOG_END_HEADER,
-    PublishedBatch,
+    BATCH_MEDIA_TYPE, EXPECTED_OFFSET_HEADER, HIGH_WATERMARK_HEADER, LARGE_BATCH_MEDIA_TYPE,
+    LOG_END_HEADER, PublishedBatch,
 };
 use pubsub_core::wire::error::ErrorCode;
 use reqwest::Method;
@@ -39,7 +39,11 @@ pub struct PartitionLog {
 
 impl PartitionLog {
     pub(crate) fn new(transport: Transport, topic: &str, partition: u32) -> Self {
-        Self { transport, topic: topic.to_owned(), partition }
+        Self {
+            transport,
+            topic: topic.to_owned(),
+            partition,
+        }
     }
 
     /// Returns batches from an offset on, `None`: from the first that is kept; about 4 MiB, or one large record. Where one broker's copy is
@@ -53,14 +57,22 @@ impl PartitionLog {
     pub async fn read(&self, from: Option<Offset>) -> Result<BatchPage, CallError> {
         let request = Request::get(format!("/topics/{}/records", segment(&self.topic)))
             .query("partition", self.partition)
-            .query("from", from.map_or("earliest".to_owned(), |offset| offset.to_string()))
+            .query(
+                "from",
+                from.map_or("earliest".to_owned(), |offset| offset.to_string()),
+            )
             .query("max_records", POLL_RECORDS_MAX)
             .query("wait_ms", if from.is_some() { WAIT_MS } else { 0 })
             .header("accept", HeaderValue::from_static(LARGE_BATCH_MEDIA_TYPE));
         let mut answer = self.transport.send(request.clone()).await;
-        if answer.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::CorruptRecord)) {
+        if answer
+            .as_ref()
+            .is_err_and(|error| error.code() == Some(ErrorCode::CorruptRecord))
+        {
             for broker in self.transport.brokers() {
-                let Ok(only) = self.transport.only(&broker) else { continue };
+                let Ok(only) = self.transport.only(&broker) else {
+                    continue;
+                };
                 if let Ok(whole) = only.send(request.clone().deadline(Duration::ZERO)).await {
                     answer = Ok(whole);
                     break;
@@ -68,22 +80,34 @@ impl PartitionLog {
             }
         }
         let answer = answer?;
-        let malformed = |reason: String| CallError::Malformed { broker: answer.broker.clone(), reason };
+        let malformed = |reason: String| CallError::Malformed {
+            broker: answer.broker.clone(),
+            reason,
+        };
         let number = |name: &str| {
-            let value = answer.header(name).and_then(|text| text.parse::<Offset>().ok());
+            let value = answer
+                .header(name)
+                .and_then(|text| text.parse::<Offset>().ok());
             value.ok_or_else(|| malformed(format!("it has no valid {name} header")))
         };
         let (high_watermark, log_end) = (number(HIGH_WATERMARK_HEADER)?, number(LOG_END_HEADER)?);
         let (mut batches, mut bytes) = (Vec::new(), answer.body.clone());
         while bytes.len() >= HEADER_BYTES {
-            let batch = Batch::decode(bytes.clone()).map_err(|error| malformed(error.to_string()))?;
+            let batch =
+                Batch::decode(bytes.clone()).map_err(|error| malformed(error.to_string()))?;
             bytes = bytes.split_off(batch.bytes().len());
             batches.push(batch);
         }
         if !bytes.is_empty() {
-            return Err(malformed("the broker's response ends in the middle of a record batch".to_owned()));
+            return Err(malformed(
+                "the broker's response ends in the middle of a record batch".to_owned(),
+            ));
         }
-        Ok(BatchPage { batches, high_watermark, log_end })
+        Ok(BatchPage {
+            batches,
+            high_watermark,
+            log_end,
+        })
     }
 
     /// Publishes a batch to where the log ends, which must be at `expected`. With an idempotent producer in the batch it is stored
@@ -94,13 +118,20 @@ impl PartitionLog {
     ///
     /// # Cancel safety
     /// Dropping the future does not take back a batch that was sent.
-    pub async fn append(&self, batch: &Batch, expected: Offset) -> Result<PublishedBatch, CallError> {
-        let request = Request::new(Method::POST, format!("/topics/{}/publish", segment(&self.topic)))
-            .query("partition", self.partition)
-            .query("timeout_ms", ACK.as_millis())
-            .header(EXPECTED_OFFSET_HEADER, HeaderValue::from(expected))
-            .body(BATCH_MEDIA_TYPE, batch.bytes().clone())
-            .patience(ACK + Duration::from_secs(5));
+    pub async fn append(
+        &self,
+        batch: &Batch,
+        expected: Offset,
+    ) -> Result<PublishedBatch, CallError> {
+        let request = Request::new(
+            Method::POST,
+            format!("/topics/{}/publish", segment(&self.topic)),
+        )
+        .query("partition", self.partition)
+        .query("timeout_ms", ACK.as_millis())
+        .header(EXPECTED_OFFSET_HEADER, HeaderValue::from(expected))
+        .body(BATCH_MEDIA_TYPE, batch.bytes().clone())
+        .patience(ACK + Duration::from_secs(5));
         self.transport.json(request).await
     }
 }

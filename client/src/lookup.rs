@@ -17,17 +17,30 @@ impl Client {
     ///
     /// # Cancel safety
     /// May be dropped at any time.
-    pub async fn get(&self, topic: &str, key: impl AsRef<[u8]>) -> Result<Option<ReadRecord>, CallError> {
+    pub async fn get(
+        &self,
+        topic: &str,
+        key: impl AsRef<[u8]>,
+    ) -> Result<Option<ReadRecord>, CallError> {
         // A much longer key does not fit into a URL, so no broker could report this.
         check_key(key.as_ref()).map_err(|detail| CallError::Refused {
             broker: String::new(),
             problem: Box::new(Problem::new(ErrorCode::ValidationFailed, detail)),
         })?;
-        let path = format!("/topics/{}/keys/{}", segment(topic), BASE64_URL_SAFE_NO_PAD.encode(key));
-        match self.transport.json(Request::get(path).query("key_encoding", "base64")).await {
+        let path = format!(
+            "/topics/{}/keys/{}",
+            segment(topic),
+            BASE64_URL_SAFE_NO_PAD.encode(key)
+        );
+        match self
+            .transport
+            .json(Request::get(path).query("key_encoding", "base64"))
+            .await
+        {
             Ok(record) => Ok(Some(record)),
             Err(error)
-                if error.problem().and_then(Problem::extended_code) == Some(ExtendedCode::KeyNotFound) =>
+                if error.problem().and_then(Problem::extended_code)
+                    == Some(ExtendedCode::KeyNotFound) =>
             {
                 Ok(None)
             }

@@ -47,7 +47,10 @@ impl PeerSecret {
     /// # Errors
     /// [`SecretTooShort`] when fewer than [`SECRET_BYTES_MIN`] bytes are left.
     pub fn new(text: &str) -> Result<Self, SecretTooShort> {
-        Ok(Self { keyed: keyed(text)?, other: None })
+        Ok(Self {
+            keyed: keyed(text)?,
+            other: None,
+        })
     }
 
     /// Accepts what another secret signed, too: so the processes of a cluster can change theirs one after the other.
@@ -55,7 +58,10 @@ impl PeerSecret {
     /// # Errors
     /// As [`PeerSecret::new`].
     pub fn accepting(self, other: &str) -> Result<Self, SecretTooShort> {
-        Ok(Self { other: Some(Box::new(keyed(other)?)), ..self })
+        Ok(Self {
+            other: Some(Box::new(keyed(other)?)),
+            ..self
+        })
     }
 
     /// Returns a secret for one purpose, which only those can make who have this one.
@@ -63,13 +69,19 @@ impl PeerSecret {
         let derive = |key: &Hmac<Sha256>| {
             keyed(&signature(key, purpose, challenge, b"")).expect("64 digits are enough")
         };
-        Self { keyed: derive(&self.keyed), other: self.other.as_deref().map(|key| Box::new(derive(key))) }
+        Self {
+            keyed: derive(&self.keyed),
+            other: self.other.as_deref().map(|key| Box::new(derive(key))),
+        }
     }
 
     /// Returns 32 secret bytes for one purpose, and after them those of the other secret that is accepted.
     pub(crate) fn seeds(&self, purpose: &str) -> Vec<[u8; 32]> {
         let seed = |key: &Hmac<Sha256>| fed(key, purpose, "", b"").finalize().into_bytes().into();
-        std::iter::once(&self.keyed).chain(self.other.as_deref()).map(seed).collect()
+        std::iter::once(&self.keyed)
+            .chain(self.other.as_deref())
+            .map(seed)
+            .collect()
     }
 
     /// Returns the value of [`PEER_AUTH_HEADER`] for a request. `path` is path and query as they are sent.
@@ -79,8 +91,11 @@ impl PeerSecret {
 
     /// Returns whether `header` is the signature of the request; how long it takes tells nothing about the right one.
     pub fn verify(&self, method: &str, path: &str, body: &[u8], header: &str) -> bool {
-        let Some(tag) = unhex(header.trim()) else { return false };
-        let signed_by = |key: &Hmac<Sha256>| fed(key, method, path, body).verify_slice(&tag).is_ok();
+        let Some(tag) = unhex(header.trim()) else {
+            return false;
+        };
+        let signed_by =
+            |key: &Hmac<Sha256>| fed(key, method, path, body).verify_slice(&tag).is_ok();
         signed_by(&self.keyed) || self.other.as_deref().is_some_and(signed_by)
     }
 }
@@ -88,7 +103,9 @@ impl PeerSecret {
 fn keyed(text: &str) -> Result<Hmac<Sha256>, SecretTooShort> {
     let text = text.trim();
     if text.len() < SECRET_BYTES_MIN {
-        return Err(SecretTooShort { given_bytes: text.len() });
+        return Err(SecretTooShort {
+            given_bytes: text.len(),
+        });
     }
     Ok(Hmac::new_from_slice(text.as_bytes()).expect("HMAC takes keys of any length"))
 }
@@ -145,14 +162,24 @@ mod tests {
     #[test]
     fn bytes_moved_from_one_part_to_the_next_change_the_signature() {
         let secret = PeerSecret::new(TEXT).unwrap();
-        assert_ne!(secret.sign("POST", "/ab", b"c"), secret.sign("POST", "/a", b"bc"));
-        assert_ne!(secret.sign("POST", "/a", b""), secret.sign("POS", "T/a", b""));
+        assert_ne!(
+            secret.sign("POST", "/ab", b"c"),
+            secret.sign("POST", "/a", b"bc")
+        );
+        assert_ne!(
+            secret.sign("POST", "/a", b""),
+            secret.sign("POS", "T/a", b"")
+        );
     }
 
     #[test]
     fn another_secret_does_not_verify() {
         let header = PeerSecret::new(TEXT).unwrap().sign("GET", "/", b"");
-        assert!(!PeerSecret::new("another secret, also long").unwrap().verify("GET", "/", b"", &header));
+        assert!(
+            !PeerSecret::new("another secret, also long")
+                .unwrap()
+                .verify("GET", "/", b"", &header)
+        );
     }
 
     #[test]
@@ -164,7 +191,12 @@ mod tests {
         for signer in [&old, &new] {
             assert!(changing.verify("GET", "/", b"", &signer.sign("GET", "/", b"")));
             let derived = changing.derived("LINK", "7");
-            assert!(derived.verify("GET", "/", b"", &signer.derived("LINK", "7").sign("GET", "/", b"")));
+            assert!(derived.verify(
+                "GET",
+                "/",
+                b"",
+                &signer.derived("LINK", "7").sign("GET", "/", b"")
+            ));
         }
         assert!(old.accepting("short").is_err());
     }
@@ -174,7 +206,13 @@ mod tests {
         let secret = PeerSecret::new(TEXT).unwrap();
         let good = secret.sign("GET", "/", b"");
         let longer = format!("{good}00");
-        for bad in ["", "zz", &good[..62], longer.as_str(), "ä".repeat(32).as_str()] {
+        for bad in [
+            "",
+            "zz",
+            &good[..62],
+            longer.as_str(),
+            "ä".repeat(32).as_str(),
+        ] {
             assert!(!secret.verify("GET", "/", b"", bad), "{bad:?} was taken");
         }
     }
@@ -191,7 +229,10 @@ mod tests {
 
     #[test]
     fn short_secrets_are_refused_and_long_ones_are_not_printed() {
-        assert_eq!(PeerSecret::new(" 123456789012345 ").unwrap_err(), SecretTooShort { given_bytes: 15 });
+        assert_eq!(
+            PeerSecret::new(" 123456789012345 ").unwrap_err(),
+            SecretTooShort { given_bytes: 15 }
+        );
         let shown = format!("{:?}", PeerSecret::new(TEXT).unwrap());
         assert_eq!(shown, "PeerSecret(redacted)");
     }

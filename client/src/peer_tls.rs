@@ -4,13 +4,15 @@
 use crate::peer_auth::PeerSecret;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, ring, verify_tls13_signature_with_raw_key};
-use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
+use rustls::pki_types::{
+    CertificateDer, PrivatePkcs8KeyDer, ServerName, SubjectPublicKeyInfoDer, UnixTime,
+};
 use rustls::server::AlwaysResolvesServerRawPublicKeys;
 use rustls::sign::CertifiedKey;
 use rustls::version::TLS13;
 use rustls::{
-    AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, Error, PeerIncompatible,
-    ServerConfig, SignatureScheme,
+    AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, Error,
+    PeerIncompatible, ServerConfig, SignatureScheme,
 };
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -21,8 +23,9 @@ pub const TLS_FIRST_BYTE: u8 = 0x16;
 /// For how long a process that knows no encryption is not offered any.
 const CLEAR_FOR: Duration = Duration::from_secs(5);
 /// What stands before the 32 bytes of an Ed25519 key in PKCS #8.
-const PKCS8_HEAD: [u8; 16] =
-    [0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
+const PKCS8_HEAD: [u8; 16] = [
+    0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
+];
 
 /// How a process of a cluster encrypts what it says to the others. Clones share what they learn.
 #[derive(Clone, Debug)]
@@ -45,13 +48,24 @@ impl PeerTls {
         let provider = Arc::new(ring::default_provider());
         let algorithms = provider.signature_verification_algorithms;
         let server = ServerConfig::builder_with_provider(provider.clone());
-        let server = server.with_protocol_versions(&[&TLS13]).expect("the provider knows TLS 1.3");
+        let server = server
+            .with_protocol_versions(&[&TLS13])
+            .expect("the provider knows TLS 1.3");
         let own = AlwaysResolvesServerRawPublicKeys::new(keys[0].clone());
         let client = ClientConfig::builder_with_provider(provider);
-        let client = client.with_protocol_versions(&[&TLS13]).expect("the provider knows TLS 1.3");
-        let known = Known { keys: keys.iter().map(|key| key.cert[0].clone()).collect(), algorithms };
+        let client = client
+            .with_protocol_versions(&[&TLS13])
+            .expect("the provider knows TLS 1.3");
+        let known = Known {
+            keys: keys.iter().map(|key| key.cert[0].clone()).collect(),
+            algorithms,
+        };
         Self(Arc::new(Inner {
-            server: Arc::new(server.with_no_client_auth().with_cert_resolver(Arc::new(own))),
+            server: Arc::new(
+                server
+                    .with_no_client_auth()
+                    .with_cert_resolver(Arc::new(own)),
+            ),
             client: client
                 .dangerous()
                 .with_custom_certificate_verifier(Arc::new(known))
@@ -74,7 +88,9 @@ impl PeerTls {
     /// Returns the address at which the process at `base` is asked encrypted; `None` if it has just answered in clear text.
     pub fn encrypted(&self, base: &str) -> Option<String> {
         let clear = self.0.clear.lock().expect("no holder of this lock panics");
-        let recently = clear.get(base).is_some_and(|since| since.elapsed() < CLEAR_FOR);
+        let recently = clear
+            .get(base)
+            .is_some_and(|since| since.elapsed() < CLEAR_FOR);
         (!recently).then(|| base.replacen("http://", "https://", 1))
     }
 
@@ -86,7 +102,9 @@ impl PeerTls {
                 tls_error(error),
                 Some(
                     Error::InvalidMessage(_)
-                        | Error::PeerIncompatible(PeerIncompatible::IncorrectCertificateTypeExtension)
+                        | Error::PeerIncompatible(
+                            PeerIncompatible::IncorrectCertificateTypeExtension
+                        )
                         | Error::AlertReceived(AlertDescription::HandshakeFailure)
                 )
             );
@@ -100,13 +118,20 @@ impl PeerTls {
 
     /// Offers encryption again to whoever is at `base` next.
     pub fn forget(&self, base: &str) {
-        self.0.clear.lock().expect("no holder of this lock panics").remove(base);
+        self.0
+            .clear
+            .lock()
+            .expect("no holder of this lock panics")
+            .remove(base);
     }
 }
 
 /// Returns whether a connection failed because the other process has another secret.
 pub fn is_other_secret(error: &(dyn std::error::Error + 'static)) -> bool {
-    matches!(tls_error(error), Some(Error::InvalidCertificate(CertificateError::UnknownIssuer)))
+    matches!(
+        tls_error(error),
+        Some(Error::InvalidCertificate(CertificateError::UnknownIssuer))
+    )
 }
 
 fn tls_error<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Error> {
@@ -116,7 +141,10 @@ fn tls_error<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Err
             return Some(found);
         }
         // An IO error names as its source what the one inside has for a source, not that one itself.
-        cause = match error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref) {
+        cause = match error
+            .downcast_ref::<std::io::Error>()
+            .and_then(std::io::Error::get_ref)
+        {
             Some(inner) => Some(inner),
             None => error.source(),
         };
@@ -126,9 +154,13 @@ fn tls_error<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Err
 
 fn certified(seed: &[u8; 32]) -> Arc<CertifiedKey> {
     let der = [&PKCS8_HEAD[..], seed].concat();
-    let key = ring::sign::any_eddsa_type(&PrivatePkcs8KeyDer::from(der)).expect("any 32 bytes are a key");
+    let key =
+        ring::sign::any_eddsa_type(&PrivatePkcs8KeyDer::from(der)).expect("any 32 bytes are a key");
     let public = key.public_key().expect("it follows from the private one");
-    Arc::new(CertifiedKey::new(vec![CertificateDer::from(public.to_vec())], key))
+    Arc::new(CertifiedKey::new(
+        vec![CertificateDer::from(public.to_vec())],
+        key,
+    ))
 }
 
 /// Accepts the keys of the cluster and nothing else.
@@ -148,7 +180,9 @@ impl ServerCertVerifier for Known {
         _: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let known = self.keys.iter().any(|key| key == shown);
-        known.then(ServerCertVerified::assertion).ok_or(CertificateError::UnknownIssuer.into())
+        known
+            .then(ServerCertVerified::assertion)
+            .ok_or(CertificateError::UnknownIssuer.into())
     }
 
     fn verify_tls12_signature(
@@ -190,7 +224,12 @@ mod tests {
 
     fn tls(secret: &str, other: Option<&str>) -> PeerTls {
         let secret = PeerSecret::new(secret).unwrap();
-        PeerTls::new(&other.map_or(Ok(secret.clone()), |other| secret.accepting(other)).unwrap(), false)
+        PeerTls::new(
+            &other
+                .map_or(Ok(secret.clone()), |other| secret.accepting(other))
+                .unwrap(),
+            false,
+        )
     }
 
     fn greet(client: &PeerTls, server: &PeerTls) -> Result<(), Error> {
@@ -230,7 +269,9 @@ mod tests {
         assert!(!tls.unknown_to(base, &std::io::Error::other("reset")));
         let name = ServerName::try_from("anything").unwrap();
         let mut client = ClientConnection::new(Arc::new(tls.client()), name).unwrap();
-        client.read_tls(&mut &b"HTTP/1.1 400 Bad Request\r\n\r\n"[..]).unwrap();
+        client
+            .read_tls(&mut &b"HTTP/1.1 400 Bad Request\r\n\r\n"[..])
+            .unwrap();
         let error = std::io::Error::other(client.process_new_packets().unwrap_err());
         assert!(tls.unknown_to(base, &error));
         assert_eq!(tls.encrypted(base), None);

@@ -21,7 +21,8 @@ use pubsub_core::limits::{LARGE_RECORD_BYTES_MAX, RECORD_BYTES_MAX};
 use pubsub_core::partition::Acks;
 use pubsub_core::wire::admin::Partitioner;
 use pubsub_core::wire::client::{
-    Delayed, PRODUCER_EPOCH_HEADER, PRODUCER_ID_HEADER, PRODUCER_SEQ_HEADER, Placed, Published, PublishedMany,
+    Delayed, PRODUCER_EPOCH_HEADER, PRODUCER_ID_HEADER, PRODUCER_SEQ_HEADER, Placed, Published,
+    PublishedMany,
 };
 use pubsub_core::wire::error::ErrorCode;
 use reqwest::Method;
@@ -134,7 +135,9 @@ pub enum PublishError {
 impl PublishError {
     fn mark(&self, span: &Span) {
         let error_type = match self {
-            Self::No(error) => error.problem().map_or("Unavailable", |problem| problem.code_name()),
+            Self::No(error) => error
+                .problem()
+                .map_or("Unavailable", |problem| problem.code_name()),
             Self::Unknown(_) => "OutcomeUnknown",
             Self::TooLarge { .. } => ErrorCode::RecordTooLarge.as_str(),
             Self::Closed => "Closed",
@@ -195,7 +198,9 @@ impl Producer {
     /// Dropping the future leaves the outcome unknown.
     pub async fn publish(&self, record: &NewRecord) -> Result<Delivery, PublishError> {
         let (span, records) = Span::send(&self.topic, std::slice::from_ref(record));
-        self.publish_untraced(&records[0]).await.inspect_err(|error| error.mark(&span))
+        self.publish_untraced(&records[0])
+            .await
+            .inspect_err(|error| error.mark(&span))
     }
 
     async fn publish_untraced(&self, record: &NewRecord) -> Result<Delivery, PublishError> {
@@ -208,23 +213,45 @@ impl Producer {
             }
             (partition, _) => partition,
         };
-        let answer = self.send(partition, 1, begun, |request| request.json(&record.body())).await?;
+        let answer = self
+            .send(partition, 1, begun, |request| request.json(&record.body()))
+            .await?;
         if self.config.delay.is_some() {
             return self.delayed(&answer);
         }
         let published: Published = answer.json()?;
-        Ok(self.delivery(&answer, Placed { partition: published.partition, offset: published.offset }))
+        Ok(self.delivery(
+            &answer,
+            Placed {
+                partition: published.partition,
+                offset: published.offset,
+            },
+        ))
     }
 
     fn delivery(&self, answer: &Answer, placed: Placed) -> Delivery {
         let perhaps_twice = self.lanes.is_none() && answer.unknown_tries > 0;
-        Delivery { placed, due_ms: None, retries: answer.retries, perhaps_twice }
+        Delivery {
+            placed,
+            due_ms: None,
+            retries: answer.retries,
+            perhaps_twice,
+        }
     }
 
     fn delayed(&self, answer: &Answer) -> Result<Delivery, PublishError> {
         let delayed: Delayed = answer.json()?;
-        let delivery = self.delivery(answer, Placed { partition: 0, offset: 0 });
-        Ok(Delivery { due_ms: Some(delayed.due_ms), ..delivery })
+        let delivery = self.delivery(
+            answer,
+            Placed {
+                partition: 0,
+                offset: 0,
+            },
+        );
+        Ok(Delivery {
+            due_ms: Some(delayed.due_ms),
+            ..delivery
+        })
     }
 
     /// Publishes records in one request, all or none of those of one partition; the answer has their order. Several records for
@@ -238,29 +265,40 @@ impl Producer {
     /// Dropping the future leaves the outcome unknown.
     pub async fn publish_many(&self, records: &[NewRecord]) -> Result<Vec<Delivery>, PublishError> {
         let (span, records) = Span::send(&self.topic, records);
-        self.publish_many_untraced(&records).await.inspect_err(|error| error.mark(&span))
+        self.publish_many_untraced(&records)
+            .await
+            .inspect_err(|error| error.mark(&span))
     }
 
-    async fn publish_many_untraced(&self, records: &[NewRecord]) -> Result<Vec<Delivery>, PublishError> {
+    async fn publish_many_untraced(
+        &self,
+        records: &[NewRecord],
+    ) -> Result<Vec<Delivery>, PublishError> {
         let begun = Instant::now();
         for record in records {
             self.check(record, begun).await?;
         }
         let (None, Some(lanes)) = (self.config.partition, &self.lanes) else {
-            return self.send_many(self.config.partition, begun, records.iter()).await;
+            return self
+                .send_many(self.config.partition, begun, records.iter())
+                .await;
         };
         let partitions = self.partitions(lanes, begun).await?;
         let mut shares: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
         let keyless = lanes.choose(None, partitions);
         for (index, record) in records.iter().enumerate() {
-            let partition = record.key_bytes().map_or(keyless, |key| lanes.choose(Some(key), partitions));
+            let partition = record
+                .key_bytes()
+                .map_or(keyless, |key| lanes.choose(Some(key), partitions));
             shares.entry(partition).or_default().push(index);
         }
         let mut deliveries = vec![None; records.len()];
         for (done, (partition, indices)) in shares.into_iter().enumerate() {
             let share = indices.iter().map(|index| &records[*index]);
-            let delivered =
-                self.send_many(Some(partition), begun, share).await.map_err(|error| match error {
+            let delivered = self
+                .send_many(Some(partition), begun, share)
+                .await
+                .map_err(|error| match error {
                     // Of the records as a whole, "not published" is not true.
                     PublishError::No(error) if done > 0 => PublishError::Unknown(error),
                     other => other,
@@ -274,19 +312,30 @@ impl Producer {
 
     /// Refuses a record that is too large, without sending it. For one above the default limit, it asks for the topic's limit.
     async fn check(&self, record: &NewRecord, begun: Instant) -> Result<(), PublishError> {
-        let Err(RecordError::TooLarge { bytes }) = record.check() else { return Ok(()) };
+        let Err(RecordError::TooLarge { bytes }) = record.check() else {
+            return Ok(());
+        };
         if bytes > LARGE_RECORD_BYTES_MAX {
             return Err(PublishError::TooLarge { bytes });
         }
         // Otherwise the broker decides, or the publish fails for the same reason.
-        let Ok(topic) = self.describe(begun).await else { return Ok(()) };
+        let Ok(topic) = self.describe(begun).await else {
+            return Ok(());
+        };
         let most = topic.config.max_record_bytes.unwrap_or(RECORD_BYTES_MAX);
-        if bytes > most { Err(PublishError::TooLarge { bytes }) } else { Ok(()) }
+        if bytes > most {
+            Err(PublishError::TooLarge { bytes })
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns for how long tries may still begin of a publish that has `begun`.
     fn left(&self, begun: Instant) -> Duration {
-        let deadline = self.config.deadline.unwrap_or(self.transport.config().retry.deadline);
+        let deadline = self
+            .config
+            .deadline
+            .unwrap_or(self.transport.config().retry.deadline);
         deadline.saturating_sub(begun.elapsed())
     }
 
@@ -309,7 +358,10 @@ impl Producer {
 
     async fn describe(&self, begun: Instant) -> Result<Description, PublishError> {
         let request = Request::get(format!("/admin/topics/{}", segment(&self.topic)));
-        self.transport.json(request.deadline(self.left(begun))).await.map_err(PublishError::No)
+        self.transport
+            .json(request.deadline(self.left(begun)))
+            .await
+            .map_err(PublishError::No)
     }
 
     async fn send_many(
@@ -318,13 +370,17 @@ impl Producer {
         begun: Instant,
         records: impl Iterator<Item = &NewRecord>,
     ) -> Result<Vec<Delivery>, PublishError> {
-        let body = Bodies { records: records.map(NewRecord::body).collect() };
+        let body = Bodies {
+            records: records.map(NewRecord::body).collect(),
+        };
         let count = body.records.len();
         if count == 0 {
             return Ok(Vec::new());
         }
         let records = u32::try_from(count).unwrap_or(u32::MAX);
-        let answer = self.send(partition, records, begun, |request| request.json(&body)).await?;
+        let answer = self
+            .send(partition, records, begun, |request| request.json(&body))
+            .await?;
         self.deliveries(&answer, count)
     }
 
@@ -344,7 +400,11 @@ impl Producer {
                 reason,
             }));
         }
-        Ok(published.results.into_iter().map(|placed| self.delivery(answer, placed)).collect())
+        Ok(published
+            .results
+            .into_iter()
+            .map(|placed| self.delivery(answer, placed))
+            .collect())
     }
 
     /// Sends records, those of an idempotent producer under the next sequence of their partition.
@@ -360,12 +420,22 @@ impl Producer {
             return Ok(answer);
         }
         let (Some(lanes), Some(partition)) = (&self.lanes, partition) else {
-            return Ok(self.transport.send(request.deadline(self.left(begun))).await?);
+            return Ok(self
+                .transport
+                .send(request.deadline(self.left(begun)))
+                .await?);
         };
-        let Ok(mut lane) = tokio::time::timeout(self.left(begun), lanes.lane(partition)).await else {
-            let last = format!("timed out waiting for earlier publishes to partition {partition} to finish");
+        let Ok(mut lane) = tokio::time::timeout(self.left(begun), lanes.lane(partition)).await
+        else {
+            let last = format!(
+                "timed out waiting for earlier publishes to partition {partition} to finish"
+            );
             let waited = begun.elapsed();
-            return Err(PublishError::No(CallError::Unavailable { tries: 0, waited, last }));
+            return Err(PublishError::No(CallError::Unavailable {
+                tries: 0,
+                waited,
+                last,
+            }));
         };
         let sequence = lane.begin(count);
         let request = request
@@ -387,7 +457,9 @@ impl Producer {
                 if matches!(
                     code,
                     Some(
-                        ErrorCode::PartitionNotFound | ErrorCode::TopicNotFound | ErrorCode::ValidationFailed
+                        ErrorCode::PartitionNotFound
+                            | ErrorCode::TopicNotFound
+                            | ErrorCode::ValidationFailed
                     )
                 ) {
                     lanes.learn(None);
@@ -395,7 +467,10 @@ impl Producer {
                 let error = PublishError::from(error);
                 // A gap that no broker was talked out of would be there for the next records too: they begin anew.
                 // So they do after a sequence that the log holds, under which they could be taken for duplicates.
-                let is_usable = !matches!(code, Some(ErrorCode::OutOfOrder | ErrorCode::DuplicateSequence));
+                let is_usable = !matches!(
+                    code,
+                    Some(ErrorCode::OutOfOrder | ErrorCode::DuplicateSequence)
+                );
                 if matches!(error, PublishError::No(_)) && is_usable {
                     lane.refused();
                 }
@@ -406,19 +481,29 @@ impl Producer {
 
     fn request(&self, partition: Option<u32>) -> Request {
         let again = self.config.retry_unknown || self.lanes.is_some();
-        let effect = if again { Effect::Repeatable } else { Effect::Once };
-        let partitioner =
-            self.lanes.as_ref().map(|lanes| lanes.partitioner()).filter(|known| !known.is_default());
+        let effect = if again {
+            Effect::Repeatable
+        } else {
+            Effect::Once
+        };
+        let partitioner = self
+            .lanes
+            .as_ref()
+            .map(|lanes| lanes.partitioner())
+            .filter(|known| !known.is_default());
         let delay = self.config.delay.filter(|_| self.deliver_at_ms.is_none());
-        Request::new(Method::POST, format!("/topics/{}/publish", segment(&self.topic)))
-            .query("acks", acks_text(self.config.acks))
-            .query("timeout_ms", self.config.commit_timeout.as_millis())
-            .query_opt("partition", partition)
-            .query_opt("partitioner", partitioner.map(Partitioner::name))
-            .query_opt("delay_ms", delay.map(|delay| delay.as_millis()))
-            .query_opt("deliver_at_ms", self.deliver_at_ms)
-            .effect(effect)
-            .patience(self.config.commit_timeout + ANSWER_SLACK)
+        Request::new(
+            Method::POST,
+            format!("/topics/{}/publish", segment(&self.topic)),
+        )
+        .query("acks", acks_text(self.config.acks))
+        .query("timeout_ms", self.config.commit_timeout.as_millis())
+        .query_opt("partition", partition)
+        .query_opt("partitioner", partitioner.map(Partitioner::name))
+        .query_opt("delay_ms", delay.map(|delay| delay.as_millis()))
+        .query_opt("deliver_at_ms", self.deliver_at_ms)
+        .effect(effect)
+        .patience(self.config.commit_timeout + ANSWER_SLACK)
     }
 }
 

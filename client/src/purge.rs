@@ -11,9 +11,24 @@ impl Admin {
     /// # Errors
     /// `TOPIC_NOT_FOUND`, `PARTITION_NOT_FOUND`, `OFFSET_OUT_OF_RANGE`, and see [`CallError`]. A purge of all records is not
     /// repeated if its outcome is unknown, because the repeat would delete newer records too.
-    pub async fn purge_topic(&self, name: &str, request: &PurgeRequest) -> Result<Purged, CallError> {
+    pub async fn purge_topic(
+        &self,
+        name: &str,
+        request: &PurgeRequest,
+    ) -> Result<Purged, CallError> {
         let is_bounded = request.before_offset.is_some() || request.before_ms.is_some();
-        let call = self.change(Method::POST, format!("/admin/topics/{}/purge", segment(name))).json(request);
-        self.transport.json(call.effect(if is_bounded { Effect::Repeatable } else { Effect::Once })).await
+        let call = self
+            .change(
+                Method::POST,
+                format!("/admin/topics/{}/purge", segment(name)),
+            )
+            .json(request);
+        self.transport
+            .json(call.effect(if is_bounded {
+                Effect::Repeatable
+            } else {
+                Effect::Once
+            }))
+            .await
     }
 }

@@ -23,7 +23,9 @@ impl Admin {
     /// # Errors
     /// `UNAVAILABLE` until all brokers are upgraded, and see [`CallError`].
     pub async fn rebalance(&self) -> Result<RebalancePlan, CallError> {
-        self.transport.json(self.change(Method::POST, PATH.to_owned())).await
+        self.transport
+            .json(self.change(Method::POST, PATH.to_owned()))
+            .await
     }
 
     /// Stops the rebalance, if one is running. The moves in flight still finish.
@@ -31,7 +33,9 @@ impl Admin {
     /// # Errors
     /// See [`CallError`].
     pub async fn cancel_rebalance(&self) -> Result<RebalancePlan, CallError> {
-        self.transport.json(self.change(Method::DELETE, PATH.to_owned())).await
+        self.transport
+            .json(self.change(Method::DELETE, PATH.to_owned()))
+            .await
     }
 
     /// Lets rebalances move the partitions of a topic that were placed manually.
@@ -40,7 +44,10 @@ impl Admin {
     /// `TOPIC_NOT_FOUND`, and see [`CallError`].
     pub async fn unpin(&self, topic: &str) -> Result<TopicDescription, CallError> {
         self.transport
-            .json(self.change(Method::DELETE, format!("/admin/topics/{}/pins", segment(topic))))
+            .json(self.change(
+                Method::DELETE,
+                format!("/admin/topics/{}/pins", segment(topic)),
+            ))
             .await
     }
 
@@ -49,6 +56,8 @@ impl Admin {
     /// # Errors
     /// `CONFLICT` if it is a voter, is not drained, or still runs; and see [`CallError`].
     pub async fn forget_broker(&self, broker: BrokerId) -> Result<BrokerForgotten, CallError> {
-        self.transport.json(self.change(Method::DELETE, format!("/admin/brokers/{broker}"))).await
+        self.transport
+            .json(self.change(Method::DELETE, format!("/admin/brokers/{broker}")))
+            .await
     }
 }

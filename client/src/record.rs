@@ -69,13 +69,16 @@ impl NewRecord {
     /// # Errors
     /// [`RecordError::NotJson`].
     pub fn json_text(text: &str) -> Result<Self, RecordError> {
-        let value: Box<RawValue> = serde_json::from_str(text.trim()).map_err(RecordError::NotJson)?;
+        let value: Box<RawValue> =
+            serde_json::from_str(text.trim()).map_err(RecordError::NotJson)?;
         if !value.get().contains(['\n', '\r']) {
             return Ok(Self::of(value));
         }
         // No string of JSON holds a line end, so what surrounds one is white space between tokens.
         let line: String = value.get().split(['\n', '\r']).map(str::trim).collect();
-        Ok(Self::of(RawValue::from_string(line).map_err(RecordError::NotJson)?))
+        Ok(Self::of(
+            RawValue::from_string(line).map_err(RecordError::NotJson)?,
+        ))
     }
 
     /// Creates a record of JSON text that keeps its line breaks.
@@ -83,16 +86,27 @@ impl NewRecord {
     /// # Errors
     /// [`RecordError::NotJson`].
     pub fn json_verbatim(text: &str) -> Result<Self, RecordError> {
-        serde_json::from_str(text).map(Self::of).map_err(RecordError::NotJson)
+        serde_json::from_str(text)
+            .map(Self::of)
+            .map_err(RecordError::NotJson)
     }
 
     /// Makes a record whose value is bytes that need not be text.
     pub fn binary(value: &[u8]) -> Self {
-        Self { value_encoding: Some(Encoding::Base64), ..Self::text(&BASE64_STANDARD.encode(value)) }
+        Self {
+            value_encoding: Some(Encoding::Base64),
+            ..Self::text(&BASE64_STANDARD.encode(value))
+        }
     }
 
     fn of(value: Box<RawValue>) -> Self {
-        Self { key: None, value, value_encoding: None, headers: None, kafka: None }
+        Self {
+            key: None,
+            value,
+            value_encoding: None,
+            headers: None,
+            kafka: None,
+        }
     }
 
     /// Makes a record whose value is a string.
@@ -127,7 +141,10 @@ impl NewRecord {
     ///
     /// # Errors
     /// [`RecordError::NotJson`] if a value can't be written as JSON.
-    pub fn headers(mut self, headers: &BTreeMap<String, serde_json::Value>) -> Result<Self, RecordError> {
+    pub fn headers(
+        mut self,
+        headers: &BTreeMap<String, serde_json::Value>,
+    ) -> Result<Self, RecordError> {
         let text = serde_json::value::to_raw_value(headers).map_err(RecordError::NotJson)?;
         self.headers = (!headers.is_empty()).then_some(text);
         Ok(self)
@@ -149,7 +166,9 @@ impl NewRecord {
     /// it has a `traceparent`, is the copy of a Kafka record, or would exceed the default size limit only because of them.
     #[must_use]
     pub fn trace_context(mut self, context: &TraceContext) -> Self {
-        let added = context.added_to(self.headers.as_deref()).filter(|_| self.kafka.is_none());
+        let added = context
+            .added_to(self.headers.as_deref())
+            .filter(|_| self.kafka.is_none());
         let Some(added) = added else { return self };
         let did_fit = self.check().is_ok();
         let original = self.headers.replace(added);
@@ -181,7 +200,10 @@ impl NewRecord {
         };
         self.key.as_ref().map_or(0, Vec::len)
             + value
-            + self.headers.as_ref().map_or(0, |headers| headers.get().len())
+            + self
+                .headers
+                .as_ref()
+                .map_or(0, |headers| headers.get().len())
     }
 
     /// Checks the size against the limit of a topic that does not set `max_record_bytes`. Producers check it themselves.
@@ -197,11 +219,18 @@ impl NewRecord {
         {
             bytes -= self.value.get().len() - text.len();
         }
-        if bytes > RECORD_BYTES_MAX { Err(RecordError::TooLarge { bytes }) } else { Ok(()) }
+        if bytes > RECORD_BYTES_MAX {
+            Err(RecordError::TooLarge { bytes })
+        } else {
+            Ok(())
+        }
     }
 
     pub(crate) fn body(&self) -> Body<'_> {
-        Body { record: self.wire(), kafka: self.kafka.as_deref() }
+        Body {
+            record: self.wire(),
+            kafka: self.kafka.as_deref(),
+        }
     }
 
     /// Returns the record as it is sent, apart from its [`KafkaForm`].
@@ -209,9 +238,10 @@ impl NewRecord {
         let (key, key_encoding) = match self.key_bytes().map(|key| (key, str::from_utf8(key))) {
             None => (None, None),
             Some((_, Ok(text))) => (Some(Cow::Borrowed(text)), None),
-            Some((bytes, Err(_))) => {
-                (Some(Cow::Owned(BASE64_STANDARD.encode(bytes))), Some(Encoding::Base64))
-            }
+            Some((bytes, Err(_))) => (
+                Some(Cow::Owned(BASE64_STANDARD.encode(bytes))),
+                Some(Encoding::Base64),
+            ),
         };
         PublishRecord {
             key,
@@ -230,7 +260,9 @@ mod tests {
 
     #[test]
     fn numbers_beyond_doubles_are_sent_as_they_were_written() {
-        let record = NewRecord::json_text(" 9007199254740993 \n").unwrap().key("k");
+        let record = NewRecord::json_text(" 9007199254740993 \n")
+            .unwrap()
+            .key("k");
         let body = serde_json::to_string(&record.wire()).unwrap();
         assert_eq!(body, r#"{"key":"k","value":9007199254740993}"#);
         assert!(NewRecord::json_text("NaN").is_err());
@@ -239,13 +271,17 @@ mod tests {
     #[test]
     fn a_document_of_several_lines_becomes_one() {
         let record =
-            NewRecord::json_text("{\r\n  \"a b\": [1.10,\r    2],\n\t\"c\": \" \\n \"\n}\n").unwrap();
+            NewRecord::json_text("{\r\n  \"a b\": [1.10,\r    2],\n\t\"c\": \" \\n \"\n}\n")
+                .unwrap();
         assert_eq!(record.value.get(), r#"{"a b": [1.10,2],"c": " \n "}"#);
     }
 
     #[test]
     fn keys_and_values_that_are_no_text_are_sent_as_base64() {
-        let record = NewRecord::binary(&[0, 255]).binary_key([254]).headers_text(r#"{"n": 1.0}"#).unwrap();
+        let record = NewRecord::binary(&[0, 255])
+            .binary_key([254])
+            .headers_text(r#"{"n": 1.0}"#)
+            .unwrap();
         let body = serde_json::to_string(&record.wire()).unwrap();
         assert_eq!(
             body,
@@ -262,13 +298,21 @@ mod tests {
             assert_eq!(record.bytes(), length);
             assert!(record.check().is_ok());
         }
-        assert!(NewRecord::binary(&vec![0; RECORD_BYTES_MAX + 1]).check().is_err());
+        assert!(
+            NewRecord::binary(&vec![0; RECORD_BYTES_MAX + 1])
+                .check()
+                .is_err()
+        );
     }
 
     #[test]
     fn a_record_past_the_limit_is_refused_before_it_is_sent() {
         assert!(NewRecord::text("small").check().is_ok());
-        assert!(NewRecord::text(&"\"".repeat(RECORD_BYTES_MAX)).check().is_ok());
+        assert!(
+            NewRecord::text(&"\"".repeat(RECORD_BYTES_MAX))
+                .check()
+                .is_ok()
+        );
         let large = NewRecord::text(&"x".repeat(RECORD_BYTES_MAX + 1));
         assert!(matches!(large.check(), Err(RecordError::TooLarge { .. })));
     }

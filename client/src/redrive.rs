@@ -43,7 +43,8 @@ impl Admin {
     /// `GROUP_NOT_FOUND`, `TOPIC_NOT_FOUND`, `CONFLICT` for a compacted topic, and see [`CallError`]. Some jobs may have been
     /// returned. Calling it again returns only the others, also after the future was dropped.
     pub async fn redrive(&self, group: &str, topic: &str) -> Result<Redriven, CallError> {
-        self.redrive_to_end(group, RedriveRequest::new(topic, None)).await
+        self.redrive_to_end(group, RedriveRequest::new(topic, None))
+            .await
     }
 
     /// As [`Admin::redrive`], for any number of selected dead letters.
@@ -61,16 +62,29 @@ impl Admin {
         selected.dedup();
         let mut total = Redriven::new(group, topic);
         for some in selected.chunks(REDRIVE_STEP_LETTERS) {
-            total.merge(self.redrive_to_end(group, RedriveRequest::new(topic, Some(some.to_vec()))).await?);
+            total.merge(
+                self.redrive_to_end(group, RedriveRequest::new(topic, Some(some.to_vec())))
+                    .await?,
+            );
         }
         Ok(total)
     }
 
-    async fn redrive_to_end(&self, group: &str, mut request: RedriveRequest) -> Result<Redriven, CallError> {
-        let (path, mut total) =
-            (format!("/groups/{}/redrive", segment(group)), Redriven::new(group, &request.topic));
+    async fn redrive_to_end(
+        &self,
+        group: &str,
+        mut request: RedriveRequest,
+    ) -> Result<Redriven, CallError> {
+        let (path, mut total) = (
+            format!("/groups/{}/redrive", segment(group)),
+            Redriven::new(group, &request.topic),
+        );
         loop {
-            total.merge(self.transport.json(Request::new(Method::POST, &path).json(&request)).await?);
+            total.merge(
+                self.transport
+                    .json(Request::new(Method::POST, &path).json(&request))
+                    .await?,
+            );
             request.after = total.next.take();
             if request.after.is_none() {
                 return Ok(total);

@@ -49,7 +49,11 @@ pub struct Backoff {
 impl Backoff {
     /// Starts the clock of an operation.
     pub fn start(policy: RetryPolicy) -> Self {
-        Self { policy, started: Instant::now(), retries: 0 }
+        Self {
+            policy,
+            started: Instant::now(),
+            retries: 0,
+        }
     }
 
     /// Returns how many retries were granted so far.
@@ -115,9 +119,15 @@ mod tests {
 
     #[test]
     fn waits_double_up_to_the_cap() {
-        let ceilings: Vec<u128> = (0..6).map(|retry| POLICY.ceiling(retry).as_millis()).collect();
+        let ceilings: Vec<u128> = (0..6)
+            .map(|retry| POLICY.ceiling(retry).as_millis())
+            .collect();
         assert_eq!(ceilings, [100, 200, 400, 800, 1000, 1000]);
-        assert_eq!(POLICY.ceiling(u32::MAX), POLICY.cap, "a huge count must not overflow");
+        assert_eq!(
+            POLICY.ceiling(u32::MAX),
+            POLICY.cap,
+            "a huge count must not overflow"
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -126,7 +136,10 @@ mod tests {
         for retry in 0..8 {
             let wait = backoff.next_wait(Duration::ZERO).unwrap();
             let ceiling = POLICY.ceiling(retry);
-            assert!(wait >= ceiling / 2 && wait <= ceiling, "retry {retry} waits {wait:?}");
+            assert!(
+                wait >= ceiling / 2 && wait <= ceiling,
+                "retry {retry} waits {wait:?}"
+            );
         }
     }
 
@@ -137,7 +150,10 @@ mod tests {
         assert!(backoff.elapsed() < POLICY.deadline);
         assert!(backoff.retries() >= 10, "only {} tries", backoff.retries());
         backoff.reset();
-        assert!(backoff.wait(Duration::ZERO).await, "progress begins a new round");
+        assert!(
+            backoff.wait(Duration::ZERO).await,
+            "progress begins a new round"
+        );
     }
 
     #[tokio::test(start_paused = true)]

@@ -27,8 +27,14 @@ impl Admin {
     ///
     /// # Errors
     /// `CONFLICT` if the prefix does not fit other tenants or existing topics, and see [`CallError`].
-    pub async fn set_tenant(&self, name: &str, tenant: &Tenant) -> Result<TenantDescription, CallError> {
-        self.transport.json(self.change(Method::PUT, path(name)).json(tenant)).await
+    pub async fn set_tenant(
+        &self,
+        name: &str,
+        tenant: &Tenant,
+    ) -> Result<TenantDescription, CallError> {
+        self.transport
+            .json(self.change(Method::PUT, path(name)).json(tenant))
+            .await
     }
 
     /// Deletes a tenant. Its topics and groups remain.
@@ -36,7 +42,10 @@ impl Admin {
     /// # Errors
     /// `TENANT_NOT_FOUND` with status 404, and see [`CallError`].
     pub async fn delete_tenant(&self, name: &str) -> Result<(), CallError> {
-        self.transport.json::<Value>(self.change(Method::DELETE, path(name))).await.map(drop)
+        self.transport
+            .json::<Value>(self.change(Method::DELETE, path(name)))
+            .await
+            .map(drop)
     }
 }
 

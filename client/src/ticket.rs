@@ -34,9 +34,17 @@ pub struct Claims {
 impl Claims {
     /// Returns the claims of a ticket that is valid from now on, for [`TICKET_LIFE_MAX`] at most.
     pub fn new(subject: Identity, life: Duration) -> Self {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let expires_ms = i64::try_from((now + life.min(TICKET_LIFE_MAX)).as_millis()).unwrap_or(i64::MAX);
-        Self { subject, expires_ms, key: None, account: None }
+        let now = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default();
+        let expires_ms =
+            i64::try_from((now + life.min(TICKET_LIFE_MAX)).as_millis()).unwrap_or(i64::MAX);
+        Self {
+            subject,
+            expires_ms,
+            key: None,
+            account: None,
+        }
     }
 
     /// Returns the ticket with these claims.
@@ -54,7 +62,8 @@ pub fn issue(secret: &PeerSecret, subject: Subject, life: Duration) -> String {
 
 /// Returns whom a ticket is for and when it ends, ms since 1970; `None` if this cluster did not sign it, or it is an OIDC user's.
 pub fn read(secret: &PeerSecret, ticket: &str) -> Option<(Subject, i64)> {
-    claims(secret, ticket).and_then(|claims| Some((claims.subject.into_subject()?, claims.expires_ms)))
+    claims(secret, ticket)
+        .and_then(|claims| Some((claims.subject.into_subject()?, claims.expires_ms)))
 }
 
 /// Returns all that a ticket says; `None` if this cluster did not sign it.
@@ -79,14 +88,26 @@ mod tests {
         let (subject, expires_ms) = read(&secret, &ticket).unwrap();
         assert_eq!(subject, account);
         let far = issue(&secret, account, Duration::from_secs(1 << 40));
-        assert!(read(&secret, &far).unwrap().1 - expires_ms < 13 * 3_600_000, "it is bounded");
-        assert_eq!(read(&PeerSecret::new("the secret of another one").unwrap(), &ticket), None);
+        assert!(
+            read(&secret, &far).unwrap().1 - expires_ms < 13 * 3_600_000,
+            "it is bounded"
+        );
+        assert_eq!(
+            read(
+                &PeerSecret::new("the secret of another one").unwrap(),
+                &ticket
+            ),
+            None
+        );
         for at in TICKET_PREFIX.len()..ticket.len() {
             let mut changed = ticket.clone().into_bytes();
             changed[at] = if changed[at] == b'A' { b'B' } else { b'A' };
             // Hexadecimal digits are read in either case.
             let changed = String::from_utf8(changed).unwrap();
-            assert!(changed.eq_ignore_ascii_case(&ticket) || read(&secret, &changed).is_none(), "byte {at}");
+            assert!(
+                changed.eq_ignore_ascii_case(&ticket) || read(&secret, &changed).is_none(),
+                "byte {at}"
+            );
         }
     }
 }

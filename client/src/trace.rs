@@ -29,10 +29,16 @@ impl TraceContext {
             (1..=TRACE_HEADER_BYTES_MAX).contains(&state.len())
                 && state.bytes().all(|byte| matches!(byte, b' '..=b'~'))
         };
-        let state = tracestate.map(str::trim).filter(is_usable).map(str::to_owned);
+        let state = tracestate
+            .map(str::trim)
+            .filter(is_usable)
+            .map(str::to_owned);
         let valid = Some(traceparent.trim()).filter(|text| is_traceparent(text))?;
         // Whoever passes on a later version must reduce it to the version that they know.
-        Some(Self { parent: format!("00{}", valid.get(2..TRACEPARENT_BYTES)?), state })
+        Some(Self {
+            parent: format!("00{}", valid.get(2..TRACEPARENT_BYTES)?),
+            state,
+        })
     }
 
     /// Returns the context in a record's headers, if it has a valid one.
@@ -63,8 +69,14 @@ impl TraceContext {
         let mut text = headers.trim_end().strip_suffix('}')?.to_owned();
         let separator = if existing.is_empty() { "" } else { "," };
         text.push_str(&format!(r#"{separator}"{TRACEPARENT}":"{}""#, self.parent));
-        if let Some(state) = self.tracestate().filter(|_| !existing.contains_key(TRACESTATE)) {
-            text.push_str(&format!(r#","{TRACESTATE}":{}"#, serde_json::Value::from(state)));
+        if let Some(state) = self
+            .tracestate()
+            .filter(|_| !existing.contains_key(TRACESTATE))
+        {
+            text.push_str(&format!(
+                r#","{TRACESTATE}":{}"#,
+                serde_json::Value::from(state)
+            ));
         }
         text.push('}');
         RawValue::from_string(text).ok()
@@ -85,7 +97,10 @@ mod tests {
     fn only_a_valid_traceparent_is_a_context() {
         let parent = |text: &str| TraceContext::new(text, None).map(|context| context.parent);
         assert_eq!(parent(PARENT).as_deref(), Some(PARENT));
-        assert_eq!(parent(&format!("01{}-more", &PARENT[2..])).as_deref(), Some(PARENT));
+        assert_eq!(
+            parent(&format!("01{}-more", &PARENT[2..])).as_deref(),
+            Some(PARENT)
+        );
         for invalid in [
             String::new(),
             format!("{PARENT}-more"),
@@ -101,15 +116,24 @@ mod tests {
 
     #[test]
     fn an_unusable_tracestate_is_dropped() {
-        for state in ["", "a=b\r\nhost: other", "a=é", &"a".repeat(TRACE_HEADER_BYTES_MAX + 1)] {
-            assert_eq!(TraceContext::new(PARENT, Some(state)).unwrap().tracestate(), None);
+        for state in [
+            "",
+            "a=b\r\nhost: other",
+            "a=é",
+            &"a".repeat(TRACE_HEADER_BYTES_MAX + 1),
+        ] {
+            assert_eq!(
+                TraceContext::new(PARENT, Some(state)).unwrap().tracestate(),
+                None
+            );
         }
     }
 
     #[test]
     fn a_context_is_appended_without_changing_or_replacing_headers() {
         let context = TraceContext::new(PARENT, Some("a=\"b")).unwrap();
-        let added = |text: &str| context.added_to(Some(&RawValue::from_string(text.to_owned()).unwrap()));
+        let added =
+            |text: &str| context.added_to(Some(&RawValue::from_string(text.to_owned()).unwrap()));
         let both = format!(r#""traceparent":"{PARENT}","tracestate":"a=\"b""#);
         assert_eq!(context.added_to(None).unwrap().get(), format!("{{{both}}}"));
         let appended = added(r#"{"z": 1.10, "a": 1}"#).unwrap();

@@ -13,7 +13,9 @@ impl Admin {
     /// # Errors
     /// `TOPIC_NOT_FOUND`, and see [`CallError`].
     pub async fn transactions(&self, topic: Option<&str>) -> Result<TransactionList, CallError> {
-        self.transport.json(Request::get("/admin/transactions").query_opt("topic", topic)).await
+        self.transport
+            .json(Request::get("/admin/transactions").query_opt("topic", topic))
+            .await
     }
 
     /// Aborts the open transaction of a transactional id, as its timeout would.
@@ -21,9 +23,14 @@ impl Admin {
     /// # Errors
     /// `CONFLICT` if none is open, and see [`CallError`]. A request whose response is lost is not repeated, because the repeat could
     /// abort the next transaction.
-    pub async fn abort_transaction(&self, transactional_id: &str) -> Result<TransactionDetail, CallError> {
+    pub async fn abort_transaction(
+        &self,
+        transactional_id: &str,
+    ) -> Result<TransactionDetail, CallError> {
         let path = format!("/admin/transactions/{}/abort", segment(transactional_id));
-        self.transport.json(Request::new(Method::POST, path).effect(Effect::Once)).await
+        self.transport
+            .json(Request::new(Method::POST, path).effect(Effect::Once))
+            .await
     }
 
     /// Aborts a transaction that [`TransactionList::hanging`] lists.

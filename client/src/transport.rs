@@ -62,7 +62,10 @@ impl TransportConfig {
     /// Sets the response timeout, [`TransportConfig::answer_timeout`].
     #[must_use]
     pub fn with_response_timeout(self, timeout: Duration) -> Self {
-        Self { answer_timeout: timeout, ..self }
+        Self {
+            answer_timeout: timeout,
+            ..self
+        }
     }
 }
 
@@ -222,7 +225,11 @@ struct RequestIds {
 
 impl RequestIds {
     fn next(&self) -> String {
-        format!("{:016x}-{}", self.prefix, self.next.fetch_add(1, Ordering::Relaxed))
+        format!(
+            "{:016x}-{}",
+            self.prefix,
+            self.next.fetch_add(1, Ordering::Relaxed)
+        )
     }
 }
 
@@ -232,9 +239,15 @@ impl Transport {
     /// # Errors
     /// See [`ConnectError`].
     pub fn new<S: AsRef<str>>(urls: &[S], config: TransportConfig) -> Result<Self, ConnectError> {
-        let urls: Vec<String> = urls.iter().map(|url| base_url(url.as_ref())).collect::<Result<_, _>>()?;
+        let urls: Vec<String> = urls
+            .iter()
+            .map(|url| base_url(url.as_ref()))
+            .collect::<Result<_, _>>()?;
         let secured = urls.iter().any(|url| url.starts_with("https:"));
-        let book = Book { brokers: BrokerBook::new(urls.clone())?, version: 0 };
+        let book = Book {
+            brokers: BrokerBook::new(urls.clone())?,
+            version: 0,
+        };
         Ok(Self {
             connections: Connections::new(&config, secured)?,
             secured,
@@ -243,7 +256,10 @@ impl Transport {
             reach: Reach::Known,
             warning_handler: Arc::default(),
             config: Arc::new(config),
-            ids: Arc::new(RequestIds { prefix: rand::random(), next: AtomicU64::new(1) }),
+            ids: Arc::new(RequestIds {
+                prefix: rand::random(),
+                next: AtomicU64::new(1),
+            }),
             told: Arc::default(),
         })
     }
@@ -251,9 +267,21 @@ impl Transport {
     /// Returns a transport that shares connections and known addresses, picks a broker on its own, and discovers the others.
     #[must_use]
     pub fn fork(&self) -> Self {
-        let book = self.book.lock().expect("no code panics while it holds the book").clone();
-        let reach = if self.reach == Reach::One { Reach::One } else { Reach::Discovers };
-        Self { book: Arc::new(Mutex::new(book)), reach, ..self.clone() }
+        let book = self
+            .book
+            .lock()
+            .expect("no code panics while it holds the book")
+            .clone();
+        let reach = if self.reach == Reach::One {
+            Reach::One
+        } else {
+            Reach::Discovers
+        };
+        Self {
+            book: Arc::new(Mutex::new(book)),
+            reach,
+            ..self.clone()
+        }
     }
 
     /// Returns a transport that shares connections but asks only the broker at `url`.
@@ -262,12 +290,20 @@ impl Transport {
     /// See [`InvalidBroker`].
     pub fn only(&self, url: &str) -> Result<Self, InvalidBroker> {
         let url = base_url(url)?;
-        let book = Book { brokers: BrokerBook::new([url.clone()])?, version: 0 };
+        let book = Book {
+            brokers: BrokerBook::new([url.clone()])?,
+            version: 0,
+        };
         let cluster = match self.with_cluster(|cluster| cluster.is_learned(&url)) {
             true => Arc::clone(&self.cluster),
             false => Arc::new(Mutex::new(Cluster::new(vec![url]))),
         };
-        Ok(Self { book: Arc::new(Mutex::new(book)), cluster, reach: Reach::One, ..self.clone() })
+        Ok(Self {
+            book: Arc::new(Mutex::new(book)),
+            cluster,
+            reach: Reach::One,
+            ..self.clone()
+        })
     }
 
     /// Returns the configuration.
@@ -282,14 +318,21 @@ impl Transport {
 
     /// Adds addresses that a broker reported, and skips invalid ones. They are used only if they lead to the same cluster.
     pub fn learn<S: AsRef<str>>(&self, urls: impl IntoIterator<Item = S>) {
-        let urls: Vec<String> = urls.into_iter().filter_map(|url| self.named(url.as_ref())).collect();
+        let urls: Vec<String> = urls
+            .into_iter()
+            .filter_map(|url| self.named(url.as_ref()))
+            .collect();
         self.with_cluster(|cluster| cluster.learn(urls));
     }
 
     /// Returns how to ask a broker whose address another one named: a token that came encrypted must not go on in clear text.
     fn named(&self, url: &str) -> Option<String> {
         let url = base_url(url).ok()?;
-        Some(if self.secured { url.replacen("http://", "https://", 1) } else { url })
+        Some(if self.secured {
+            url.replacen("http://", "https://", 1)
+        } else {
+            url
+        })
     }
 
     /// Asks the broker at `url` first from now on, if it is known.
@@ -331,7 +374,9 @@ impl Transport {
     /// Dropping the future does not take back a request that was sent: whether it was carried out is then not known.
     pub async fn send(&self, request: Request) -> Result<Answer, CallError> {
         let progress = Progress::default();
-        let answer = self.watched(&progress, request.waits, self.tries(&request, &progress)).await?;
+        let answer = self
+            .watched(&progress, request.waits, self.tries(&request, &progress))
+            .await?;
         self.keep_discovering(&answer.broker).await;
         Ok(answer)
     }
@@ -350,7 +395,8 @@ impl Transport {
 
     async fn tries(&self, request: &Request, progress: &Progress) -> Result<Answer, CallError> {
         let policy = self.config.retry;
-        let mut backoff = Backoff::start(policy.within(request.deadline.unwrap_or(policy.deadline)));
+        let mut backoff =
+            Backoff::start(policy.within(request.deadline.unwrap_or(policy.deadline)));
         let request_id = self.ids.next();
         let (mut tries, mut unknown_tries, mut round) = (0_u32, 0_u32, 0_usize);
         // What the last broker that was reached refuses to do, if another one might have done it.
@@ -362,7 +408,11 @@ impl Transport {
             let failure = match self.attempt(&broker, request, &request_id).await {
                 Ok(answer) => {
                     self.with_book(|book| book.succeeded(&broker));
-                    return Ok(Answer { retries: tries, unknown_tries, ..answer });
+                    return Ok(Answer {
+                        retries: tries,
+                        unknown_tries,
+                        ..answer
+                    });
                 }
                 Err(failure) => failure,
             };
@@ -375,11 +425,19 @@ impl Transport {
                 Verdict::No(problem) if unknown_tries == 0 => {
                     return Err(CallError::Refused { broker, problem });
                 }
-                Verdict::No(_) => return Err(CallError::Unknown { last: failure.what, request_id }),
+                Verdict::No(_) => {
+                    return Err(CallError::Unknown {
+                        last: failure.what,
+                        request_id,
+                    });
+                }
                 // What only reads has no outcome.
                 Verdict::Unknown if request.method == Method::GET => {}
                 Verdict::Unknown if request.effect == Effect::Once => {
-                    return Err(CallError::Unknown { last: failure.what, request_id });
+                    return Err(CallError::Unknown {
+                        last: failure.what,
+                        request_id,
+                    });
                 }
                 Verdict::Unknown => unknown_tries = unknown_tries.saturating_add(1),
                 Verdict::Unreached => {}
@@ -405,7 +463,11 @@ impl Transport {
                 return Err(match refusal {
                     _ if unknown_tries > 0 => CallError::Unknown { last, request_id },
                     Some((broker, problem)) => CallError::Refused { broker, problem },
-                    None => CallError::Unavailable { tries, waited: backoff.elapsed(), last },
+                    None => CallError::Unavailable {
+                        tries,
+                        waited: backoff.elapsed(),
+                        last,
+                    },
                 });
             }
         }
@@ -420,16 +482,33 @@ impl Transport {
         }
     }
 
-    async fn attempt(&self, broker: &str, request: &Request, request_id: &str) -> Result<Answer, Failure> {
+    async fn attempt(
+        &self,
+        broker: &str,
+        request: &Request,
+        request_id: &str,
+    ) -> Result<Answer, Failure> {
         let within = request.patience.unwrap_or(self.config.answer_timeout);
         let response = self.exchange(broker, request, request_id, within).await?;
         let (status, headers) = (response.status(), response.headers().clone());
-        let Some(body) = read_body(response).await.map_err(|error| self.disconnected(broker, &error))? else {
+        let Some(body) = read_body(response)
+            .await
+            .map_err(|error| self.disconnected(broker, &error))?
+        else {
             let what = format!("{broker}: the response is larger than {ANSWER_BYTES_MAX} bytes");
-            return Err(Failure { verdict: Verdict::Unknown, what });
+            return Err(Failure {
+                verdict: Verdict::Unknown,
+                what,
+            });
         };
         if status.is_success() {
-            return Ok(Answer { broker: broker.to_owned(), headers, body, retries: 0, unknown_tries: 0 });
+            return Ok(Answer {
+                broker: broker.to_owned(),
+                headers,
+                body,
+                retries: 0,
+                unknown_tries: 0,
+            });
         }
         Err(self.rejected(broker, status, problem_of(status, &headers, &body)))
     }
@@ -437,7 +516,10 @@ impl Transport {
     /// Returns what an error response means, and follows its hint to the leader.
     fn rejected(&self, broker: &str, status: StatusCode, mut problem: Problem) -> Failure {
         if problem.code == ErrorCode::NotLeader
-            && let Some(leader) = problem.leader_api_base.as_deref().and_then(|base| self.named(base))
+            && let Some(leader) = problem
+                .leader_api_base
+                .as_deref()
+                .and_then(|base| self.named(base))
         {
             self.learn([&leader]);
             self.prefer(&leader);
@@ -447,12 +529,23 @@ impl Transport {
         {
             problem.detail = Detail::Text(format!("{}; {reason}", problem.detail));
         }
-        let what = format!("{broker}: {} ({} {})", problem.detail, status.as_u16(), problem.code_name());
-        Failure { verdict: judge(status, problem), what }
+        let what = format!(
+            "{broker}: {} ({} {})",
+            problem.detail,
+            status.as_u16(),
+            problem.code_name()
+        );
+        Failure {
+            verdict: judge(status, problem),
+            what,
+        }
     }
 
     fn with_book<T>(&self, act: impl FnOnce(&mut BrokerBook) -> T) -> T {
-        let mut book = self.book.lock().expect("no code panics while it holds the book");
+        let mut book = self
+            .book
+            .lock()
+            .expect("no code panics while it holds the book");
         self.with_cluster(|cluster| {
             if self.reach != Reach::One && book.version != cluster.version() {
                 book.version = cluster.version();
@@ -463,6 +556,9 @@ impl Transport {
     }
 
     fn with_cluster<T>(&self, act: impl FnOnce(&mut Cluster) -> T) -> T {
-        act(&mut self.cluster.lock().expect("no code panics while it holds the cluster"))
+        act(&mut self
+            .cluster
+            .lock()
+            .expect("no code panics while it holds the cluster"))
     }
 }

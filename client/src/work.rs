@@ -78,7 +78,8 @@ impl Verdicts {
     }
 
     fn delay_ms(&self) -> Option<u64> {
-        self.delay.map(|delay| u64::try_from(delay.as_millis()).unwrap_or(u64::MAX))
+        self.delay
+            .map(|delay| u64::try_from(delay.as_millis()).unwrap_or(u64::MAX))
     }
 }
 
@@ -96,15 +97,28 @@ impl Worker {
     /// Checks the names.
     pub(crate) fn new(transport: Transport, config: WorkConfig) -> Result<Self, InvalidName> {
         let group = GroupId::try_from(config.group.as_str())?;
-        let consumer = config.consumer.as_deref().map(ConsumerId::try_from).transpose()?;
-        Ok(Self { transport, config, group, consumer, grace_period: None })
+        let consumer = config
+            .consumer
+            .as_deref()
+            .map(ConsumerId::try_from)
+            .transpose()?;
+        Ok(Self {
+            transport,
+            config,
+            group,
+            consumer,
+            grace_period: None,
+        })
     }
 
     /// Limits how long [`Worker::run`] waits for running handlers after it was told to stop. When the period ends, their
     /// futures are dropped and their records are released without counting the attempt. By default it waits until they return.
     #[must_use]
     pub fn with_grace_period(self, period: Duration) -> Self {
-        Self { grace_period: Some(period), ..self }
+        Self {
+            grace_period: Some(period),
+            ..self
+        }
     }
 
     /// Takes up to `records_max` records that no other worker of the group has, and says what became of former ones.
@@ -119,7 +133,9 @@ impl Worker {
     /// # Cancel safety
     /// Records that come too late for this are given back, or come again when their time is up.
     pub async fn take(&self, records_max: u32, verdicts: &Verdicts) -> Result<Taken, CallError> {
-        self.take_within(self.config.wait, records_max, verdicts).await?.json()
+        self.take_within(self.config.wait, records_max, verdicts)
+            .await?
+            .json()
     }
 
     async fn take_within(
@@ -128,7 +144,15 @@ impl Worker {
         records_max: u32,
         verdicts: &Verdicts,
     ) -> Result<Answer, CallError> {
-        let Verdicts { done, retry, dead, renew, back, reason, .. } = verdicts.clone();
+        let Verdicts {
+            done,
+            retry,
+            dead,
+            renew,
+            back,
+            reason,
+            ..
+        } = verdicts.clone();
         let body = TakeRequest {
             topic: self.config.topic.clone(),
             group_id: self.group.clone(),
@@ -143,7 +167,9 @@ impl Worker {
             reason,
             delay_ms: verdicts.delay_ms(),
         };
-        let request = Request::new(Method::POST, "/take").json(&body).held_for(wait + ANSWER_SLACK);
+        let request = Request::new(Method::POST, "/take")
+            .json(&body)
+            .held_for(wait + ANSWER_SLACK);
         self.transport.send(request).await
     }
 
@@ -160,7 +186,15 @@ impl Worker {
     }
 
     fn acknowledgement(&self, verdicts: &Verdicts) -> Request {
-        let Verdicts { done, retry, dead, renew, back, reason, .. } = verdicts.clone();
+        let Verdicts {
+            done,
+            retry,
+            dead,
+            renew,
+            back,
+            reason,
+            ..
+        } = verdicts.clone();
         let body = AckRequest {
             topic: self.config.topic.clone(),
             group_id: self.group.clone(),

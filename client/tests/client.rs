@@ -14,7 +14,9 @@ use pubsub_client::record::NewRecord;
 use pubsub_client::retry::RetryPolicy;
 use pubsub_client::transport::{CallError, Effect, Request, TransportConfig};
 use pubsub_core::ids::BrokerId;
-use pubsub_core::wire::admin::{AlterTopicRequest, CreateTopicRequest, CreateTopicsRequest, ReassignRequest};
+use pubsub_core::wire::admin::{
+    AlterTopicRequest, CreateTopicRequest, CreateTopicsRequest, ReassignRequest,
+};
 use pubsub_core::wire::client::partition_of_key;
 use pubsub_core::wire::error::{ErrorCode, Problem};
 use serde_json::{Value, json};
@@ -63,7 +65,9 @@ fn problem(problem: Problem) -> Response {
 }
 
 /// A route that counts its requests and answers each the same.
-fn counted(answer: impl Fn() -> Response + Clone + Send + Sync + 'static) -> (Router, Arc<AtomicUsize>) {
+fn counted(
+    answer: impl Fn() -> Response + Clone + Send + Sync + 'static,
+) -> (Router, Arc<AtomicUsize>) {
     let count = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&count);
     let router = Router::new().fallback(move || {
@@ -106,25 +110,42 @@ async fn a_broker_that_is_not_there_is_passed_over_and_not_asked_first_again() {
     let (dead, alive) = (nobody().await, serve(router).await);
     let client = client(&[&dead, &alive]);
     let answer = client.transport().send(change()).await.unwrap();
-    assert_eq!((answer.broker, answer.retries, answer.unknown_tries), (alive.clone(), 1, 0));
+    assert_eq!(
+        (answer.broker, answer.retries, answer.unknown_tries),
+        (alive.clone(), 1, 0)
+    );
     assert_eq!(client.transport().send(change()).await.unwrap().retries, 0);
     assert_eq!(count.load(Ordering::SeqCst), 2);
 }
 
 #[tokio::test]
 async fn a_broker_that_cannot_serve_now_is_passed_over() {
-    let (refusing, refusals) = counted(|| problem(Problem::new(ErrorCode::NotEnoughReplicas, "later")));
+    let (refusing, refusals) =
+        counted(|| problem(Problem::new(ErrorCode::NotEnoughReplicas, "later")));
     let (router, _) = counted(|| Json(json!({})).into_response());
     let (first, second) = (serve(refusing).await, serve(router).await);
-    let answer = client(&[&first, &second]).transport().send(change()).await.unwrap();
-    assert_eq!((answer.broker, refusals.load(Ordering::SeqCst)), (second, 1));
+    let answer = client(&[&first, &second])
+        .transport()
+        .send(change())
+        .await
+        .unwrap();
+    assert_eq!(
+        (answer.broker, refusals.load(Ordering::SeqCst)),
+        (second, 1)
+    );
 }
 
 #[tokio::test]
 async fn without_any_broker_the_failure_is_definite_and_comes_at_the_deadline() {
     let dead = nobody().await;
-    let error = client(&[&dead]).transport().send(change()).await.unwrap_err();
-    let CallError::Unavailable { tries, .. } = error else { panic!("{error}") };
+    let error = client(&[&dead])
+        .transport()
+        .send(change())
+        .await
+        .unwrap_err();
+    let CallError::Unavailable { tries, .. } = error else {
+        panic!("{error}")
+    };
     assert!(tries > 5, "only {tries} tries in 300 ms");
 }
 
@@ -132,7 +153,11 @@ async fn without_any_broker_the_failure_is_definite_and_comes_at_the_deadline() 
 async fn a_refusal_is_not_repeated() {
     let (router, count) = counted(|| problem(Problem::new(ErrorCode::TopicNotFound, "no topic x")));
     let url = serve(router).await;
-    let error = client(&[&url]).transport().send(Request::get("/x")).await.unwrap_err();
+    let error = client(&[&url])
+        .transport()
+        .send(Request::get("/x"))
+        .await
+        .unwrap_err();
     assert_eq!(error.problem().unwrap().code, ErrorCode::TopicNotFound);
     assert_eq!(count.load(Ordering::SeqCst), 1);
 }
@@ -143,11 +168,19 @@ async fn a_lost_answer_leaves_the_outcome_unknown_and_is_repeated_only_if_asked_
     let first = hangs_up(Arc::clone(&requests)).await;
     let (router, _) = counted(|| Json(json!({})).into_response());
     let second = serve(router).await;
-    let error = client(&[&first, &second]).transport().send(change()).await.unwrap_err();
+    let error = client(&[&first, &second])
+        .transport()
+        .send(change())
+        .await
+        .unwrap_err();
     assert!(matches!(error, CallError::Unknown { .. }), "{error}");
     assert_eq!(requests.load(Ordering::SeqCst), 1, "it was sent, and once");
     let again = change().effect(Effect::Repeatable);
-    let answer = client(&[&first, &second]).transport().send(again).await.unwrap();
+    let answer = client(&[&first, &second])
+        .transport()
+        .send(again)
+        .await
+        .unwrap();
     assert_eq!((answer.retries, answer.unknown_tries), (1, 1));
 }
 
@@ -156,7 +189,11 @@ async fn a_503_that_no_broker_wrote_leaves_the_outcome_unknown() {
     let (router, count) =
         counted(|| (StatusCode::SERVICE_UNAVAILABLE, "upstream connect error").into_response());
     let url = serve(router).await;
-    let error = client(&[&url]).transport().send(change()).await.unwrap_err();
+    let error = client(&[&url])
+        .transport()
+        .send(change())
+        .await
+        .unwrap_err();
     assert!(matches!(error, CallError::Unknown { .. }), "{error}");
     assert_eq!(count.load(Ordering::SeqCst), 1);
 }
@@ -165,17 +202,31 @@ async fn a_503_that_no_broker_wrote_leaves_the_outcome_unknown() {
 async fn a_read_that_is_refused_after_a_lost_answer_is_refused() {
     let (router, _) = counted(|| problem(Problem::new(ErrorCode::TopicNotFound, "")));
     let (first, second) = (hangs_up(Arc::default()).await, serve(router).await);
-    let error = client(&[&first, &second]).transport().send(Request::get("/x")).await.unwrap_err();
-    assert_eq!(error.problem().map(|problem| problem.code), Some(ErrorCode::TopicNotFound), "{error}");
+    let error = client(&[&first, &second])
+        .transport()
+        .send(Request::get("/x"))
+        .await
+        .unwrap_err();
+    assert_eq!(
+        error.problem().map(|problem| problem.code),
+        Some(ErrorCode::TopicNotFound),
+        "{error}"
+    );
 }
 
 #[tokio::test]
 async fn a_broker_that_says_perhaps_is_believed() {
     let (router, count) = counted(|| {
-        problem(Problem { ambiguous: Some(true), ..Problem::new(ErrorCode::CommitTimeout, "not in time") })
+        problem(Problem {
+            ambiguous: Some(true),
+            ..Problem::new(ErrorCode::CommitTimeout, "not in time")
+        })
     });
     let url = serve(router).await;
-    let config = ProducerConfig { idempotent: false, ..ProducerConfig::default() };
+    let config = ProducerConfig {
+        idempotent: false,
+        ..ProducerConfig::default()
+    };
     let publisher = client(&[&url]).producer_with("t", config);
     let error = publisher.publish(&NewRecord::text("a")).await.unwrap_err();
     assert!(matches!(error, PublishError::Unknown(_)), "{error}");
@@ -187,7 +238,10 @@ async fn a_refusal_after_an_unknown_try_is_no_definite_no() {
     let seen = Arc::new(AtomicUsize::new(0));
     let answers = Arc::clone(&seen);
     let (router, _) = counted(move || match answers.fetch_add(1, Ordering::SeqCst) {
-        0 => problem(Problem { ambiguous: Some(true), ..Problem::new(ErrorCode::CommitTimeout, "") }),
+        0 => problem(Problem {
+            ambiguous: Some(true),
+            ..Problem::new(ErrorCode::CommitTimeout, "")
+        }),
         _ => problem(Problem::new(ErrorCode::RecordTooLarge, "")),
     });
     let url = serve(router).await;
@@ -234,7 +288,10 @@ fn broker(log: &Log, id: u32, peers: Vec<String>) -> Router {
     Router::new()
         .route("/subscribe", post(move || async move { Json(subscribed) }))
         .route("/topics/t/publish", post(append))
-        .route("/topics/t/records", get(move |log, query| read(log, query, id)))
+        .route(
+            "/topics/t/records",
+            get(move |log, query| read(log, query, id)),
+        )
         .route("/poll", get(move |log, query| read(log, query, id)))
         .with_state(Arc::clone(log))
 }
@@ -249,10 +306,16 @@ async fn append(State(log): State<Log>, Json(body): Json<Value>) -> Json<Value> 
     Json(json!({"topic": "t", "results": results}))
 }
 
-async fn read(State(log): State<Log>, Query(query): Query<HashMap<String, String>>, id: u32) -> Json<Value> {
+async fn read(
+    State(log): State<Log>,
+    Query(query): Query<HashMap<String, String>>,
+    id: u32,
+) -> Json<Value> {
     let log = log.lock().unwrap();
     let end = log.len();
-    let from: usize = query.get("from_offset").map_or(end, |from| from.parse().unwrap());
+    let from: usize = query
+        .get("from_offset")
+        .map_or(end, |from| from.parse().unwrap());
     let partition: u32 = query["partition"].parse().unwrap();
     let count: usize = query["max_records"].parse().unwrap();
     // One record more than asked for: a client that trusted it blindly would print it twice.
@@ -279,14 +342,27 @@ async fn batches_keep_the_order_and_answer_for_every_record() {
     let producer = client(&[&url]).batch_producer("t", config);
     let mut tickets = Vec::new();
     for number in 0..500 {
-        tickets.push(producer.send(NewRecord::json(&number).unwrap()).await.unwrap());
+        tickets.push(
+            producer
+                .send(NewRecord::json(&number).unwrap())
+                .await
+                .unwrap(),
+        );
     }
     for (number, ticket) in tickets.into_iter().enumerate() {
-        assert_eq!(usize::try_from(ticket.await.unwrap().placed.offset).unwrap(), number);
+        assert_eq!(
+            usize::try_from(ticket.await.unwrap().placed.offset).unwrap(),
+            number
+        );
     }
     producer.close().await;
     let log = log.lock().unwrap();
-    assert!(log.iter().enumerate().all(|(number, value)| *value == json!(number)), "out of order");
+    assert!(
+        log.iter()
+            .enumerate()
+            .all(|(number, value)| *value == json!(number)),
+        "out of order"
+    );
 }
 
 #[tokio::test]
@@ -332,7 +408,13 @@ fn publishes(
         let count = body["records"].as_array().map_or(1, Vec::len);
         let mut seen = seen.lock().unwrap();
         let place = query["partition"].clone();
-        seen.push((place, header("producer-id"), header("producer-epoch"), header("producer-seq"), count));
+        seen.push((
+            place,
+            header("producer-id"),
+            header("producer-epoch"),
+            header("producer-seq"),
+            count,
+        ));
         let refused = answer(seen.len());
         async move {
             let placed = json!({"partition": 0, "offset": 0});
@@ -352,7 +434,10 @@ fn publishes(
 #[tokio::test]
 async fn an_idempotent_producer_sends_what_is_unknown_again_under_the_same_sequence() {
     let seen = Seen::default();
-    let perhaps = || Problem { ambiguous: Some(true), ..Problem::new(ErrorCode::CommitTimeout, "") };
+    let perhaps = || Problem {
+        ambiguous: Some(true),
+        ..Problem::new(ErrorCode::CommitTimeout, "")
+    };
     let url = serve(sequenced(&seen, move |number| match number {
         2 => Some(perhaps()),
         3 => Some(Problem::new(ErrorCode::OutOfOrder, "a replaced leader")),
@@ -367,19 +452,35 @@ async fn an_idempotent_producer_sends_what_is_unknown_again_under_the_same_seque
     producer.publish_many(&[record(), record()]).await.unwrap();
     producer.publish(&record()).await.unwrap();
     let seen = seen.lock().unwrap();
-    let told: Vec<_> = seen.iter().map(|(_, _, epoch, sequence, _)| format!("{epoch}/{sequence}")).collect();
+    let told: Vec<_> = seen
+        .iter()
+        .map(|(_, _, epoch, sequence, _)| format!("{epoch}/{sequence}"))
+        .collect();
     assert_eq!(told, ["0/0", "0/1", "0/1", "0/1", "0/2", "0/4"]);
-    assert!(seen.iter().all(|one| (&one.0, &one.1) == (&seen[0].0, &seen[0].1)), "one partition, one id");
+    assert!(
+        seen.iter()
+            .all(|one| (&one.0, &one.1) == (&seen[0].0, &seen[0].1)),
+        "one partition, one id"
+    );
 }
 
 #[tokio::test]
 async fn an_idempotent_producer_that_gives_up_begins_anew_with_a_higher_epoch() {
     let seen = Seen::default();
-    let perhaps = || Problem { ambiguous: Some(true), ..Problem::new(ErrorCode::CommitTimeout, "") };
+    let perhaps = || Problem {
+        ambiguous: Some(true),
+        ..Problem::new(ErrorCode::CommitTimeout, "")
+    };
     let answered = Arc::new(AtomicUsize::new(0));
     let healthy = Arc::clone(&answered);
-    let url = serve(sequenced(&seen, move |_| (healthy.load(Ordering::SeqCst) == 0).then(perhaps))).await;
-    let config = ProducerConfig { partition: Some(2), ..ProducerConfig::default() };
+    let url = serve(sequenced(&seen, move |_| {
+        (healthy.load(Ordering::SeqCst) == 0).then(perhaps)
+    }))
+    .await;
+    let config = ProducerConfig {
+        partition: Some(2),
+        ..ProducerConfig::default()
+    };
     let producer = client(&[&url]).producer_with("t", config);
     let error = producer.publish(&NewRecord::text("a")).await.unwrap_err();
     assert!(matches!(error, PublishError::Unknown(_)), "{error}");
@@ -387,8 +488,15 @@ async fn an_idempotent_producer_that_gives_up_begins_anew_with_a_higher_epoch() 
     producer.publish(&NewRecord::text("b")).await.unwrap();
     let seen = seen.lock().unwrap();
     let last = seen.last().unwrap();
-    assert_eq!((last.0.as_str(), last.2.as_str(), last.3.as_str()), ("2", "1", "0"));
-    assert!(seen[..seen.len() - 1].iter().all(|one| one.2 == "0" && one.3 == "0"));
+    assert_eq!(
+        (last.0.as_str(), last.2.as_str(), last.3.as_str()),
+        ("2", "1", "0")
+    );
+    assert!(
+        seen[..seen.len() - 1]
+            .iter()
+            .all(|one| one.2 == "0" && one.3 == "0")
+    );
 }
 
 #[tokio::test]
@@ -396,9 +504,14 @@ async fn a_gap_that_every_broker_finds_in_the_sequence_is_closed_by_a_higher_epo
     let seen = Seen::default();
     let healthy = Arc::new(AtomicUsize::new(0));
     let state = Arc::clone(&healthy);
-    let gap = move |_| (state.load(Ordering::SeqCst) == 0).then(|| Problem::new(ErrorCode::OutOfOrder, ""));
+    let gap = move |_| {
+        (state.load(Ordering::SeqCst) == 0).then(|| Problem::new(ErrorCode::OutOfOrder, ""))
+    };
     let (dead, url) = (nobody().await, serve(sequenced(&seen, gap)).await);
-    let config = ProducerConfig { partition: Some(2), ..ProducerConfig::default() };
+    let config = ProducerConfig {
+        partition: Some(2),
+        ..ProducerConfig::default()
+    };
     let producer = client(&[&url, &dead]).producer_with("t", config);
     let error = producer.publish(&NewRecord::text("a")).await.unwrap_err();
     assert!(matches!(error, PublishError::No(_)), "{error}");
@@ -406,8 +519,14 @@ async fn a_gap_that_every_broker_finds_in_the_sequence_is_closed_by_a_higher_epo
     producer.publish(&NewRecord::text("b")).await.unwrap();
     producer.publish(&NewRecord::text("c")).await.unwrap();
     let seen = seen.lock().unwrap();
-    let told: Vec<_> = seen.iter().map(|(_, _, epoch, sequence, _)| format!("{epoch}/{sequence}")).collect();
-    assert!(told.len() > 2 && told[..told.len() - 2].iter().all(|one| one == "0/0"), "{told:?}");
+    let told: Vec<_> = seen
+        .iter()
+        .map(|(_, _, epoch, sequence, _)| format!("{epoch}/{sequence}"))
+        .collect();
+    assert!(
+        told.len() > 2 && told[..told.len() - 2].iter().all(|one| one == "0/0"),
+        "{told:?}"
+    );
     assert_eq!(told[told.len() - 2..], ["1/0", "1/1"]);
 }
 
@@ -416,12 +535,18 @@ async fn a_sequence_that_the_log_already_holds_is_not_used_for_other_records() {
     let seen = Seen::default();
     let held = |nth| (nth == 1).then(|| Problem::new(ErrorCode::DuplicateSequence, ""));
     let url = serve(sequenced(&seen, held)).await;
-    let config = ProducerConfig { partition: Some(2), ..ProducerConfig::default() };
+    let config = ProducerConfig {
+        partition: Some(2),
+        ..ProducerConfig::default()
+    };
     let producer = client(&[&url]).producer_with("t", config);
     producer.publish(&NewRecord::text("a")).await.unwrap_err();
     producer.publish(&NewRecord::text("b")).await.unwrap();
     let seen = seen.lock().unwrap();
-    let told: Vec<_> = seen.iter().map(|(_, _, epoch, sequence, _)| format!("{epoch}/{sequence}")).collect();
+    let told: Vec<_> = seen
+        .iter()
+        .map(|(_, _, epoch, sequence, _)| format!("{epoch}/{sequence}"))
+        .collect();
     assert_eq!(told, ["0/0", "1/0"]);
 }
 
@@ -439,24 +564,34 @@ async fn a_key_goes_where_it_belongs_soon_after_partitions_were_added() {
     };
     let url = serve(publishes(&seen, |_| None).route("/admin/topics/t", get(describe))).await;
     let key = |key: u8| char::from(key).to_string();
-    let moves = |key: &String| partition_of_key(key.as_bytes(), 4) != partition_of_key(key.as_bytes(), 8);
+    let moves =
+        |key: &String| partition_of_key(key.as_bytes(), 4) != partition_of_key(key.as_bytes(), 8);
     let record = NewRecord::text("a").key((b'a'..=b'z').map(key).find(moves).unwrap());
     let producer = client(&[&url]).producer("t");
     let batches = client(&[&url]).batch_producer("t", ProducerConfig::default());
     let publish = async || {
         producer.publish(&record).await.unwrap();
         batches.send(record.clone()).await.unwrap().await.unwrap();
-        seen.lock().unwrap().drain(..).map(|one| one.0.parse::<u32>().unwrap()).collect::<Vec<_>>()
+        seen.lock()
+            .unwrap()
+            .drain(..)
+            .map(|one| one.0.parse::<u32>().unwrap())
+            .collect::<Vec<_>>()
     };
     let belongs = |count| partition_of_key(record.key_text().unwrap().as_bytes(), count);
     assert_eq!(publish().await, [belongs(4); 2]);
     partitions.store(0, Ordering::SeqCst);
     pass(Duration::from_secs(60)).await;
-    assert_eq!(publish().await, [belongs(4); 2], "nobody says how many there are now");
+    assert_eq!(
+        publish().await,
+        [belongs(4); 2],
+        "nobody says how many there are now"
+    );
     partitions.store(8, Ordering::SeqCst);
     pass(Duration::from_secs(60)).await;
-    let went =
-        tokio::time::timeout(Duration::from_secs(30), async { while publish().await != [belongs(8); 2] {} });
+    let went = tokio::time::timeout(Duration::from_secs(30), async {
+        while publish().await != [belongs(8); 2] {}
+    });
     went.await.expect("both learn it");
 }
 
@@ -473,7 +608,12 @@ async fn records_that_wait_for_the_number_of_partitions_fail_together() {
     let producer = client(&[&url]).batch_producer("t", ProducerConfig::default());
     let mut tickets = Vec::new();
     for number in 0..100 {
-        tickets.push(producer.send(NewRecord::json(&number).unwrap()).await.unwrap());
+        tickets.push(
+            producer
+                .send(NewRecord::json(&number).unwrap())
+                .await
+                .unwrap(),
+        );
     }
     while asked.load(Ordering::SeqCst) == 0 {
         tokio::task::yield_now().await;
@@ -482,7 +622,10 @@ async fn records_that_wait_for_the_number_of_partitions_fail_together() {
     producer.close().await;
     for ticket in tickets {
         let error = ticket.await.unwrap_err();
-        assert!(matches!(&error, PublishError::No(error) if error.problem().is_some()), "{error}");
+        assert!(
+            matches!(&error, PublishError::No(error) if error.problem().is_some()),
+            "{error}"
+        );
     }
     assert_eq!(asked.load(Ordering::SeqCst), 1);
 }
@@ -491,11 +634,23 @@ async fn records_that_wait_for_the_number_of_partitions_fail_together() {
 async fn the_number_of_partitions_is_asked_for_within_the_deadline_of_the_publish() {
     let (router, asked) = counted(|| problem(Problem::new(ErrorCode::Unavailable, "")));
     let url = serve(router).await;
-    let config = ProducerConfig { deadline: Some(Duration::ZERO), ..ProducerConfig::default() };
-    client(&[&url]).producer_with("t", config.clone()).publish(&NewRecord::text("a")).await.unwrap_err();
+    let config = ProducerConfig {
+        deadline: Some(Duration::ZERO),
+        ..ProducerConfig::default()
+    };
+    client(&[&url])
+        .producer_with("t", config.clone())
+        .publish(&NewRecord::text("a"))
+        .await
+        .unwrap_err();
     assert_eq!(asked.load(Ordering::SeqCst), 1);
     let producer = client(&[&url]).batch_producer("t", config);
-    producer.send(NewRecord::text("a")).await.unwrap().await.unwrap_err();
+    producer
+        .send(NewRecord::text("a"))
+        .await
+        .unwrap()
+        .await
+        .unwrap_err();
     assert_eq!(asked.load(Ordering::SeqCst), 2);
 }
 
@@ -508,7 +663,10 @@ async fn a_publish_waits_for_those_before_it_within_its_deadline() {
         std::future::pending::<StatusCode>().await
     };
     let url = serve(Router::new().fallback(silent)).await;
-    let config = ProducerConfig { partition: Some(0), ..ProducerConfig::default() };
+    let config = ProducerConfig {
+        partition: Some(0),
+        ..ProducerConfig::default()
+    };
     let producer = client(&[&url]).producer_with("t", config);
     let record = NewRecord::text("a");
     let second = async {
@@ -519,7 +677,13 @@ async fn a_publish_waits_for_those_before_it_within_its_deadline() {
         error = second => error,
         published = producer.publish(&record) => panic!("nobody answers the first one: {published:?}"),
     };
-    assert!(matches!(error, PublishError::No(CallError::Unavailable { tries: 0, .. })), "{error}");
+    assert!(
+        matches!(
+            error,
+            PublishError::No(CallError::Unavailable { tries: 0, .. })
+        ),
+        "{error}"
+    );
 }
 
 #[tokio::test]
@@ -534,7 +698,11 @@ async fn the_deadline_of_a_batch_counts_from_its_oldest_record() {
         Json(json!({"topic": "t", "results": [{"partition": 0, "offset": 0}]})).into_response()
     };
     let url = serve(Router::new().route("/topics/t/publish", post(publish))).await;
-    let config = ProducerConfig { partition: Some(0), batch_records_max: 1, ..ProducerConfig::default() };
+    let config = ProducerConfig {
+        partition: Some(0),
+        batch_records_max: 1,
+        ..ProducerConfig::default()
+    };
     let producer = client(&[&url]).batch_producer("t", config);
     let first = producer.send(NewRecord::text("a")).await.unwrap();
     let second = producer.send(NewRecord::text("b")).await.unwrap();
@@ -545,19 +713,31 @@ async fn the_deadline_of_a_batch_counts_from_its_oldest_record() {
     answers.add_permits(1);
     first.await.unwrap();
     second.await.unwrap_err();
-    assert_eq!(asked.load(Ordering::SeqCst), 2, "there was time for one try");
+    assert_eq!(
+        asked.load(Ordering::SeqCst),
+        2,
+        "there was time for one try"
+    );
 }
 
 #[tokio::test]
 async fn records_of_many_partitions_each_follow_their_own_sequence() {
     let seen = Seen::default();
     let url = serve(sequenced(&seen, |_| None)).await;
-    let config = ProducerConfig { batch_records_max: 5, linger: Duration::ZERO, ..ProducerConfig::default() };
+    let config = ProducerConfig {
+        batch_records_max: 5,
+        linger: Duration::ZERO,
+        ..ProducerConfig::default()
+    };
     let producer = client(&[&url]).batch_producer("t", config);
     let mut tickets = Vec::new();
     for number in 0..400 {
         let record = NewRecord::json(&number).unwrap();
-        let record = if number % 2 == 0 { record.key(format!("k{number}")) } else { record };
+        let record = if number % 2 == 0 {
+            record.key(format!("k{number}"))
+        } else {
+            record
+        };
         tickets.push(producer.send(record).await.unwrap());
     }
     for ticket in tickets {
@@ -567,7 +747,11 @@ async fn records_of_many_partitions_each_follow_their_own_sequence() {
     let mut next: HashMap<String, usize> = HashMap::new();
     for (partition, _, epoch, sequence, count) in seen.lock().unwrap().iter() {
         let next = next.entry(partition.clone()).or_default();
-        assert_eq!((epoch.as_str(), sequence.parse()), ("0", Ok(*next)), "partition {partition}");
+        assert_eq!(
+            (epoch.as_str(), sequence.parse()),
+            ("0", Ok(*next)),
+            "partition {partition}"
+        );
         *next += count;
     }
     assert_eq!((next.len(), next.values().sum::<usize>()), (4, 400));
@@ -576,7 +760,9 @@ async fn records_of_many_partitions_each_follow_their_own_sequence() {
 #[tokio::test]
 async fn a_consumer_goes_on_at_a_learned_broker_without_gap_or_repeat() {
     let log = Log::default();
-    log.lock().unwrap().extend((0..25).map(|number| json!(number)));
+    log.lock()
+        .unwrap()
+        .extend((0..25).map(|number| json!(number)));
     let second = serve(broker(&log, 2, Vec::new())).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let first = format!("http://{}", listener.local_addr().unwrap());
@@ -587,12 +773,23 @@ async fn a_consumer_goes_on_at_a_learned_broker_without_gap_or_repeat() {
             // The test may end first.
             let _ = killed.await;
         };
-        axum::serve(listener, router).with_graceful_shutdown(stop).await
+        axum::serve(listener, router)
+            .with_graceful_shutdown(stop)
+            .await
     });
-    let config = ConsumerConfig { max_records: 10, ..ConsumerConfig::anonymous("t") };
+    let config = ConsumerConfig {
+        max_records: 10,
+        ..ConsumerConfig::anonymous("t")
+    };
     let mut consumer = client(&[&first]).consumer(config).await.unwrap();
-    let mut offsets: Vec<u64> =
-        consumer.poll().await.unwrap().records.iter().map(|record| record.offset).collect();
+    let mut offsets: Vec<u64> = consumer
+        .poll()
+        .await
+        .unwrap()
+        .records
+        .iter()
+        .map(|record| record.offset)
+        .collect();
     kill.send(()).unwrap();
     server.await.unwrap().unwrap();
     while offsets.len() < 25 {
@@ -606,24 +803,44 @@ async fn a_consumer_goes_on_at_a_learned_broker_without_gap_or_repeat() {
 #[tokio::test]
 async fn reading_from_latest_skips_what_is_there_already() {
     let log = Log::default();
-    log.lock().unwrap().extend((0..5).map(|number| json!(number)));
+    log.lock()
+        .unwrap()
+        .extend((0..5).map(|number| json!(number)));
     let url = serve(broker(&log, 1, Vec::new())).await;
-    let config = ConsumerConfig { start: Start::Latest, ..ConsumerConfig::anonymous("t") };
+    let config = ConsumerConfig {
+        start: Start::Latest,
+        ..ConsumerConfig::anonymous("t")
+    };
     let mut consumer = client(&[&url]).consumer(config).await.unwrap();
     log.lock().unwrap().push(json!("new"));
     let batch = consumer.poll().await.unwrap();
-    assert_eq!(batch.records.iter().map(|record| record.offset).collect::<Vec<_>>(), [5]);
+    assert_eq!(
+        batch
+            .records
+            .iter()
+            .map(|record| record.offset)
+            .collect::<Vec<_>>(),
+        [5]
+    );
 }
 
 #[tokio::test]
 async fn a_poll_that_is_given_up_loses_nothing() {
     let log = Log::default();
-    log.lock().unwrap().extend((0..3).map(|number| json!(number)));
+    log.lock()
+        .unwrap()
+        .extend((0..3).map(|number| json!(number)));
     let url = serve(broker(&log, 1, Vec::new())).await;
-    let mut consumer = client(&[&url]).consumer(ConsumerConfig::anonymous("t")).await.unwrap();
+    let mut consumer = client(&[&url])
+        .consumer(ConsumerConfig::anonymous("t"))
+        .await
+        .unwrap();
     for _ in 0..3 {
         let poll = std::pin::pin!(consumer.poll());
-        assert!(futures::poll!(poll).is_pending(), "a request takes more than one look");
+        assert!(
+            futures::poll!(poll).is_pending(),
+            "a request takes more than one look"
+        );
     }
     assert_eq!(consumer.poll().await.unwrap().records.len(), 3);
 }
@@ -631,7 +848,9 @@ async fn a_poll_that_is_given_up_loses_nothing() {
 #[tokio::test]
 async fn a_member_that_was_fenced_joins_again_and_returns_nothing_twice() {
     let log = Log::default();
-    log.lock().unwrap().extend((0..20).map(|number| json!(number)));
+    log.lock()
+        .unwrap()
+        .extend((0..20).map(|number| json!(number)));
     let polls = Arc::new(AtomicUsize::new(0));
     let joins = Arc::new(AtomicUsize::new(0));
     let (counted_polls, counted_joins) = (Arc::clone(&polls), Arc::clone(&joins));
@@ -647,17 +866,34 @@ async fn a_member_that_was_fenced_joins_again_and_returns_nothing_twice() {
     };
     let poll = move |log: State<Log>, query: Query<HashMap<String, String>>| async move {
         if counted_polls.fetch_add(1, Ordering::SeqCst) == 1 {
-            return problem(Problem { partition: Some(0), ..Problem::new(ErrorCode::MemberFenced, "") });
+            return problem(Problem {
+                partition: Some(0),
+                ..Problem::new(ErrorCode::MemberFenced, "")
+            });
         }
         read(log, query, 1).await.into_response()
     };
-    let router = Router::new().route("/subscribe", post(subscribe)).route("/poll", get(poll)).with_state(log);
+    let router = Router::new()
+        .route("/subscribe", post(subscribe))
+        .route("/poll", get(poll))
+        .with_state(log);
     let url = serve(router).await;
-    let config = ConsumerConfig { max_records: 10, ..ConsumerConfig::group("t", "g", "c") };
+    let config = ConsumerConfig {
+        max_records: 10,
+        ..ConsumerConfig::group("t", "g", "c")
+    };
     let mut consumer = client(&[&url]).consumer(config).await.unwrap();
     let mut offsets = Vec::new();
     for _ in 0..2 {
-        offsets.extend(consumer.poll().await.unwrap().records.iter().map(|record| record.offset));
+        offsets.extend(
+            consumer
+                .poll()
+                .await
+                .unwrap()
+                .records
+                .iter()
+                .map(|record| record.offset),
+        );
     }
     assert_eq!(offsets, (0..20).collect::<Vec<u64>>());
     assert_eq!(joins.load(Ordering::SeqCst), 2);
@@ -710,11 +946,18 @@ impl Group {
 
     /// Why commits in a partition are refused, if they are.
     fn refusal(&self, partition: u32) -> Option<ErrorCode> {
-        self.refused.iter().find(|refused| refused.0 == partition).map(|refused| refused.1)
+        self.refused
+            .iter()
+            .find(|refused| refused.0 == partition)
+            .map(|refused| refused.1)
     }
 
     fn session_timeout_ms(&self) -> u64 {
-        if self.session_ms == 0 { 10_000 } else { self.session_ms }
+        if self.session_ms == 0 {
+            10_000
+        } else {
+            self.session_ms
+        }
     }
 
     /// What a member that subscribes is told.
@@ -734,7 +977,10 @@ impl Group {
 }
 
 fn taken_over() -> Response {
-    problem(Problem { taken_over: Some(true), ..Problem::new(ErrorCode::MemberFenced, "") })
+    problem(Problem {
+        taken_over: Some(true),
+        ..Problem::new(ErrorCode::MemberFenced, "")
+    })
 }
 
 /// A broker whose partitions all have the records of one log.
@@ -765,7 +1011,11 @@ fn coordinator(log: &Log, group: &Arc<Mutex<Group>>) -> Router {
             return problem(Problem::new(code, ""));
         }
         group.commits.push((partition, offset));
-        group.given.iter_mut().filter(|given| given.0 == partition).for_each(|given| given.1 = offset);
+        group
+            .given
+            .iter_mut()
+            .filter(|given| given.0 == partition)
+            .for_each(|given| given.1 = offset);
         Json(json!({"topic": "t", "partition": partition, "committed": offset, "replica_id": 1}))
             .into_response()
     };
@@ -775,7 +1025,11 @@ fn coordinator(log: &Log, group: &Arc<Mutex<Group>>) -> Router {
             if group.is_former(query.get("instance").map(String::as_str)) {
                 return taken_over();
             }
-            if group.ended(query.get("member_epoch").map(|epoch| epoch.parse().unwrap())) {
+            if group.ended(
+                query
+                    .get("member_epoch")
+                    .map(|epoch| epoch.parse().unwrap()),
+            ) {
                 return problem(Problem::new(ErrorCode::MemberFenced, ""));
             }
             let partition = query["partition"].parse().unwrap();
@@ -794,7 +1048,10 @@ fn coordinator(log: &Log, group: &Arc<Mutex<Group>>) -> Router {
     let records = move |log: State<Log>, mut query: Query<HashMap<String, String>>| async move {
         {
             let group = looked.lock().unwrap();
-            if group.leaderless.contains(&query["partition"].parse().unwrap()) {
+            if group
+                .leaderless
+                .contains(&query["partition"].parse().unwrap())
+            {
                 return problem(Problem::new(ErrorCode::Unavailable, ""));
             }
             if query["from"].starts_with("timestamp:") {
@@ -825,56 +1082,104 @@ async fn next_records(consumer: &mut Consumer) -> (u32, Vec<u64>) {
             }
         }
     };
-    tokio::time::timeout(Duration::from_secs(30), records).await.expect("there are records")
+    tokio::time::timeout(Duration::from_secs(30), records)
+        .await
+        .expect("there are records")
 }
 
 #[tokio::test]
 async fn a_member_that_begins_at_the_end_keeps_that_place_when_it_joins_again() {
     let log = Log::new(Mutex::new(vec![json!(0); 5]));
-    let group = Arc::new(Mutex::new(Group { given: vec![(0, -1)], ..Group::default() }));
+    let group = Arc::new(Mutex::new(Group {
+        given: vec![(0, -1)],
+        ..Group::default()
+    }));
     let url = serve(coordinator(&log, &group)).await;
-    let config = ConsumerConfig { start: Start::Latest, ..ConsumerConfig::group("t", "g", "c") };
+    let config = ConsumerConfig {
+        start: Start::Latest,
+        ..ConsumerConfig::group("t", "g", "c")
+    };
     let mut consumer = client(&[&url]).consumer(config.clone()).await.unwrap();
-    assert_eq!(group.lock().unwrap().commits, [(0, 4)], "who takes over begins there too");
+    assert_eq!(
+        group.lock().unwrap().commits,
+        [(0, 4)],
+        "who takes over begins there too"
+    );
     log.lock().unwrap().extend([json!(5), json!(6)]);
     group.lock().unwrap().epoch = 1;
     assert_eq!(next_records(&mut consumer).await, (0, vec![5, 6]));
-    *group.lock().unwrap() =
-        Group { given: vec![(0, -1)], refused: vec![(0, ErrorCode::MemberFenced)], ..Group::default() };
-    let late = client(&[&url]).consumer(config).await.expect("a refused start is no error");
+    *group.lock().unwrap() = Group {
+        given: vec![(0, -1)],
+        refused: vec![(0, ErrorCode::MemberFenced)],
+        ..Group::default()
+    };
+    let late = client(&[&url])
+        .consumer(config)
+        .await
+        .expect("a refused start is no error");
     assert_eq!(late.partitions(), [0_u32; 0], "another member has it");
 }
 
 #[tokio::test]
 async fn a_refused_commit_concerns_its_partition_only() {
     let log = Log::new(Mutex::new(vec![json!(0); 3]));
-    let group = Arc::new(Mutex::new(Group { given: vec![(0, -1), (1, -1)], ..Group::default() }));
+    let group = Arc::new(Mutex::new(Group {
+        given: vec![(0, -1), (1, -1)],
+        ..Group::default()
+    }));
     let url = serve(coordinator(&log, &group)).await;
-    let mut consumer = client(&[&url]).consumer(ConsumerConfig::group("t", "g", "c")).await.unwrap();
-    let mut read = [next_records(&mut consumer).await, next_records(&mut consumer).await];
+    let mut consumer = client(&[&url])
+        .consumer(ConsumerConfig::group("t", "g", "c"))
+        .await
+        .unwrap();
+    let mut read = [
+        next_records(&mut consumer).await,
+        next_records(&mut consumer).await,
+    ];
     read.sort();
     assert_eq!(read, [(0, vec![0, 1, 2]), (1, vec![0, 1, 2])]);
-    group.lock().unwrap().refused.push((0, ErrorCode::MemberFenced));
+    group
+        .lock()
+        .unwrap()
+        .refused
+        .push((0, ErrorCode::MemberFenced));
     let error = consumer.commit().await.unwrap_err();
-    assert!(matches!(error, ConsumeError::Fenced { partition: 0 }), "{error}");
+    assert!(
+        matches!(error, ConsumeError::Fenced { partition: 0 }),
+        "{error}"
+    );
     assert_eq!(group.lock().unwrap().commits, [(1, 2)]);
-    consumer.commit().await.expect("there is nothing left to commit");
+    consumer
+        .commit()
+        .await
+        .expect("there is nothing left to commit");
     group.lock().unwrap().refused.clear();
     pass(Duration::from_secs(5)).await;
-    assert_eq!(next_records(&mut consumer).await, (0, vec![0, 1, 2]), "it has the partition again");
+    assert_eq!(
+        next_records(&mut consumer).await,
+        (0, vec![0, 1, 2]),
+        "it has the partition again"
+    );
 }
 
 #[tokio::test]
 async fn commits_go_on_behind_a_refusal_and_stop_where_no_broker_answers() {
     let log = Log::new(Mutex::new(vec![json!(0); 3]));
-    let group = Arc::new(Mutex::new(Group { given: vec![(0, -1), (1, -1)], ..Group::default() }));
+    let group = Arc::new(Mutex::new(Group {
+        given: vec![(0, -1), (1, -1)],
+        ..Group::default()
+    }));
     let url = serve(coordinator(&log, &group)).await;
-    let mut consumer = client(&[&url]).consumer(ConsumerConfig::group("t", "g", "c")).await.unwrap();
+    let mut consumer = client(&[&url])
+        .consumer(ConsumerConfig::group("t", "g", "c"))
+        .await
+        .unwrap();
     next_records(&mut consumer).await;
     next_records(&mut consumer).await;
-    for (code, commits) in
-        [(ErrorCode::Unavailable, vec![]), (ErrorCode::OffsetOutOfRange, vec![(1_u32, 2_i64)])]
-    {
+    for (code, commits) in [
+        (ErrorCode::Unavailable, vec![]),
+        (ErrorCode::OffsetOutOfRange, vec![(1_u32, 2_i64)]),
+    ] {
         group.lock().unwrap().refused = vec![(0, code)];
         consumer.commit().await.unwrap_err();
         assert_eq!(group.lock().unwrap().commits, commits, "{code}");
@@ -884,50 +1189,91 @@ async fn commits_go_on_behind_a_refusal_and_stop_where_no_broker_answers() {
 #[tokio::test]
 async fn a_consumer_whose_name_was_taken_over_ends_for_good() {
     let log = Log::new(Mutex::new(vec![json!(0); 3]));
-    let group = Arc::new(Mutex::new(Group { given: vec![(0, -1)], ..Group::default() }));
+    let group = Arc::new(Mutex::new(Group {
+        given: vec![(0, -1)],
+        ..Group::default()
+    }));
     let url = serve(coordinator(&log, &group)).await;
     let client = client(&[&url]);
-    let mut former = client.consumer(ConsumerConfig::group("t", "g", "c")).await.unwrap();
+    let mut former = client
+        .consumer(ConsumerConfig::group("t", "g", "c"))
+        .await
+        .unwrap();
     next_records(&mut former).await;
-    let mut latter = client.consumer(ConsumerConfig::group("t", "g", "c")).await.unwrap();
+    let mut latter = client
+        .consumer(ConsumerConfig::group("t", "g", "c"))
+        .await
+        .unwrap();
     let error = former.commit().await.unwrap_err();
     assert!(matches!(error, ConsumeError::TakenOver), "{error}");
     assert!(matches!(former.poll().await, Err(ConsumeError::TakenOver)));
-    assert!(matches!(former.commit_to(0, 2).await, Err(ConsumeError::TakenOver)));
+    assert!(matches!(
+        former.commit_to(0, 2).await,
+        Err(ConsumeError::TakenOver)
+    ));
     former.leave().await.expect("there is nothing to leave");
-    assert_eq!(group.lock().unwrap().former, 1, "nothing more was asked under that name");
+    assert_eq!(
+        group.lock().unwrap().former,
+        1,
+        "nothing more was asked under that name"
+    );
     assert_eq!(next_records(&mut latter).await, (0, vec![0, 1, 2]));
 }
 
 #[tokio::test]
 async fn a_consumer_whose_name_was_taken_over_while_its_caller_works_sends_no_more_heartbeats() {
     let log = Log::new(Mutex::new(vec![json!(0); 3]));
-    let group = Arc::new(Mutex::new(Group { given: vec![(0, -1)], ..Group::default() }));
+    let group = Arc::new(Mutex::new(Group {
+        given: vec![(0, -1)],
+        ..Group::default()
+    }));
     let url = serve(coordinator(&log, &group)).await;
-    let mut consumer = client(&[&url]).consumer(ConsumerConfig::group("t", "g", "c")).await.unwrap();
+    let mut consumer = client(&[&url])
+        .consumer(ConsumerConfig::group("t", "g", "c"))
+        .await
+        .unwrap();
     next_records(&mut consumer).await;
     group.lock().unwrap().instance = Some("another".to_owned());
     pass(Duration::from_secs(4)).await;
     while group.lock().unwrap().former == 0 {
         tokio::task::yield_now().await;
     }
-    assert!(matches!(consumer.poll().await, Err(ConsumeError::TakenOver)));
+    assert!(matches!(
+        consumer.poll().await,
+        Err(ConsumeError::TakenOver)
+    ));
     pass(Duration::from_secs(4)).await;
-    assert!(matches!(consumer.poll().await, Err(ConsumeError::TakenOver)));
+    assert!(matches!(
+        consumer.poll().await,
+        Err(ConsumeError::TakenOver)
+    ));
     let instance = group.lock().unwrap().instance.clone();
-    assert_eq!(instance.as_deref(), Some("another"), "it did not join again");
+    assert_eq!(
+        instance.as_deref(),
+        Some("another"),
+        "it did not join again"
+    );
 }
 
 #[tokio::test]
 async fn a_group_goes_on_where_it_is_whatever_start_its_workers_name() {
     let log = Log::new(Mutex::new(vec![json!(0); 5]));
-    let group = Arc::new(Mutex::new(Group { given: vec![(0, 2)], ..Group::default() }));
+    let group = Arc::new(Mutex::new(Group {
+        given: vec![(0, 2)],
+        ..Group::default()
+    }));
     let client = client(&[&serve(coordinator(&log, &group)).await]);
-    let config = ConsumerConfig { start: Start::Earliest, ..ConsumerConfig::worker("t", "g") };
+    let config = ConsumerConfig {
+        start: Start::Earliest,
+        ..ConsumerConfig::worker("t", "g")
+    };
     let mut worker = client.consumer(config.clone()).await.unwrap();
     assert_eq!(worker.resumed().get(&0), Some(&3));
     assert_eq!(next_records(&mut worker).await, (0, vec![3, 4]));
-    let again = ConsumerConfig { commit_start: false, ..config };
+    let again = ConsumerConfig {
+        commit_start: false,
+        ..config
+    };
     let mut again = client.consumer(again).await.unwrap();
     assert_eq!(next_records(&mut again).await, (0, vec![0, 1, 2, 3, 4]));
     assert!(again.resumed().is_empty());
@@ -938,21 +1284,37 @@ async fn a_worker_that_waits_has_a_partition_soon_after_it_became_free() {
     let log = Log::new(Mutex::new(vec![json!(0); 3]));
     let group = Arc::new(Mutex::new(Group::default()));
     let url = serve(coordinator(&log, &group)).await;
-    let config = ConsumerConfig { wait: Duration::ZERO, ..ConsumerConfig::worker("t", "g") };
+    let config = ConsumerConfig {
+        wait: Duration::ZERO,
+        ..ConsumerConfig::worker("t", "g")
+    };
     let mut spare = client(&[&url]).consumer(config).await.unwrap();
     assert_eq!(spare.partitions(), [0_u32; 0]);
     group.lock().unwrap().given = vec![(0, 0)];
     pass(Duration::from_secs(1)).await;
-    let offsets: Vec<_> = spare.poll().await.unwrap().records.iter().map(|record| record.offset).collect();
+    let offsets: Vec<_> = spare
+        .poll()
+        .await
+        .unwrap()
+        .records
+        .iter()
+        .map(|record| record.offset)
+        .collect();
     assert_eq!(offsets, [1, 2]);
 }
 
 #[tokio::test]
 async fn a_reader_without_a_group_reads_only_the_partitions_it_names() {
     let log = Log::new(Mutex::new(vec![json!(0); 3]));
-    let group = Arc::new(Mutex::new(Group { given: vec![(0, -1), (1, -1)], ..Group::default() }));
+    let group = Arc::new(Mutex::new(Group {
+        given: vec![(0, -1), (1, -1)],
+        ..Group::default()
+    }));
     let url = serve(coordinator(&log, &group)).await;
-    let config = ConsumerConfig { partitions: vec![1], ..ConsumerConfig::anonymous("t") };
+    let config = ConsumerConfig {
+        partitions: vec![1],
+        ..ConsumerConfig::anonymous("t")
+    };
     let mut consumer = client(&[&url]).consumer(config).await.unwrap();
     assert_eq!(consumer.partitions(), [1]);
     assert_eq!(consumer.ends().await.unwrap(), BTreeMap::from([(1, 3)]));
@@ -963,25 +1325,38 @@ async fn a_reader_without_a_group_reads_only_the_partitions_it_names() {
 #[tokio::test]
 async fn brokers_are_tried_while_nobody_waits_for_a_poll() {
     let (polls, tries) = counted(|| problem(Problem::new(ErrorCode::Unavailable, "")));
-    let subscribed = Json(json!({"topic": "t", "start_offset": 0, "committed": -1, "replica_id": 1}));
+    let subscribed =
+        Json(json!({"topic": "t", "start_offset": 0, "committed": -1, "replica_id": 1}));
     let url = serve(polls.route("/subscribe", post(async move || subscribed))).await;
     let client = Client::new(&[url]).unwrap();
-    let mut consumer = client.consumer(ConsumerConfig::anonymous("t")).await.unwrap();
+    let mut consumer = client
+        .consumer(ConsumerConfig::anonymous("t"))
+        .await
+        .unwrap();
     assert!(futures::poll!(std::pin::pin!(consumer.poll())).is_pending());
     let again = async {
         while tries.load(Ordering::SeqCst) < 2 {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(30), again).await.expect("the poll is tried again");
+    tokio::time::timeout(Duration::from_secs(30), again)
+        .await
+        .expect("the poll is tried again");
 }
 
 #[tokio::test]
 async fn long_work_on_one_batch_is_no_failure_of_the_next_poll() {
-    for config in [ConsumerConfig::group("t", "g", "c"), ConsumerConfig::anonymous("t")] {
+    for config in [
+        ConsumerConfig::group("t", "g", "c"),
+        ConsumerConfig::anonymous("t"),
+    ] {
         let log = Log::new(Mutex::new(vec![json!(0); 3]));
         let given = vec![(0, -1), (1, -1)];
-        let group = Arc::new(Mutex::new(Group { given, silent: vec![1], ..Group::default() }));
+        let group = Arc::new(Mutex::new(Group {
+            given,
+            silent: vec![1],
+            ..Group::default()
+        }));
         let url = serve(coordinator(&log, &group)).await;
         let mut consumer = client(&[&url]).consumer(config).await.unwrap();
         assert_eq!(next_records(&mut consumer).await, (0, vec![0, 1, 2]));
@@ -1000,9 +1375,15 @@ async fn long_work_on_one_batch_is_no_failure_of_the_next_poll() {
 #[tokio::test]
 async fn a_member_keeps_its_session_while_its_caller_works_but_not_for_ever() {
     let log = Log::new(Mutex::new(vec![json!(0); 3]));
-    let group = Arc::new(Mutex::new(Group { given: vec![(0, -1)], ..Group::default() }));
+    let group = Arc::new(Mutex::new(Group {
+        given: vec![(0, -1)],
+        ..Group::default()
+    }));
     let url = serve(coordinator(&log, &group)).await;
-    let config = ConsumerConfig { work_max: Duration::from_secs(9), ..ConsumerConfig::group("t", "g", "c") };
+    let config = ConsumerConfig {
+        work_max: Duration::from_secs(9),
+        ..ConsumerConfig::group("t", "g", "c")
+    };
     let mut consumer = client(&[&url]).consumer(config).await.unwrap();
     next_records(&mut consumer).await;
     let beaten = || group.lock().unwrap().heartbeats;
@@ -1022,17 +1403,27 @@ async fn a_member_keeps_its_session_while_its_caller_works_but_not_for_ever() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_keeps_its_session_while_its_caller_holds_the_thread() {
     let log = Log::new(Mutex::new(vec![json!(0); 3]));
-    let group = Group { given: vec![(0, -1)], session_ms: 300, ..Group::default() };
+    let group = Group {
+        given: vec![(0, -1)],
+        session_ms: 300,
+        ..Group::default()
+    };
     let group = Arc::new(Mutex::new(group));
     let url = serve(coordinator(&log, &group)).await;
-    let config = ConsumerConfig { work_max: Duration::MAX, ..ConsumerConfig::group("t", "g", "c") };
+    let config = ConsumerConfig {
+        work_max: Duration::MAX,
+        ..ConsumerConfig::group("t", "g", "c")
+    };
     let mut consumer = client(&[&url]).consumer(config).await.unwrap();
     let work = tokio::spawn(async move {
         next_records(&mut consumer).await;
         let before = group.lock().unwrap().heartbeats;
         let begun = std::time::Instant::now();
         while group.lock().unwrap().heartbeats < before + 2 {
-            assert!(begun.elapsed() < Duration::from_secs(30), "nobody renews the session");
+            assert!(
+                begun.elapsed() < Duration::from_secs(30),
+                "nobody renews the session"
+            );
             std::hint::spin_loop();
         }
     });
@@ -1043,30 +1434,52 @@ async fn a_member_keeps_its_session_while_its_caller_holds_the_thread() {
 async fn a_partition_that_nobody_can_read_is_told_of_while_others_have_records() {
     let log = Log::new(Mutex::new(vec![json!(0); 500]));
     let given = vec![(0, -1), (1, -1)];
-    let group = Group { given, refused_polls: vec![1], ..Group::default() };
+    let group = Group {
+        given,
+        refused_polls: vec![1],
+        ..Group::default()
+    };
     let url = serve(coordinator(&log, &Arc::new(Mutex::new(group)))).await;
-    let config = ConsumerConfig { max_records: 1, ..ConsumerConfig::anonymous("t") };
+    let config = ConsumerConfig {
+        max_records: 1,
+        ..ConsumerConfig::anonymous("t")
+    };
     let mut consumer = client(&[&url]).consumer(config).await.unwrap();
     let told = async {
         while consumer.poll().await.is_ok() {
             pass(Duration::from_secs(1)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(400), told).await.expect("the caller is told");
+    tokio::time::timeout(Duration::from_secs(400), told)
+        .await
+        .expect("the caller is told");
 }
 
 #[tokio::test]
 async fn a_partition_whose_start_nobody_knows_is_taken_up_later() {
-    for config in [ConsumerConfig::group("t", "g", "c"), ConsumerConfig::anonymous("t")] {
+    for config in [
+        ConsumerConfig::group("t", "g", "c"),
+        ConsumerConfig::anonymous("t"),
+    ] {
         let log = Log::new(Mutex::new(vec![json!(0); 5]));
         let given = vec![(0, -1), (1, -1)];
-        let group = Group { given, leaderless: vec![1], since: 5, ..Group::default() };
+        let group = Group {
+            given,
+            leaderless: vec![1],
+            since: 5,
+            ..Group::default()
+        };
         let group = Arc::new(Mutex::new(group));
         let url = serve(coordinator(&log, &group)).await;
-        let config = ConsumerConfig { start: Start::Latest, ..config };
+        let config = ConsumerConfig {
+            start: Start::Latest,
+            ..config
+        };
         let mut consumer = client(&[&url]).consumer(config).await.unwrap();
         assert_eq!(consumer.partitions(), [0]);
-        log.lock().unwrap().push(json!("published before the partition is taken up"));
+        log.lock()
+            .unwrap()
+            .push(json!("published before the partition is taken up"));
         assert_eq!(next_records(&mut consumer).await, (0, vec![5]));
         group.lock().unwrap().leaderless.clear();
         pass(Duration::from_secs(10)).await;
@@ -1077,11 +1490,18 @@ async fn a_partition_whose_start_nobody_knows_is_taken_up_later() {
 #[tokio::test]
 async fn a_broker_that_lets_go_of_its_readers_is_left() {
     let log = Log::default();
-    let (first, second) =
-        (serve(broker(&log, 1, Vec::new())).await, serve(broker(&log, 2, Vec::new())).await);
-    let mut consumer = client(&[&first, &second]).consumer(ConsumerConfig::anonymous("t")).await.unwrap();
+    let (first, second) = (
+        serve(broker(&log, 1, Vec::new())).await,
+        serve(broker(&log, 2, Vec::new())).await,
+    );
+    let mut consumer = client(&[&first, &second])
+        .consumer(ConsumerConfig::anonymous("t"))
+        .await
+        .unwrap();
     let left = async { while consumer.poll().await.unwrap().broker != second {} };
-    tokio::time::timeout(Duration::from_secs(30), left).await.expect("the other one is asked");
+    tokio::time::timeout(Duration::from_secs(30), left)
+        .await
+        .expect("the other one is asked");
 }
 
 #[tokio::test]
@@ -1092,21 +1512,34 @@ async fn a_stream_of_events_that_ends_at_once_is_opened_at_another_broker() {
     let (first, second) = (serve(stopping).await, serve(well).await);
     let mut events = client(&[&first, &second]).admin().follow_events(None);
     let observed = tokio::time::timeout(Duration::from_secs(30), events.next()).await;
-    assert!(matches!(observed, Ok(Ok(Observed::Event(_)))), "{observed:?}");
+    assert!(
+        matches!(observed, Ok(Ok(Observed::Event(_)))),
+        "{observed:?}"
+    );
 }
 
 #[tokio::test]
 async fn a_reader_without_a_group_notices_added_partitions_and_a_topic_made_again() {
     let log = Log::new(Mutex::new(vec![json!(0); 3]));
-    let group = Arc::new(Mutex::new(Group { given: vec![(0, -1)], ..Group::default() }));
+    let group = Arc::new(Mutex::new(Group {
+        given: vec![(0, -1)],
+        ..Group::default()
+    }));
     let url = serve(coordinator(&log, &group)).await;
-    let config = ConsumerConfig { start: Start::Offset(2), ..ConsumerConfig::anonymous("t") };
+    let config = ConsumerConfig {
+        start: Start::Offset(2),
+        ..ConsumerConfig::anonymous("t")
+    };
     let mut consumer = client(&[&url]).consumer(config).await.unwrap();
     assert_eq!(next_records(&mut consumer).await, (0, vec![2]));
     group.lock().unwrap().given.push((1, -1));
     pass(Duration::from_secs(10)).await;
     assert_eq!(next_records(&mut consumer).await, (1, vec![0, 1, 2]));
-    *group.lock().unwrap() = Group { topic_id: 1, given: vec![(0, -1)], ..Group::default() };
+    *group.lock().unwrap() = Group {
+        topic_id: 1,
+        given: vec![(0, -1)],
+        ..Group::default()
+    };
     pass(Duration::from_secs(10)).await;
     assert_eq!(next_records(&mut consumer).await, (0, vec![0, 1, 2]));
     assert_eq!(consumer.partitions(), [0]);
@@ -1122,16 +1555,32 @@ async fn a_broker_tells_of_a_change_before_the_client_gives_up() {
     });
     let admin = client(&[&serve(router).await]).admin();
     let guard = pubsub_client::admin::Guard::default();
-    admin.create_topic(&CreateTopicRequest::default()).await.unwrap_err();
-    admin.create_topics(&CreateTopicsRequest::default(), &guard).await.unwrap_err();
-    admin.alter_topic("t", &AlterTopicRequest::default()).await.unwrap_err();
-    admin.reassign("t", &ReassignRequest::default()).await.unwrap_err();
+    admin
+        .create_topic(&CreateTopicRequest::default())
+        .await
+        .unwrap_err();
+    admin
+        .create_topics(&CreateTopicsRequest::default(), &guard)
+        .await
+        .unwrap_err();
+    admin
+        .alter_topic("t", &AlterTopicRequest::default())
+        .await
+        .unwrap_err();
+    admin
+        .reassign("t", &ReassignRequest::default())
+        .await
+        .unwrap_err();
     admin.cancel_moves("t").await.unwrap_err();
     admin.delete_topic("t", false).await.unwrap_err();
     admin.drain(BrokerId(1)).await.unwrap_err();
     admin.cancel_drain(BrokerId(1)).await.unwrap_err();
     admin.elect("t", None, None, false).await.unwrap_err();
-    assert_eq!(*seen.lock().unwrap(), vec![Some("9000".to_owned()); 9], "answers are waited for 10 seconds");
+    assert_eq!(
+        *seen.lock().unwrap(),
+        vec![Some("9000".to_owned()); 9],
+        "answers are waited for 10 seconds"
+    );
 }
 
 #[tokio::test]
@@ -1141,7 +1590,10 @@ async fn a_deletion_whose_answer_was_lost_is_not_sent_again() {
     let topic = admin.delete_topic("t", false).await.unwrap_err();
     let group = admin.delete_group("g").await.unwrap_err();
     assert!(
-        matches!((&topic, &group), (CallError::Unknown { .. }, CallError::Unknown { .. })),
+        matches!(
+            (&topic, &group),
+            (CallError::Unknown { .. }, CallError::Unknown { .. })
+        ),
         "{topic}, {group}"
     );
     assert_eq!(requests.load(Ordering::SeqCst), 2);
@@ -1150,7 +1602,10 @@ async fn a_deletion_whose_answer_was_lost_is_not_sent_again() {
 /// A broker that reports its cluster only in `/metadata` and lists `peer`. Counts the other requests, and rejects them if `busy`.
 fn older_broker(cluster: u128, peer: &str, busy: bool) -> (Router, Arc<AtomicUsize>) {
     let (router, count) = counted(move || match busy {
-        true => problem(Problem::new(ErrorCode::NotEnoughReplicas, "too few replicas")),
+        true => problem(Problem::new(
+            ErrorCode::NotEnoughReplicas,
+            "too few replicas",
+        )),
         false => Json(json!({})).into_response(),
     });
     let metadata = Json(json!({"cluster_id": uuid::Uuid::from_u128(cluster)}));
@@ -1169,17 +1624,35 @@ async fn a_learned_broker_of_an_older_release_is_used_only_if_it_is_of_the_same_
         let client = client(&[&given]);
         assert!(client.transport().discover().await);
         let outcome = client.transport().send(change()).await;
-        assert_eq!((outcome.is_ok(), count.load(Ordering::SeqCst)), (requests == 1, requests));
-        assert!(outcome.err().is_none_or(|error| error.to_string().contains("too few replicas")));
+        assert_eq!(
+            (outcome.is_ok(), count.load(Ordering::SeqCst)),
+            (requests == 1, requests)
+        );
+        assert!(
+            outcome
+                .err()
+                .is_none_or(|error| error.to_string().contains("too few replicas"))
+        );
     }
 }
 
 #[tokio::test]
 async fn a_rejection_says_when_the_token_of_the_pod_was_withheld() {
-    let url = serve(counted(|| problem(Problem::new(ErrorCode::Unauthenticated, "no token"))).0).await;
+    let url =
+        serve(counted(|| problem(Problem::new(ErrorCode::Unauthenticated, "no token"))).0).await;
     let token = tempfile::NamedTempFile::new().unwrap();
     let credentials = pubsub_client::credentials::Credentials::Pod(token.path().to_owned());
-    let client = Client::with_config(&[url], TransportConfig { credentials, ..quick() }).unwrap();
+    let client = Client::with_config(
+        &[url],
+        TransportConfig {
+            credentials,
+            ..quick()
+        },
+    )
+    .unwrap();
     let error = client.admin().brokers().await.unwrap_err().to_string();
-    assert!(error.contains("was not sent") && error.contains("SERVICE.NAMESPACE.svc"), "{error}");
+    assert!(
+        error.contains("was not sent") && error.contains("SERVICE.NAMESPACE.svc"),
+        "{error}"
+    );
 }

@@ -41,7 +41,10 @@ struct Queue {
 impl Queue {
     fn of(offsets: std::ops::Range<u64>) -> Self {
         let records = Arc::new(Mutex::new(offsets.map(|offset| (offset, 1)).collect()));
-        Self { records, ..Self::default() }
+        Self {
+            records,
+            ..Self::default()
+        }
     }
 
     /// Returns all that was said of records, in order: what, the receipts, and the reason.
@@ -51,8 +54,15 @@ impl Queue {
         for body in takes.iter().chain(acks.iter()) {
             for what in ["done", "retry", "dead", "renew", "back"] {
                 if let Some(receipts) = body.get(what) {
-                    let reason = body.get("reason").and_then(Value::as_str).map(str::to_owned);
-                    said.push((what.to_owned(), serde_json::from_value(receipts.clone()).unwrap(), reason));
+                    let reason = body
+                        .get("reason")
+                        .and_then(Value::as_str)
+                        .map(str::to_owned);
+                    said.push((
+                        what.to_owned(),
+                        serde_json::from_value(receipts.clone()).unwrap(),
+                        reason,
+                    ));
                 }
             }
         }
@@ -69,12 +79,16 @@ impl Queue {
                 asked.await;
             }
         };
-        tokio::time::timeout(DEADLINE, seen).await.expect("it happens");
+        tokio::time::timeout(DEADLINE, seen)
+            .await
+            .expect("it happens");
     }
 
     async fn client(&self) -> Client {
-        let router =
-            Router::new().route("/take", post(take)).route("/ack", post(ack)).with_state(self.clone());
+        let router = Router::new()
+            .route("/take", post(take))
+            .route("/ack", post(ack))
+            .with_state(self.clone());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         tokio::spawn(async move { axum::serve(listener, router).await });
@@ -83,7 +97,14 @@ impl Queue {
             cap: Duration::from_millis(10),
             deadline: Duration::from_millis(100),
         };
-        Client::with_config(&[url], TransportConfig { retry, ..TransportConfig::default() }).unwrap()
+        Client::with_config(
+            &[url],
+            TransportConfig {
+                retry,
+                ..TransportConfig::default()
+            },
+        )
+        .unwrap()
     }
 
     async fn worker(&self, config: WorkConfig) -> Worker {
@@ -93,7 +114,11 @@ impl Queue {
 
 async fn take(State(queue): State<Queue>, Json(body): Json<Value>) -> Response {
     let fewer = |left: u32| left.checked_sub(1);
-    if queue.outage.fetch_update(Ordering::SeqCst, Ordering::SeqCst, fewer).is_ok() {
+    if queue
+        .outage
+        .fetch_update(Ordering::SeqCst, Ordering::SeqCst, fewer)
+        .is_ok()
+    {
         let problem = Problem::new(ErrorCode::Unavailable, "no coordinator");
         return (StatusCode::SERVICE_UNAVAILABLE, Json(problem)).into_response();
     }
@@ -125,21 +150,43 @@ async fn ack(State(queue): State<Queue>, Json(body): Json<Value>) -> Json<Value>
 }
 
 fn until_empty() -> WorkConfig {
-    WorkConfig { until_empty: true, ..WorkConfig::new("t", "g") }
+    WorkConfig {
+        until_empty: true,
+        ..WorkConfig::new("t", "g")
+    }
 }
 
 fn receipts(offsets: impl IntoIterator<Item = u64>) -> Vec<String> {
-    offsets.into_iter().map(|offset| format!("0:{offset}:1")).collect()
+    offsets
+        .into_iter()
+        .map(|offset| format!("0:{offset}:1"))
+        .collect()
 }
 
 #[tokio::test]
 async fn what_became_of_a_record_travels_with_the_request_for_the_next() {
     let queue = Queue::of(0..3);
     let worker = queue.worker(until_empty()).await;
-    worker.run(std::future::pending::<()>(), async |_| Ok(())).await.unwrap();
-    let done = queue.takes.lock().unwrap().iter().map(|body| body["done"][0].clone()).collect::<Vec<_>>();
-    assert_eq!(done, [json!(null), json!("0:0:1"), json!("0:1:1"), json!("0:2:1")]);
-    assert_eq!(queue.acks.lock().unwrap().len(), 0, "one request a record is enough");
+    worker
+        .run(std::future::pending::<()>(), async |_| Ok(()))
+        .await
+        .unwrap();
+    let done = queue
+        .takes
+        .lock()
+        .unwrap()
+        .iter()
+        .map(|body| body["done"][0].clone())
+        .collect::<Vec<_>>();
+    assert_eq!(
+        done,
+        [json!(null), json!("0:0:1"), json!("0:1:1"), json!("0:2:1")]
+    );
+    assert_eq!(
+        queue.acks.lock().unwrap().len(),
+        0,
+        "one request a record is enough"
+    );
 }
 
 #[tokio::test]
@@ -156,9 +203,15 @@ async fn an_error_is_the_reason_for_another_try_and_hopeless_records_are_set_asi
             panic!("{number} is no number")
         }
     };
-    worker.run(std::future::pending::<()>(), handler).await.unwrap();
-    let said: Vec<String> =
-        queue.said().iter().map(|(what, _, reason)| format!("{what} {reason:?}")).collect();
+    worker
+        .run(std::future::pending::<()>(), handler)
+        .await
+        .unwrap();
+    let said: Vec<String> = queue
+        .said()
+        .iter()
+        .map(|(what, _, reason)| format!("{what} {reason:?}"))
+        .collect();
     let expected = [
         r#"retry Some("smtp 421")"#,
         r#"retry Some("busy")"#,
@@ -166,48 +219,108 @@ async fn an_error_is_the_reason_for_another_try_and_hopeless_records_are_set_asi
         r#"retry Some("invalid digit found in string")"#,
     ];
     assert_eq!(said, expected);
-    let delays: Vec<_> = queue.takes.lock().unwrap().iter().map(|body| body["delay_ms"].clone()).collect();
-    assert_eq!(delays, [json!(null), json!(null), json!(60_000), json!(null), json!(null)]);
+    let delays: Vec<_> = queue
+        .takes
+        .lock()
+        .unwrap()
+        .iter()
+        .map(|body| body["delay_ms"].clone())
+        .collect();
+    assert_eq!(
+        delays,
+        [
+            json!(null),
+            json!(null),
+            json!(60_000),
+            json!(null),
+            json!(null)
+        ]
+    );
 }
 
 #[tokio::test]
 async fn a_record_is_kept_from_others_while_its_handler_runs() {
-    let queue = Queue { ack_wait_ms: Some(300), ..Queue::of(0..1) };
+    let queue = Queue {
+        ack_wait_ms: Some(300),
+        ..Queue::of(0..1)
+    };
     let worker = queue.worker(until_empty()).await;
-    let renewals = |queue: &Queue| queue.said().iter().filter(|(what, ..)| what == "renew").count();
+    let renewals = |queue: &Queue| {
+        queue
+            .said()
+            .iter()
+            .filter(|(what, ..)| what == "renew")
+            .count()
+    };
     let handler = async |_| {
         queue.wait_for(|queue| renewals(queue) >= 3).await;
         Ok(())
     };
-    worker.run(std::future::pending::<()>(), handler).await.unwrap();
-    assert_eq!(queue.said().first().unwrap(), &("done".to_owned(), receipts([0]), None));
+    worker
+        .run(std::future::pending::<()>(), handler)
+        .await
+        .unwrap();
+    assert_eq!(
+        queue.said().first().unwrap(),
+        &("done".to_owned(), receipts([0]), None)
+    );
 }
 
 #[tokio::test]
 async fn a_handler_that_takes_longer_than_it_may_lets_others_have_the_record() {
-    let queue = Queue { ack_wait_ms: Some(300), ..Queue::of(0..1) };
+    let queue = Queue {
+        ack_wait_ms: Some(300),
+        ..Queue::of(0..1)
+    };
     let work_max = Duration::from_millis(250);
-    let worker = queue.worker(WorkConfig { work_max, ..until_empty() }).await;
+    let worker = queue
+        .worker(WorkConfig {
+            work_max,
+            ..until_empty()
+        })
+        .await;
     let handler = async |_| {
         // Renewals are due after 100 ms and 200 ms; by then a third one would have been, too.
         tokio::time::sleep(Duration::from_millis(500)).await;
         Ok(())
     };
-    worker.run(std::future::pending::<()>(), handler).await.unwrap();
-    assert_eq!(queue.said().iter().filter(|(what, ..)| what == "renew").count(), 2);
+    worker
+        .run(std::future::pending::<()>(), handler)
+        .await
+        .unwrap();
+    assert_eq!(
+        queue
+            .said()
+            .iter()
+            .filter(|(what, ..)| what == "renew")
+            .count(),
+        2
+    );
 }
 
 #[tokio::test]
 async fn several_records_are_worked_on_at_a_time_if_asked_for() {
     let queue = Queue::of(0..6);
-    let worker = queue.worker(WorkConfig { at_once: 3, ..until_empty() }).await;
+    let worker = queue
+        .worker(WorkConfig {
+            at_once: 3,
+            ..until_empty()
+        })
+        .await;
     let together = Barrier::new(3);
     let handler = async |_| {
         together.wait().await;
         Ok(())
     };
-    worker.run(std::future::pending::<()>(), handler).await.unwrap();
-    let mut done: Vec<String> = queue.said().into_iter().flat_map(|(_, receipts, _)| receipts).collect();
+    worker
+        .run(std::future::pending::<()>(), handler)
+        .await
+        .unwrap();
+    let mut done: Vec<String> = queue
+        .said()
+        .into_iter()
+        .flat_map(|(_, receipts, _)| receipts)
+        .collect();
     done.sort();
     assert_eq!(done, receipts(0..6));
 }
@@ -215,7 +328,12 @@ async fn several_records_are_worked_on_at_a_time_if_asked_for() {
 #[tokio::test]
 async fn a_worker_that_is_stopped_finishes_what_runs_and_takes_no_more() {
     let queue = Queue::of(0..9);
-    let worker = queue.worker(WorkConfig { at_once: 2, ..WorkConfig::new("t", "g") }).await;
+    let worker = queue
+        .worker(WorkConfig {
+            at_once: 2,
+            ..WorkConfig::new("t", "g")
+        })
+        .await;
     let (running, stop) = (Barrier::new(2), Notify::new());
     let handler = async |_| {
         running.wait().await;
@@ -234,8 +352,16 @@ async fn a_worker_that_is_stopped_finishes_what_runs_and_takes_no_more() {
 #[tokio::test]
 async fn records_that_come_to_a_worker_that_ends_are_given_back() {
     let gate = Arc::new(Semaphore::new(0));
-    let queue = Queue { gate: Some(Arc::clone(&gate)), ..Queue::of(0..2) };
-    let worker = queue.worker(WorkConfig { at_once: 2, ..WorkConfig::new("t", "g") }).await;
+    let queue = Queue {
+        gate: Some(Arc::clone(&gate)),
+        ..Queue::of(0..2)
+    };
+    let worker = queue
+        .worker(WorkConfig {
+            at_once: 2,
+            ..WorkConfig::new("t", "g")
+        })
+        .await;
     let calls = AtomicU32::new(0);
     let handler = async |_| {
         calls.fetch_add(1, Ordering::SeqCst);
@@ -243,13 +369,18 @@ async fn records_that_come_to_a_worker_that_ends_are_given_back() {
     };
     // It is stopped once it has asked for records, and before they have come.
     let stop = async {
-        queue.wait_for(|queue| queue.takes.lock().unwrap().len() == 2).await;
+        queue
+            .wait_for(|queue| queue.takes.lock().unwrap().len() == 2)
+            .await;
         gate.add_permits(2);
     };
     worker.run(stop, handler).await.unwrap();
     let mut said = queue.said();
     said.sort();
-    assert_eq!(said, [0, 1].map(|offset| ("back".to_owned(), receipts([offset]), None)));
+    assert_eq!(
+        said,
+        [0, 1].map(|offset| ("back".to_owned(), receipts([offset]), None))
+    );
     assert_eq!(calls.load(Ordering::SeqCst), 0, "none was begun");
 }
 
@@ -262,8 +393,15 @@ async fn a_worker_goes_on_after_an_outage_and_forgets_nothing() {
         queue.outage.store(30, Ordering::SeqCst);
         Ok(())
     };
-    worker.run(std::future::pending::<()>(), handler).await.unwrap();
-    let done: Vec<String> = queue.said().into_iter().flat_map(|(_, receipts, _)| receipts).collect();
+    worker
+        .run(std::future::pending::<()>(), handler)
+        .await
+        .unwrap();
+    let done: Vec<String> = queue
+        .said()
+        .into_iter()
+        .flat_map(|(_, receipts, _)| receipts)
+        .collect();
     assert_eq!(done, receipts(0..2));
 }
 
@@ -272,19 +410,40 @@ async fn without_a_broker_a_worker_says_so_instead_of_waiting_for_ever() {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let url = format!("http://{}", socket.local_addr().unwrap());
-    let retry = RetryPolicy { deadline: Duration::from_millis(50), ..RetryPolicy::default() };
-    let client =
-        Client::with_config(&[url], TransportConfig { retry, ..TransportConfig::default() }).unwrap();
+    let retry = RetryPolicy {
+        deadline: Duration::from_millis(50),
+        ..RetryPolicy::default()
+    };
+    let client = Client::with_config(
+        &[url],
+        TransportConfig {
+            retry,
+            ..TransportConfig::default()
+        },
+    )
+    .unwrap();
     let worker = client.worker(WorkConfig::new("t", "g")).unwrap();
-    let error = worker.run(std::future::pending::<()>(), async |_| Ok(())).await.unwrap_err();
+    let error = worker
+        .run(std::future::pending::<()>(), async |_| Ok(()))
+        .await
+        .unwrap_err();
     assert!(matches!(error, CallError::Unavailable { .. }), "{error}");
 }
 
 #[tokio::test]
 async fn a_worker_ends_after_as_many_records_as_it_was_told() {
     let queue = Queue::of(0..9);
-    let config = WorkConfig { at_once: 4, calls_max: Some(3), ..WorkConfig::new("t", "g") };
-    queue.worker(config).await.run(std::future::pending::<()>(), async |_| Ok(())).await.unwrap();
+    let config = WorkConfig {
+        at_once: 4,
+        calls_max: Some(3),
+        ..WorkConfig::new("t", "g")
+    };
+    queue
+        .worker(config)
+        .await
+        .run(std::future::pending::<()>(), async |_| Ok(()))
+        .await
+        .unwrap();
     assert_eq!(queue.said().len(), 3);
     assert_eq!(queue.records.lock().unwrap().len(), 6);
 }
@@ -294,7 +453,10 @@ async fn records_are_taken_and_acknowledged_by_hand() {
     let queue = Queue::of(0..2);
     let worker = queue.worker(WorkConfig::new("t", "g")).await;
     let taken = worker.take(1, &Verdicts::default()).await.unwrap();
-    let done = Verdicts { done: vec![taken.records[0].receipt.clone()], ..Verdicts::default() };
+    let done = Verdicts {
+        done: vec![taken.records[0].receipt.clone()],
+        ..Verdicts::default()
+    };
     let taken = worker.take(1, &done).await.unwrap();
     let again = Verdicts {
         retry: vec![taken.records[0].receipt.clone()],
@@ -328,26 +490,48 @@ async fn a_handler_that_panics_fails_only_its_record() {
     let handler = |taken: TakenRecord| {
         assert!(taken.record.offset != 0, "before the future");
         async move {
-            assert!(taken.record.offset != 1, "at offset {}", taken.record.offset);
+            assert!(
+                taken.record.offset != 1,
+                "at offset {}",
+                taken.record.offset
+            );
             Ok(())
         }
     };
-    queue.worker(until_empty()).await.run(std::future::pending::<()>(), handler).await.unwrap();
-    let said: Vec<_> = queue.said().iter().map(|(what, _, reason)| format!("{what} {reason:?}")).collect();
-    let expected =
-        [r#"retry Some("panic: before the future")"#, r#"retry Some("panic: at offset 1")"#, "done None"];
+    queue
+        .worker(until_empty())
+        .await
+        .run(std::future::pending::<()>(), handler)
+        .await
+        .unwrap();
+    let said: Vec<_> = queue
+        .said()
+        .iter()
+        .map(|(what, _, reason)| format!("{what} {reason:?}"))
+        .collect();
+    let expected = [
+        r#"retry Some("panic: before the future")"#,
+        r#"retry Some("panic: at offset 1")"#,
+        "done None",
+    ];
     assert_eq!(said, expected);
 }
 
 #[tokio::test]
 async fn a_record_is_released_when_the_grace_period_ends() {
     let queue = Queue::of(0..2);
-    let worker = queue.worker(WorkConfig::new("t", "g")).await.with_grace_period(Duration::from_millis(10));
+    let worker = queue
+        .worker(WorkConfig::new("t", "g"))
+        .await
+        .with_grace_period(Duration::from_millis(10));
     let started = Notify::new();
     let handler = async |_| {
         started.notify_one();
         std::future::pending().await
     };
-    tokio::time::timeout(DEADLINE, worker.run(started.notified(), handler)).await.unwrap().unwrap();
+    tokio::time::timeout(DEADLINE, worker.run(started.notified(), handler))
+        .await
+        .unwrap()
+        .unwrap();
     assert_eq!(queue.said(), [("back".to_owned(), receipts([0]), None)]);
 }

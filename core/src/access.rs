@@ -74,7 +74,9 @@ impl Permission {
     pub const ALL: &[Self] = &[Self::Publish, Self::Read, Self::Manage, Self::Monitor];
 
     fn action(self) -> Option<Action> {
-        [Action::Publish, Action::Read, Action::Manage].into_iter().find(|action| Self::from(*action) == self)
+        [Action::Publish, Action::Read, Action::Manage]
+            .into_iter()
+            .find(|action| Self::from(*action) == self)
     }
 }
 
@@ -152,9 +154,24 @@ pub struct GrantSpec {
 }
 
 impl From<Grant> for GrantSpec {
-    fn from(Grant { service_accounts, tokens, topics, groups, allow }: Grant) -> Self {
+    fn from(
+        Grant {
+            service_accounts,
+            tokens,
+            topics,
+            groups,
+            allow,
+        }: Grant,
+    ) -> Self {
         let allow = allow.into_iter().map(Permission::from).collect();
-        Self { service_accounts, tokens, topics, groups, allow, ..Self::default() }
+        Self {
+            service_accounts,
+            tokens,
+            topics,
+            groups,
+            allow,
+            ..Self::default()
+        }
     }
 }
 
@@ -250,8 +267,14 @@ pub struct User {
 impl User {
     /// Returns the user that an issuer calls `name`.
     pub fn new<'a>(issuer: &str, name: &str, groups: impl IntoIterator<Item = &'a str>) -> Self {
-        let groups = groups.into_iter().map(|group| format!("{issuer}:{group}")).collect();
-        Self { name: format!("{issuer}:{name}"), groups }
+        let groups = groups
+            .into_iter()
+            .map(|group| format!("{issuer}:{group}"))
+            .collect();
+        Self {
+            name: format!("{issuer}:{name}"),
+            groups,
+        }
     }
 
     /// Returns the configured name of its issuer.
@@ -304,7 +327,9 @@ pub fn quoted(name: &str) -> Cow<'_, str> {
 
 /// Returns whether a name is meant by a pattern: itself, or a beginning with `*` behind it.
 pub fn fits(pattern: &str, name: &str) -> bool {
-    pattern.strip_suffix('*').map_or(pattern == name, |beginning| name.starts_with(beginning))
+    pattern
+        .strip_suffix('*')
+        .map_or(pattern == name, |beginning| name.starts_with(beginning))
 }
 
 /// Returns the topic whose dead letters a name stands for, or the name itself. Dead letters belong to that topic's owner.
@@ -324,11 +349,14 @@ fn count_fault(list: &str, count: usize) -> Option<String> {
 }
 
 fn patterns_fault(list: &str, patterns: &[String]) -> Option<String> {
-    let odd =
-        |text: &&String| text.is_empty() || text.len() > 300 || text.trim_end_matches('*').contains('*');
+    let odd = |text: &&String| {
+        text.is_empty() || text.len() > 300 || text.trim_end_matches('*').contains('*')
+    };
     count_fault(list, patterns.len()).or_else(|| {
         let text = quoted(patterns.iter().find(odd)?);
-        Some(format!("{text:?} is neither a name nor a prefix followed by a single *"))
+        Some(format!(
+            "{text:?} is neither a name nor a prefix followed by a single *"
+        ))
     })
 }
 
@@ -339,27 +367,47 @@ pub fn subjects_fault(
     users: &[String],
     user_groups: &[String],
 ) -> Option<String> {
-    let lists = [("service_accounts", service_accounts), ("users", users), ("user_groups", user_groups)];
-    if let Some(fault) = lists.into_iter().find_map(|(list, patterns)| patterns_fault(list, patterns)) {
+    let lists = [
+        ("service_accounts", service_accounts),
+        ("users", users),
+        ("user_groups", user_groups),
+    ];
+    if let Some(fault) = lists
+        .into_iter()
+        .find_map(|(list, patterns)| patterns_fault(list, patterns))
+    {
         return Some(fault);
     }
-    if let Some(name) = service_accounts.iter().find(|name| name.split('/').count() != 2) {
-        return Some(format!("{name:?} is not a service account: use namespace/name or namespace/*"));
+    if let Some(name) = service_accounts
+        .iter()
+        .find(|name| name.split('/').count() != 2)
+    {
+        return Some(format!(
+            "{name:?} is not a service account: use namespace/name or namespace/*"
+        ));
     }
     let has_issuer = |text: &str| {
-        text.split_once(':').is_some_and(|(issuer, name)| is_issuer_name(issuer) && !name.is_empty())
+        text.split_once(':')
+            .is_some_and(|(issuer, name)| is_issuer_name(issuer) && !name.is_empty())
     };
-    if let Some(name) = users.iter().chain(user_groups).find(|name| !has_issuer(name)) {
+    if let Some(name) = users
+        .iter()
+        .chain(user_groups)
+        .find(|name| !has_issuer(name))
+    {
         return Some(format!(
             "{name:?} is not an OIDC user or group: start with the issuer's configured name, as in corp:alice"
         ));
     }
-    let hexadecimal =
-        |text: &str| text.len() == 64 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+    let hexadecimal = |text: &str| {
+        text.len() == 64
+            && text
+                .bytes()
+                .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+    };
     if tokens.iter().any(|token| !hexadecimal(&token.sha256)) {
         // What was given may be the token itself, and is not repeated.
-        let fault =
-            "identify a token by its sha256, 64 lower-case hexadecimal digits: `pubsub token new` prints it";
+        let fault = "identify a token by its sha256, 64 lower-case hexadecimal digits: `pubsub token new` prints it";
         return Some(fault.to_owned());
     }
     count_fault("tokens", tokens.len())
@@ -375,26 +423,52 @@ impl Grant {
 impl GrantSpec {
     /// Returns the part of it that a [`Grant`] can express: no users, no groups of users, and no `monitor`.
     pub fn to_grant(&self) -> Grant {
-        let Self { service_accounts, tokens, topics, groups, allow, .. } = self.clone();
+        let Self {
+            service_accounts,
+            tokens,
+            topics,
+            groups,
+            allow,
+            ..
+        } = self.clone();
         let allow = allow.into_iter().filter_map(Permission::action).collect();
-        Grant { service_accounts, tokens, topics, groups, allow }
+        Grant {
+            service_accounts,
+            tokens,
+            topics,
+            groups,
+            allow,
+        }
     }
 
     /// Returns the feature level from which the metadata can hold it.
     pub fn level(&self) -> u16 {
-        if Self::from(self.to_grant()) == *self { GRANTS_LEVEL } else { GRANT_SPECS_LEVEL }
+        if Self::from(self.to_grant()) == *self {
+            GRANTS_LEVEL
+        } else {
+            GRANT_SPECS_LEVEL
+        }
     }
 
     /// Returns what is wrong with it. A grant for nobody, or of nothing, is a mistake too.
     pub fn fault(&self) -> Option<String> {
-        let Self { service_accounts, tokens, users, user_groups, topics, groups, allow } = self;
+        let Self {
+            service_accounts,
+            tokens,
+            users,
+            user_groups,
+            topics,
+            groups,
+            allow,
+        } = self;
         let fault = subjects_fault(service_accounts, tokens, users, user_groups)
             .or_else(|| patterns_fault("topics", topics))
             .or_else(|| patterns_fault("groups", groups));
         if fault.is_some() {
             return fault;
         }
-        let fault = if service_accounts.len() + tokens.len() + users.len() + user_groups.len() == 0 {
+        let fault = if service_accounts.len() + tokens.len() + users.len() + user_groups.len() == 0
+        {
             "the grant applies to nobody: set service_accounts, tokens, users or user_groups"
         } else if allow.is_empty() || (topics.is_empty() && groups.is_empty()) {
             "the grant allows nothing: set topics or groups (* for all), and list the permitted actions in the \
@@ -429,19 +503,39 @@ mod tests {
             grant.fault().unwrap()
         };
         assert!(with(|grant| grant.topics.push("a*b".to_owned())).contains("a*b"));
-        assert!(with(|grant| grant.service_accounts.push("worker".to_owned())).contains("namespace/name"));
+        assert!(
+            with(|grant| grant.service_accounts.push("worker".to_owned()))
+                .contains("namespace/name")
+        );
         let fault = with(|grant| grant.tokens[0].sha256 = "pst_secret".to_owned());
-        assert!(fault.contains("pubsub token new") && !fault.contains("pst_secret"), "{fault}");
+        assert!(
+            fault.contains("pubsub token new") && !fault.contains("pst_secret"),
+            "{fault}"
+        );
         assert!(with(|grant| grant.allow.clear()).contains("allows nothing"));
-        assert!(with(|grant| (grant.service_accounts, grant.tokens) = (vec![], vec![])).contains("nobody"));
-        assert!(with(|grant| grant.users = vec!["corp:a".to_owned(); 201]).contains("users has 201"));
+        assert!(
+            with(|grant| (grant.service_accounts, grant.tokens) = (vec![], vec![]))
+                .contains("nobody")
+        );
+        assert!(
+            with(|grant| grant.users = vec!["corp:a".to_owned(); 201]).contains("users has 201")
+        );
     }
 
     #[test]
     fn a_pattern_for_users_stays_within_one_issuer() {
-        let is_valid = |pattern: &str| subjects_fault(&[], &[], &[], &[pattern.to_owned()]).is_none();
-        assert!(["corp:a", "corp:*", "corp:/team a", "corp:urn:x"].into_iter().all(is_valid));
-        assert!(!["*", "corp*", "alice", "corp:", ":a", "Corp:a", "co*:a"].into_iter().any(is_valid));
+        let is_valid =
+            |pattern: &str| subjects_fault(&[], &[], &[], &[pattern.to_owned()]).is_none();
+        assert!(
+            ["corp:a", "corp:*", "corp:/team a", "corp:urn:x"]
+                .into_iter()
+                .all(is_valid)
+        );
+        assert!(
+            !["*", "corp*", "alice", "corp:", ":a", "Corp:a", "co*:a"]
+                .into_iter()
+                .any(is_valid)
+        );
     }
 
     #[test]
@@ -450,11 +544,19 @@ mod tests {
         assert_eq!(to_string(&spec).unwrap(), to_string(&billing()).unwrap());
         assert_eq!(spec.level(), GRANTS_LEVEL);
         spec.allow.insert(Permission::Monitor);
-        assert_eq!((spec.level(), spec.to_grant()), (GRANT_SPECS_LEVEL, billing()));
-        for subject in
-            [Subject::Administrator, Subject::ServiceAccount("a/b".into()), Subject::Token("c".into())]
-        {
-            assert_eq!(to_string(&Identity::from(subject.clone())).unwrap(), to_string(&subject).unwrap());
+        assert_eq!(
+            (spec.level(), spec.to_grant()),
+            (GRANT_SPECS_LEVEL, billing())
+        );
+        for subject in [
+            Subject::Administrator,
+            Subject::ServiceAccount("a/b".into()),
+            Subject::Token("c".into()),
+        ] {
+            assert_eq!(
+                to_string(&Identity::from(subject.clone())).unwrap(),
+                to_string(&subject).unwrap()
+            );
         }
     }
 

@@ -36,14 +36,27 @@ impl ActiveProducer {
         };
         let mut all = BTreeMap::new();
         last_batches.sort_by_key(|batch| batch.base_offset);
-        for ProducerBatch { producer, count, timestamp_ms, .. } in last_batches {
-            let Some(id) = producer.kafka_number() else { continue };
-            let writer = ProducerEpoch { id, epoch: producer.epoch };
+        for ProducerBatch {
+            producer,
+            count,
+            timestamp_ms,
+            ..
+        } in last_batches
+        {
+            let Some(id) = producer.kafka_number() else {
+                continue;
+            };
+            let writer = ProducerEpoch {
+                id,
+                epoch: producer.epoch,
+            };
             let it = all.entry(id).or_insert(new(writer));
             it.last_sequence = match producer.is_of_markers() {
                 true => it.last_sequence.filter(|_| it.producer == writer),
                 // Kafka's sequences have 31 bits, and wrap around.
-                false => Some(producer.first_sequence.wrapping_add(count).wrapping_sub(1) & 0x7fff_ffff),
+                false => {
+                    Some(producer.first_sequence.wrapping_add(count).wrapping_sub(1) & 0x7fff_ffff)
+                }
             };
             (it.producer, it.last_timestamp_ms) = (writer, timestamp_ms);
             it.has_marker |= producer.is_of_markers();
@@ -65,7 +78,11 @@ mod tests {
     #[test]
     fn a_producer_and_its_markers_are_one_entry() {
         let batch = |id, epoch, base_offset: u64| ProducerBatch {
-            producer: Producer { id, epoch, first_sequence: 10 },
+            producer: Producer {
+                id,
+                epoch,
+                first_sequence: 10,
+            },
             count: 5,
             base_offset,
             timestamp_ms: base_offset.cast_signed(),
@@ -78,10 +95,20 @@ mod tests {
             batch(Producer::kafka_id(3), 0, 50),
             batch(Uuid::from_u128(4), 0, 60),
         ];
-        let all = ActiveProducer::all(batches, [(ProducerEpoch { id: 2, epoch: 0 }, 35)].into_iter());
+        let all = ActiveProducer::all(
+            batches,
+            [(ProducerEpoch { id: 2, epoch: 0 }, 35)].into_iter(),
+        );
         let fields = |it: ActiveProducer| {
             let ProducerEpoch { id, epoch } = it.producer;
-            (id, epoch, it.last_sequence, it.last_timestamp_ms, it.has_marker, it.open_since)
+            (
+                id,
+                epoch,
+                it.last_sequence,
+                it.last_timestamp_ms,
+                it.has_marker,
+                it.open_since,
+            )
         };
         assert_eq!(
             Vec::from_iter(all.into_iter().map(fields)),

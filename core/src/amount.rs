@@ -8,7 +8,9 @@ pub fn milliseconds(text: &str) -> Option<u64> {
         let digits = rest.find(|c: char| !c.is_ascii_digit())?;
         let number: u64 = rest[..digits].parse().ok()?;
         rest = &rest[digits..];
-        let unit_end = rest.find(|c: char| c.is_ascii_digit()).unwrap_or(rest.len());
+        let unit_end = rest
+            .find(|c: char| c.is_ascii_digit())
+            .unwrap_or(rest.len());
         let unit: u64 = match &rest[..unit_end] {
             "d" => 86_400_000,
             "h" => 3_600_000,
@@ -25,7 +27,9 @@ pub fn milliseconds(text: &str) -> Option<u64> {
 
 /// Returns the bytes of a size such as `1048576`, `512Ki` or `20M`; `None` if it is none, is zero or is too large.
 pub fn bytes(text: &str) -> Option<u64> {
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
+    let digits = text
+        .find(|c: char| !c.is_ascii_digit())
+        .unwrap_or(text.len());
     let number: u64 = text[..digits].parse().ok()?;
     let unit: u64 = match &text[digits..] {
         "" => 1,

@@ -6,9 +6,12 @@ pub mod expiry;
 use crate::delay::records::{Entry, Schedule, Stored, Wait, bytes_max, push_wait};
 use crate::group::kafka::OFFSET_METADATA_BYTES_MAX;
 use crate::group::redrive::Marks;
-use crate::ids::{ConsumerId, GroupId, LeaderEpoch, Offset, Reader, TopicId, TopicName, TopicPartition};
+use crate::ids::{
+    ConsumerId, GroupId, LeaderEpoch, Offset, Reader, TopicId, TopicName, TopicPartition,
+};
 use crate::limits::{
-    DELAY_DELIVERY_REQUESTS_MAX, POLL_BYTES_MAX, WORK_HELD_MAX, WORK_OPEN_MAX, WORK_REASON_BYTES_MAX,
+    DELAY_DELIVERY_REQUESTS_MAX, POLL_BYTES_MAX, WORK_HELD_MAX, WORK_OPEN_MAX,
+    WORK_REASON_BYTES_MAX,
 };
 use crate::record::{Batch, BatchBuilder, BatchError, Producer, Record};
 use base64::Engine;
@@ -36,7 +39,10 @@ pub const CURSOR_MAX: u64 = (8 << POSITION_BITS) - 1;
 
 /// Returns the partition of the internal topic that a cursor points into, and the position there.
 pub fn split_cursor(cursor: u64) -> (u32, u64) {
-    (u32::try_from(cursor >> POSITION_BITS).expect("16 bits"), cursor & ((1 << POSITION_BITS) - 1))
+    (
+        u32::try_from(cursor >> POSITION_BITS).expect("16 bits"),
+        cursor & ((1 << POSITION_BITS) - 1),
+    )
 }
 
 fn cursor(partition: u32, position: u64) -> u64 {
@@ -90,7 +96,10 @@ pub fn batches_to_import(
     let (mut batches, mut next, mut index) = (Vec::new(), from, 0);
     while !body.is_empty() {
         if index == IMPORT_BATCHES_MAX {
-            return Err(ImportError::TooMany { what: "batches", most: IMPORT_BATCHES_MAX });
+            return Err(ImportError::TooMany {
+                what: "batches",
+                most: IMPORT_BATCHES_MAX,
+            });
         }
         let batch = checked(body.clone(), index)?;
         body = body.split_off(batch.bytes().len());
@@ -111,7 +120,9 @@ pub fn batches_to_import(
 
 fn checked(bytes: Bytes, index: usize) -> Result<Batch, ImportError> {
     let batch = Batch::decode(bytes).and_then(|batch| batch.check_stored().map(|()| batch));
-    batch.map(|batch| batch.without_producer()).map_err(|error| ImportError::Batch { index, error })
+    batch
+        .map(|batch| batch.without_producer())
+        .map_err(|error| ImportError::Batch { index, error })
 }
 
 /// The progress of one group or consumer in one partition.
@@ -194,11 +205,17 @@ impl Progress {
     /// Returns it without anything at or after the end of a log.
     #[must_use]
     pub fn before(mut self, end: Offset) -> Self {
-        self.committed = self.committed.min(i64::try_from(end).unwrap_or(i64::MAX) - 1);
+        self.committed = self
+            .committed
+            .min(i64::try_from(end).unwrap_or(i64::MAX) - 1);
         self.acknowledged.retain(|(first, _)| *first < end);
-        self.acknowledged.iter_mut().for_each(|range| range.1 = range.1.min(end));
+        self.acknowledged
+            .iter_mut()
+            .for_each(|range| range.1 = range.1.min(end));
         self.retries.retain(|retry| retry.offset < end);
-        self.redriven.iter_mut().for_each(|redriven| redriven.ranges.cut_at(end));
+        self.redriven
+            .iter_mut()
+            .for_each(|redriven| redriven.ranges.cut_at(end));
         self
     }
 
@@ -208,10 +225,16 @@ impl Progress {
     /// See [`ImportError`].
     pub fn check(&self) -> Result<(), ImportError> {
         if self.acknowledged.len() > QUEUE_RANGES_MAX {
-            return Err(ImportError::TooMany { what: "acknowledged ranges", most: QUEUE_RANGES_MAX });
+            return Err(ImportError::TooMany {
+                what: "acknowledged ranges",
+                most: QUEUE_RANGES_MAX,
+            });
         }
         if self.retries.len() > WORK_OPEN_MAX {
-            return Err(ImportError::TooMany { what: "retries", most: WORK_OPEN_MAX });
+            return Err(ImportError::TooMany {
+                what: "retries",
+                most: WORK_OPEN_MAX,
+            });
         }
         if self
             .retries
@@ -225,28 +248,47 @@ impl Progress {
             });
         }
         if self.metadata.len() > OFFSET_METADATA_BYTES_MAX {
-            return Err(ImportError::TooMany { what: "bytes of metadata", most: OFFSET_METADATA_BYTES_MAX });
+            return Err(ImportError::TooMany {
+                what: "bytes of metadata",
+                most: OFFSET_METADATA_BYTES_MAX,
+            });
         }
-        let bounds = self.acknowledged.iter().flat_map(|(first, end)| [first, end]);
+        let bounds = self
+            .acknowledged
+            .iter()
+            .flat_map(|(first, end)| [first, end]);
         if self.committed < -1 || !bounds.is_sorted_by(|one, next| one < next) {
             return Err(ImportError::Invalid(
                 "the committed field must be at least -1, and the ranges in the acknowledged field must be \
                  in ascending order",
             ));
         }
-        if self.redriven.as_ref().is_some_and(|it| self.group_id.is_none() || !it.ranges.is_valid()) {
-            return Err(ImportError::Invalid("the field redriven requires group_id, and ascending ranges"));
+        if self
+            .redriven
+            .as_ref()
+            .is_some_and(|it| self.group_id.is_none() || !it.ranges.is_valid())
+        {
+            return Err(ImportError::Invalid(
+                "the field redriven requires group_id, and ascending ranges",
+            ));
         }
         if self.group_id.is_none() && !(self.acknowledged.is_empty() && self.retries.is_empty()) {
-            return Err(ImportError::Invalid("the fields acknowledged and retries require group_id"));
+            return Err(ImportError::Invalid(
+                "the fields acknowledged and retries require group_id",
+            ));
         }
         Ok(())
     }
 
     /// Returns where it is listed. A hash keeps cursors valid while readers come and go, and reveals no name.
     fn position(&self) -> u64 {
-        let mut key = serde_json::to_vec(&(self.reader(), &self.topic, self.partition)).expect("plain data");
-        key.extend(self.redriven.iter().flat_map(|redriven| redriven.topic.as_str().bytes()));
+        let mut key =
+            serde_json::to_vec(&(self.reader(), &self.topic, self.partition)).expect("plain data");
+        key.extend(
+            self.redriven
+                .iter()
+                .flat_map(|redriven| redriven.topic.as_str().bytes()),
+        );
         Sha256::digest(key)
             .iter()
             .take(POSITION_BITS as usize / 8)
@@ -276,11 +318,17 @@ impl ProgressPage {
         for (position, one) in left {
             bytes += serde_json::to_vec(&one).expect("plain data").len();
             if bytes > POLL_BYTES_MAX && position > from && !progress.is_empty() {
-                return Self { progress, next: Some(cursor(partition, position)) };
+                return Self {
+                    progress,
+                    next: Some(cursor(partition, position)),
+                };
             }
             progress.push(one);
         }
-        Self { progress, next: cursor_after(partition) }
+        Self {
+            progress,
+            next: cursor_after(partition),
+        }
     }
 }
 
@@ -313,7 +361,9 @@ pub struct DelayedBatch {
 impl DelayedBatch {
     /// Returns the number of its records, or `None` if the batch is corrupt.
     pub fn record_count(&self) -> Option<u32> {
-        Batch::decode(STANDARD.decode(&self.batch).ok()?.into()).ok().map(|batch| batch.count())
+        Batch::decode(STANDARD.decode(&self.batch).ok()?.into())
+            .ok()
+            .map(|batch| batch.count())
     }
 }
 
@@ -362,7 +412,10 @@ impl DelayedPage {
         name_of: impl Fn(TopicId) -> Option<String>,
     ) -> Self {
         let id = |offset| cursor(partition, offset);
-        let read_end = batches.last().map(Batch::end_offset).filter(|end| *end < log.end);
+        let read_end = batches
+            .last()
+            .map(Batch::end_offset)
+            .filter(|end| *end < log.end);
         // The log is only trimmed up to the first record that waits.
         let mut page = Self {
             added: Vec::new(),
@@ -378,26 +431,31 @@ impl DelayedPage {
         for record in batches.iter().flat_map(Batch::records) {
             let gone = match Entry::of(&record) {
                 Entry::Wait(wait) => {
-                    let added =
-                        name_of(wait.to.topic).map(|name| delayed(id(record.offset), name, &wait, &record));
+                    let added = name_of(wait.to.topic)
+                        .map(|name| delayed(id(record.offset), name, &wait, &record));
                     page.added.extend(added);
-                    page.deliveries
-                        .extend(wait.intent.and_then(|_| delivery(wait.to.topic, &[record.offset], None)));
+                    page.deliveries.extend(
+                        wait.intent
+                            .and_then(|_| delivery(wait.to.topic, &[record.offset], None)),
+                    );
                     wait.instead_of.into_iter().collect()
                 }
                 Entry::Intent(claim) => {
-                    page.deliveries.extend(delivery(claim.to.topic, &claim.offsets, None));
+                    page.deliveries
+                        .extend(delivery(claim.to.topic, &claim.offsets, None));
                     Vec::new()
                 }
                 Entry::Done(offsets) => {
                     let stored = Stored::of(&record);
-                    page.deliveries
-                        .extend(stored.and_then(|it| delivery(it.topic, &offsets, Some(it.offset))));
+                    page.deliveries.extend(
+                        stored.and_then(|it| delivery(it.topic, &offsets, Some(it.offset))),
+                    );
                     offsets
                 }
                 Entry::Other => Vec::new(),
             };
-            page.removed.extend(gone.into_iter().map(|offset| (id(offset), id(offset) + 1)));
+            page.removed
+                .extend(gone.into_iter().map(|offset| (id(offset), id(offset) + 1)));
         }
         page
     }
@@ -432,7 +490,11 @@ pub struct DelayedImport {
 impl DelayedImport {
     /// Creates a request.
     pub fn new(backup: &str, sequence: u32, delayed: Vec<DelayedBatch>) -> Self {
-        Self { backup: backup.to_owned(), sequence, delayed }
+        Self {
+            backup: backup.to_owned(),
+            sequence,
+            delayed,
+        }
     }
 
     /// Returns the batch for the internal topic. Records stay due at the same time, or are due at once if that has passed.
@@ -446,12 +508,16 @@ impl DelayedImport {
         now_ms: i64,
     ) -> Result<Batch, ImportError> {
         if self.delayed.len() > DELAY_DELIVERY_REQUESTS_MAX {
-            return Err(ImportError::TooMany { what: "delayed batches", most: DELAY_DELIVERY_REQUESTS_MAX });
+            return Err(ImportError::TooMany {
+                what: "delayed batches",
+                most: DELAY_DELIVERY_REQUESTS_MAX,
+            });
         }
         let mut builder = BatchBuilder::new();
         for (index, one) in self.delayed.iter().enumerate() {
-            let bytes =
-                STANDARD.decode(&one.batch).map_err(|_| ImportError::Invalid("batch must be Base64"))?;
+            let bytes = STANDARD
+                .decode(&one.batch)
+                .map_err(|_| ImportError::Invalid("batch must be Base64"))?;
             let records = checked(bytes.into(), index)?;
             if !records.is_plain()
                 || records.bytes().len() > bytes_max(&records, true)
@@ -461,7 +527,10 @@ impl DelayedImport {
                     "delayed batches must be uncompressed, under 4 MiB (12 MiB with one record) and all for the same partition",
                 ));
             }
-            let schedule = Schedule::At { due_ms: one.due_ms, now_ms };
+            let schedule = Schedule::At {
+                due_ms: one.due_ms,
+                now_ms,
+            };
             let wait = Wait::new(to, known_at, one.keyed_among, one.publish_id, schedule);
             push_wait(&mut builder, &wait, records.bytes());
         }
@@ -474,8 +543,14 @@ impl DelayedImport {
         // Derived here, so that a client cannot use the id of another topic's import.
         let name = Sha256::digest(serde_json::to_vec(&(to, &self.backup)).expect("plain data"));
         let id = uuid::Uuid::from_slice(&name[..16]).expect("sixteen bytes");
-        builder.producer(Producer { id, epoch: 0, first_sequence: self.sequence });
-        builder.build(0, LeaderEpoch(0), 0).map_err(|error| ImportError::Batch { index: 0, error })
+        builder.producer(Producer {
+            id,
+            epoch: 0,
+            first_sequence: self.sequence,
+        });
+        builder
+            .build(0, LeaderEpoch(0), 0)
+            .map_err(|error| ImportError::Batch { index: 0, error })
     }
 }
 

@@ -23,7 +23,11 @@ pub struct Timing {
 
 impl Default for Timing {
     fn default() -> Self {
-        Self { tombstone_ms: 24 * 3_600_000, lag_min_ms: None, lag_max_ms: None }
+        Self {
+            tombstone_ms: 24 * 3_600_000,
+            lag_min_ms: None,
+            lag_max_ms: None,
+        }
     }
 }
 
@@ -104,7 +108,13 @@ pub struct Compaction {
 impl Compaction {
     /// Begins at the log's start.
     pub fn new(newest: Newest, settled: Offset) -> Self {
-        Self { newest, settled, gap: None, records: 0, deletions: 0 }
+        Self {
+            newest,
+            settled,
+            gap: None,
+            records: 0,
+            deletions: 0,
+        }
     }
 
     /// Returns the last batch that was decided about, if it is a gap now.
@@ -117,7 +127,12 @@ impl Compaction {
     ///
     /// # Errors
     /// As [`Batch::plain`].
-    pub fn next(&mut self, batch: &Batch, remembered: bool, aborted: bool) -> Result<Fate, BatchError> {
+    pub fn next(
+        &mut self,
+        batch: &Batch,
+        remembered: bool,
+        aborted: bool,
+    ) -> Result<Fate, BatchError> {
         let is_marker = batch.is_marker();
         if is_marker && batch.base_offset() >= self.settled {
             (self.deletions, self.records, self.gap) = (self.deletions + 1, self.records + 1, None);
@@ -131,14 +146,19 @@ impl Compaction {
             deletions += u64::from(keeps && deletes);
             keeps
         };
-        let (thinned, left) =
-            if aborted || is_marker { (Thinned::Nothing, 0) } else { batch.thinned(keeps)? };
+        let (thinned, left) = if aborted || is_marker {
+            (Thinned::Nothing, 0)
+        } else {
+            batch.thinned(keeps)?
+        };
         self.deletions += deletions;
         self.records += u64::from(left);
         let before = self.gap.take();
         Ok(match thinned {
             Thinned::Some(thin) => Fate::Becomes(thin.without_transaction()),
-            Thinned::Whole if batch.transaction().is_some() => Fate::Becomes(batch.without_transaction()),
+            Thinned::Whole if batch.transaction().is_some() => {
+                Fate::Becomes(batch.without_transaction())
+            }
             Thinned::Whole if left > 0 || remembered => Fate::Stays,
             Thinned::Nothing if remembered => Fate::Becomes(batch.emptied()),
             Thinned::Whole | Thinned::Nothing => {
@@ -173,9 +193,18 @@ mod tests {
         for (index, records) in shape.iter().enumerate() {
             let mut builder = BatchBuilder::new();
             for (key, deletes) in records {
-                let kind = if *deletes { ValueKind::None } else { ValueKind::Bytes };
+                let kind = if *deletes {
+                    ValueKind::None
+                } else {
+                    ValueKind::Bytes
+                };
                 let name = [*key];
-                builder.push((*key > 0).then_some(&name[..]), b"", kind, if *deletes { b"" } else { b"x" });
+                builder.push(
+                    (*key > 0).then_some(&name[..]),
+                    b"",
+                    kind,
+                    if *deletes { b"" } else { b"x" },
+                );
             }
             let epoch = LeaderEpoch(u32::try_from(index / 7).unwrap());
             let batch = builder.build(end, epoch, 5).unwrap();
@@ -187,7 +216,9 @@ mod tests {
 
     fn compact(log: &[Batch], (from, to): (Offset, Offset), settled: Offset) -> Vec<Batch> {
         let mut newest = Newest::default();
-        let fresh = log.iter().filter(|batch| batch.end_offset() > from && batch.end_offset() <= to);
+        let fresh = log
+            .iter()
+            .filter(|batch| batch.end_offset() > from && batch.end_offset() <= to);
         fresh.for_each(|batch| newest.learn(batch, false).unwrap());
         let (mut way, mut left) = (Compaction::new(newest, settled), Vec::new());
         for batch in log {
@@ -205,9 +236,20 @@ mod tests {
     }
 
     fn records(log: &[Batch]) -> Vec<(Offset, Option<u8>, bool)> {
-        let dense: Vec<_> = log.iter().flat_map(|batch| batch.dense().unwrap()).collect();
+        let dense: Vec<_> = log
+            .iter()
+            .flat_map(|batch| batch.dense().unwrap())
+            .collect();
         let records = dense.iter().flat_map(Batch::records);
-        records.map(|at| (at.offset, at.key.map(|key| key[0]), at.kind == ValueKind::None)).collect()
+        records
+            .map(|at| {
+                (
+                    at.offset,
+                    at.key.map(|key| key[0]),
+                    at.kind == ValueKind::None,
+                )
+            })
+            .collect()
     }
 
     proptest! {

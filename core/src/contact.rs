@@ -60,14 +60,27 @@ impl Local {
         let membership = Membership {
             cluster_id: image.cluster_id,
             at: image.at,
-            alive: image.brokers.keys().copied().filter(|id| image.is_alive(*id)).collect(),
+            alive: image
+                .brokers
+                .keys()
+                .copied()
+                .filter(|id| image.is_alive(*id))
+                .collect(),
             is_serving: status.controller.is_some() && status.registered && !is_disk_stalled,
         };
 
         let cuts = |id| health.cut_from(id).filter(|peer| image.is_alive(*peer));
         let cut_from: BTreeSet<_> = cuts(me).collect();
-        let has_most_cuts = cut_from.iter().all(|peer| cuts(*peer).count() < cut_from.len());
-        Self { membership, controller: status.controller, is_disk_stalled, cut_from, has_most_cuts }
+        let has_most_cuts = cut_from
+            .iter()
+            .all(|peer| cuts(*peer).count() < cut_from.len());
+        Self {
+            membership,
+            controller: status.controller,
+            is_disk_stalled,
+            cut_from,
+            has_most_cuts,
+        }
     }
 }
 
@@ -94,7 +107,11 @@ pub struct Detached {
 impl Detached {
     /// Returns whether a partition may have records or a leader that this broker does not know.
     pub fn is_stale(&self, entry: &PartitionEntry) -> bool {
-        let needed = if self.has_controller { entry.leader.as_slice() } else { &entry.isr };
+        let needed = if self.has_controller {
+            entry.leader.as_slice()
+        } else {
+            &entry.isr
+        };
         !needed.iter().all(|member| self.reachable.contains(member))
     }
 
@@ -128,28 +145,43 @@ pub struct Contact {
 impl Contact {
     /// Starts in contact, because a broker gets its first image from a controller.
     pub fn new(me: BrokerId, rules: Rules) -> Self {
-        Self { me, rules, now: 0, confirmed_at: 0, reached_at: BTreeMap::new(), excluded_at: None }
+        Self {
+            me,
+            rules,
+            now: 0,
+            confirmed_at: 0,
+            reached_at: BTreeMap::new(),
+            excluded_at: None,
+        }
     }
 
     /// Advances the time, and returns whom to ask. `brokers` are all that are registered, including fenced ones.
     pub fn tick(&mut self, local: &Local, brokers: &BTreeSet<BrokerId>) -> Vec<Source> {
         self.now += 1;
-        self.reached_at.retain(|_, at| self.now - *at < TIMEOUT_TICKS);
+        self.reached_at
+            .retain(|_, at| self.now - *at < TIMEOUT_TICKS);
         self.excluded_at = self.excluded_at.filter(|at| self.now - at < TIMEOUT_TICKS);
 
         if local.controller == Some(self.me) && local.membership.is_serving {
             self.confirm();
             // A fenced broker may be running, and reach nothing but discovery.
-            let reports = local.membership.alive != *brokers && self.now.is_multiple_of(PROBE_TICKS);
+            let reports =
+                local.membership.alive != *brokers && self.now.is_multiple_of(PROBE_TICKS);
             return Vec::from_iter(reports.then_some(Source::Discovery));
         }
 
         let silence = self.now - self.confirmed_at;
         let others = brokers.iter().copied().filter(|id| *id != self.me);
         if silence >= SEARCH_TICKS || local.is_disk_stalled {
-            others.map(Source::Broker).chain([Source::Discovery]).collect()
+            others
+                .map(Source::Broker)
+                .chain([Source::Discovery])
+                .collect()
         } else if silence >= PROBE_TICKS {
-            others.filter(|id| local.controller == Some(*id)).map(Source::Broker).collect()
+            others
+                .filter(|id| local.controller == Some(*id))
+                .map(Source::Broker)
+                .collect()
         } else {
             Vec::new()
         }
@@ -163,7 +195,8 @@ impl Contact {
         }
 
         let newest = theirs.filter(|theirs| theirs.at > own.at).unwrap_or(own);
-        let is_fenced = !newest.alive.contains(&self.me) && !self.rules.without(Weakening::FencingIgnored);
+        let is_fenced =
+            !newest.alive.contains(&self.me) && !self.rules.without(Weakening::FencingIgnored);
         let is_behind = is_fenced || local.is_disk_stalled;
         if is_behind && theirs.is_some_and(|theirs| theirs.is_serving) {
             self.excluded_at = Some(self.now);
@@ -189,10 +222,15 @@ impl Contact {
         }
 
         // A broker that cannot write learns of no records and no images, whomever it reaches.
-        let peers = self.reached_at.keys().copied().filter(|_| !local.is_disk_stalled);
+        let peers = self
+            .reached_at
+            .keys()
+            .copied()
+            .filter(|_| !local.is_disk_stalled);
         Some(Detached {
             reachable: peers.chain([self.me]).collect(),
-            is_excluded: self.excluded_at.is_some() || self.rules.without(Weakening::ExcludedBySilence),
+            is_excluded: self.excluded_at.is_some()
+                || self.rules.without(Weakening::ExcludedBySilence),
             has_controller: false,
         })
     }
@@ -226,7 +264,10 @@ mod tests {
     const ALL: [BrokerId; 3] = [ME, PEER, CONTROLLER];
 
     fn membership(version: u64, alive: &[BrokerId], is_serving: bool) -> Membership {
-        let at = At { version, ..At::default() };
+        let at = At {
+            version,
+            ..At::default()
+        };
         Membership {
             cluster_id: ClusterId(Uuid::nil()),
             at,
@@ -268,7 +309,10 @@ mod tests {
     ) -> Option<Detached> {
         for _ in 0..TIMEOUT_TICKS {
             let asked = contact.tick(local, &ALL.into());
-            for (source, theirs) in responses.iter().filter(|(source, _)| asked.contains(source)) {
+            for (source, theirs) in responses
+                .iter()
+                .filter(|(source, _)| asked.contains(source))
+            {
                 contact.responded(local, *source, theirs.as_ref());
             }
         }
@@ -281,14 +325,26 @@ mod tests {
 
         for response in [Some(membership(5, &ALL, true)), None] {
             assert!(run(&mut contact, &local, &[]).is_some());
-            assert_eq!(run(&mut contact, &local, &[(Source::Broker(CONTROLLER), response)]), None);
+            assert_eq!(
+                run(
+                    &mut contact,
+                    &local,
+                    &[(Source::Broker(CONTROLLER), response)]
+                ),
+                None
+            );
         }
     }
 
     #[test]
     fn without_a_controller_a_partition_is_current_if_its_whole_isr_responds() {
         let responses = [(Source::Broker(PEER), Some(membership(5, &ALL, false)))];
-        let detached = run(&mut Contact::new(ME, Rules::default()), &local(None), &responses).unwrap();
+        let detached = run(
+            &mut Contact::new(ME, Rules::default()),
+            &local(None),
+            &responses,
+        )
+        .unwrap();
 
         assert!(
             !detached.is_stale(&entry(&[ME]))
@@ -296,7 +352,9 @@ mod tests {
                 && detached.is_stale(&entry(&ALL))
         );
         assert!(detached.turns_away([&entry(&ALL)]));
-        assert!(!detached.turns_away([&entry(&ALL), &entry(&[ME, PEER])]) && !detached.turns_away([]));
+        assert!(
+            !detached.turns_away([&entry(&ALL), &entry(&[ME, PEER])]) && !detached.turns_away([])
+        );
     }
 
     #[test]
@@ -306,26 +364,44 @@ mod tests {
             let responses = [(source, Some(membership(6, &[PEER, CONTROLLER], true)))];
 
             let detached = run(&mut contact, &local(None), &responses).unwrap();
-            assert!(detached.is_excluded && detached.turns_away([&entry(&[ME]), &entry(&[ME, PEER])]));
+            assert!(
+                detached.is_excluded && detached.turns_away([&entry(&[ME]), &entry(&[ME, PEER])])
+            );
             assert!(!run(&mut contact, &local(None), &[]).unwrap().is_excluded);
         }
     }
 
     #[test]
     fn an_older_image_another_cluster_or_a_peer_without_a_controller_excludes_nobody() {
-        let foreign = Membership { cluster_id: ClusterId(Uuid::max()), ..membership(6, &[PEER], true) };
+        let foreign = Membership {
+            cluster_id: ClusterId(Uuid::max()),
+            ..membership(6, &[PEER], true)
+        };
 
-        for theirs in [membership(4, &[PEER], true), membership(6, &[PEER], false), foreign] {
+        for theirs in [
+            membership(4, &[PEER], true),
+            membership(6, &[PEER], false),
+            foreign,
+        ] {
             let responses = [(Source::Broker(PEER), Some(theirs))];
             assert!(
-                !run(&mut Contact::new(ME, Rules::default()), &local(None), &responses).unwrap().is_excluded
+                !run(
+                    &mut Contact::new(ME, Rules::default()),
+                    &local(None),
+                    &responses
+                )
+                .unwrap()
+                .is_excluded
             );
         }
     }
 
     #[test]
     fn a_peer_with_an_older_image_does_not_reassure_a_broker_that_knows_it_is_fenced() {
-        let local = Local { membership: membership(6, &[PEER, CONTROLLER], false), ..local(None) };
+        let local = Local {
+            membership: membership(6, &[PEER, CONTROLLER], false),
+            ..local(None)
+        };
         let responses = [(Source::Broker(PEER), Some(membership(5, &ALL, true)))];
 
         assert!(
@@ -337,24 +413,44 @@ mod tests {
 
     #[test]
     fn a_stalled_disk_detaches_a_broker_but_excludes_it_only_if_another_one_serves() {
-        let local = Local { is_disk_stalled: true, controller: Some(ME), ..local(None) };
-        assert!(Contact::new(ME, Rules::default()).detached(&local).is_some());
+        let local = Local {
+            is_disk_stalled: true,
+            controller: Some(ME),
+            ..local(None)
+        };
+        assert!(
+            Contact::new(ME, Rules::default())
+                .detached(&local)
+                .is_some()
+        );
 
         for is_serving in [false, true] {
             let responses = [(Source::Broker(PEER), Some(membership(5, &ALL, is_serving)))];
-            let expected =
-                Detached { reachable: [ME].into(), is_excluded: is_serving, has_controller: false };
-            assert_eq!(run(&mut Contact::new(ME, Rules::default()), &local, &responses), Some(expected));
+            let expected = Detached {
+                reachable: [ME].into(),
+                is_excluded: is_serving,
+                has_controller: false,
+            };
+            assert_eq!(
+                run(&mut Contact::new(ME, Rules::default()), &local, &responses),
+                Some(expected)
+            );
         }
     }
 
     #[test]
     fn with_a_controller_a_cut_link_affects_only_the_partitions_that_its_other_end_leads() {
         let contact = Contact::new(ME, Rules::default());
-        let cut = |controller| Local { cut_from: [PEER].into(), ..local(controller) };
+        let cut = |controller| Local {
+            cut_from: [PEER].into(),
+            ..local(controller)
+        };
 
         let detached = contact.detached(&cut(Some(CONTROLLER))).unwrap();
-        assert!(detached.is_stale(&entry(&[PEER, ME])) && !detached.is_stale(&entry(&[CONTROLLER, PEER])));
+        assert!(
+            detached.is_stale(&entry(&[PEER, ME]))
+                && !detached.is_stale(&entry(&[CONTROLLER, PEER]))
+        );
         assert_eq!(contact.detached(&cut(None)), None);
     }
 }

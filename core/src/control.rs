@@ -60,7 +60,8 @@ pub use topics::{check_owner, default_replication_factor};
 use crate::access::GrantSpec;
 use crate::health::assessment::Assessment;
 use crate::ids::{
-    At, BrokerId, ClusterId, ControllerEpoch, LeaderEpoch, RunId, StorageId, TopicId, TopicName, Voter,
+    At, BrokerId, ClusterId, ControllerEpoch, LeaderEpoch, RunId, StorageId, TopicId, TopicName,
+    Voter,
 };
 use crate::peer::notice::Decline;
 use crate::rules::Rules;
@@ -416,7 +417,9 @@ pub enum Refusal {
         controller: Option<BrokerId>,
     },
     /// Leadership was lost while it was proposed. Ambiguous: it may yet be committed.
-    #[error("the controller changed before the request was committed; it may or may not take effect")]
+    #[error(
+        "the controller changed before the request was committed; it may or may not take effect"
+    )]
     Unknown,
     /// A topic of that name is not as it was to be.
     #[error("topic {name} exists with different settings: {}", differs.join(", "))]

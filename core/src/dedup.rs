@@ -25,7 +25,9 @@ pub struct KeyHash([u64; 2]);
 impl KeyHash {
     /// Hashes a key. Callers outside of any tenant share their keys.
     pub fn new(topic: TopicId, tenant: Option<&str>, key: &str) -> Self {
-        let named = Sha256::new().chain_update(topic.0).chain_update(tenant.unwrap_or_default());
+        let named = Sha256::new()
+            .chain_update(topic.0)
+            .chain_update(tenant.unwrap_or_default());
         // No tenant's name has a zero byte.
         Self(words(named.chain_update([0]).chain_update(key)))
     }
@@ -53,8 +55,15 @@ impl Layout {
     /// Returns the layout of a topic.
     pub fn new(partitioner: Partitioner, partitions: u32) -> Self {
         // With one partition, all partitioners agree.
-        let partitioner = if partitions > 1 { partitioner } else { Partitioner::default() };
-        Self { partitions: u16::try_from(partitions).expect("partitions are bounded by limits"), partitioner }
+        let partitioner = if partitions > 1 {
+            partitioner
+        } else {
+            Partitioner::default()
+        };
+        Self {
+            partitions: u16::try_from(partitions).expect("partitions are bounded by limits"),
+            partitioner,
+        }
     }
 
     /// Returns the number of partitions.
@@ -95,15 +104,31 @@ impl Claim {
     /// internal topic, without which they cannot check a guess of the key.
     pub fn request_id(&self, internal: TopicId) -> Uuid {
         let numbers = [self.key.0[0], self.key.0[1], self.used.fingerprint].map(u64::to_le_bytes);
-        let [high, low] = words(Sha256::new().chain_update(internal.0).chain_update(numbers.as_flattened()));
+        let [high, low] = words(
+            Sha256::new()
+                .chain_update(internal.0)
+                .chain_update(numbers.as_flattened()),
+        );
         Uuid::from_u64_pair(high, low)
     }
 
     /// Returns what asks a leader to append a piece only once. `piece` is the index of its first record in the request.
     pub fn receipts(&self, piece: u32) -> Arc<[Receipts]> {
-        let list = [Receipt { key: self.key, used: self.used, piece, delta: 0 }].into();
-        [Receipts { topic: self.topic, base_offset: 0, timestamp_ms: 0, left_ms: self.window_ms, list }]
-            .into()
+        let list = [Receipt {
+            key: self.key,
+            used: self.used,
+            piece,
+            delta: 0,
+        }]
+        .into();
+        [Receipts {
+            topic: self.topic,
+            base_offset: 0,
+            timestamp_ms: 0,
+            left_ms: self.window_ms,
+            list,
+        }]
+        .into()
     }
 }
 

@@ -124,7 +124,10 @@ pub struct Delays {
 impl Delays {
     /// Creates the machine of a partition whose committed records are to be learned next. `seed` must be random.
     pub fn new(seed: Uuid) -> Self {
-        Self { seed, ..Self::default() }
+        Self {
+            seed,
+            ..Self::default()
+        }
     }
 
     /// Returns the records that are not done.
@@ -140,7 +143,10 @@ impl Delays {
         self.log.add(record.offset, bytes);
         match Entry::of(record) {
             Entry::Wait(wait) => {
-                let (due_ms, wall_ms) = (wait.due_ms(record.timestamp_ms), self.steady_wall(now, wall_ms));
+                let (due_ms, wall_ms) = (
+                    wait.due_ms(record.timestamp_ms),
+                    self.steady_wall(now, wall_ms),
+                );
                 let before = wait.instead_of.and_then(|offset| self.forget(offset));
                 let left_ms = due_ms.saturating_sub(wall_ms);
                 let held = Held {
@@ -158,8 +164,13 @@ impl Delays {
                     self.claim(record.offset, intent);
                 }
             }
-            Entry::Intent(claim) => claim.offsets.iter().for_each(|offset| self.claim(*offset, claim.intent)),
-            Entry::Done(offsets) => offsets.into_iter().for_each(|offset| _ = self.forget(offset)),
+            Entry::Intent(claim) => claim
+                .offsets
+                .iter()
+                .for_each(|offset| self.claim(*offset, claim.intent)),
+            Entry::Done(offsets) => offsets
+                .into_iter()
+                .for_each(|offset| _ = self.forget(offset)),
             Entry::Other => {}
         }
     }
@@ -167,19 +178,28 @@ impl Delays {
     /// Returns the wall clock's time without the noise of reading two clocks.
     fn steady_wall(&mut self, now: Mono, wall_ms: i64) -> i64 {
         let measured = wall_ms.saturating_sub_unsigned(now);
-        let known = self.wall_offset.filter(|known| known.abs_diff(measured) <= CLOCK_NOISE_MS);
-        self.wall_offset.insert(known.unwrap_or(measured)).saturating_add_unsigned(now)
+        let known = self
+            .wall_offset
+            .filter(|known| known.abs_diff(measured) <= CLOCK_NOISE_MS);
+        self.wall_offset
+            .insert(known.unwrap_or(measured))
+            .saturating_add_unsigned(now)
     }
 
     fn lane(&mut self, to: TopicPartition, turn: Mono) -> &mut Lane {
         self.lanes.entry(to).or_insert_with(|| {
             self.turns.insert((turn, to));
-            Lane { turn: Some(turn), ..Lane::default() }
+            Lane {
+                turn: Some(turn),
+                ..Lane::default()
+            }
         })
     }
 
     fn claim(&mut self, offset: Offset, intent: Intent) {
-        let Some(held) = self.pending.at(offset) else { return };
+        let Some(held) = self.pending.at(offset) else {
+            return;
+        };
         self.coming.remove(&held.place());
         let lane = self.lane(held.to, 0);
         if lane.intent.replace(intent) != Some(intent) {
@@ -203,7 +223,9 @@ impl Delays {
 
     /// Returns the lane of records that an intent has claimed.
     fn claimed_in(&self, held: &Held) -> Option<&Lane> {
-        self.lanes.get(&held.to).filter(|lane| lane.claimed.contains(&held.place()))
+        self.lanes
+            .get(&held.to)
+            .filter(|lane| lane.claimed.contains(&held.place()))
     }
 
     /// Decides cancellations, each of one id or of all records of a topic. Returns the offsets to append as [`records::done`], and
@@ -228,16 +250,29 @@ impl Delays {
     }
 
     /// Returns what must be done now. `layout` returns a topic's partition count and partitioner, if the topic is known.
-    pub fn step(&mut self, now: Mono, layout: impl Fn(TopicId) -> Option<(u32, Partitioner)>) -> Vec<Action> {
+    pub fn step(
+        &mut self,
+        now: Mono,
+        layout: impl Fn(TopicId) -> Option<(u32, Partitioner)>,
+    ) -> Vec<Action> {
         self.wake(now);
         let (mut actions, mut claims) = (Vec::new(), Vec::new());
         let turns = self.turns.iter().take_while(|(turn, _)| *turn <= now);
-        let turns: Vec<_> = turns.take(DELAY_DELIVERIES_MAX - self.in_flight).copied().collect();
+        let turns: Vec<_> = turns
+            .take(DELAY_DELIVERIES_MAX - self.in_flight)
+            .copied()
+            .collect();
         for (turn, to) in turns {
-            let Some(lane) = self.lanes.get_mut(&to) else { continue };
+            let Some(lane) = self.lanes.get_mut(&to) else {
+                continue;
+            };
             if let Some(intent) = lane.intent.filter(|_| !lane.claimed.is_empty()) {
                 let offsets = self.pending.offsets(&lane.claimed);
-                actions.push(Action::Deliver(Claim { to, intent, offsets }));
+                actions.push(Action::Deliver(Claim {
+                    to,
+                    intent,
+                    offsets,
+                }));
                 lane.turn = None;
                 self.turns.remove(&(turn, to));
                 self.in_flight += 1;
@@ -251,10 +286,18 @@ impl Delays {
                 self.turns.remove(&(turn, to));
                 self.lanes.remove(&to);
             } else {
-                claims.push(Claim { to, intent: self.next_intent(to, layout(to.topic)), offsets });
+                claims.push(Claim {
+                    to,
+                    intent: self.next_intent(to, layout(to.topic)),
+                    offsets,
+                });
             }
         }
-        let first = self.pending.by_offset().next().map_or(self.log.end, |(offset, _)| offset);
+        let first = self
+            .pending
+            .by_offset()
+            .next()
+            .map_or(self.log.end, |(offset, _)| offset);
         actions.extend(self.log.cut(first).then_some(Action::Trim(first)));
         let moves = self.moves(&claims);
         actions.extend((!claims.is_empty()).then_some(Action::Claim(claims)));
@@ -265,20 +308,26 @@ impl Delays {
     /// Returns when the next step is needed; `None` if nothing waits for time alone.
     pub fn deadline(&self) -> Option<Mono> {
         let coming = self.coming.first().map(|(due, _)| due.at());
-        let turn =
-            self.turns.first().map(|(turn, _)| *turn).filter(|_| self.in_flight < DELAY_DELIVERIES_MAX);
+        let turn = self
+            .turns
+            .first()
+            .map(|(turn, _)| *turn)
+            .filter(|_| self.in_flight < DELAY_DELIVERIES_MAX);
         coming.into_iter().chain(turn).min()
     }
 
     /// Takes the outcome of the delivery to a partition.
     pub fn finish(&mut self, now: Mono, to: TopicPartition, outcome: Outcome) {
-        let Some(lane) = self.lanes.get_mut(&to).filter(|lane| lane.turn.is_none()) else { return };
+        let Some(lane) = self.lanes.get_mut(&to).filter(|lane| lane.turn.is_none()) else {
+            return;
+        };
         let pause = PAUSE_MS.saturating_mul(1_u64.checked_shl(lane.failures).unwrap_or(u64::MAX));
         let (turn, failures) = match outcome {
             Outcome::Done => (now, 0),
-            Outcome::Failed | Outcome::Fenced => {
-                (now + pause.min(PAUSE_MS_MAX), lane.failures.saturating_add(1))
-            }
+            Outcome::Failed | Outcome::Fenced => (
+                now + pause.min(PAUSE_MS_MAX),
+                lane.failures.saturating_add(1),
+            ),
         };
         (lane.turn, lane.failures) = (Some(turn), failures);
         self.turns.insert((turn, to));
@@ -299,7 +348,12 @@ impl Delays {
 
     /// Hands what is due to its lanes.
     fn wake(&mut self, now: Mono) {
-        while let Some((due, origin)) = self.coming.first().copied().filter(|(due, _)| due.at() <= now) {
+        while let Some((due, origin)) = self
+            .coming
+            .first()
+            .copied()
+            .filter(|(due, _)| due.at() <= now)
+        {
             self.coming.pop_first();
             if let Some((_, held)) = self.pending.find(origin) {
                 self.lane(held.to, due.at()).ready.insert((due, origin));
@@ -312,10 +366,16 @@ impl Delays {
     fn next_intent(&mut self, to: TopicPartition, layout: Option<(u32, Partitioner)>) -> Intent {
         let number = self.numbers.entry(to).or_default();
         let epoch = u16::try_from(*number & u64::from(u16::MAX)).expect("16 bits");
-        let producer = self.seed.as_u128() ^ (u128::from(*number >> 16) << 32 | u128::from(to.partition));
+        let producer =
+            self.seed.as_u128() ^ (u128::from(*number >> 16) << 32 | u128::from(to.partition));
         *number += 1;
         let (partitions, partitioner) = layout.unwrap_or_default();
-        Intent { producer: Uuid::from_u128(producer), epoch, partitions, partitioner }
+        Intent {
+            producer: Uuid::from_u128(producer),
+            epoch,
+            partitions,
+            partitioner,
+        }
     }
 
     /// Returns the oldest records, if the log is much longer than what is pending. It stops at those whose offset a delivery in
@@ -331,10 +391,17 @@ impl Delays {
             let lane = self.claimed_in(&held);
             // A fenced intent is replaced first: without one, the moved records could be cancelled.
             let is_busy = lane.is_some_and(|lane| lane.turn.is_none() || lane.intent.is_none());
-            if is_busy || named.contains(&offset) || (bytes > DELAY_DELIVERY_BYTES_MAX && !moves.is_empty()) {
+            if is_busy
+                || named.contains(&offset)
+                || (bytes > DELAY_DELIVERY_BYTES_MAX && !moves.is_empty())
+            {
                 break;
             }
-            moves.push(Move { offset, origin: held.origin, intent: lane.and_then(|lane| lane.intent) });
+            moves.push(Move {
+                offset,
+                origin: held.origin,
+                intent: lane.and_then(|lane| lane.intent),
+            });
         }
         moves
     }
@@ -354,7 +421,10 @@ impl Due {
 /// One more millisecond makes up for the fractions that clocks do not show.
 fn due(now: Mono, left_ms: i64, inherited: bool, wait: &Wait) -> Due {
     let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
-    let left_ms = match (wait.since_ms.is_some() && wait.instead_of.is_none(), inherited) {
+    let left_ms = match (
+        wait.since_ms.is_some() && wait.instead_of.is_none(),
+        inherited,
+    ) {
         // They are due at a given time.
         (true, _) => left_ms.min(signed(DELAY_MS_MAX)),
         (false, true) => left_ms.min(signed(wait.delay_ms)),

@@ -230,16 +230,19 @@ impl GroupRequest {
             Self::Import { progress, .. } => progress.group_id.as_ref(),
             Self::Work(request) => Some(&request.group),
             Self::Redrive { .. } | Self::Purged { .. } => None,
-            Self::Jobs { group, operation, .. } => {
-                matches!(operation, JobOperation::Retry(_)).then_some(group)
-            }
+            Self::Jobs {
+                group, operation, ..
+            } => matches!(operation, JobOperation::Retry(_)).then_some(group),
             Self::Leave { group, .. }
             | Self::Delete { group }
             | Self::Reset { group, .. }
             | Self::Kafka { group, .. }
             | Self::EndOffsets { group, .. }
             | Self::Configure { group, .. } => Some(group),
-            Self::Describe { .. } | Self::List | Self::Transaction { .. } | Self::ListTransactions => None,
+            Self::Describe { .. }
+            | Self::List
+            | Self::Transaction { .. }
+            | Self::ListTransactions => None,
         }
     }
 
@@ -447,7 +450,9 @@ pub enum GroupError {
     #[error("the group's coordinator is not available yet")]
     Unavailable,
     /// The commit may or may not be kept.
-    #[error("the coordinator changed before the commit was replicated; it may or may not be stored")]
+    #[error(
+        "the coordinator changed before the commit was replicated; it may or may not be stored"
+    )]
     Unknown,
 }
 

@@ -125,7 +125,10 @@ impl Monitor {
             stepped_at: now,
             steady: 0,
             report_at: now,
-            window: Window { since: now, ..Window::default() },
+            window: Window {
+                since: now,
+                ..Window::default()
+            },
             syncs: Samples::default(),
             pauses: Samples::default(),
             round_trips: Samples::default(),
@@ -142,7 +145,9 @@ impl Monitor {
 
     /// Accepts a broker's report.
     pub fn receive(&mut self, from: BrokerId, report: Report) {
-        let Some(member) = self.members.get_mut(&from) else { return };
+        let Some(member) = self.members.get_mut(&from) else {
+            return;
+        };
         member.heard_at = self.steady;
         if report.unfinished_ms >= WAITING_MS {
             member.unsettled_at = self.steady;
@@ -175,21 +180,35 @@ impl Monitor {
             return Vec::new();
         }
         self.report_at = now + self.report_ms() - TICK_MS / 2;
-        self.members.keys().filter(|id| **id != self.me).map(|id| (*id, report.clone())).collect()
+        self.members
+            .keys()
+            .filter(|id| **id != self.me)
+            .map(|id| (*id, report.clone()))
+            .collect()
     }
 
     fn sample(&mut self, now: Mono, observation: &Observation) {
         self.steady += TICK_MS;
         self.window.pause_ms += now.saturating_sub(self.stepped_at + TICK_MS);
         self.stepped_at = now;
-        self.window.round_trip_ms =
-            self.window.round_trip_ms.into_iter().chain(observation.round_trip_ms).min();
+        self.window.round_trip_ms = self
+            .window
+            .round_trip_ms
+            .into_iter()
+            .chain(observation.round_trip_ms)
+            .min();
         if let Some(ms) = observation.sync_ms {
             self.syncs.add(ms);
         }
 
         if now >= self.window.since + SAMPLE_MS {
-            let window = std::mem::replace(&mut self.window, Window { since: now, ..Window::default() });
+            let window = std::mem::replace(
+                &mut self.window,
+                Window {
+                    since: now,
+                    ..Window::default()
+                },
+            );
             self.pauses.add(window.pause_ms);
             if let Some(ms) = window.round_trip_ms {
                 self.round_trips.add(ms);
@@ -199,14 +218,20 @@ impl Monitor {
 
     /// Tracks the registered processes. A restart ends all holds: it is how people respond to a fault.
     fn follow(&mut self, image: &Image) {
-        self.members.retain(|id, member| image.registered(*id, member.run_id).is_some());
+        self.members
+            .retain(|id, member| image.registered(*id, member.run_id).is_some());
         self.episodes.retain(|fault, episode| {
             let mut ends = std::iter::once(fault.broker).chain(fault.cause.peer());
-            ends.all(|id| self.members.contains_key(&id)) && self.steady < episode.seen_at + FORGET_MS
+            ends.all(|id| self.members.contains_key(&id))
+                && self.steady < episode.seen_at + FORGET_MS
         });
 
         let (steady, timeout) = (self.steady, self.time_of(MISSED_REPORTS));
-        for (id, entry) in image.brokers.iter().filter(|(id, _)| !predates_notices(image, **id)) {
+        for (id, entry) in image
+            .brokers
+            .iter()
+            .filter(|(id, _)| !predates_notices(image, **id))
+        {
             let is_alive = image.is_alive(*id);
             let new = Member {
                 run_id: entry.run_id,
@@ -234,9 +259,16 @@ impl Monitor {
             unresponsive: mut unreachable,
             ..
         } = observation;
-        let unfinished_ms = if self.rules.without(Weakening::NoWatchdog) { 0 } else { unfinished_ms };
+        let unfinished_ms = if self.rules.without(Weakening::NoWatchdog) {
+            0
+        } else {
+            unfinished_ms
+        };
         let timeout = self.time_of(MISSED_REPORTS);
-        let silent = self.members.iter().filter(|(_, member)| self.steady > member.heard_at + timeout);
+        let silent = self
+            .members
+            .iter()
+            .filter(|(_, member)| self.steady > member.heard_at + timeout);
         unreachable.extend(silent.map(|(id, _)| *id));
 
         Report {
@@ -261,20 +293,36 @@ impl Monitor {
                 (Cause::CorruptData, report.corrupt),
             ];
             faults.extend(
-                states.into_iter().filter(|(_, holds)| *holds).map(|(cause, _)| Fault { broker, cause }),
+                states
+                    .into_iter()
+                    .filter(|(_, holds)| *holds)
+                    .map(|(cause, _)| Fault { broker, cause }),
             );
-            handicaps.extend(self.slowness(broker, report).map(|cause| Fault { broker, cause }));
+            handicaps.extend(
+                self.slowness(broker, report)
+                    .map(|cause| Fault { broker, cause }),
+            );
         }
         let slow: BTreeSet<_> = handicaps.iter().map(|fault| fault.broker).collect();
 
         let links = self.links_down(&slow);
-        let link =
-            |(broker, peer): &(BrokerId, BrokerId)| Fault { broker: *broker, cause: Cause::LinkDown(*peer) };
+        let link = |(broker, peer): &(BrokerId, BrokerId)| Fault {
+            broker: *broker,
+            cause: Cause::LinkDown(*peer),
+        };
         handicaps.extend(
-            links.iter().filter(|(one, other)| image.is_alive(*one) && image.is_alive(*other)).map(link),
+            links
+                .iter()
+                .filter(|(one, other)| image.is_alive(*one) && image.is_alive(*other))
+                .map(link),
         );
-        let refusing = self.reports().filter(|(_, report)| report.at_connection_limit);
-        handicaps.extend(refusing.map(|(broker, _)| Fault { broker, cause: Cause::ConnectionLimit }));
+        let refusing = self
+            .reports()
+            .filter(|(_, report)| report.at_connection_limit);
+        handicaps.extend(refusing.map(|(broker, _)| Fault {
+            broker,
+            cause: Cause::ConnectionLimit,
+        }));
         faults.extend(&handicaps);
 
         for broker in image.missed().filter(|id| !slow.contains(id)) {
@@ -285,11 +333,18 @@ impl Monitor {
             if !down.is_empty() && !up.is_empty() && self.is_heard(broker) {
                 faults.extend(down.iter().map(link));
             } else {
-                faults.insert(Fault { broker, cause: Cause::Unreachable });
+                faults.insert(Fault {
+                    broker,
+                    cause: Cause::Unreachable,
+                });
             }
         }
 
-        self.assessment = Assessment { faults, allowance_ms: self.allowance_ms(), ..Assessment::default() };
+        self.assessment = Assessment {
+            faults,
+            allowance_ms: self.allowance_ms(),
+            ..Assessment::default()
+        };
         self.hold(handicaps, image);
     }
 
@@ -306,17 +361,33 @@ impl Monitor {
         let is_slow = |cause: Cause, threshold_ms: u64, delay: fn(&Report) -> Delay| {
             // One bad sample of a peer does not end a fault that has been established.
             let is_established = self.assessment.faults.contains(&Fault { broker, cause });
-            let peers = self.reports().filter(|(id, _)| *id != broker).map(|(_, report)| delay(report));
-            let typical =
-                || median(peers.map(|peer| if is_established { peer.best_ms } else { peer.worst_ms }));
+            let peers = self
+                .reports()
+                .filter(|(id, _)| *id != broker)
+                .map(|(_, report)| delay(report));
+            let typical = || {
+                median(peers.map(|peer| {
+                    if is_established {
+                        peer.best_ms
+                    } else {
+                        peer.worst_ms
+                    }
+                }))
+            };
             let own_ms = delay(report).best_ms;
             let is_slow = own_ms >= threshold_ms * self.timeout_scale
                 && (self.rules.without(Weakening::AbsoluteSlowness)
                     || typical().is_some_and(|ms| own_ms / SLOW_FACTOR >= ms));
             is_slow.then_some(cause)
         };
-        let unfinished = |it: &Report| Delay { best_ms: it.unfinished_ms, worst_ms: it.unfinished_ms };
-        let sync = |it: &Report| Delay { worst_ms: it.sync.worst_ms.max(it.unfinished_ms), ..it.sync };
+        let unfinished = |it: &Report| Delay {
+            best_ms: it.unfinished_ms,
+            worst_ms: it.unfinished_ms,
+        };
+        let sync = |it: &Report| Delay {
+            worst_ms: it.sync.worst_ms.max(it.unfinished_ms),
+            ..it.sync
+        };
 
         is_slow(Cause::DiskStalled, STALLED_MS, unfinished)
             .filter(|_| self.is_stalled(report))
@@ -326,7 +397,8 @@ impl Monitor {
     }
 
     fn is_stalled(&self, report: &Report) -> bool {
-        report.unfinished_ms >= (STALLED_MS * self.timeout_scale).max(STALLED_SYNCS * report.sync.best_ms)
+        report.unfinished_ms
+            >= (STALLED_MS * self.timeout_scale).max(STALLED_SYNCS * report.sync.best_ms)
     }
 
     /// Returns the links that one end reports as down, unless the state of an end explains that. The lower id comes first.
@@ -334,10 +406,14 @@ impl Monitor {
         let settling = self.time_of(SETTLING_REPORTS);
         let is_settled = |id: &BrokerId| {
             !slow.contains(id)
-                && self.members.get(id).is_some_and(|it| self.steady >= it.unsettled_at + settling)
+                && self
+                    .members
+                    .get(id)
+                    .is_some_and(|it| self.steady >= it.unsettled_at + settling)
         };
-        let reported =
-            self.reports().flat_map(|(id, report)| report.unreachable.iter().map(move |peer| (id, *peer)));
+        let reported = self
+            .reports()
+            .flat_map(|(id, report)| report.unreachable.iter().map(move |peer| (id, *peer)));
         reported
             .filter(|(id, peer)| is_settled(id) && is_settled(peer))
             .map(|(id, peer)| (id.min(peer), id.max(peer)))
@@ -346,14 +422,17 @@ impl Monitor {
 
     /// Returns whether another broker gets this one's reports.
     fn is_heard(&self, broker: BrokerId) -> bool {
-        self.reports().any(|(id, report)| id != broker && !report.unreachable.contains(&broker))
+        self.reports()
+            .any(|(id, report)| id != broker && !report.unreachable.contains(&broker))
     }
 
     /// Enters the effects of current and recent faults into the assessment.
     fn hold(&mut self, current: BTreeSet<Fault>, image: &Image) {
         for fault in current {
-            let episode =
-                self.episodes.entry(fault).or_insert(Episode { seen_at: self.steady, hold_ms: HOLD_MS });
+            let episode = self.episodes.entry(fault).or_insert(Episode {
+                seen_at: self.steady,
+                hold_ms: HOLD_MS,
+            });
             if self.steady > episode.seen_at + episode.hold_ms
                 && !self.rules.without(Weakening::NoReturnDelay)
             {
@@ -362,12 +441,16 @@ impl Monitor {
             episode.seen_at = self.steady;
         }
 
-        let held =
-            self.episodes.iter().filter(|(_, episode)| self.steady <= episode.seen_at + episode.hold_ms);
+        let held = self
+            .episodes
+            .iter()
+            .filter(|(_, episode)| self.steady <= episode.seen_at + episode.hold_ms);
         for (fault, _) in held {
             let Some(peer) = fault.cause.peer() else {
                 match fault.cause {
-                    Cause::ConnectionLimit => self.assessment.at_connection_limit.insert(fault.broker),
+                    Cause::ConnectionLimit => {
+                        self.assessment.at_connection_limit.insert(fault.broker)
+                    }
                     _ => self.assessment.impaired.insert(fault.broker),
                 };
                 continue;
@@ -381,7 +464,9 @@ impl Monitor {
     }
 
     fn reports(&self) -> impl Iterator<Item = (BrokerId, &Report)> {
-        self.members.iter().filter_map(|(id, member)| Some((*id, member.report.as_ref()?)))
+        self.members
+            .iter()
+            .filter_map(|(id, member)| Some((*id, member.report.as_ref()?)))
     }
 
     fn report_ms(&self) -> u64 {
@@ -409,13 +494,26 @@ mod tests {
     #[test]
     fn a_write_of_many_slow_syncs_is_no_stall() {
         let is_stalled = |sync_ms, unfinished_ms| {
-            let mut monitor = Monitor::new(0, BrokerId(1), RunId(uuid::Uuid::nil()), 1, Rules::default());
+            let mut monitor = Monitor::new(
+                0,
+                BrokerId(1),
+                RunId(uuid::Uuid::nil()),
+                1,
+                Rules::default(),
+            );
             (0..3).for_each(|_| monitor.syncs.add(sync_ms));
-            monitor.is_stalled(&monitor.own_report(Observation { unfinished_ms, ..Observation::default() }))
+            monitor.is_stalled(&monitor.own_report(Observation {
+                unfinished_ms,
+                ..Observation::default()
+            }))
         };
 
         assert_eq!(
-            [is_stalled(2, 6_000), is_stalled(800, 6_000), is_stalled(800, 30_000)],
+            [
+                is_stalled(2, 6_000),
+                is_stalled(800, 6_000),
+                is_stalled(800, 30_000)
+            ],
             [true, false, true]
         );
     }

@@ -99,7 +99,9 @@ unique!(
 pub type Offset = u64;
 
 /// Place of an image in history: ordered by controller epoch, then version.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub struct At {
     /// Epoch of the controller that proposed the image.
     pub epoch: ControllerEpoch,
@@ -154,7 +156,11 @@ pub struct InvalidName {
 }
 
 fn refuse(kind: &'static str, given: &str, reason: &'static str) -> InvalidName {
-    InvalidName { kind, given: given.chars().take(80).collect(), reason }
+    InvalidName {
+        kind,
+        given: given.chars().take(80).collect(),
+        reason,
+    }
 }
 
 macro_rules! name {
@@ -211,7 +217,9 @@ name!(
 
 fn check_topic_name(kind: &'static str, text: &str) -> Result<(), InvalidName> {
     let fits = !text.is_empty() && text.len() <= crate::limits::TOPIC_NAME_BYTES_MAX;
-    let plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
+    let plain = text
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
     if fits && plain && text != "." && text != ".." {
         return Ok(());
     }
@@ -228,7 +236,11 @@ fn check_free_name(kind: &'static str, text: &str) -> Result<(), InvalidName> {
     if fits && !text.chars().any(char::is_control) {
         return Ok(());
     }
-    Err(refuse(kind, text, "use 1 to 255 bytes without control characters"))
+    Err(refuse(
+        kind,
+        text,
+        "use 1 to 255 bytes without control characters",
+    ))
 }
 
 impl TopicName {
@@ -266,8 +278,14 @@ mod tests {
 
     #[test]
     fn images_are_ordered_by_epoch_before_version() {
-        let older = At { epoch: ControllerEpoch(1), version: 9 };
-        let newer = At { epoch: ControllerEpoch(2), version: 3 };
+        let older = At {
+            epoch: ControllerEpoch(1),
+            version: 9,
+        };
+        let newer = At {
+            epoch: ControllerEpoch(2),
+            version: 3,
+        };
         assert!(newer > older);
     }
 }

@@ -42,8 +42,13 @@ impl Aborted {
         let (mut listed, mut all) = (BTreeSet::new(), Vec::new());
         for batch in batches {
             match batch.transaction() {
-                Some((producer, Part::Records)) if is_aborted(batch) && listed.insert(producer.id) => {
-                    all.push(Self { producer_id: producer.id, first_offset: batch.base_offset() });
+                Some((producer, Part::Records))
+                    if is_aborted(batch) && listed.insert(producer.id) =>
+                {
+                    all.push(Self {
+                        producer_id: producer.id,
+                        first_offset: batch.base_offset(),
+                    });
                 }
                 Some((producer, Part::Commit | Part::Abort)) => drop(listed.remove(&producer.id)),
                 Some((_, Part::Records)) | None => {}

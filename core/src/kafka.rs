@@ -201,19 +201,34 @@ impl<'a> Head<'a> {
         let (number, version, correlation) = (reader.i16()?, reader.i16()?, reader.i32()?);
         let known = Api::ALL.into_iter().find(|(api, ..)| *api as i16 == number);
         let Some((api, oldest, newest, flexible_from)) = known else {
-            return Err(HeadError::Unknown { api: number, version });
+            return Err(HeadError::Unknown {
+                api: number,
+                version,
+            });
         };
         if api == Api::ApiVersions && version > newest {
             return Err(HeadError::NewerVersions { correlation });
         }
         if !(oldest..=newest).contains(&version) {
-            return Err(HeadError::Unknown { api: number, version });
+            return Err(HeadError::Unknown {
+                api: number,
+                version,
+            });
         }
         let client = reader.nullable_string()?.unwrap_or_default();
         let flexible = version >= flexible_from;
         let mut reader = reader.into_flexible(flexible);
         reader.tags()?;
-        Ok((Self { api, version, correlation, client, flexible }, reader))
+        Ok((
+            Self {
+                api,
+                version,
+                correlation,
+                client,
+                flexible,
+            },
+            reader,
+        ))
     }
 }
 

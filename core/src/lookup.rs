@@ -58,7 +58,8 @@ impl Progress {
 
     /// Returns about how many offsets are left to read.
     pub fn lag(&self, view: &ReplicaView) -> u64 {
-        self.unread(view).map_or(0, |range| view.high_watermark - range.start)
+        self.unread(view)
+            .map_or(0, |range| view.high_watermark - range.start)
     }
 
     /// Advances over the stored batches from the start of [`Progress::unread`] on, and reports the records to be indexed.
@@ -71,10 +72,16 @@ impl Progress {
         batches: &[Batch],
         mut found: impl FnMut(&[u8], Entry),
     ) -> Result<(), BatchError> {
-        let Some(range) = self.unread(view) else { return Ok(()) };
+        let Some(range) = self.unread(view) else {
+            return Ok(());
+        };
         let is_stable = range.start < view.last_stable();
         for batch in batches {
-            let is_skipped = if is_stable { view.hides(batch) } else { batch.transaction().is_some() };
+            let is_skipped = if is_stable {
+                view.hides(batch)
+            } else {
+                batch.transaction().is_some()
+            };
             if !is_skipped {
                 each_key(batch, &mut found)?;
             }
@@ -105,7 +112,13 @@ impl Progress {
 pub fn each_key(batch: &Batch, mut found: impl FnMut(&[u8], Entry)) -> Result<(), BatchError> {
     let visited = batch.thinned(|record| {
         if let Some(key) = record.key {
-            found(key, Entry { offset: record.offset, is_tombstone: record.deletes });
+            found(
+                key,
+                Entry {
+                    offset: record.offset,
+                    is_tombstone: record.deletes,
+                },
+            );
         }
         // A record that is kept would be copied.
         false
@@ -120,7 +133,9 @@ pub fn each_key(batch: &Batch, mut found: impl FnMut(&[u8], Entry)) -> Result<()
 pub fn check_key(key: &[u8]) -> Result<(), String> {
     match key.len() {
         ..=LOOKUP_KEY_BYTES_MAX => Ok(()),
-        bytes => Err(format!("the key has {bytes} bytes; a lookup accepts at most {LOOKUP_KEY_BYTES_MAX}")),
+        bytes => Err(format!(
+            "the key has {bytes} bytes; a lookup accepts at most {LOOKUP_KEY_BYTES_MAX}"
+        )),
     }
 }
 

@@ -152,9 +152,16 @@ impl Responses {
         let is_congested = self.is_congested();
         let (priority, id, bytes) = Priority::ALL.into_iter().find_map(|priority| {
             let queue = &self.waiting[priority as usize];
-            let (id, (since, bytes)) =
-                if is_congested { queue.last_key_value() } else { queue.first_key_value() }?;
-            let headroom = if is_congested && now >= since + BACKLOG_MS { HEADROOM_BYTES } else { 0 };
+            let (id, (since, bytes)) = if is_congested {
+                queue.last_key_value()
+            } else {
+                queue.first_key_value()
+            }?;
+            let headroom = if is_congested && now >= since + BACKLOG_MS {
+                HEADROOM_BYTES
+            } else {
+                0
+            };
             (self.used + bytes + headroom <= priority.ceiling()).then_some((priority, *id, *bytes))
         })?;
         self.waiting[priority as usize].remove(&id);
@@ -165,7 +172,11 @@ impl Responses {
     /// Returns the size limit of a response that may be read now. It shrinks as unsent responses accumulate, and for new
     /// connections also as reads do: a flood of them would otherwise fill the links to other brokers.
     pub fn grant(&self, priority: Priority, wanted: usize) -> usize {
-        let taken = if priority == Priority::Other { self.used } else { self.unsent };
+        let taken = if priority == Priority::Other {
+            self.used
+        } else {
+            self.unsent
+        };
         let free = priority.ceiling().saturating_sub(taken + 2 * READ_BYTES);
         wanted.min((free / 8).max(GRANT_BYTES_MIN))
     }
@@ -189,7 +200,9 @@ impl Responses {
 
     /// Sets a lease to the size that it really has.
     pub fn resize(&mut self, id: LeaseId, bytes: usize) {
-        let Some(lease) = self.leases.get_mut(&id) else { return };
+        let Some(lease) = self.leases.get_mut(&id) else {
+            return;
+        };
         self.used = self.used - lease.bytes + bytes;
         if lease.sending.is_some() {
             self.unsent = self.unsent - lease.bytes + bytes;
@@ -199,7 +212,9 @@ impl Responses {
 
     /// Notes that a response waits for its client from now on.
     pub fn send(&mut self, now: Mono, id: LeaseId) {
-        let Some(lease) = self.leases.get_mut(&id) else { return };
+        let Some(lease) = self.leases.get_mut(&id) else {
+            return;
+        };
         if lease.sending.replace((now, now)).is_none() {
             self.unsent += lease.bytes;
         }
@@ -207,7 +222,11 @@ impl Responses {
 
     /// Notes that a client has accepted a piece of its response.
     pub fn progress(&mut self, now: Mono, id: LeaseId) {
-        if let Some(Lease { sending: Some((_, progressed)), .. }) = self.leases.get_mut(&id) {
+        if let Some(Lease {
+            sending: Some((_, progressed)),
+            ..
+        }) = self.leases.get_mut(&id)
+        {
             *progressed = now;
         }
     }
@@ -229,10 +248,18 @@ impl Responses {
         if !is_needed || self.unsent <= CONGESTED_BYTES {
             return Vec::new();
         }
-        let due = self.leases.iter().filter(|(_, lease)| lease.bytes > 0).filter_map(|(id, lease)| {
-            let (began, progressed) = lease.sending?;
-            Some(((progressed + STALLED_MS).min(began + OVERDUE_MS), *id, lease.bytes))
-        });
+        let due = self
+            .leases
+            .iter()
+            .filter(|(_, lease)| lease.bytes > 0)
+            .filter_map(|(id, lease)| {
+                let (began, progressed) = lease.sending?;
+                Some((
+                    (progressed + STALLED_MS).min(began + OVERDUE_MS),
+                    *id,
+                    lease.bytes,
+                ))
+            });
         let mut due: Vec<_> = due.filter(|(at, ..)| *at <= now).collect();
         due.sort_unstable();
         let (mut unsent, mut stalled) = (self.unsent, Vec::new());
@@ -258,7 +285,13 @@ impl Responses {
 
     fn insert(&mut self, id: LeaseId, bytes: usize) {
         self.used += bytes;
-        self.leases.insert(id, Lease { bytes, sending: None });
+        self.leases.insert(
+            id,
+            Lease {
+                bytes,
+                sending: None,
+            },
+        );
     }
 }
 
@@ -307,7 +340,8 @@ mod tests {
         let mut responses = Responses::default();
         let ids = flood(&mut responses, 0);
         responses.reserve(0, Other, READ_BYTES);
-        ids.iter().for_each(|id| responses.progress(OVERDUE_MS - 1, *id));
+        ids.iter()
+            .for_each(|id| responses.progress(OVERDUE_MS - 1, *id));
         assert_eq!(responses.stalled(OVERDUE_MS - 1), []);
         assert_eq!(responses.stalled(OVERDUE_MS).len(), ids.len() / 2);
     }
@@ -315,12 +349,16 @@ mod tests {
     #[test]
     fn readers_that_wait_for_the_disk_are_served_in_order() {
         let mut responses = Responses::default();
-        let reading: Vec<_> =
-            (0..Other.ceiling() / READ_BYTES).map(|_| responses.reserve(0, Other, READ_BYTES).0).collect();
+        let reading: Vec<_> = (0..Other.ceiling() / READ_BYTES)
+            .map(|_| responses.reserve(0, Other, READ_BYTES).0)
+            .collect();
         let waiting = [(); 3].map(|()| responses.reserve(0, Other, READ_BYTES).0);
         for (done, next) in reading.into_iter().zip(waiting) {
             responses.release(done);
-            assert_eq!((responses.admit(60_000), responses.admit(60_000)), (Some(next), None));
+            assert_eq!(
+                (responses.admit(60_000), responses.admit(60_000)),
+                (Some(next), None)
+            );
         }
     }
 
@@ -328,18 +366,27 @@ mod tests {
     fn a_new_reader_does_not_wait_behind_the_backlog_of_a_flood() {
         let mut responses = Responses::default();
         flood(&mut responses, 0);
-        let backlog: Vec<_> = (0..1_000).map(|_| responses.reserve(0, Other, READ_BYTES).0).collect();
-        responses.stalled(STALLED_MS).into_iter().for_each(|id| responses.release(id));
+        let backlog: Vec<_> = (0..1_000)
+            .map(|_| responses.reserve(0, Other, READ_BYTES).0)
+            .collect();
+        responses
+            .stalled(STALLED_MS)
+            .into_iter()
+            .for_each(|id| responses.release(id));
         let admitted: Vec<_> = std::iter::from_fn(|| responses.admit(STALLED_MS)).collect();
-        assert_eq!(admitted, backlog.into_iter().rev().take(4).collect::<Vec<_>>());
+        assert_eq!(
+            admitted,
+            backlog.into_iter().rev().take(4).collect::<Vec<_>>()
+        );
         assert!(responses.reserve(STALLED_MS, Other, READ_BYTES).1);
     }
 
     #[test]
     fn a_reader_of_large_batches_waits_for_all_its_memory_and_is_not_overtaken() {
         let mut responses = Responses::default();
-        let reading: Vec<_> =
-            (0..Other.ceiling() / READ_BYTES).map(|_| responses.reserve(0, Other, READ_BYTES).0).collect();
+        let reading: Vec<_> = (0..Other.ceiling() / READ_BYTES)
+            .map(|_| responses.reserve(0, Other, READ_BYTES).0)
+            .collect();
         let (large, _) = responses.reserve(0, Other, 4 * READ_BYTES);
         for id in &reading[..3] {
             responses.release(*id);
@@ -347,7 +394,10 @@ mod tests {
             assert_eq!(responses.admit(0), None);
         }
         responses.release(reading[3]);
-        assert_eq!((responses.admit(0), responses.used()), (Some(large), Other.ceiling()));
+        assert_eq!(
+            (responses.admit(0), responses.used()),
+            (Some(large), Other.ceiling())
+        );
     }
 
     proptest! {

@@ -193,8 +193,9 @@ impl ReplicaWrite {
         }
         known.retain(|batch| self.truncate_to.is_none_or(|end| batch.base_offset < end));
         known.extend(self.batches.iter().filter_map(TransactionBatch::of));
-        known
-            .retain(|batch| batch.end_offset > self.log_start && !self.resolved.contains(&batch.base_offset));
+        known.retain(|batch| {
+            batch.end_offset > self.log_start && !self.resolved.contains(&batch.base_offset)
+        });
     }
 }
 
@@ -295,7 +296,10 @@ impl Replicas {
     pub fn new(now: Mono, config: ReplicasConfig, mut stored: Vec<StoredReplica>) -> Self {
         let mut receipts = receipts::Table::default();
         for replica in &mut stored {
-            replica.receipts.drain(..).for_each(|row| receipts.load(now, replica.partition, row));
+            replica
+                .receipts
+                .drain(..)
+                .for_each(|row| receipts.load(now, replica.partition, row));
         }
         let mut replicas = stored
             .into_iter()
@@ -346,26 +350,61 @@ impl Replicas {
         self.receipts.sweep(self.now);
         match input {
             Input::Image(image) => self.obey(image),
-            Input::Append { ticket, partition, batch, acks, expected_offset } => {
+            Input::Append {
+                ticket,
+                partition,
+                batch,
+                acks,
+                expected_offset,
+            } => {
                 self.gather(
                     partition,
-                    appends::Append { ticket, batch, acks, expected_offset, restored: false },
+                    appends::Append {
+                        ticket,
+                        batch,
+                        acks,
+                        expected_offset,
+                        restored: false,
+                    },
                 );
             }
-            Input::Restore { ticket, partition, batch } => {
+            Input::Restore {
+                ticket,
+                partition,
+                batch,
+            } => {
                 let (acks, expected_offset) = (Acks::All, Some(batch.base_offset()));
                 self.gather(
                     partition,
-                    appends::Append { ticket, batch, acks, expected_offset, restored: true },
+                    appends::Append {
+                        ticket,
+                        batch,
+                        acks,
+                        expected_offset,
+                        restored: true,
+                    },
                 );
             }
             Input::Flush { now_ms } => self.flush(now_ms),
             Input::Written { id } => self.written(id),
             Input::Request { id, from, request } => self.receive(id, from, &request),
             Input::Reply { from, reply } => self.replied(from, reply),
-            Input::Loaded { to, partition, from, batches } => self.loaded(to, partition, from, batches),
-            Input::Trim { partition, leader_epoch, to } => self.trim(partition, leader_epoch, to),
-            Input::Confirm { ticket, partition, leader_epoch } => {
+            Input::Loaded {
+                to,
+                partition,
+                from,
+                batches,
+            } => self.loaded(to, partition, from, batches),
+            Input::Trim {
+                partition,
+                leader_epoch,
+                to,
+            } => self.trim(partition, leader_epoch, to),
+            Input::Confirm {
+                ticket,
+                partition,
+                leader_epoch,
+            } => {
                 self.confirm(ticket, partition, leader_epoch);
             }
             Input::Storage { healthy } => self.storage_healthy = healthy,
@@ -380,17 +419,27 @@ impl Replicas {
     /// Returns when the next [`Input::Tick`] is due.
     pub fn deadline(&self) -> Mono {
         let round = self.rounds.deadline(!self.gathered.is_empty());
-        self.timers.first().into_iter().chain(round).min().unwrap_or(self.now + IDLE_MS)
+        self.timers
+            .first()
+            .into_iter()
+            .chain(round)
+            .min()
+            .unwrap_or(self.now + IDLE_MS)
     }
 
     /// Returns what there is to see of one replica.
     pub fn view(&self, partition: TopicPartition) -> Option<ReplicaView> {
-        self.replicas.get(&partition).map(|replica| replica.view(self.rules))
+        self.replicas
+            .get(&partition)
+            .map(|replica| replica.view(self.rules))
     }
 
     /// Returns the place of the image that it obeys, once that registers this process.
     pub fn image_at(&self) -> Option<At> {
-        self.image.as_ref().filter(|_| self.registered.is_some()).map(|image| image.at)
+        self.image
+            .as_ref()
+            .filter(|_| self.registered.is_some())
+            .map(|image| image.at)
     }
 
     /// Returns the last batch of each producer that a replica remembers.
@@ -405,7 +454,8 @@ impl Replicas {
     fn has_space_for(&self, partition: TopicPartition) -> bool {
         let topic = || self.image.as_ref()?.topics.get(&partition.topic);
         self.storage_healthy
-            || (self.reserve_available && topic().is_some_and(|topic| topic.name.as_str() == GROUPS_TOPIC))
+            || (self.reserve_available
+                && topic().is_some_and(|topic| topic.name.as_str() == GROUPS_TOPIC))
     }
 
     fn fire_timers(&mut self) {
@@ -454,7 +504,10 @@ impl Replicas {
             if let Some(replica) = self.replicas.get_mut(&partition) {
                 replica.log.advance_stable();
             }
-            actions.push(Action::Visible { partition, view: self.view(partition) });
+            actions.push(Action::Visible {
+                partition,
+                view: self.view(partition),
+            });
         }
         actions.append(&mut self.out.rest);
         actions

@@ -108,8 +108,10 @@ pub enum Request {
 impl Request {
     /// Returns whether a lost response leaves the outcome unknown.
     pub fn is_write(&self) -> bool {
-        matches!(self, Self::Propose { .. } | Self::ImportRecords { .. } | Self::Purge { .. })
-            || matches!(self, Self::Delayed(_, _, DelayedQuery::Cancel(_)))
+        matches!(
+            self,
+            Self::Propose { .. } | Self::ImportRecords { .. } | Self::Purge { .. }
+        ) || matches!(self, Self::Delayed(_, _, DelayedQuery::Cancel(_)))
     }
 }
 
@@ -263,7 +265,12 @@ pub enum Change {
 impl Change {
     /// Returns a change of a topic.
     pub fn topic(name: TopicName, owner_uid: Option<String>, change: TopicChange) -> Self {
-        Self::Topic { name, owner_uid, change: Box::new(change), extras: Extras::default() }
+        Self::Topic {
+            name,
+            owner_uid,
+            change: Box::new(change),
+            extras: Extras::default(),
+        }
     }
 }
 

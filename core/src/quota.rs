@@ -170,7 +170,8 @@ impl Ledger {
             let account = self.accounts.entry(name.clone()).or_default();
             account.quotas = tenant.quotas;
             for rate in Rate::ALL {
-                account.limiters[rate as usize].set_rate(now, Quota::Rate(rate).limit(&tenant.quotas));
+                account.limiters[rate as usize]
+                    .set_rate(now, Quota::Rate(rate).limit(&tenant.quotas));
             }
         }
     }
@@ -180,19 +181,29 @@ impl Ledger {
     /// # Errors
     /// How long the debt takes to repay.
     pub fn check_rate(&mut self, now: Mono, tenant: &str, rate: Rate) -> Result<(), Exceeded> {
-        let Some(account) = self.accounts.get_mut(tenant) else { return Ok(()) };
+        let Some(account) = self.accounts.get_mut(tenant) else {
+            return Ok(());
+        };
         let quota = Quota::Rate(rate);
-        match (account.limiters[rate as usize].wait_ms(now), quota.limit(&account.quotas)) {
-            (wait_ms @ 1.., Some(limit)) => {
-                Err(Exceeded { tenant: tenant.to_owned(), quota, limit, wait_ms })
-            }
+        match (
+            account.limiters[rate as usize].wait_ms(now),
+            quota.limit(&account.quotas),
+        ) {
+            (wait_ms @ 1.., Some(limit)) => Err(Exceeded {
+                tenant: tenant.to_owned(),
+                quota,
+                limit,
+                wait_ms,
+            }),
             _ => Ok(()),
         }
     }
 
     /// Counts bytes that were published or read here.
     pub fn charge(&mut self, now: Mono, tenant: &str, rate: Rate, bytes: u64) {
-        let Some(account) = self.accounts.get_mut(tenant) else { return };
+        let Some(account) = self.accounts.get_mut(tenant) else {
+            return;
+        };
         let total = &mut account.here.flows[rate as usize].total_bytes;
         *total = total.saturating_add(bytes);
         account.limiters[rate as usize].charge(now, bytes);
@@ -212,7 +223,11 @@ impl Ledger {
     /// # Errors
     /// It stores that much.
     pub fn check_dead_letter(&self, tenant: &str) -> Result<(), Exceeded> {
-        self.check_below(tenant, Quota::StoredBytes, self.usage(tenant).stored_bytes / 2)
+        self.check_below(
+            tenant,
+            Quota::StoredBytes,
+            self.usage(tenant).stored_bytes / 2,
+        )
     }
 
     /// Admits one more connection beside those that are open here.
@@ -220,15 +235,25 @@ impl Ledger {
     /// # Errors
     /// The tenant has as many as it may.
     pub fn check_connection(&self, tenant: &str, open_here: u64) -> Result<(), Exceeded> {
-        let elsewhere = self.accounts.get(tenant).map_or(0, |account| account.elsewhere.connections);
-        self.check_below(tenant, Quota::Connections, elsewhere.saturating_add(open_here))
+        let elsewhere = self
+            .accounts
+            .get(tenant)
+            .map_or(0, |account| account.elsewhere.connections);
+        self.check_below(
+            tenant,
+            Quota::Connections,
+            elsewhere.saturating_add(open_here),
+        )
     }
 
     fn check_below(&self, tenant: &str, quota: Quota, used: u64) -> Result<(), Exceeded> {
         match self.limit(tenant, quota) {
-            Some(limit) if used >= limit => {
-                Err(Exceeded { tenant: tenant.to_owned(), quota, limit, wait_ms: 0 })
-            }
+            Some(limit) if used >= limit => Err(Exceeded {
+                tenant: tenant.to_owned(),
+                quota,
+                limit,
+                wait_ms: 0,
+            }),
             _ => Ok(()),
         }
     }
@@ -247,12 +272,18 @@ impl Ledger {
 
     /// Returns how many requests were refused or delayed here.
     pub fn throttled(&self, tenant: &str, quota: Quota) -> u64 {
-        self.accounts.get(tenant).and_then(|account| account.throttled.get(&quota).copied()).unwrap_or(0)
+        self.accounts
+            .get(tenant)
+            .and_then(|account| account.throttled.get(&quota).copied())
+            .unwrap_or(0)
     }
 
     /// Returns what a tenant uses in the whole cluster, except for its partitions, which the image has.
     pub fn usage(&self, tenant: &str) -> Usage {
-        self.accounts.get(tenant).map(|account| sum(account.elsewhere, &account.here)).unwrap_or_default()
+        self.accounts
+            .get(tenant)
+            .map(|account| sum(account.elsewhere, &account.here))
+            .unwrap_or_default()
     }
 
     /// Takes each tenant's stored bytes and connections on this broker, and updates its rates.
@@ -261,7 +292,8 @@ impl Ledger {
             (here.stored_bytes, here.connections) = held(name);
             if let Some((then, totals)) = samples.front().filter(|(then, _)| *then < now) {
                 for (flow, total) in here.flows.iter_mut().zip(totals) {
-                    flow.bytes_per_second = (flow.total_bytes - total).saturating_mul(1_000) / (now - then);
+                    flow.bytes_per_second =
+                        (flow.total_bytes - total).saturating_mul(1_000) / (now - then);
                 }
             }
             samples.push_back((now, here.flows.map(|flow| flow.total_bytes)));
@@ -290,9 +322,15 @@ impl Ledger {
         if let Some((then, previous)) = self.reports.get(&from) {
             let elapsed_ms = now.saturating_sub(*then).max(DEBITED_MS_MAX);
             for (name, used) in &report {
-                let Some(account) = self.accounts.get_mut(name) else { continue };
+                let Some(account) = self.accounts.get_mut(name) else {
+                    continue;
+                };
                 let before = previous.get(name).copied().unwrap_or_default();
-                for ((limiter, flow), before) in account.limiters.iter_mut().zip(used.flows).zip(before.flows)
+                for ((limiter, flow), before) in account
+                    .limiters
+                    .iter_mut()
+                    .zip(used.flows)
+                    .zip(before.flows)
                 {
                     let bytes = flow.total_bytes.saturating_sub(before.total_bytes);
                     limiter.debit(now, bytes.saturating_mul(DEBITED_MS_MAX) / elapsed_ms);
@@ -304,12 +342,19 @@ impl Ledger {
 
     /// Applies the stored bytes, connections and demand of the reports that were merged, and forgets those that are too old.
     pub fn sum_reports(&mut self, now: Mono) {
-        self.reports.retain(|_, (then, _)| now.saturating_sub(*then) <= REPORT_AGE_MS_MAX);
+        self.reports
+            .retain(|_, (then, _)| now.saturating_sub(*then) <= REPORT_AGE_MS_MAX);
         for (name, account) in &mut self.accounts {
-            let all = self.reports.values().filter_map(|(_, report)| report.get(name));
+            let all = self
+                .reports
+                .values()
+                .filter_map(|(_, report)| report.get(name));
             account.elsewhere = all.clone().fold(Usage::default(), sum);
             for (index, limiter) in account.limiters.iter_mut().enumerate() {
-                let others = all.clone().filter(|used| used.flows[index].is_throttled).count();
+                let others = all
+                    .clone()
+                    .filter(|used| used.flows[index].is_throttled)
+                    .count();
                 limiter.share_with(now, u32::try_from(others).unwrap_or(u32::MAX));
             }
         }

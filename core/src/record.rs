@@ -93,7 +93,9 @@ pub enum BatchError {
         want: usize,
     },
     /// Not a batch, or of an unknown version.
-    #[error("the batch does not start with the bytes PSB1, which identify Pubsub's binary batch format")]
+    #[error(
+        "the batch does not start with the bytes PSB1, which identify Pubsub's binary batch format"
+    )]
     Magic,
     /// Checksum mismatch: the bytes changed after they were written.
     #[error("the batch's checksum is {found:08x}, but its header says {expected:08x}")]
@@ -141,7 +143,13 @@ pub struct Batch {
 
 impl std::fmt::Debug for Batch {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Batch[{}..{} e{}]", self.base_offset(), self.end_offset(), self.leader_epoch())
+        write!(
+            f,
+            "Batch[{}..{} e{}]",
+            self.base_offset(),
+            self.end_offset(),
+            self.leader_epoch()
+        )
     }
 }
 
@@ -154,7 +162,11 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
 }
 
 fn crc(bytes: &[u8]) -> u32 {
-    u32::try_from(crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, bytes)).expect("32 bits")
+    u32::try_from(crc_fast::checksum(
+        crc_fast::CrcAlgorithm::Crc32Iscsi,
+        bytes,
+    ))
+    .expect("32 bits")
 }
 
 /// Where in its batch a record starts.
@@ -163,7 +175,10 @@ pub struct RecordStart(usize);
 
 impl Batch {
     fn of_bytes(bytes: Bytes) -> Self {
-        Self { bytes, receipts: None }
+        Self {
+            bytes,
+            receipts: None,
+        }
     }
 
     /// Checks header, checksum, limits and every frame of the batch at the start of `bytes`, and takes exactly its bytes.
@@ -190,14 +205,20 @@ impl Batch {
     /// See [`BatchError`]; only header and length are looked at.
     pub fn decode_header(mut bytes: Bytes) -> Result<Self, BatchError> {
         if bytes.len() < HEADER_BYTES {
-            return Err(BatchError::Short { have: bytes.len(), want: HEADER_BYTES });
+            return Err(BatchError::Short {
+                have: bytes.len(),
+                want: HEADER_BYTES,
+            });
         }
         if &bytes[..4] != MAGIC {
             return Err(BatchError::Magic);
         }
         let length = u32_at(&bytes, 4) as usize;
         if length < HEADER_BYTES || bytes.len() < length {
-            return Err(BatchError::Short { have: bytes.len(), want: length.max(HEADER_BYTES) });
+            return Err(BatchError::Short {
+                have: bytes.len(),
+                want: length.max(HEADER_BYTES),
+            });
         }
         bytes.truncate(length);
         let batch = Self::of_bytes(bytes);
@@ -205,7 +226,11 @@ impl Batch {
             Compression::of(batch.form())?;
         }
         let count = batch.count();
-        let count_max = if batch.is_kafka() { kafka::RECORDS_MAX } else { crate::limits::BATCH_RECORDS_MAX };
+        let count_max = if batch.is_kafka() {
+            kafka::RECORDS_MAX
+        } else {
+            crate::limits::BATCH_RECORDS_MAX
+        };
         if count == 0
             || (count as usize > count_max && !batch.is_gap())
             || length > batch.bytes_max()
@@ -227,7 +252,11 @@ impl Batch {
             }
             (at, next) = (end, delta + 1);
         }
-        if next == self.count() || self.is_sparse() { Ok(()) } else { Err(BatchError::Frame { frame: next }) }
+        if next == self.count() || self.is_sparse() {
+            Ok(())
+        } else {
+            Err(BatchError::Frame { frame: next })
+        }
     }
 
     /// Returns what is said of the frames: how they are compressed, or 0, and whether some are missing.
@@ -280,7 +309,11 @@ impl Batch {
     pub fn producer(&self) -> Option<Producer> {
         let id = self.producer_id();
         let epoch = u16::from_le_bytes([self.bytes[42], self.bytes[43]]);
-        (!id.is_nil()).then(|| Producer { id, epoch, first_sequence: u32_at(&self.bytes, 64) })
+        (!id.is_nil()).then(|| Producer {
+            id,
+            epoch,
+            first_sequence: u32_at(&self.bytes, 64),
+        })
     }
 
     /// Returns the same records placed at `base_offset` under `epoch`, stamped `timestamp_ms`; frames are untouched.
@@ -350,7 +383,8 @@ fn frame_end(bytes: &[u8], at: usize) -> Option<usize> {
         return None;
     }
     let end = at.checked_add(4)?.checked_add(u32_at(bytes, at) as usize)?;
-    let parts = u64::from(u32_at(bytes, at + 13)) + u64::from(u32_at(bytes, at + 17)) + FRAME_BYTES as u64;
+    let parts =
+        u64::from(u32_at(bytes, at + 13)) + u64::from(u32_at(bytes, at + 17)) + FRAME_BYTES as u64;
     let kind = bytes[at + 12];
     // A key that is not there must have no bytes: no reader would see them, and no limit would count them.
     let keyed = kind & KIND_HAS_KEY != 0 || u32_at(bytes, at + 13) == 0;
@@ -391,7 +425,13 @@ impl BatchBuilder {
     }
 
     /// Adds one record. `headers` is empty or the text of a JSON object.
-    pub fn push(&mut self, key: Option<&[u8]>, headers: &[u8], kind: ValueKind, value: &[u8]) -> &mut Self {
+    pub fn push(
+        &mut self,
+        key: Option<&[u8]>,
+        headers: &[u8],
+        kind: ValueKind,
+        value: &[u8],
+    ) -> &mut Self {
         let key_bytes = key.unwrap_or_default();
         let length = FRAME_BYTES - 4 + key_bytes.len() + headers.len() + value.len();
         let field = |length: usize| u32::try_from(length).expect("records are bounded by limits");
@@ -404,7 +444,8 @@ impl BatchBuilder {
             ValueKind::Json => 1,
             ValueKind::Bytes => 2,
         };
-        self.frames.put_u8(kind_bits | if key.is_some() { KIND_HAS_KEY } else { 0 });
+        self.frames
+            .put_u8(kind_bits | if key.is_some() { KIND_HAS_KEY } else { 0 });
         self.frames.put_u32_le(field(key_bytes.len()));
         self.frames.put_u32_le(field(headers.len()));
         self.frames.put_slice(key_bytes);
@@ -456,8 +497,10 @@ impl BatchBuilder {
         let length = self.len();
         let mut bytes = BytesMut::with_capacity(length);
         bytes.put_slice(MAGIC);
-        bytes
-            .put_u32_le(u32::try_from(length).map_err(|_| BatchError::Limits { count: self.count, length })?);
+        bytes.put_u32_le(u32::try_from(length).map_err(|_| BatchError::Limits {
+            count: self.count,
+            length,
+        })?);
         bytes.put_u64_le(base_offset);
         bytes.put_u32_le(epoch.0);
         bytes.put_i64_le(timestamp_ms);
@@ -466,7 +509,11 @@ impl BatchBuilder {
         bytes.put_u16_le(self.flags);
         bytes.put_u16_le(self.producer.map_or(0, |producer| producer.epoch));
         bytes.put_u32_le(self.count);
-        bytes.put_slice(self.producer.map_or(uuid::Uuid::nil(), |producer| producer.id).as_bytes());
+        bytes.put_slice(
+            self.producer
+                .map_or(uuid::Uuid::nil(), |producer| producer.id)
+                .as_bytes(),
+        );
         bytes.put_u32_le(self.producer.map_or(0, |producer| producer.first_sequence));
         bytes.put_slice(&self.frames);
         let sum = crc(&bytes[CRC_FROM..]);

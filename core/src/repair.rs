@@ -18,17 +18,28 @@ pub fn fitted(
     epochs: &[(LeaderEpoch, Offset)],
     rules: Rules,
 ) -> Option<Batch> {
-    let (epoch, span) = (batch.leader_epoch(), batch.base_offset()..batch.end_offset());
-    let index = epochs.iter().rposition(|(_, start)| *start <= wanted.start)?;
+    let (epoch, span) = (
+        batch.leader_epoch(),
+        batch.base_offset()..batch.end_offset(),
+    );
+    let index = epochs
+        .iter()
+        .rposition(|(_, start)| *start <= wanted.start)?;
     let is_same_epoch = epochs[index].0 == epoch || rules.without(Weakening::RepairFromAnyEpoch);
     if !is_same_epoch || !span.contains(&wanted.start) {
         return None;
     }
 
-    let epoch_end = epochs.get(index + 1).map_or(Offset::MAX, |(_, start)| *start);
+    let epoch_end = epochs
+        .get(index + 1)
+        .map_or(Offset::MAX, |(_, start)| *start);
     let end = span.end.min(wanted.end).min(epoch_end);
     if batch.is_gap() && span != (wanted.start..end) {
-        let nobody = Producer { id: uuid::Uuid::nil(), epoch: 0, first_sequence: 0 };
+        let nobody = Producer {
+            id: uuid::Uuid::nil(),
+            epoch: 0,
+            first_sequence: 0,
+        };
         let gap = Batch::gap(u32::try_from(end - wanted.start).ok()?, nobody).ok()?;
         return Some(gap.placed(wanted.start, epoch, batch.max_timestamp_ms()));
     }
@@ -74,7 +85,9 @@ impl Coverage {
         }
 
         let (mut held, mut lacking) = (Vec::new(), Vec::new());
-        for (at, topic, entry) in image.partitions().filter(|(_, _, entry)| entry.replicas.contains(&corrupt))
+        for (at, topic, entry) in image
+            .partitions()
+            .filter(|(_, _, entry)| entry.replicas.contains(&corrupt))
         {
             match entry.isr.contains(&me) && is_intact(at) {
                 true => held.push(at),
@@ -82,7 +95,13 @@ impl Coverage {
             }
         }
         let is_voter = image.is_voter(me, image.brokers.get(&me)?.storage_id);
-        Some(Self { at: image.at, voters: image.voters.len(), is_voter, held, lacking })
+        Some(Self {
+            at: image.at,
+            voters: image.voters.len(),
+            is_voter,
+            held,
+            lacking,
+        })
     }
 }
 
@@ -108,10 +127,20 @@ pub enum StillNeeded {
 ///
 /// # Errors
 /// See [`StillNeeded`].
-pub fn may_replace_volume(responses: &BTreeMap<BrokerId, Coverage>, rules: Rules) -> Result<(), StillNeeded> {
-    let newest = responses.values().max_by_key(|coverage| coverage.at).ok_or(StillNeeded::NoMajority)?;
+pub fn may_replace_volume(
+    responses: &BTreeMap<BrokerId, Coverage>,
+    rules: Rules,
+) -> Result<(), StillNeeded> {
+    let newest = responses
+        .values()
+        .max_by_key(|coverage| coverage.at)
+        .ok_or(StillNeeded::NoMajority)?;
     // A broker with an older image may have left an ISR since.
-    let current = || responses.values().filter(|coverage| coverage.at == newest.at);
+    let current = || {
+        responses
+            .values()
+            .filter(|coverage| coverage.at == newest.at)
+    };
     let has_majority = current().filter(|coverage| coverage.is_voter).count() * 2 > newest.voters;
     if !has_majority && !rules.without(Weakening::ReplaceNeededVoter) {
         return Err(StillNeeded::NoMajority);
@@ -119,8 +148,14 @@ pub fn may_replace_volume(responses: &BTreeMap<BrokerId, Coverage>, rules: Rules
 
     let held: BTreeSet<_> = current().flat_map(|coverage| &coverage.held).collect();
     let mut lacking = newest.lacking.iter().filter(|(at, _)| !held.contains(at));
-    match lacking.next().filter(|_| !rules.without(Weakening::ReplaceOnlyReplica)) {
-        Some((_, name)) => Err(StillNeeded::OnlyReplica { first: name.clone(), count: 1 + lacking.count() }),
+    match lacking
+        .next()
+        .filter(|_| !rules.without(Weakening::ReplaceOnlyReplica))
+    {
+        Some((_, name)) => Err(StillNeeded::OnlyReplica {
+            first: name.clone(),
+            count: 1 + lacking.count(),
+        }),
         None => Ok(()),
     }
 }
@@ -132,20 +167,42 @@ mod tests {
 
     /// Of partitions 0 and 1, in a cluster with three voters.
     fn coverage(version: u64, is_voter: bool, held: &[u32]) -> Coverage {
-        let all = [0, 1].map(|partition| TopicPartition { topic: TopicId(uuid::Uuid::nil()), partition });
-        let (held, lacking): (Vec<_>, Vec<_>) = all.into_iter().partition(|at| held.contains(&at.partition));
-        let lacking = lacking.into_iter().map(|at| (at, format!("t/{}", at.partition))).collect();
-        Coverage { at: At { version, ..At::default() }, voters: 3, is_voter, held, lacking }
+        let all = [0, 1].map(|partition| TopicPartition {
+            topic: TopicId(uuid::Uuid::nil()),
+            partition,
+        });
+        let (held, lacking): (Vec<_>, Vec<_>) =
+            all.into_iter().partition(|at| held.contains(&at.partition));
+        let lacking = lacking
+            .into_iter()
+            .map(|at| (at, format!("t/{}", at.partition)))
+            .collect();
+        Coverage {
+            at: At {
+                version,
+                ..At::default()
+            },
+            voters: 3,
+            is_voter,
+            held,
+            lacking,
+        }
     }
 
     fn decide(responses: &[Coverage]) -> Result<(), StillNeeded> {
-        may_replace_volume(&(1..).map(BrokerId).zip(responses.iter().cloned()).collect(), Rules::default())
+        may_replace_volume(
+            &(1..).map(BrokerId).zip(responses.iter().cloned()).collect(),
+            Rules::default(),
+        )
     }
 
     #[test]
     fn a_volume_is_given_up_only_if_current_responses_cover_each_partition() {
         let with_third = |third| decide(&[coverage(5, true, &[0]), coverage(5, true, &[]), third]);
-        let needed = Err(StillNeeded::OnlyReplica { first: "t/1".to_owned(), count: 1 });
+        let needed = Err(StillNeeded::OnlyReplica {
+            first: "t/1".to_owned(),
+            count: 1,
+        });
         assert_eq!(with_third(coverage(5, false, &[1])), Ok(()));
         assert_eq!(with_third(coverage(5, false, &[0])), needed);
         assert_eq!(with_third(coverage(4, false, &[1])), needed);
@@ -155,7 +212,10 @@ mod tests {
     fn a_volume_whose_vote_is_needed_is_kept() {
         assert_eq!(decide(&[]), Err(StillNeeded::NoMajority));
         for second in [coverage(5, false, &[0, 1]), coverage(4, true, &[0, 1])] {
-            assert_eq!(decide(&[coverage(5, true, &[0, 1]), second]), Err(StillNeeded::NoMajority));
+            assert_eq!(
+                decide(&[coverage(5, true, &[0, 1]), second]),
+                Err(StillNeeded::NoMajority)
+            );
         }
     }
 }

@@ -146,7 +146,11 @@ pub struct Rules {
 impl Rules {
     /// Returns all rules but these.
     pub fn all_but(weakened: &[Weakening]) -> Self {
-        Self { off: weakened.iter().fold(0, |off, rule| off | 1 << (*rule as u64)) }
+        Self {
+            off: weakened
+                .iter()
+                .fold(0, |off, rule| off | 1 << (*rule as u64)),
+        }
     }
 
     /// Returns whether a rule is switched off.
@@ -156,6 +160,8 @@ impl Rules {
 
     /// Returns the same with one more rule that holds.
     pub(crate) fn and(self, rule: Weakening) -> Self {
-        Self { off: self.off & !(1 << (rule as u64)) }
+        Self {
+            off: self.off & !(1 << (rule as u64)),
+        }
     }
 }

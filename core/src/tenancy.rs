@@ -25,17 +25,29 @@ pub fn scoped_batch(tenant: &str, batch: Batch) -> Batch {
 }
 
 fn producer_id(tenant: &str, producer: Producer) -> Uuid {
-    let digest = Sha256::new().chain_update(producer.id).chain_update(tenant).finalize();
+    let digest = Sha256::new()
+        .chain_update(producer.id)
+        .chain_update(tenant)
+        .finalize();
     let id = uuid::Builder::from_custom_bytes(*digest.first_chunk().expect("32 bytes")).into_uuid();
     // Kafka producers have their own rules for sequences, and numbers of 63 bits.
-    if producer.is_kafka() { Producer::kafka_id(id.as_u64_pair().0 >> 1) } else { id }
+    if producer.is_kafka() {
+        Producer::kafka_id(id.as_u64_pair().0 >> 1)
+    } else {
+        id
+    }
 }
 
 /// Returns the id of a delayed publish with its last four bytes replaced by a tenant's tag.
 pub fn tagged_publish(tenant: &str, id: Uuid) -> Uuid {
     let mut bytes = id.into_bytes();
     let (unique, tag) = bytes.split_at_mut(12);
-    tag.copy_from_slice(&Sha256::new().chain_update(unique).chain_update(tenant).finalize()[..4]);
+    tag.copy_from_slice(
+        &Sha256::new()
+            .chain_update(unique)
+            .chain_update(tenant)
+            .finalize()[..4],
+    );
     Uuid::from_bytes(bytes)
 }
 
@@ -51,7 +63,10 @@ pub fn scoped_consumer(tenant: &str, consumer: Option<&ConsumerId>) -> ConsumerI
         None => named(String::new()),
         Some(consumer) => named(format!("/{consumer}")).or_else(|_| {
             let digest = Sha256::digest(consumer.as_str());
-            named(format!("#{:032x}", u128::from_be_bytes(*digest.first_chunk().expect("32 bytes"))))
+            named(format!(
+                "#{:032x}",
+                u128::from_be_bytes(*digest.first_chunk().expect("32 bytes"))
+            ))
         }),
     };
     id.expect("the controller accepts only short, plain tenant names")
@@ -59,8 +74,14 @@ pub fn scoped_consumer(tenant: &str, consumer: Option<&ConsumerId>) -> ConsumerI
 
 /// Returns the tenant whose offsets are stored under a reader.
 pub fn tenant_of_reader(reader: &Reader) -> Option<&str> {
-    let Reader::Consumer(consumer) = reader else { return None };
-    consumer.as_str().strip_prefix(RESERVED_CONSUMERS)?.split(['/', '#']).next()
+    let Reader::Consumer(consumer) = reader else {
+        return None;
+    };
+    consumer
+        .as_str()
+        .strip_prefix(RESERVED_CONSUMERS)?
+        .split(['/', '#'])
+        .next()
 }
 
 /// Returns whether a consumer has partitions in which it has never committed.
@@ -70,13 +91,30 @@ pub fn lacks_offsets(joined: &GroupReply) -> bool {
 
 /// Fills those partitions with the offsets that the consumer had before its caller became a member of a tenant.
 pub fn inherit_offsets(own: &mut GroupReply, earlier: &GroupReply) {
-    let GroupReply::Joined { partitions, by_others, positioned, .. } = own else { return };
-    let GroupReply::Joined { partitions: offsets, by_others: others, positioned: known, .. } = earlier else {
+    let GroupReply::Joined {
+        partitions,
+        by_others,
+        positioned,
+        ..
+    } = own
+    else {
+        return;
+    };
+    let GroupReply::Joined {
+        partitions: offsets,
+        by_others: others,
+        positioned: known,
+        ..
+    } = earlier
+    else {
         return;
     };
     // All lists are sorted by partition.
     for ((partition, committed), (_, offset)) in partitions.iter_mut().zip(offsets) {
-        if let (Err(at), Ok(_)) = (positioned.binary_search(partition), known.binary_search(partition)) {
+        if let (Err(at), Ok(_)) = (
+            positioned.binary_search(partition),
+            known.binary_search(partition),
+        ) {
             *committed = *offset;
             positioned.insert(at, *partition);
             by_others.extend(others.binary_search(partition).ok().map(|_| *partition));
@@ -106,7 +144,9 @@ mod tests {
     fn joined(offsets: [Option<i64>; 3], by_others: &[u32]) -> GroupReply {
         GroupReply::Joined {
             member_epoch: 0,
-            partitions: (0..).zip(offsets.map(|offset| offset.unwrap_or(-1))).collect(),
+            partitions: (0..)
+                .zip(offsets.map(|offset| offset.unwrap_or(-1)))
+                .collect(),
             by_others: by_others.to_vec(),
             positioned: (0..)
                 .zip(offsets)
@@ -119,7 +159,12 @@ mod tests {
     #[test]
     fn batches_without_a_producer_and_those_of_transactions_are_not_changed() {
         let producer = ProducerEpoch { id: 7, epoch: 0 };
-        let marker = Marker { producer, commits: true, number: Some(TransactionNumber(1)) }.batch(0);
+        let marker = Marker {
+            producer,
+            commits: true,
+            number: Some(TransactionNumber(1)),
+        }
+        .batch(0);
         for batch in [batch(None), marker] {
             assert_eq!(scoped_batch("a", batch.clone()).bytes(), batch.bytes());
         }

@@ -3,11 +3,18 @@
 /// Checks `version-trace-span-flags`. Versions after 00 may have further fields.
 pub fn is_traceparent(text: &str) -> bool {
     let is_hex = |field: &str, digits: usize| {
-        field.len() == digits && field.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+        field.len() == digits
+            && field
+                .bytes()
+                .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
     };
-    let is_id = |field: &str, digits: usize| is_hex(field, digits) && field.bytes().any(|byte| byte != b'0');
+    let is_id = |field: &str, digits: usize| {
+        is_hex(field, digits) && field.bytes().any(|byte| byte != b'0')
+    };
     let fields: Vec<_> = text.split('-').collect();
-    let [version, trace, span, flags, rest @ ..] = &fields[..] else { return false };
+    let [version, trace, span, flags, rest @ ..] = &fields[..] else {
+        return false;
+    };
     let is_known = is_hex(version, 2) && *version != "ff" && (*version != "00" || rest.is_empty());
     // A comma means that the header was sent twice.
     is_known && is_id(trace, 32) && is_id(span, 16) && is_hex(flags, 2) && !text.contains(',')

@@ -69,11 +69,18 @@ impl TryFrom<Arguments> for Config {
             "" => None,
             text => Some(PeerSecret::new(text).context("read PUBSUB_CLUSTER_SECRET")?),
         };
-        let secret = match (secret, arguments.cluster_secret_other.as_deref().filter(|text| !text.is_empty()))
-        {
-            (Some(secret), Some(other)) => {
-                Some(secret.accepting(other).context("read PUBSUB_CLUSTER_SECRET_OTHER")?)
-            }
+        let secret = match (
+            secret,
+            arguments
+                .cluster_secret_other
+                .as_deref()
+                .filter(|text| !text.is_empty()),
+        ) {
+            (Some(secret), Some(other)) => Some(
+                secret
+                    .accepting(other)
+                    .context("read PUBSUB_CLUSTER_SECRET_OTHER")?,
+            ),
             (secret, _) => secret,
         };
         let genesis_voters = voters(&arguments.genesis_voters).context("read GENESIS_VOTERS")?;
@@ -90,9 +97,14 @@ impl TryFrom<Arguments> for Config {
 
 fn voters(text: &str) -> anyhow::Result<Option<Vec<BrokerId>>> {
     let mut ids = BTreeSet::new();
-    for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
-        let id =
-            part.parse().with_context(|| format!("{part:?} is not a broker id; write ids as in 1,2,3"))?;
+    for part in text
+        .split(',')
+        .map(str::trim)
+        .filter(|part| !part.is_empty())
+    {
+        let id = part
+            .parse()
+            .with_context(|| format!("{part:?} is not a broker id; write ids as in 1,2,3"))?;
         if !ids.insert(BrokerId(id)) {
             bail!("broker {id} is listed twice");
         }
@@ -107,7 +119,10 @@ mod tests {
 
     #[test]
     fn voters_are_sorted_ids_or_none_at_all() {
-        assert_eq!(voters("3, 1,2").unwrap(), Some(vec![BrokerId(1), BrokerId(2), BrokerId(3)]));
+        assert_eq!(
+            voters("3, 1,2").unwrap(),
+            Some(vec![BrokerId(1), BrokerId(2), BrokerId(3)])
+        );
         assert_eq!(voters("").unwrap(), None);
         assert!(voters("1,x").is_err());
         assert!(voters("1,1").is_err());
@@ -122,7 +137,8 @@ mod tests {
 
     #[test]
     fn a_configuration_that_is_printed_does_not_show_the_secret() {
-        let arguments = Arguments::parse_from(["pubsub-discovery", "--cluster-secret", "0123456789abcdef"]);
+        let arguments =
+            Arguments::parse_from(["pubsub-discovery", "--cluster-secret", "0123456789abcdef"]);
         let config = Config::try_from(arguments).unwrap();
         assert!(!format!("{config:?}").contains("0123456789"));
     }

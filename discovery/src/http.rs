@@ -29,8 +29,16 @@ pub struct State {
 }
 
 impl State {
-    pub(crate) fn new(service: Service, secret: Option<PeerSecret>, stop: CancellationToken) -> Self {
-        Self { service, secret, stop }
+    pub(crate) fn new(
+        service: Service,
+        secret: Option<PeerSecret>,
+        stop: CancellationToken,
+    ) -> Self {
+        Self {
+            service,
+            secret,
+            stop,
+        }
     }
 }
 
@@ -40,7 +48,11 @@ pub(crate) fn router(state: State, tls_only: bool) -> Router {
         .route("/brokers", get(brokers))
         .route("/register", post(register))
         .route("/membership", post(membership));
-    let map = if tls_only { map.route_layer(from_fn(require_tls)) } else { map };
+    let map = if tls_only {
+        map.route_layer(from_fn(require_tls))
+    } else {
+        map
+    };
     map.layer(DefaultBodyLimit::max(DISCOVERY_BODY_BYTES_MAX))
         .with_state(state.clone())
         .merge(monitoring(state))
@@ -60,7 +72,11 @@ async fn require_tls(
     request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
-    if encrypted { Ok(next.run(request).await) } else { Err(Problem::unencrypted()) }
+    if encrypted {
+        Ok(next.run(request).await)
+    } else {
+        Err(Problem::unencrypted())
+    }
 }
 
 /// A [`DiscoveryMap`] with what people want to know beside it; readers of the map skip the rest.
@@ -83,7 +99,11 @@ struct BrokerReply {
 
 impl From<Listed> for BrokerReply {
     fn from(listed: Listed) -> Self {
-        Self { endpoint: listed.endpoint, silent_ms: listed.silent_ms, stale: listed.stale }
+        Self {
+            endpoint: listed.endpoint,
+            silent_ms: listed.silent_ms,
+            stale: listed.stale,
+        }
     }
 }
 
@@ -150,9 +170,13 @@ fn authenticated(
         return Err(Problem::from_a_page());
     }
     if let Some(secret) = &state.secret {
-        let path = uri.path_and_query().map_or(uri.path(), |path| path.as_str());
-        let signature =
-            headers.get(PEER_AUTH_HEADER).and_then(|value| value.to_str().ok()).unwrap_or_default();
+        let path = uri
+            .path_and_query()
+            .map_or(uri.path(), |path| path.as_str());
+        let signature = headers
+            .get(PEER_AUTH_HEADER)
+            .and_then(|value| value.to_str().ok())
+            .unwrap_or_default();
         if !secret.verify("POST", path, &body, signature) {
             return Err(Problem::unsigned());
         }
@@ -161,13 +185,23 @@ fn authenticated(
 }
 
 async fn readyz(Extract(state): Extract<State>) -> Result<&'static str, Problem> {
-    if state.stop.is_cancelled() { Err(Stopping.into()) } else { Ok("ok\n") }
+    if state.stop.is_cancelled() {
+        Err(Stopping.into())
+    } else {
+        Ok("ok\n")
+    }
 }
 
 async fn metrics(Extract(state): Extract<State>) -> Result<impl IntoResponse, Problem> {
     let (_, listed) = state.service.list().await?;
     let text = state.service.metrics().render(&listed);
-    Ok(([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text))
+    Ok((
+        [(
+            header::CONTENT_TYPE,
+            "text/plain; version=0.0.4; charset=utf-8",
+        )],
+        text,
+    ))
 }
 
 /// An error answer as of RFC 9457.
@@ -180,13 +214,20 @@ struct Problem {
 impl Problem {
     fn from_a_page() -> Self {
         let detail = "pages in browsers may not register brokers".to_owned();
-        Self { status: StatusCode::FORBIDDEN, code: "FOREIGN_ORIGIN", detail }
+        Self {
+            status: StatusCode::FORBIDDEN,
+            code: "FOREIGN_ORIGIN",
+            detail,
+        }
     }
 
     fn unencrypted() -> Self {
-        let detail =
-            "PUBSUB_TLS_ONLY is set: connect with TLS, which needs PUBSUB_CLUSTER_SECRET on both sides";
-        Self { status: StatusCode::UPGRADE_REQUIRED, code: "TLS_REQUIRED", detail: detail.to_owned() }
+        let detail = "PUBSUB_TLS_ONLY is set: connect with TLS, which needs PUBSUB_CLUSTER_SECRET on both sides";
+        Self {
+            status: StatusCode::UPGRADE_REQUIRED,
+            code: "TLS_REQUIRED",
+            detail: detail.to_owned(),
+        }
     }
 
     fn unsigned() -> Self {
@@ -194,7 +235,11 @@ impl Problem {
             "the request has no valid {PEER_AUTH_HEADER} header: \
              give the broker the same PUBSUB_CLUSTER_SECRET as the discovery service"
         );
-        Self { status: StatusCode::UNAUTHORIZED, code: "UNAUTHENTICATED", detail }
+        Self {
+            status: StatusCode::UNAUTHORIZED,
+            code: "UNAUTHENTICATED",
+            detail,
+        }
     }
 }
 
@@ -204,14 +249,22 @@ impl From<BytesRejection> for Problem {
             StatusCode::PAYLOAD_TOO_LARGE => (StatusCode::PAYLOAD_TOO_LARGE, "BODY_TOO_LARGE"),
             _ => (StatusCode::BAD_REQUEST, "BODY_UNREADABLE"),
         };
-        Self { status, code, detail: rejection.body_text() }
+        Self {
+            status,
+            code,
+            detail: rejection.body_text(),
+        }
     }
 }
 
 impl From<serde_json::Error> for Problem {
     fn from(error: serde_json::Error) -> Self {
         let detail = format!("the body is not a broker's endpoint: {error}");
-        Self { status: StatusCode::UNPROCESSABLE_ENTITY, code: "INVALID_BODY", detail }
+        Self {
+            status: StatusCode::UNPROCESSABLE_ENTITY,
+            code: "INVALID_BODY",
+            detail,
+        }
     }
 }
 
@@ -221,13 +274,21 @@ impl From<RegisterError> for Problem {
             RegisterError::Field { .. } => (StatusCode::UNPROCESSABLE_ENTITY, "INVALID_FIELD"),
             RegisterError::Full => (StatusCode::INSUFFICIENT_STORAGE, "TOO_MANY_BROKERS"),
         };
-        Self { status, code, detail: error.to_string() }
+        Self {
+            status,
+            code,
+            detail: error.to_string(),
+        }
     }
 }
 
 impl From<Stopping> for Problem {
     fn from(stopping: Stopping) -> Self {
-        Self { status: StatusCode::SERVICE_UNAVAILABLE, code: "STOPPING", detail: stopping.to_string() }
+        Self {
+            status: StatusCode::SERVICE_UNAVAILABLE,
+            code: "STOPPING",
+            detail: stopping.to_string(),
+        }
     }
 }
 
@@ -238,6 +299,11 @@ impl IntoResponse for Problem {
             "type": "about:blank", "title": title, "status": self.status.as_u16(),
             "detail": self.detail, "code": self.code,
         });
-        (self.status, [(header::CONTENT_TYPE, "application/problem+json")], body.to_string()).into_response()
+        (
+            self.status,
+            [(header::CONTENT_TYPE, "application/problem+json")],
+            body.to_string(),
+        )
+            .into_response()
     }
 }

@@ -77,18 +77,32 @@ impl Discovery {
             Some(port) => Some(bind(&config, port, "DISCOVERY_METRICS_PORT").await?),
             None => None,
         };
-        let metrics_address =
-            metrics.as_ref().map(TcpListener::local_addr).transpose().context("read the metrics address")?;
-        let tls = config.secret.as_ref().map(|secret| PeerTls::new(secret, config.tls_only));
-        let (service, task) =
-            service::spawn(config.secret.clone(), tls.clone(), config.genesis_voters.clone())?;
+        let metrics_address = metrics
+            .as_ref()
+            .map(TcpListener::local_addr)
+            .transpose()
+            .context("read the metrics address")?;
+        let tls = config
+            .secret
+            .as_ref()
+            .map(|secret| PeerTls::new(secret, config.tls_only));
+        let (service, task) = service::spawn(
+            config.secret.clone(),
+            tls.clone(),
+            config.genesis_voters.clone(),
+        )?;
         let listener = Listener::new(address, listener, tls);
         let state = http::State::new(service, config.secret, stop.clone());
         let metrics = metrics.map(|listener| (listener, http::monitoring(state.clone())));
         let router = http::router(state, config.tls_only);
         let server = tokio::spawn(serve(listener, router, metrics, stop.clone(), task));
         tracing::info!(%address, "discovery started");
-        Ok(Self { address, metrics_address, stop, server })
+        Ok(Self {
+            address,
+            metrics_address,
+            stop,
+            server,
+        })
     }
 
     /// Returns the bound address.
@@ -124,7 +138,12 @@ async fn bind(config: &Config, port: u16, variable: &str) -> anyhow::Result<TcpL
     let wanted = (config.host.as_str(), port);
     let addresses: Vec<_> = tokio::net::lookup_host(wanted)
         .await
-        .with_context(|| format!("find the address of host {:?} (DISCOVERY_HOST)", config.host))?
+        .with_context(|| {
+            format!(
+                "find the address of host {:?} (DISCOVERY_HOST)",
+                config.host
+            )
+        })?
         .collect();
     if config.secret.is_none() && !addresses.iter().all(|address| address.ip().is_loopback()) {
         anyhow::bail!(
@@ -154,10 +173,15 @@ async fn serve(
     mut service: JoinHandle<()>,
 ) -> anyhow::Result<()> {
     let router = router.into_make_service_with_connect_info::<Encrypted>();
-    let serving = axum::serve(listener, router).with_graceful_shutdown(stop.clone().cancelled_owned());
+    let serving =
+        axum::serve(listener, router).with_graceful_shutdown(stop.clone().cancelled_owned());
     let monitoring = async {
-        let Some((listener, router)) = metrics else { return Ok(()) };
-        axum::serve(listener, router).with_graceful_shutdown(stop.clone().cancelled_owned()).await
+        let Some((listener, router)) = metrics else {
+            return Ok(());
+        };
+        axum::serve(listener, router)
+            .with_graceful_shutdown(stop.clone().cancelled_owned())
+            .await
     };
     let serving = async { tokio::try_join!(serving.into_future(), monitoring).map(drop) };
     let late = async {
@@ -179,7 +203,9 @@ fn start_log() {
     let filter = tracing_subscriber::EnvFilter::try_from_env("PUBSUB_LOG")
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("info"));
     let colours = std::io::IsTerminal::is_terminal(&std::io::stderr());
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+    let log = tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_writer(std::io::stderr);
     let log = log.with_target(false).with_ansi(colours);
     // A process that embeds the service may have set up its own log already; that one is used then.
     let _ = log.try_init();
@@ -207,6 +233,9 @@ fn cancel_on_stdin_eof(stop: CancellationToken) -> anyhow::Result<()> {
         let _ = std::io::copy(&mut std::io::stdin().lock(), &mut std::io::sink());
         stop.cancel();
     };
-    std::thread::Builder::new().name("stdin-eof".to_owned()).spawn(wait).context("start the stdin thread")?;
+    std::thread::Builder::new()
+        .name("stdin-eof".to_owned())
+        .spawn(wait)
+        .context("start the stdin thread")?;
     Ok(())
 }

@@ -47,7 +47,10 @@ impl Listener {
                 });
             }
         });
-        Self { address, greeted: taken }
+        Self {
+            address,
+            greeted: taken,
+        }
     }
 }
 

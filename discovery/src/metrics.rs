@@ -50,7 +50,11 @@ impl Metrics {
         let mut text = String::new();
         family(
             &mut text,
-            ("pubsub_discovery_brokers", "gauge", "Known brokers, by whether they registered recently."),
+            (
+                "pubsub_discovery_brokers",
+                "gauge",
+                "Known brokers, by whether they registered recently.",
+            ),
             &[
                 ("state=\"live\"", (brokers.len() - stale).to_string()),
                 ("state=\"stale\"", stale.to_string()),
@@ -58,7 +62,11 @@ impl Metrics {
         );
         family(
             &mut text,
-            ("pubsub_discovery_registrations_total", "counter", "Registrations, by outcome."),
+            (
+                "pubsub_discovery_registrations_total",
+                "counter",
+                "Registrations, by outcome.",
+            ),
             &[
                 ("outcome=\"changed\"", count(&self.registrations_changed)),
                 ("outcome=\"same\"", count(&self.registrations_same)),
@@ -73,14 +81,18 @@ impl Metrics {
                 "counter",
                 "Maps sent to brokers; a failure counts after its last attempt.",
             ),
-            &[("outcome=\"ok\"", count(&self.pushes_ok)), ("outcome=\"failed\"", count(&self.pushes_failed))],
+            &[
+                ("outcome=\"ok\"", count(&self.pushes_ok)),
+                ("outcome=\"failed\"", count(&self.pushes_failed)),
+            ],
         );
         text
     }
 }
 
 fn family(text: &mut String, (name, kind, help): (&str, &str, &str), samples: &[(&str, String)]) {
-    writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}").expect("writing to a string can't fail");
+    writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}")
+        .expect("writing to a string can't fail");
     for (labels, value) in samples {
         writeln!(text, "{name}{{{labels}}} {value}").expect("writing to a string can't fail");
     }

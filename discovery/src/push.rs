@@ -55,7 +55,12 @@ impl Pusher {
             .timeout(ATTEMPT_TIMEOUT)
             .build()
             .context("build the HTTP client")?;
-        Ok(Self { client, secret, tls, metrics })
+        Ok(Self {
+            client,
+            secret,
+            tls,
+            metrics,
+        })
     }
 
     /// Sends the present map and then every later one to the broker at `peer_url`. Maps that appear while one is under way
@@ -78,7 +83,12 @@ impl Pusher {
         }
     }
 
-    async fn deliver(&self, broker: BrokerId, url: &str, maps: &mut watch::Receiver<Arc<DiscoveryMap>>) {
+    async fn deliver(
+        &self,
+        broker: BrokerId,
+        url: &str,
+        maps: &mut watch::Receiver<Arc<DiscoveryMap>>,
+    ) {
         let mut backoff = BACKOFF_MIN;
         for attempt in 1..=ATTEMPTS_MAX {
             let map = Arc::clone(&maps.borrow_and_update());
@@ -100,7 +110,10 @@ impl Pusher {
 
     async fn attempt(&self, base: &str, map: &DiscoveryMap) -> anyhow::Result<()> {
         let body = serde_json::to_vec(map).context("encode the map")?;
-        let encrypted = self.tls.as_ref().and_then(|tls| Some((tls, tls.encrypted(base)?)));
+        let encrypted = self
+            .tls
+            .as_ref()
+            .and_then(|tls| Some((tls, tls.encrypted(base)?)));
         let response = match encrypted {
             Some((tls, encrypted)) => match self.send(&encrypted, body.clone()).await {
                 Err(error) if error.is_connect() && tls.unknown_to(base, &error) => {
@@ -116,9 +129,14 @@ impl Pusher {
     }
 
     async fn send(&self, base: &str, body: Vec<u8>) -> reqwest::Result<reqwest::Response> {
-        let signature = self.secret.as_ref().map(|secret| secret.sign("POST", UPDATE_PATH, &body));
-        let request =
-            self.client.post(format!("{base}{UPDATE_PATH}")).header("content-type", "application/json");
+        let signature = self
+            .secret
+            .as_ref()
+            .map(|secret| secret.sign("POST", UPDATE_PATH, &body));
+        let request = self
+            .client
+            .post(format!("{base}{UPDATE_PATH}"))
+            .header("content-type", "application/json");
         let request = request.header(PEER_AUTH_HEADER, signature.as_deref().unwrap_or(UNSIGNED));
         request.body(body).send().await
     }

@@ -89,11 +89,21 @@ pub struct Listed {
 impl Registry {
     /// Makes an empty registry; `instance` must be new for every process.
     pub fn new(instance: Uuid, genesis_voters: Option<Vec<BrokerId>>) -> Self {
-        Self { instance, seq: 0, entries: BTreeMap::new(), genesis_voters, membership: None }
+        Self {
+            instance,
+            seq: 0,
+            entries: BTreeMap::new(),
+            genesis_voters,
+            membership: None,
+        }
     }
 
     /// Stores the report of a serving controller, and returns the last one unless it has expired.
-    pub fn exchange_membership(&mut self, now: Mono, report: Option<Membership>) -> Option<Membership> {
+    pub fn exchange_membership(
+        &mut self,
+        now: Mono,
+        report: Option<Membership>,
+    ) -> Option<Membership> {
         if let Some(report) = report.filter(|report| report.is_serving) {
             self.membership = Some((report, now));
         }
@@ -107,7 +117,11 @@ impl Registry {
     ///
     /// # Errors
     /// See [`RegisterError`].
-    pub fn register(&mut self, now: Mono, endpoint: DiscoveryEndpoint) -> Result<Registered, RegisterError> {
+    pub fn register(
+        &mut self,
+        now: Mono,
+        endpoint: DiscoveryEndpoint,
+    ) -> Result<Registered, RegisterError> {
         check(&endpoint)?;
         let outcome = match self.entries.get(&endpoint.broker_id) {
             None if self.entries.len() >= DISCOVERY_BROKERS_MAX => return Err(RegisterError::Full),
@@ -120,7 +134,13 @@ impl Registry {
         if outcome.changed() {
             self.seq += 1;
         }
-        self.entries.insert(endpoint.broker_id, Entry { endpoint, last_seen: now });
+        self.entries.insert(
+            endpoint.broker_id,
+            Entry {
+                endpoint,
+                last_seen: now,
+            },
+        );
         Ok(outcome)
     }
 
@@ -129,7 +149,11 @@ impl Registry {
         DiscoveryMap {
             instance: self.instance,
             seq: self.seq,
-            brokers: self.entries.values().map(|entry| entry.endpoint.clone()).collect(),
+            brokers: self
+                .entries
+                .values()
+                .map(|entry| entry.endpoint.clone())
+                .collect(),
             genesis_voters: self.genesis_voters.clone(),
         }
     }
@@ -138,7 +162,11 @@ impl Registry {
     pub fn list(&self, now: Mono) -> Vec<Listed> {
         let listed = |entry: &Entry| {
             let silent_ms = now.saturating_sub(entry.last_seen);
-            Listed { endpoint: entry.endpoint.clone(), silent_ms, stale: silent_ms > STALE_AFTER_MS }
+            Listed {
+                endpoint: entry.endpoint.clone(),
+                silent_ms,
+                stale: silent_ms > STALE_AFTER_MS,
+            }
         };
         self.entries.values().map(listed).collect()
     }
@@ -146,7 +174,9 @@ impl Registry {
 
 fn compare(known: &DiscoveryEndpoint, told: &DiscoveryEndpoint) -> Registered {
     if known.storage_id != told.storage_id {
-        return Registered::TakenOver { previous: Box::new(known.clone()) };
+        return Registered::TakenOver {
+            previous: Box::new(known.clone()),
+        };
     }
     match (known.boot, told.boot) {
         (Some(known), Some(told)) if told < known => Registered::Outdated,
@@ -158,33 +188,55 @@ fn compare(known: &DiscoveryEndpoint, told: &DiscoveryEndpoint) -> Registered {
 fn check(endpoint: &DiscoveryEndpoint) -> Result<(), RegisterError> {
     let url = "an http:// or https:// URL of at most 2048 bytes";
     if !is_url(&endpoint.api_base) {
-        return Err(RegisterError::Field { field: "api_base", expected: url });
+        return Err(RegisterError::Field {
+            field: "api_base",
+            expected: url,
+        });
     }
-    if endpoint.peer_base.as_deref().is_some_and(|base| !is_url(base)) {
-        return Err(RegisterError::Field { field: "peer_base", expected: url });
+    if endpoint
+        .peer_base
+        .as_deref()
+        .is_some_and(|base| !is_url(base))
+    {
+        return Err(RegisterError::Field {
+            field: "peer_base",
+            expected: url,
+        });
     }
     if !is_host(&endpoint.election_host) {
         let expected = "a host name or address, with brackets around an IPv6 one";
-        return Err(RegisterError::Field { field: "election_host", expected });
+        return Err(RegisterError::Field {
+            field: "election_host",
+            expected,
+        });
     }
     if endpoint.election_port == 0 {
-        return Err(RegisterError::Field { field: "election_port", expected: "a port from 1 to 65535" });
+        return Err(RegisterError::Field {
+            field: "election_port",
+            expected: "a port from 1 to 65535",
+        });
     }
     Ok(())
 }
 
 fn is_url(text: &str) -> bool {
-    let rest = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://"));
+    let rest = text
+        .strip_prefix("http://")
+        .or_else(|| text.strip_prefix("https://"));
     let host = rest.map(|rest| rest.split('/').next().unwrap_or_default());
     host.is_some_and(|host| !host.is_empty())
         && text.len() <= DISCOVERY_ADDRESS_BYTES_MAX
-        && text.bytes().all(|byte| byte.is_ascii_graphic() && !b"?#@".contains(&byte))
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_graphic() && !b"?#@".contains(&byte))
 }
 
 fn is_host(text: &str) -> bool {
     !text.is_empty()
         && text.len() <= DISCOVERY_ADDRESS_BYTES_MAX
-        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_:[]".contains(&byte))
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b".-_:[]".contains(&byte))
 }
 
 #[cfg(test)]
@@ -213,17 +265,29 @@ mod tests {
     #[test]
     fn saying_the_same_again_does_not_change_the_map() {
         let mut registry = registry();
-        assert_eq!(registry.register(0, endpoint(1, 7, 1)).unwrap(), Registered::Added);
-        assert_eq!(registry.register(9, endpoint(1, 7, 1)).unwrap(), Registered::Same);
+        assert_eq!(
+            registry.register(0, endpoint(1, 7, 1)).unwrap(),
+            Registered::Added
+        );
+        assert_eq!(
+            registry.register(9, endpoint(1, 7, 1)).unwrap(),
+            Registered::Same
+        );
         assert_eq!(registry.map().seq, 1);
     }
 
     #[test]
     fn a_late_word_of_an_older_process_is_ignored() {
         let mut registry = registry();
-        let newer = DiscoveryEndpoint { api_base: "http://new".to_owned(), ..endpoint(1, 7, 2) };
+        let newer = DiscoveryEndpoint {
+            api_base: "http://new".to_owned(),
+            ..endpoint(1, 7, 2)
+        };
         registry.register(0, newer.clone()).unwrap();
-        assert_eq!(registry.register(1, endpoint(1, 7, 1)).unwrap(), Registered::Outdated);
+        assert_eq!(
+            registry.register(1, endpoint(1, 7, 1)).unwrap(),
+            Registered::Outdated
+        );
         assert_eq!(registry.map().brokers, [newer]);
     }
 
@@ -232,7 +296,12 @@ mod tests {
         let mut registry = registry();
         registry.register(0, endpoint(1, 7, 5)).unwrap();
         let outcome = registry.register(1, endpoint(1, 8, 1)).unwrap();
-        assert_eq!(outcome, Registered::TakenOver { previous: Box::new(endpoint(1, 7, 5)) });
+        assert_eq!(
+            outcome,
+            Registered::TakenOver {
+                previous: Box::new(endpoint(1, 7, 5))
+            }
+        );
         assert_eq!(registry.map().brokers, [endpoint(1, 8, 1)]);
     }
 
@@ -243,7 +312,9 @@ mod tests {
         assert!(!registry.list(STALE_AFTER_MS)[0].stale);
         assert!(registry.list(STALE_AFTER_MS + 1)[0].stale);
         assert_eq!(registry.map().brokers.len(), 1);
-        registry.register(STALE_AFTER_MS + 2, endpoint(1, 7, 1)).unwrap();
+        registry
+            .register(STALE_AFTER_MS + 2, endpoint(1, 7, 1))
+            .unwrap();
         assert!(!registry.list(STALE_AFTER_MS + 3)[0].stale);
     }
 
@@ -254,14 +325,44 @@ mod tests {
             other => panic!("{other:?}"),
         };
         let good = || endpoint(1, 1, 1);
-        for api_base in
-            ["", "127.0.0.1:8081", "http://", "http:///x", "http://a b", "http://user@host", "ftp://a"]
-        {
-            assert_eq!(refused(DiscoveryEndpoint { api_base: api_base.to_owned(), ..good() }), "api_base");
+        for api_base in [
+            "",
+            "127.0.0.1:8081",
+            "http://",
+            "http:///x",
+            "http://a b",
+            "http://user@host",
+            "ftp://a",
+        ] {
+            assert_eq!(
+                refused(DiscoveryEndpoint {
+                    api_base: api_base.to_owned(),
+                    ..good()
+                }),
+                "api_base"
+            );
         }
-        assert_eq!(refused(DiscoveryEndpoint { peer_base: Some("x".to_owned()), ..good() }), "peer_base");
-        assert_eq!(refused(DiscoveryEndpoint { election_host: "a/b".to_owned(), ..good() }), "election_host");
-        assert_eq!(refused(DiscoveryEndpoint { election_port: 0, ..good() }), "election_port");
+        assert_eq!(
+            refused(DiscoveryEndpoint {
+                peer_base: Some("x".to_owned()),
+                ..good()
+            }),
+            "peer_base"
+        );
+        assert_eq!(
+            refused(DiscoveryEndpoint {
+                election_host: "a/b".to_owned(),
+                ..good()
+            }),
+            "election_host"
+        );
+        assert_eq!(
+            refused(DiscoveryEndpoint {
+                election_port: 0,
+                ..good()
+            }),
+            "election_port"
+        );
     }
 
     #[test]
@@ -271,7 +372,13 @@ mod tests {
         for id in 0..most {
             registry.register(0, endpoint(id, 1, 1)).unwrap();
         }
-        assert_eq!(registry.register(0, endpoint(most, 1, 1)), Err(RegisterError::Full));
-        assert_eq!(registry.register(0, endpoint(0, 1, 2)).unwrap(), Registered::Updated);
+        assert_eq!(
+            registry.register(0, endpoint(most, 1, 1)),
+            Err(RegisterError::Full)
+        );
+        assert_eq!(
+            registry.register(0, endpoint(0, 1, 2)).unwrap(),
+            Registered::Updated
+        );
     }
 }

@@ -28,9 +28,17 @@ pub(crate) struct Service {
 pub(crate) type RegisterReply = Result<Arc<DiscoveryMap>, RegisterError>;
 
 enum Request {
-    Membership { report: Option<Membership>, reply: oneshot::Sender<Option<Membership>> },
-    Register { endpoint: Box<DiscoveryEndpoint>, reply: oneshot::Sender<RegisterReply> },
-    List { reply: oneshot::Sender<(Arc<DiscoveryMap>, Vec<Listed>)> },
+    Membership {
+        report: Option<Membership>,
+        reply: oneshot::Sender<Option<Membership>>,
+    },
+    Register {
+        endpoint: Box<DiscoveryEndpoint>,
+        reply: oneshot::Sender<RegisterReply>,
+    },
+    List {
+        reply: oneshot::Sender<(Arc<DiscoveryMap>, Vec<Listed>)>,
+    },
 }
 
 /// The task is gone: the process is about to end.
@@ -43,9 +51,15 @@ impl Service {
     ///
     /// # Cancel safety
     /// Dropping the future does not undo the registration.
-    pub(crate) async fn register(&self, endpoint: DiscoveryEndpoint) -> Result<RegisterReply, Stopping> {
+    pub(crate) async fn register(
+        &self,
+        endpoint: DiscoveryEndpoint,
+    ) -> Result<RegisterReply, Stopping> {
         let (reply, answer) = oneshot::channel();
-        let request = Request::Register { endpoint: Box::new(endpoint), reply };
+        let request = Request::Register {
+            endpoint: Box::new(endpoint),
+            reply,
+        };
         self.inbox.send(request).await.map_err(|_| Stopping)?;
         answer.await.map_err(|_| Stopping)
     }
@@ -56,7 +70,10 @@ impl Service {
     /// Nothing is changed.
     pub(crate) async fn list(&self) -> Result<(Arc<DiscoveryMap>, Vec<Listed>), Stopping> {
         let (reply, answer) = oneshot::channel();
-        self.inbox.send(Request::List { reply }).await.map_err(|_| Stopping)?;
+        self.inbox
+            .send(Request::List { reply })
+            .await
+            .map_err(|_| Stopping)?;
         answer.await.map_err(|_| Stopping)
     }
 
@@ -66,7 +83,10 @@ impl Service {
         report: Option<Membership>,
     ) -> Result<Option<Membership>, Stopping> {
         let (reply, response) = oneshot::channel();
-        self.inbox.send(Request::Membership { report, reply }).await.map_err(|_| Stopping)?;
+        self.inbox
+            .send(Request::Membership { report, reply })
+            .await
+            .map_err(|_| Stopping)?;
         response.await.map_err(|_| Stopping)
     }
 
@@ -119,7 +139,10 @@ impl Task {
                     let _ = reply.send(self.register(*endpoint));
                 }
                 Request::List { reply } => {
-                    let _ = reply.send((Arc::clone(&self.maps.borrow()), self.registry.list(self.now())));
+                    let _ = reply.send((
+                        Arc::clone(&self.maps.borrow()),
+                        self.registry.list(self.now()),
+                    ));
                 }
             }
         }
@@ -160,7 +183,11 @@ impl Task {
             }
             push.abort();
         }
-        let push = self.pusher.clone().keep_told(broker, peer_url.clone(), self.maps.subscribe());
-        self.told.insert(broker, (peer_url, self.pushes.spawn(push)));
+        let push = self
+            .pusher
+            .clone()
+            .keep_told(broker, peer_url.clone(), self.maps.subscribe());
+        self.told
+            .insert(broker, (peer_url, self.pushes.spawn(push)));
     }
 }

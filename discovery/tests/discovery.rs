@@ -33,12 +33,18 @@ fn config(secret: Option<&str>) -> Config {
 }
 
 async fn start(secret: Option<&str>) -> Discovery {
-    Discovery::start(config(secret), CancellationToken::new()).await.unwrap()
+    Discovery::start(config(secret), CancellationToken::new())
+        .await
+        .unwrap()
 }
 
 fn client() -> reqwest::Client {
     let _ = rustls::crypto::ring::default_provider().install_default();
-    reqwest::Client::builder().tls_certs_only([]).no_proxy().build().unwrap()
+    reqwest::Client::builder()
+        .tls_certs_only([])
+        .no_proxy()
+        .build()
+        .unwrap()
 }
 
 /// A broker's peer listener: hands out every push that it gets.
@@ -55,25 +61,39 @@ impl Listener {
         let take = move |headers: HeaderMap, body: Bytes| {
             let sender = sender.clone();
             async move {
-                let signature = headers.get(PEER_AUTH_HEADER).map(|value| value.to_str().unwrap().to_owned());
+                let signature = headers
+                    .get(PEER_AUTH_HEADER)
+                    .map(|value| value.to_str().unwrap().to_owned());
                 let map = serde_json::from_slice(&body).unwrap();
                 sender.send((map, body.to_vec(), signature)).await.unwrap();
             }
         };
         let router = axum::Router::new().route("/internal/discovery/update", post(take));
         tokio::spawn(async move { axum::serve(listener, router).await });
-        Self { endpoint: endpoint(id, port), pushes }
+        Self {
+            endpoint: endpoint(id, port),
+            pushes,
+        }
     }
 
     async fn next_push(&mut self) -> DiscoveryMap {
-        tokio::time::timeout(WAIT_MAX, self.pushes.recv()).await.expect("a push in time").unwrap().0
+        tokio::time::timeout(WAIT_MAX, self.pushes.recv())
+            .await
+            .expect("a push in time")
+            .unwrap()
+            .0
     }
 
     /// Waits for a push that lists exactly these brokers; maps in between may be skipped or seen.
     async fn told_of(&mut self, ids: &[u32]) -> DiscoveryMap {
         loop {
             let map = self.next_push().await;
-            if map.brokers.iter().map(|broker| broker.broker_id.0).eq(ids.iter().copied()) {
+            if map
+                .brokers
+                .iter()
+                .map(|broker| broker.broker_id.0)
+                .eq(ids.iter().copied())
+            {
                 return map;
             }
         }
@@ -93,9 +113,16 @@ fn endpoint(id: u32, port: u16) -> DiscoveryEndpoint {
     }
 }
 
-async fn post_body(discovery: &Discovery, body: Vec<u8>, signature: Option<String>) -> reqwest::Response {
+async fn post_body(
+    discovery: &Discovery,
+    body: Vec<u8>,
+    signature: Option<String>,
+) -> reqwest::Response {
     let url = format!("http://{}/register", discovery.address());
-    let mut request = client().post(url).header("content-type", "application/json").body(body);
+    let mut request = client()
+        .post(url)
+        .header("content-type", "application/json")
+        .body(body);
     if let Some(signature) = signature {
         request = request.header(PEER_AUTH_HEADER, signature);
     }
@@ -109,7 +136,11 @@ async fn register(discovery: &Discovery, endpoint: &DiscoveryEndpoint) -> Discov
 }
 
 async fn get(discovery: &Discovery, path: &str) -> reqwest::Response {
-    client().get(format!("http://{}{path}", discovery.address())).send().await.unwrap()
+    client()
+        .get(format!("http://{}{path}", discovery.address()))
+        .send()
+        .await
+        .unwrap()
 }
 
 #[tokio::test]
@@ -117,9 +148,15 @@ async fn a_new_broker_is_announced_to_all() {
     let discovery = start(None).await;
     let (mut first, mut second) = (Listener::start(1).await, Listener::start(2).await);
     let reply = register(&discovery, &first.endpoint).await;
-    assert_eq!(reply.genesis_voters, Some(vec![BrokerId(1), BrokerId(2), BrokerId(3)]));
+    assert_eq!(
+        reply.genesis_voters,
+        Some(vec![BrokerId(1), BrokerId(2), BrokerId(3)])
+    );
     let reply = register(&discovery, &second.endpoint).await;
-    assert_eq!(reply.brokers, [first.endpoint.clone(), second.endpoint.clone()]);
+    assert_eq!(
+        reply.brokers,
+        [first.endpoint.clone(), second.endpoint.clone()]
+    );
     assert_eq!(first.told_of(&[1, 2]).await, reply);
     assert_eq!(second.told_of(&[1, 2]).await, reply);
 }
@@ -128,7 +165,11 @@ async fn a_new_broker_is_announced_to_all() {
 async fn a_broker_that_is_down_does_not_keep_others_from_being_told() {
     let discovery = start(None).await;
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    register(&discovery, &endpoint(1, silent.local_addr().unwrap().port())).await;
+    register(
+        &discovery,
+        &endpoint(1, silent.local_addr().unwrap().port()),
+    )
+    .await;
     let mut second = Listener::start(2).await;
     register(&discovery, &second.endpoint).await;
     second.told_of(&[1, 2]).await;
@@ -154,11 +195,17 @@ async fn a_restarted_service_is_refilled_by_brokers_that_see_a_new_instance() {
 async fn four_fields_register_a_broker_and_the_list_shows_its_silence() {
     let discovery = start(None).await;
     let body = br#"{"broker_id":4,"api_base":"http://127.0.0.1:8084","election_host":"127.0.0.1","election_port":1}"#;
-    assert_eq!(post_body(&discovery, body.to_vec(), None).await.status(), 200);
+    assert_eq!(
+        post_body(&discovery, body.to_vec(), None).await.status(),
+        200
+    );
     let list: serde_json::Value = get(&discovery, "/brokers").await.json().await.unwrap();
     assert_eq!(list["brokers"][0]["broker_id"], 4);
     assert_eq!(list["brokers"][0]["stale"], false);
-    assert!(list["brokers"][0].get("boot").is_none(), "fields that were not sent are not made up");
+    assert!(
+        list["brokers"][0].get("boot").is_none(),
+        "fields that were not sent are not made up"
+    );
 }
 
 #[tokio::test]
@@ -174,7 +221,10 @@ async fn bad_bodies_are_answered_with_a_problem_and_change_nothing() {
     ] {
         let response = post_body(&discovery, body, None).await;
         assert_eq!(response.status(), status);
-        assert_eq!(response.headers()["content-type"], "application/problem+json");
+        assert_eq!(
+            response.headers()["content-type"],
+            "application/problem+json"
+        );
         let problem: serde_json::Value = response.json().await.unwrap();
         assert_eq!(problem["code"], code);
     }
@@ -188,15 +238,34 @@ async fn with_a_secret_unsigned_words_are_refused_and_pushes_are_signed() {
     let secret = PeerSecret::new(SECRET).unwrap();
     let mut broker = Listener::start(1).await;
     let body = serde_json::to_vec(&broker.endpoint).unwrap();
-    let forged = PeerSecret::new("some other secret text").unwrap().sign("POST", "/register", &body);
-    assert_eq!(post_body(&discovery, body.clone(), None).await.status(), 401);
-    assert_eq!(post_body(&discovery, body.clone(), Some(forged)).await.status(), 401);
+    let forged =
+        PeerSecret::new("some other secret text")
+            .unwrap()
+            .sign("POST", "/register", &body);
+    assert_eq!(
+        post_body(&discovery, body.clone(), None).await.status(),
+        401
+    );
+    assert_eq!(
+        post_body(&discovery, body.clone(), Some(forged))
+            .await
+            .status(),
+        401
+    );
     assert_eq!(get(&discovery, "/brokers").await.status(), 200);
 
     let signature = secret.sign("POST", "/register", &body);
-    assert_eq!(post_body(&discovery, body, Some(signature)).await.status(), 200);
+    assert_eq!(
+        post_body(&discovery, body, Some(signature)).await.status(),
+        200
+    );
     let (_, pushed, signature) = broker.pushes.recv().await.unwrap();
-    assert!(secret.verify("POST", "/internal/discovery/update", &pushed, &signature.expect("a signature")));
+    assert!(secret.verify(
+        "POST",
+        "/internal/discovery/update",
+        &pushed,
+        &signature.expect("a signature")
+    ));
 }
 
 #[tokio::test]
@@ -213,22 +282,40 @@ async fn probes_and_metrics_tell_what_happened() {
         "pubsub_discovery_registrations_total{outcome=\"changed\"} 1",
         "pubsub_discovery_registrations_total{outcome=\"same\"} 1",
     ] {
-        assert!(text.lines().any(|found| found == line), "{line} is missing in:\n{text}");
+        assert!(
+            text.lines().any(|found| found == line),
+            "{line} is missing in:\n{text}"
+        );
     }
 }
 
 #[tokio::test]
 async fn without_a_secret_only_loopback_is_served() {
-    let open = Config { host: "0.0.0.0".to_owned(), ..config(None) };
-    let error = Discovery::start(open, CancellationToken::new()).await.err().expect("refused");
-    assert!(error.to_string().contains("PUBSUB_CLUSTER_SECRET"), "{error:#}");
+    let open = Config {
+        host: "0.0.0.0".to_owned(),
+        ..config(None)
+    };
+    let error = Discovery::start(open, CancellationToken::new())
+        .await
+        .err()
+        .expect("refused");
+    assert!(
+        error.to_string().contains("PUBSUB_CLUSTER_SECRET"),
+        "{error:#}"
+    );
 }
 
 #[tokio::test]
 async fn a_port_in_use_is_explained() {
     let taken = start(None).await;
-    let same = Config { port: taken.address().port(), ..config(None) };
-    let error = Discovery::start(same, CancellationToken::new()).await.err().expect("refused");
+    let same = Config {
+        port: taken.address().port(),
+        ..config(None)
+    };
+    let error = Discovery::start(same, CancellationToken::new())
+        .await
+        .err()
+        .expect("refused");
     assert!(error.to_string().contains("DISCOVERY_PORT"), "{error:#}");
 }
 
@@ -244,8 +331,11 @@ async fn program() -> (tokio::process::Child, tokio::process::ChildStdin, String
         .unwrap();
     let stdin = child.stdin.take().unwrap();
     let mut log = BufReader::new(child.stderr.take().unwrap()).lines();
-    let line =
-        tokio::time::timeout(WAIT_MAX, log.next_line()).await.expect("a log line in time").unwrap().unwrap();
+    let line = tokio::time::timeout(WAIT_MAX, log.next_line())
+        .await
+        .expect("a log line in time")
+        .unwrap()
+        .unwrap();
     tokio::spawn(async move { while let Ok(Some(_)) = log.next_line().await {} });
     (child, stdin, line)
 }
@@ -255,7 +345,10 @@ async fn the_program_ends_when_its_parent_goes_away() {
     let (mut child, stdin, line) = program().await;
     assert!(line.contains("discovery started"), "{line}");
     drop(stdin);
-    let status = tokio::time::timeout(WAIT_MAX, child.wait()).await.expect("an end in time").unwrap();
+    let status = tokio::time::timeout(WAIT_MAX, child.wait())
+        .await
+        .expect("an end in time")
+        .unwrap();
     assert!(status.success());
 }
 
@@ -263,41 +356,103 @@ async fn the_program_ends_when_its_parent_goes_away() {
 async fn the_program_ends_in_order_on_sigterm() {
     let (mut child, _stdin, _) = program().await;
     let id = child.id().unwrap().to_string();
-    assert!(tokio::process::Command::new("kill").args(["-TERM", &id]).status().await.unwrap().success());
-    let status = tokio::time::timeout(WAIT_MAX, child.wait()).await.expect("an end in time").unwrap();
+    assert!(
+        tokio::process::Command::new("kill")
+            .args(["-TERM", &id])
+            .status()
+            .await
+            .unwrap()
+            .success()
+    );
+    let status = tokio::time::timeout(WAIT_MAX, child.wait())
+        .await
+        .expect("an end in time")
+        .unwrap();
     assert!(status.success(), "{status}");
 }
 
 #[tokio::test]
 async fn with_tls_only_the_map_needs_tls_and_probes_do_not() {
-    let config = Config { tls_only: true, ..config(Some(SECRET)) };
-    let discovery = Discovery::start(config, CancellationToken::new()).await.unwrap();
-    for (path, status) in [("/brokers", 426), ("/livez", 200), ("/readyz", 200), ("/metrics", 200)] {
+    let config = Config {
+        tls_only: true,
+        ..config(Some(SECRET))
+    };
+    let discovery = Discovery::start(config, CancellationToken::new())
+        .await
+        .unwrap();
+    for (path, status) in [
+        ("/brokers", 426),
+        ("/livez", 200),
+        ("/readyz", 200),
+        ("/metrics", 200),
+    ] {
         assert_eq!(get(&discovery, path).await.status(), status, "{path}");
     }
     let secret = PeerSecret::new(SECRET).unwrap();
     let body = serde_json::to_vec(&Listener::start(1).await.endpoint).unwrap();
     let signature = secret.sign("POST", "/register", &body);
-    assert_eq!(post_body(&discovery, body, Some(signature)).await.status(), 426);
+    assert_eq!(
+        post_body(&discovery, body, Some(signature)).await.status(),
+        426
+    );
     let tls = PeerTls::new(&secret, true).client();
-    let encrypted = reqwest::Client::builder().tls_backend_preconfigured(tls).no_proxy().build().unwrap();
-    let response = encrypted.get(format!("https://{}/brokers", discovery.address())).send().await.unwrap();
+    let encrypted = reqwest::Client::builder()
+        .tls_backend_preconfigured(tls)
+        .no_proxy()
+        .build()
+        .unwrap();
+    let response = encrypted
+        .get(format!("https://{}/brokers", discovery.address()))
+        .send()
+        .await
+        .unwrap();
     assert_eq!(response.status(), 200);
 }
 
 #[tokio::test]
 async fn the_metrics_port_serves_only_metrics_and_probes_and_the_api_port_keeps_them() {
-    let both = Config { metrics_port: Some(0), ..config(Some(SECRET)) };
-    let discovery = Discovery::start(both, CancellationToken::new()).await.unwrap();
+    let both = Config {
+        metrics_port: Some(0),
+        ..config(Some(SECRET))
+    };
+    let discovery = Discovery::start(both, CancellationToken::new())
+        .await
+        .unwrap();
     let metrics = discovery.metrics_address().unwrap();
-    for (path, status) in [("/livez", 200), ("/readyz", 200), ("/metrics", 200), ("/brokers", 404)] {
-        let response = client().get(format!("http://{metrics}{path}")).send().await.unwrap();
+    for (path, status) in [
+        ("/livez", 200),
+        ("/readyz", 200),
+        ("/metrics", 200),
+        ("/brokers", 404),
+    ] {
+        let response = client()
+            .get(format!("http://{metrics}{path}"))
+            .send()
+            .await
+            .unwrap();
         assert_eq!(response.status(), status, "{path}");
         assert_eq!(get(&discovery, path).await.status(), 200, "{path}");
     }
-    assert_eq!(client().post(format!("http://{metrics}/register")).send().await.unwrap().status(), 404);
-    let taken = Config { metrics_port: Some(metrics.port()), ..config(None) };
-    let error = Discovery::start(taken, CancellationToken::new()).await.err().expect("refused");
-    assert!(error.to_string().contains("DISCOVERY_METRICS_PORT"), "{error:#}");
+    assert_eq!(
+        client()
+            .post(format!("http://{metrics}/register"))
+            .send()
+            .await
+            .unwrap()
+            .status(),
+        404
+    );
+    let taken = Config {
+        metrics_port: Some(metrics.port()),
+        ..config(None)
+    };
+    let error = Discovery::start(taken, CancellationToken::new())
+        .await
+        .err()
+        .expect("refused");
+    assert!(
+        error.to_string().contains("DISCOVERY_METRICS_PORT"),
+        "{error:#}"
+    );
     discovery.stop().await.unwrap();
 }

@@ -62,20 +62,38 @@ pub(crate) async fn follow(context: Arc<Context>, client: Client) {
     let place = &context.config.place;
     let scopes: BTreeSet<Option<String>> = match &place.watched {
         Watched::All => [None].into(),
-        Watched::Namespaces(names) => names.iter().chain([&place.namespace]).cloned().map(Some).collect(),
+        Watched::Namespaces(names) => names
+            .iter()
+            .chain([&place.namespace])
+            .cloned()
+            .map(Some)
+            .collect(),
     };
-    let mut events = futures::stream::select_all(scopes.iter().enumerate().map(|(index, scope)| {
-        let kube = context.kube.clone();
-        let api: Api<Account> = match scope {
-            Some(namespace) => Api::namespaced(kube, namespace),
-            None => Api::all(kube),
-        };
-        let events = watcher::watcher(api, watcher::Config::default().timeout(WATCH_SECONDS));
-        events.default_backoff().map(move |event| (index, event)).boxed()
-    }));
-    let token_file = kube::Config::infer().await.ok().and_then(|config| config.auth_info.token_file);
+    let mut events =
+        futures::stream::select_all(scopes.iter().enumerate().map(|(index, scope)| {
+            let kube = context.kube.clone();
+            let api: Api<Account> = match scope {
+                Some(namespace) => Api::namespaced(kube, namespace),
+                None => Api::all(kube),
+            };
+            let events = watcher::watcher(api, watcher::Config::default().timeout(WATCH_SECONDS));
+            events
+                .default_backoff()
+                .map(move |event| (index, event))
+                .boxed()
+        }));
+    let token_file = kube::Config::infer()
+        .await
+        .ok()
+        .and_then(|config| config.auth_info.token_file);
     let rolls = scopes.into_iter().map(Roll::new).collect();
-    let mut accounts = Accounts { context, client, rolls, token_file, sent: None };
+    let mut accounts = Accounts {
+        context,
+        client,
+        rolls,
+        token_file,
+        sent: None,
+    };
     let (mut logged, mut failing, mut wait) = (None, BTreeSet::new(), CATCH_UP);
     loop {
         let mut until_pass = std::pin::pin!(events.by_ref().take_until(tokio::time::sleep(wait)));
@@ -94,19 +112,39 @@ pub(crate) async fn follow(context: Arc<Context>, client: Client) {
             }
         }
         let passed = tokio::time::timeout(PASS_TIME_MAX, accounts.pass()).await;
-        let failure = passed.context("the pass timed out").flatten().err().map(|error| format!("{error:#}"));
-        accounts.context.metrics.account_keys_failing.set(i64::from(failure.is_some()));
+        let failure = passed
+            .context("the pass timed out")
+            .flatten()
+            .err()
+            .map(|error| format!("{error:#}"));
+        accounts
+            .context
+            .metrics
+            .account_keys_failing
+            .set(i64::from(failure.is_some()));
         if let Some(reason) = failure.as_ref().filter(|_| failure != logged) {
-            warn!(reason, "brokers may lack signing keys or accept revoked tokens; retrying");
+            warn!(
+                reason,
+                "brokers may lack signing keys or accept revoked tokens; retrying"
+            );
         }
         // Brokers that are starting refuse every pod until they have the keys.
-        wait = if failure.is_some() { PERIOD / 2 } else { PERIOD };
+        wait = if failure.is_some() {
+            PERIOD / 2
+        } else {
+            PERIOD
+        };
         logged = failure;
     }
 }
 
 fn record(roll: &mut Roll, event: watcher::Event<Account>) {
-    let of = |account: &Account| (account.namespace().unwrap_or_default(), account.uid().unwrap_or_default());
+    let of = |account: &Account| {
+        (
+            account.namespace().unwrap_or_default(),
+            account.uid().unwrap_or_default(),
+        )
+    };
     let now_ms = Timestamp::now().as_millisecond();
     match event {
         watcher::Event::Init => roll.begin_list(),
@@ -122,7 +160,11 @@ impl Accounts {
         // The lists are current as of now; the requests below may take a while.
         let now_ms = Timestamp::now().as_millisecond();
         // The first use raises the feature level, which keeps older brokers out: not for clusters without authentication.
-        let session: Value = self.client.transport().json(Request::get("/session")).await?;
+        let session: Value = self
+            .client
+            .transport()
+            .json(Request::get("/session"))
+            .await?;
         if session["subject"].is_null() {
             return Ok(());
         }
@@ -132,24 +174,40 @@ impl Accounts {
             held => held.context("read the brokers' signing keys")?,
         };
         let mut document = self.keys(held.as_ref()).await?;
-        document.namespaces = held.as_ref().map(|held| held.namespaces.clone()).unwrap_or_default();
-        self.rolls.iter().for_each(|roll| roll.update(&mut document.namespaces, now_ms));
+        document.namespaces = held
+            .as_ref()
+            .map(|held| held.namespaces.clone())
+            .unwrap_or_default();
+        self.rolls
+            .iter()
+            .for_each(|roll| roll.update(&mut document.namespaces, now_ms));
         let mut missed = self.trim(&mut document, ACCOUNT_KEYS_BYTES_MAX).await?;
         if held.as_ref() != Some(&document) {
             let mut sent = admin.set_account_keys(&json!(document)).await;
-            if sent.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::ValidationFailed)) {
+            if sent
+                .as_ref()
+                .is_err_and(|error| error.code() == Some(ErrorCode::ValidationFailed))
+            {
                 missed.extend(self.trim(&mut document, RELEASED_BYTES_MAX).await?);
                 sent = admin.set_account_keys(&json!(document)).await;
             }
             sent.context("send the signing keys")?;
             if held.is_none_or(|held| held.keys != document.keys) {
-                info!(keys = document.keys.len(), "sent the signing keys to the brokers");
+                info!(
+                    keys = document.keys.len(),
+                    "sent the signing keys to the brokers"
+                );
             }
         }
-        self.rolls.iter_mut().for_each(|roll| roll.prune(&document.namespaces));
+        self.rolls
+            .iter_mut()
+            .for_each(|roll| roll.prune(&document.namespaces));
         self.sent = Some(document);
         missed.truncate(10);
-        anyhow::ensure!(missed.is_empty(), "too many service accounts: nothing is revoked in {missed:?}");
+        anyhow::ensure!(
+            missed.is_empty(),
+            "too many service accounts: nothing is revoked in {missed:?}"
+        );
         Ok(())
     }
 
@@ -157,23 +215,37 @@ impl Accounts {
     async fn keys(&self, held: Option<&AccountKeys>) -> anyhow::Result<AccountKeys> {
         let read = async |path: &str| -> anyhow::Result<Value> {
             let request = http::Request::get(path).body(Vec::new())?;
-            self.context.kube.request(request).await.with_context(|| format!("read {path}"))
+            self.context
+                .kube
+                .request(request)
+                .await
+                .with_context(|| format!("read {path}"))
         };
         let mut document = AccountKeys::default();
-        document.keys = read(KEYS).await?["keys"].as_array().cloned().unwrap_or_default();
+        document.keys = read(KEYS).await?["keys"]
+            .as_array()
+            .cloned()
+            .unwrap_or_default();
         anyhow::ensure!(!document.keys.is_empty(), "{KEYS} lists no keys");
         let claims = match &self.token_file {
-            Some(file) => claims(&std::fs::read_to_string(file).with_context(|| format!("read {file}"))?),
+            Some(file) => {
+                claims(&std::fs::read_to_string(file).with_context(|| format!("read {file}"))?)
+            }
             None => Value::Null,
         };
         document.audiences = texts(&claims["aud"]);
         // The discovery document has a new issuer before the operator's token is renewed, but access to it may be restricted.
         let announced = read(DISCOVERY).await.unwrap_or_default();
         // After a change of the issuer, pods keep their tokens for a while. Other keys mean another Kubernetes cluster.
-        let same_cluster = held.filter(|held| held.keys.iter().any(|key| document.keys.contains(key)));
-        document.issuers = same_cluster.map(|held| held.issuers.clone()).unwrap_or_default();
+        let same_cluster =
+            held.filter(|held| held.keys.iter().any(|key| document.keys.contains(key)));
+        document.issuers = same_cluster
+            .map(|held| held.issuers.clone())
+            .unwrap_or_default();
         // A token without an audience is a legacy one, whose issuer no current token has.
-        let own = texts(&claims["iss"]).into_iter().filter(|_| !document.audiences.is_empty());
+        let own = texts(&claims["iss"])
+            .into_iter()
+            .filter(|_| !document.audiences.is_empty());
         for issuer in own.chain(texts(&announced["issuer"])).collect::<Vec<_>>() {
             if !document.issuers.contains(&issuer) {
                 document.issuers.insert(0, issuer);
@@ -184,35 +256,64 @@ impl Accounts {
     }
 
     /// Fits the document into a size, and returns the namespaces that were left out although their accounts have rights.
-    async fn trim(&self, document: &mut AccountKeys, bytes_max: usize) -> anyhow::Result<Vec<String>> {
+    async fn trim(
+        &self,
+        document: &mut AccountKeys,
+        bytes_max: usize,
+    ) -> anyhow::Result<Vec<String>> {
         if roll::size(document) <= bytes_max {
             return Ok(Vec::new());
         }
         let admin = self.client.admin();
-        let grants = admin.grant_specs().await.context("list the brokers' grants")?;
-        let mut patterns: Vec<String> =
-            grants.values().flat_map(|grant| grant.service_accounts.clone()).collect();
+        let grants = admin
+            .grant_specs()
+            .await
+            .context("list the brokers' grants")?;
+        let mut patterns: Vec<String> = grants
+            .values()
+            .flat_map(|grant| grant.service_accounts.clone())
+            .collect();
         // Brokers of version 0.2.0 have no tenants.
         let tenants = admin.tenants().await.unwrap_or_default();
-        patterns.extend(tenants.into_iter().flat_map(|tenant| tenant.tenant.members.service_accounts));
-        let mut named: BTreeSet<&str> =
-            patterns.iter().filter_map(|pattern| pattern.split('/').next()).collect();
+        patterns.extend(
+            tenants
+                .into_iter()
+                .flat_map(|tenant| tenant.tenant.members.service_accounts),
+        );
+        let mut named: BTreeSet<&str> = patterns
+            .iter()
+            .filter_map(|pattern| pattern.split('/').next())
+            .collect();
         named.insert(&self.context.config.place.namespace);
-        let prefixes: Vec<&str> = named.iter().filter_map(|name| name.strip_suffix('*')).collect();
-        let matters =
-            |name: &str| named.contains(name) || prefixes.iter().any(|prefix| name.starts_with(prefix));
+        let prefixes: Vec<&str> = named
+            .iter()
+            .filter_map(|name| name.strip_suffix('*'))
+            .collect();
+        let matters = |name: &str| {
+            named.contains(name) || prefixes.iter().any(|prefix| name.starts_with(prefix))
+        };
         Ok(roll::trim(document, bytes_max, matters))
     }
 }
 
 /// Returns the claims of the operator's own token, or null if it is no JSON web token.
 fn claims(token: &str) -> Value {
-    let payload = token.split('.').nth(1).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
-    payload.and_then(|payload| serde_json::from_slice(&payload).ok()).unwrap_or_default()
+    let payload = token
+        .split('.')
+        .nth(1)
+        .and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
+    payload
+        .and_then(|payload| serde_json::from_slice(&payload).ok())
+        .unwrap_or_default()
 }
 
 /// Reads a claim that is a text or a list of texts.
 fn texts(claim: &Value) -> Vec<String> {
-    let all = claim.as_array().map_or(std::slice::from_ref(claim), Vec::as_slice);
-    all.iter().filter_map(Value::as_str).map(str::to_owned).collect()
+    let all = claim
+        .as_array()
+        .map_or(std::slice::from_ref(claim), Vec::as_slice);
+    all.iter()
+        .filter_map(Value::as_str)
+        .map(str::to_owned)
+        .collect()
 }

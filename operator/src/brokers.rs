@@ -59,7 +59,11 @@ impl Brokers {
     /// Starts the task that looks, with a client of its own that does not wait for long; it ends with `stop`.
     pub fn start(client: Client, polls: Client, stop: CancellationToken) -> Self {
         let (asks, inbox) = mpsc::channel(ASKS_MAX);
-        let looker = Looker { client: polls, cluster: None, failed: None };
+        let looker = Looker {
+            client: polls,
+            cluster: None,
+            failed: None,
+        };
         tokio::spawn(stop.run_until_cancelled_owned(looker.run(inbox)));
         Self { client, asks }
     }
@@ -78,7 +82,13 @@ impl Brokers {
             waited: Duration::ZERO,
             last: "the operator is stopping".to_owned(),
         };
-        self.asks.send(Ask { topic: topic.to_owned(), answer }).await.map_err(|_| ended())?;
+        self.asks
+            .send(Ask {
+                topic: topic.to_owned(),
+                answer,
+            })
+            .await
+            .map_err(|_| ended())?;
         answered.await.map_err(|_| ended())?
     }
 
@@ -109,7 +119,10 @@ impl Brokers {
         request: &CreateTopicRequest,
         options: &TopicOptions,
     ) -> Result<TopicCreated, CallError> {
-        self.client.admin().create_topic_with_options(request, options, &Guard::default()).await
+        self.client
+            .admin()
+            .create_topic_with_options(request, options, &Guard::default())
+            .await
     }
 
     /// Changes a topic that nobody or `owner_uid` owns; with `take_ownership`, whoever owns it.
@@ -127,8 +140,14 @@ impl Brokers {
         owner_uid: &str,
         take_ownership: bool,
     ) -> Result<TopicAltered, CallError> {
-        let guard = Guard { owner_uid: (!take_ownership).then(|| owner_uid.to_owned()), take_ownership };
-        self.client.admin().alter_topic_with_options(topic, change, options, &guard).await
+        let guard = Guard {
+            owner_uid: (!take_ownership).then(|| owner_uid.to_owned()),
+            take_ownership,
+        };
+        self.client
+            .admin()
+            .alter_topic_with_options(topic, change, options, &guard)
+            .await
     }
 
     /// Deletes a topic that `owner_uid` owns; returns whether it was there.
@@ -138,8 +157,18 @@ impl Brokers {
     ///
     /// # Cancel safety
     /// As [`Brokers::create`].
-    pub async fn delete(&self, topic: &str, owner_uid: &str, if_empty: bool) -> Result<bool, CallError> {
-        match self.client.admin().delete_topic_as(topic, if_empty, Some(owner_uid)).await {
+    pub async fn delete(
+        &self,
+        topic: &str,
+        owner_uid: &str,
+        if_empty: bool,
+    ) -> Result<bool, CallError> {
+        match self
+            .client
+            .admin()
+            .delete_topic_as(topic, if_empty, Some(owner_uid))
+            .await
+        {
             Ok(_) => Ok(true),
             Err(error) if is_not_found(&error) => Ok(false),
             Err(error) => Err(error),
@@ -155,10 +184,16 @@ impl Brokers {
     /// As [`Brokers::create`].
     pub async fn disown(&self, topic: &str, owner: &Owner, home: &str) -> Result<(), CallError> {
         // The brokers' guard also passes for an unmanaged topic, which an object that was refused must not mark as its own.
-        if self.observe(topic).await?.owner().is_none_or(|found| found.uid != owner.uid) {
+        if self
+            .observe(topic)
+            .await?
+            .owner()
+            .is_none_or(|found| found.uid != owner.uid)
+        {
             return Ok(());
         }
-        self.set_owner(topic, &owner.uid, owner.left_behind(home)).await
+        self.set_owner(topic, &owner.uid, owner.left_behind(home))
+            .await
     }
 
     /// Replaces the owner of a topic that nobody or `owner_uid` owns.
@@ -174,8 +209,13 @@ impl Brokers {
         owner_uid: &str,
         owner: Option<Value>,
     ) -> Result<(), CallError> {
-        let change = AlterTopicRequest { owner: Some(owner), ..AlterTopicRequest::default() };
-        self.alter(topic, &change, &TopicOptions::default(), owner_uid, false).await.map(drop)
+        let change = AlterTopicRequest {
+            owner: Some(owner),
+            ..AlterTopicRequest::default()
+        };
+        self.alter(topic, &change, &TopicOptions::default(), owner_uid, false)
+            .await
+            .map(drop)
     }
 
     /// Returns the owner that each topic has, as the brokers keep it.
@@ -184,7 +224,11 @@ impl Brokers {
     /// When no broker answers.
     pub async fn owners(&self) -> Result<BTreeMap<String, Option<Value>>, CallError> {
         let list = self.client.admin().topics(false).await?;
-        Ok(list.topics.into_iter().map(|topic| (topic.name, topic.config.owner)).collect())
+        Ok(list
+            .topics
+            .into_iter()
+            .map(|topic| (topic.name, topic.config.owner))
+            .collect())
     }
 
     /// Returns what the groups of each topic are about. A group that nobody tells of in time is left out.
@@ -193,8 +237,14 @@ impl Brokers {
     /// When no broker answers.
     pub async fn groups(&self) -> Result<BTreeMap<String, GroupsStatus>, CallError> {
         let admin = self.client.admin();
-        let ids: Vec<String> =
-            admin.groups().await?.groups.into_iter().take(GROUPS_MAX).map(|group| group.group_id).collect();
+        let ids: Vec<String> = admin
+            .groups()
+            .await?
+            .groups
+            .into_iter()
+            .take(GROUPS_MAX)
+            .map(|group| group.group_id)
+            .collect();
         let answers: Vec<_> = futures::stream::iter(ids)
             .map(|id| {
                 let admin = admin.clone();
@@ -212,9 +262,18 @@ impl Brokers {
 fn known_lags(answer: Result<GroupDetail, CallError>) -> Vec<(String, String, i64)> {
     // It has ended meanwhile, or its coordinator is away; that says nothing of the others.
     let answer = answer.inspect_err(|error| debug!(%error, "a group was skipped"));
-    let Ok(GroupDetail { group_id, partitions, .. }) = answer else { return Vec::new() };
+    let Ok(GroupDetail {
+        group_id,
+        partitions,
+        ..
+    }) = answer
+    else {
+        return Vec::new();
+    };
     let lag = |lag: Option<u64>| lag.and_then(|lag| i64::try_from(lag).ok());
-    let known = partitions.into_iter().filter_map(|at| Some((at.topic, group_id.clone(), lag(at.lag)?)));
+    let known = partitions
+        .into_iter()
+        .filter_map(|at| Some((at.topic, group_id.clone(), lag(at.lag)?)));
     known.collect()
 }
 
@@ -230,10 +289,15 @@ fn by_topic(lags: impl Iterator<Item = (String, String, i64)>) -> BTreeMap<Strin
         GroupsStatus {
             count: u32::try_from(groups.len()).unwrap_or(u32::MAX),
             max_lag: furthest.map_or(0, |(_, lag)| *lag),
-            max_lag_group: furthest.filter(|(_, lag)| **lag > 0).map(|(group, _)| group.clone()),
+            max_lag_group: furthest
+                .filter(|(_, lag)| **lag > 0)
+                .map(|(group, _)| group.clone()),
         }
     };
-    worst.into_iter().map(|(topic, groups)| (topic, sum_up(groups))).collect()
+    worst
+        .into_iter()
+        .map(|(topic, groups)| (topic, sum_up(groups)))
+        .collect()
 }
 
 fn is(error: &CallError, code: ErrorCode) -> bool {
@@ -274,7 +338,10 @@ impl Looker {
         };
         for ask in asks {
             let topic = topics.get(&ask.topic).cloned();
-            let _ = ask.answer.send(Ok(Observed { topic, ..(*facts).clone() }));
+            let _ = ask.answer.send(Ok(Observed {
+                topic,
+                ..(*facts).clone()
+            }));
         }
     }
 
@@ -286,13 +353,23 @@ impl Looker {
         let admin = self.client.admin();
         // Without a controller a broker can't tell whether a topic that it does not know is missing; the list it has.
         if asks.len() > SINGLE_MAX || !facts.controller {
-            let answer = self.client.transport().send(Request::get("/admin/topics")).await?;
+            let answer = self
+                .client
+                .transport()
+                .send(Request::get("/admin/topics"))
+                .await?;
             if !facts.controller {
                 // A broker that is cut off from the others answers too: ask another one next time.
                 self.client.transport().avoid(&answer.broker);
             }
             let list: TopicList = answer.json()?;
-            return Ok((facts, list.topics.into_iter().map(|topic| (topic.name.clone(), topic)).collect()));
+            return Ok((
+                facts,
+                list.topics
+                    .into_iter()
+                    .map(|topic| (topic.name.clone(), topic))
+                    .collect(),
+            ));
         }
         let mut topics = BTreeMap::new();
         for ask in asks {
@@ -320,7 +397,9 @@ impl Looker {
             Ok(facts) => {
                 let facts = Arc::new(facts);
                 // That an election is over shows at once.
-                self.cluster = facts.controller.then(|| (Instant::now(), Arc::clone(&facts)));
+                self.cluster = facts
+                    .controller
+                    .then(|| (Instant::now(), Arc::clone(&facts)));
                 Ok(facts)
             }
             Err(error) => {
@@ -332,14 +411,23 @@ impl Looker {
 
     fn just_failed(&self, now: Instant) -> Option<CallError> {
         let recent = |at: Instant| now.saturating_duration_since(at) < FAILURE_AGE_MAX;
-        self.failed.as_ref().filter(|(at, _)| recent(*at)).map(|(_, error)| error.clone())
+        self.failed
+            .as_ref()
+            .filter(|(at, _)| recent(*at))
+            .map(|(_, error)| error.clone())
     }
 
     async fn ask_cluster(&self) -> Result<Observed, CallError> {
         let list = self.client.admin().brokers().await?;
         // One address may lead to all of them, but also to one that has just vanished.
-        self.client.transport().learn(list.brokers.iter().map(|broker| &broker.api_base));
-        let metadata: Metadata = self.client.transport().json(Request::get("/metadata")).await?;
+        self.client
+            .transport()
+            .learn(list.brokers.iter().map(|broker| &broker.api_base));
+        let metadata: Metadata = self
+            .client
+            .transport()
+            .json(Request::get("/metadata"))
+            .await?;
         Ok(Observed {
             topic: None,
             controller: list.leader_id.is_some(),
@@ -357,23 +445,43 @@ mod tests {
 
     #[tokio::test]
     async fn whoever_asks_right_after_a_failure_is_told_of_it_and_does_not_wait() {
-        let error = CallError::Unavailable { tries: 7, waited: Duration::ZERO, last: "gone".to_owned() };
+        let error = CallError::Unavailable {
+            tries: 7,
+            waited: Duration::ZERO,
+            last: "gone".to_owned(),
+        };
         let failed_at = Instant::now();
         let failed = Some((failed_at, error));
         // Nobody is there, and it would wait for a minute.
         let client = Client::new(&["http://127.0.0.1:1"]).unwrap();
-        let mut looker = Looker { client, cluster: None, failed };
-        assert!(looker.just_failed(failed_at + FAILURE_AGE_MAX).is_none(), "then it looks again");
+        let mut looker = Looker {
+            client,
+            cluster: None,
+            failed,
+        };
+        assert!(
+            looker.just_failed(failed_at + FAILURE_AGE_MAX).is_none(),
+            "then it looks again"
+        );
         let (asks, answers): (Vec<Ask>, Vec<_>) = (0..3)
             .map(|index| {
                 let (answer, answered) = oneshot::channel();
-                (Ask { topic: index.to_string(), answer }, answered)
+                (
+                    Ask {
+                        topic: index.to_string(),
+                        answer,
+                    },
+                    answered,
+                )
             })
             .unzip();
         looker.answer(asks).await;
         for answered in answers {
             let told = answered.await.unwrap().unwrap_err();
-            assert!(matches!(told, CallError::Unavailable { tries: 7, .. }), "{told}");
+            assert!(
+                matches!(told, CallError::Unavailable { tries: 7, .. }),
+                "{told}"
+            );
         }
     }
 
@@ -381,30 +489,58 @@ mod tests {
     fn the_group_furthest_behind_is_named_and_one_that_has_read_all_is_not() {
         let lag = |topic: &str, group: &str, lag| (topic.to_owned(), group.to_owned(), lag);
         let topics = by_topic(
-            [lag("a", "one", 3), lag("a", "one", 40), lag("a", "two", 7), lag("b", "one", 0)].into_iter(),
+            [
+                lag("a", "one", 3),
+                lag("a", "one", 40),
+                lag("a", "two", 7),
+                lag("b", "one", 0),
+            ]
+            .into_iter(),
         );
         assert_eq!(
             topics["a"],
-            GroupsStatus { count: 2, max_lag: 40, max_lag_group: Some("one".to_owned()) }
+            GroupsStatus {
+                count: 2,
+                max_lag: 40,
+                max_lag_group: Some("one".to_owned())
+            }
         );
-        assert_eq!(topics["b"], GroupsStatus { count: 1, max_lag: 0, max_lag_group: None });
+        assert_eq!(
+            topics["b"],
+            GroupsStatus {
+                count: 1,
+                max_lag: 0,
+                max_lag_group: None
+            }
+        );
     }
 
     #[test]
     fn a_group_or_a_lag_that_nobody_knows_is_left_out_and_not_taken_for_zero() {
-        let away =
-            CallError::Unavailable { tries: 3, waited: Duration::ZERO, last: "no coordinator".to_owned() };
+        let away = CallError::Unavailable {
+            tries: 3,
+            waited: Duration::ZERO,
+            last: "no coordinator".to_owned(),
+        };
         let partition = |topic: &str, partition: u32, lag: Option<u64>| {
             json!({
                 "topic": topic, "partition": partition, "committed": 0, "next_offset": 1, "high_watermark": null,
                 "lag": lag, "consumer_id": null, "stuck": false,
             })
         };
-        let partitions = [partition("a", 0, Some(4)), partition("a", 1, None), partition("b", 0, None)];
+        let partitions = [
+            partition("a", 0, Some(4)),
+            partition("a", 1, None),
+            partition("b", 0, None),
+        ];
         let group = json!({"group_id": "one", "members": [], "partitions": partitions});
         let answers = [Err(away), Ok(serde_json::from_value(group).unwrap())];
         let topics = by_topic(answers.into_iter().flat_map(known_lags));
-        let known = GroupsStatus { count: 1, max_lag: 4, max_lag_group: Some("one".to_owned()) };
+        let known = GroupsStatus {
+            count: 1,
+            max_lag: 4,
+            max_lag_group: Some("one".to_owned()),
+        };
         assert_eq!(topics, [("a".to_owned(), known)].into());
     }
 }

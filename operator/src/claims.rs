@@ -19,7 +19,9 @@ const PASS_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Annotates new claims until it is dropped, which is safe at any point.
 pub(crate) async fn follow(context: Arc<Context>) {
-    let Some(statefulset) = context.config.statefulset.as_deref() else { return };
+    let Some(statefulset) = context.config.statefulset.as_deref() else {
+        return;
+    };
     loop {
         match tokio::time::timeout(PASS_TIME_MAX, annotate_claims(&context, statefulset)).await {
             Ok(Ok(())) => {}
@@ -34,7 +36,10 @@ async fn annotate_claims(context: &Context, statefulset: &str) -> Result<(), kub
     let namespace = &context.config.place.namespace;
     let statefulsets: Api<StatefulSet> = Api::namespaced(context.kube.clone(), namespace);
     let claims: Api<PersistentVolumeClaim> = Api::namespaced(context.kube.clone(), namespace);
-    let replicas = statefulsets.get_opt(statefulset).await?.and_then(|found| found.spec?.replicas);
+    let replicas = statefulsets
+        .get_opt(statefulset)
+        .await?
+        .and_then(|found| found.spec?.replicas);
 
     for ordinal in 0..replicas.unwrap_or_default() {
         let name = format!("data-{statefulset}-{ordinal}");
@@ -49,7 +54,9 @@ async fn annotate_claims(context: &Context, statefulset: &str) -> Result<(), kub
         missing.retain(|name, _| !claim.annotations().contains_key(name));
         if !missing.is_empty() {
             let patch = Patch::Merge(json!({"metadata": {"annotations": missing}}));
-            claims.patch_metadata(&name, &PatchParams::default(), &patch).await?;
+            claims
+                .patch_metadata(&name, &PatchParams::default(), &patch)
+                .await?;
             info!(claim = name, "protected the claim from pruning");
         }
     }

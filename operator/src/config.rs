@@ -206,16 +206,33 @@ impl TryFrom<PlaceArguments> for Installation {
             "all" => Watched::All,
             "own" => Watched::Namespaces(BTreeSet::from([arguments.namespace.clone()])),
             list => Watched::Namespaces(
-                list.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned).collect(),
+                list.split(',')
+                    .map(str::trim)
+                    .filter(|name| !name.is_empty())
+                    .map(str::to_owned)
+                    .collect(),
             ),
         };
         if watched == Watched::Namespaces(BTreeSet::new()) {
             bail!("PUBSUB_WATCH names no namespace: use own, all, or a list such as team-a,team-b");
         }
-        let host = || std::env::var("HOSTNAME").ok().filter(|name| !name.is_empty());
-        let identity = arguments.pod_name.filter(|name| !name.is_empty()).or_else(host);
-        let identity = identity.context("set POD_NAME: an operator needs a unique name to hold the Lease")?;
-        Ok(Self { watched, namespace: arguments.namespace, identity, lease: arguments.lease })
+        let host = || {
+            std::env::var("HOSTNAME")
+                .ok()
+                .filter(|name| !name.is_empty())
+        };
+        let identity = arguments
+            .pod_name
+            .filter(|name| !name.is_empty())
+            .or_else(host);
+        let identity =
+            identity.context("set POD_NAME: an operator needs a unique name to hold the Lease")?;
+        Ok(Self {
+            watched,
+            namespace: arguments.namespace,
+            identity,
+            lease: arguments.lease,
+        })
     }
 }
 
@@ -223,7 +240,9 @@ impl TryFrom<RunArguments> for Config {
     type Error = anyhow::Error;
 
     fn try_from(arguments: RunArguments) -> anyhow::Result<Self> {
-        let read = |path: &PathBuf| std::fs::read(path).with_context(|| format!("read {}", path.display()));
+        let read = |path: &PathBuf| {
+            std::fs::read(path).with_context(|| format!("read {}", path.display()))
+        };
         let ca_pem = arguments.ca_file.as_ref().map(read).transpose()?;
         if arguments.resync_seconds == 0 || arguments.lease_seconds < 3 {
             bail!("PUBSUB_RESYNC_SECONDS must be 1 or more, PUBSUB_LEASE_SECONDS 3 or more");
@@ -231,15 +250,30 @@ impl TryFrom<RunArguments> for Config {
         if !(1..=CONCURRENCY_MAX).contains(&arguments.concurrency) {
             bail!("PUBSUB_CONCURRENCY must be from 1 to {CONCURRENCY_MAX}");
         }
-        let secret = arguments.cluster_secret.as_deref().filter(|text| !text.is_empty());
-        let listed = arguments.adopt_unmanaged.iter().map(|name| name.trim().to_owned());
+        let secret = arguments
+            .cluster_secret
+            .as_deref()
+            .filter(|text| !text.is_empty());
+        let listed = arguments
+            .adopt_unmanaged
+            .iter()
+            .map(|name| name.trim().to_owned());
         let adopters: BTreeSet<_> = listed.chain([arguments.place.namespace.clone()]).collect();
         let mut place = Installation::try_from(arguments.place)?;
         Ok(Self {
-            tenancy: arguments.tenancy.then(|| std::mem::replace(&mut place.watched, Watched::All)),
-            adopters: if adopters.contains("*") { Watched::All } else { Watched::Namespaces(adopters) },
+            tenancy: arguments
+                .tenancy
+                .then(|| std::mem::replace(&mut place.watched, Watched::All)),
+            adopters: if adopters.contains("*") {
+                Watched::All
+            } else {
+                Watched::Namespaces(adopters)
+            },
             place,
-            secret: secret.map(PeerSecret::new).transpose().context("read PUBSUB_CLUSTER_SECRET")?,
+            secret: secret
+                .map(PeerSecret::new)
+                .transpose()
+                .context("read PUBSUB_CLUSTER_SECRET")?,
             brokers: arguments.brokers,
             ca_pem,
             tls_only: arguments.tls_only,
@@ -271,28 +305,41 @@ mod tests {
 
     #[test]
     fn what_is_watched_is_its_own_namespace_a_list_or_all() {
-        let names =
-            |names: &[&str]| Watched::Namespaces(names.iter().map(|name| (*name).to_owned()).collect());
+        let names = |names: &[&str]| {
+            Watched::Namespaces(names.iter().map(|name| (*name).to_owned()).collect())
+        };
         assert_eq!(place("own").unwrap().watched, names(&["home"]));
         assert_eq!(place("a, b,").unwrap().watched, names(&["a", "b"]));
         assert_eq!(place("all").unwrap().watched, Watched::All);
         assert!(place(" , ").is_err());
         assert!(
-            place("a,b").unwrap().watched.contains("b") && !place("a,b").unwrap().watched.contains("home")
+            place("a,b").unwrap().watched.contains("b")
+                && !place("a,b").unwrap().watched.contains("home")
         );
     }
 
     #[test]
     fn settings_that_could_not_work_are_refused() {
         let run = |extra: &[&str]| {
-            let base = ["pubsub-operator", "run", "--brokers", "http://b:1,http://b:2", "--pod-name", "p"];
+            let base = [
+                "pubsub-operator",
+                "run",
+                "--brokers",
+                "http://b:1,http://b:2",
+                "--pod-name",
+                "p",
+            ];
             let arguments = Arguments::parse_from(base.iter().chain(extra));
-            let Command::Run(run) = arguments.command else { panic!("run was asked for") };
+            let Command::Run(run) = arguments.command else {
+                panic!("run was asked for")
+            };
             Config::try_from(*run)
         };
         assert_eq!(run(&[]).unwrap().brokers, ["http://b:1", "http://b:2"]);
         let adopters = |extra: &[&str]| {
-            let adopters = run(&[&["--namespace", "home"], extra].concat()).unwrap().adopters;
+            let adopters = run(&[&["--namespace", "home"], extra].concat())
+                .unwrap()
+                .adopters;
             ["home", "a", "b"].map(|namespace| adopters.contains(namespace))
         };
         assert_eq!(adopters(&[]), [true, false, false]);

@@ -36,8 +36,11 @@ const DRAIN_TIME_MAX: Duration = Duration::from_secs(5);
 /// How long after an observation has become too old its object is looked at.
 const MOMENT: Duration = Duration::from_millis(50);
 /// Waits after failures in a row.
-const BACK_OFF: RetryPolicy =
-    RetryPolicy { first: Duration::from_secs(1), cap: Duration::from_secs(30), deadline: Duration::MAX };
+const BACK_OFF: RetryPolicy = RetryPolicy {
+    first: Duration::from_secs(1),
+    cap: Duration::from_secs(30),
+    deadline: Duration::MAX,
+};
 
 /// What readiness and liveness are told of the loop.
 #[derive(Debug, Default)]
@@ -98,7 +101,11 @@ impl Controller {
         let place = &self.context.config.place;
         let mut watch = Watch::start(&self.context.kube, &place.watched);
         let (survey, mut surveys) = mpsc::channel(1);
-        let chores = survey::every(self.context.brokers.clone(), self.context.config.resync, survey);
+        let chores = survey::every(
+            self.context.brokers.clone(),
+            self.context.config.resync,
+            survey,
+        );
         let chores = tokio::spawn(lost.clone().run_until_cancelled_owned(chores));
         let mut tenancy = self.context.tenancy.subscribe();
         tenancy.mark_changed();
@@ -144,7 +151,9 @@ impl Controller {
         let now = Instant::now();
         while self.may_begin() {
             let tenancy = self.tenancy.clone().unwrap_or_default();
-            let Some(key) = self.queue.take(now) else { break };
+            let Some(key) = self.queue.take(now) else {
+                break;
+            };
             let Some(entry) = self.objects.get(&key) else {
                 self.queue.done(&key, false);
                 continue;
@@ -185,15 +194,23 @@ impl Controller {
         };
         let now = Instant::now();
         self.queue.done(&key, done.again == Again::BackOff);
-        let known = self.objects.get(&key).map(|entry| entry.topic.metadata.uid.clone());
-        if let Some(topic) = done.topic.filter(|topic| known == Some(topic.metadata.uid.clone())) {
+        let known = self
+            .objects
+            .get(&key)
+            .map(|entry| entry.topic.metadata.uid.clone());
+        if let Some(topic) = done
+            .topic
+            .filter(|topic| known == Some(topic.metadata.uid.clone()))
+        {
             // What this pass wrote is known; the watch tells it once more, and that changes nothing. So what others changed
             // just before it was written shows only here.
             if self.objects.put(topic, now) {
                 self.queue.ask(key.clone(), now);
             }
         }
-        let Some(entry) = self.objects.get_mut(&key) else { return };
+        let Some(entry) = self.objects.get_mut(&key) else {
+            return;
+        };
         entry.observed_at = done.observed_at;
         entry.counters_at = done.counters_at;
         entry.held_up_since = done.held_up_since;
@@ -205,7 +222,10 @@ impl Controller {
             entry.was_ready = true;
             self.context.topic_is_ready.notify_one();
             let taken = now.saturating_duration_since(entry.generation_since);
-            self.context.metrics.ready_seconds.observe(taken.as_secs_f64());
+            self.context
+                .metrics
+                .ready_seconds
+                .observe(taken.as_secs_f64());
         }
         let wait = match done.again {
             Again::Resync => jittered(self.context.config.resync, rand::random()),
@@ -216,7 +236,9 @@ impl Controller {
             }
             Again::Never => return,
         };
-        let stale_at = done.observed_at.map(|at| at + self.context.config.observation_age + MOMENT);
+        let stale_at = done
+            .observed_at
+            .map(|at| at + self.context.config.observation_age + MOMENT);
         self.queue.ask(key, next_poll(now, wait, stale_at));
     }
 
@@ -230,9 +252,18 @@ impl Controller {
                 }
             }
             watch::Seen::Gone(key) => self.gone(&key),
-            watch::Seen::Listed { keys, namespace, complete } => {
+            watch::Seen::Listed {
+                keys,
+                namespace,
+                complete,
+            } => {
                 let here = |key: &Key| namespace.as_ref().is_none_or(|name| *name == key.namespace);
-                for key in self.objects.keys().into_iter().filter(|key| here(key) && !keys.contains(key)) {
+                for key in self
+                    .objects
+                    .keys()
+                    .into_iter()
+                    .filter(|key| here(key) && !keys.contains(key))
+                {
                     self.gone(&key);
                 }
                 self.synced(complete);
@@ -249,17 +280,21 @@ impl Controller {
 
     fn synced(&mut self, complete: bool) {
         self.listed |= complete;
-        if self.listed && self.tenancy.is_some() && !self.pulse.synced.swap(true, Ordering::Relaxed) {
+        if self.listed && self.tenancy.is_some() && !self.pulse.synced.swap(true, Ordering::Relaxed)
+        {
             info!(topics = self.objects.keys().len(), "all topics listed");
         }
     }
 
     fn gone(&mut self, key: &Key) {
         self.queue.forget(key);
-        let Some((topic, others)) = self.objects.remove(key) else { return };
+        let Some((topic, others)) = self.objects.remove(key) else {
+            return;
+        };
         let now = Instant::now();
         // Its topic was left then. Giving it up lets others see that nobody owns it, also those of other operators.
-        let left = topic.spec.deletion_policy == crate::crd::DeletionPolicy::Retain || !others.is_empty();
+        let left =
+            topic.spec.deletion_policy == crate::crd::DeletionPolicy::Retain || !others.is_empty();
         for other in others {
             self.queue.ask(other, now);
         }
@@ -296,7 +331,11 @@ impl Controller {
         let Some(owners) = survey.owners else { return };
         let watched = &self.context.config.place.watched;
         let unmanaged = survey::unmanaged(&owners, watched, &self.objects);
-        let before = self.context.metrics.unmanaged.set(i64::try_from(unmanaged.len()).unwrap_or(i64::MAX));
+        let before = self
+            .context
+            .metrics
+            .unmanaged
+            .set(i64::try_from(unmanaged.len()).unwrap_or(i64::MAX));
         if usize::try_from(before) != Ok(unmanaged.len()) {
             let shown: Vec<_> = unmanaged.iter().take(20).collect();
             info!(count = unmanaged.len(), first = ?shown, "topics that no object owns are ignored");
@@ -305,13 +344,26 @@ impl Controller {
 
     /// Counts objects, and namespaces that can't be looked into. On its own time: in an outage nothing else comes.
     fn count(&self, refused: usize) {
-        self.context.metrics.namespaces_refused.set(i64::try_from(refused).unwrap_or(i64::MAX));
-        let mut ready: BTreeMap<&'static str, i64> = [("True", 0), ("False", 0), ("Unknown", 0)].into();
+        self.context
+            .metrics
+            .namespaces_refused
+            .set(i64::try_from(refused).unwrap_or(i64::MAX));
+        let mut ready: BTreeMap<&'static str, i64> =
+            [("True", 0), ("False", 0), ("Unknown", 0)].into();
         let tenancy = self.tenancy.clone().unwrap_or_default();
         // Objects that are ignored must not raise the alert for Topics that are not ready.
-        let is_served = |topic: &Topic| tenancy.standing(&Key::of(topic).namespace) != Standing::Ignored;
-        for entry in self.objects.entries().filter(|entry| is_served(&entry.topic)) {
-            let status = entry.topic.status.as_ref().and_then(|status| status::condition(status, "Ready"));
+        let is_served =
+            |topic: &Topic| tenancy.standing(&Key::of(topic).namespace) != Standing::Ignored;
+        for entry in self
+            .objects
+            .entries()
+            .filter(|entry| is_served(&entry.topic))
+        {
+            let status = entry
+                .topic
+                .status
+                .as_ref()
+                .and_then(|status| status::condition(status, "Ready"));
             let label = match status {
                 Some("True") => "True",
                 Some("False") => "False",
@@ -320,7 +372,11 @@ impl Controller {
             *ready.entry(label).or_default() += 1;
         }
         for (ready, count) in ready {
-            self.context.metrics.topics.get_or_create(&ReadyLabel { ready }).set(count);
+            self.context
+                .metrics
+                .topics
+                .get_or_create(&ReadyLabel { ready })
+                .set(count);
         }
     }
 }
@@ -354,7 +410,10 @@ mod tests {
             held_up_since: None,
         };
         controller.end_pass(Ok((key.clone(), done)));
-        assert!(!controller.objects.put(object("t", 2), now), "the watch tells nothing new");
+        assert!(
+            !controller.objects.put(object("t", 2), now),
+            "the watch tells nothing new"
+        );
         assert_eq!(controller.queue.take(Instant::now()), Some(key));
     }
 }

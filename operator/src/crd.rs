@@ -4,14 +4,19 @@
 //! fails when they differ. What only the brokers can judge is no rule here but a condition ([`crate::status`]): a topic may
 //! be declared before its cluster is up.
 
-#![allow(unreachable_pub, reason = "the derived schema repeats the types in a place that nobody can reach")]
+#![allow(
+    unreachable_pub,
+    reason = "the derived schema repeats the types in a place that nobody can reach"
+)]
 
 pub mod grant;
 pub mod subscription;
 pub mod tenant;
 
 use grant::Grant;
-use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{CustomResourceDefinition, JSON};
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
+    CustomResourceDefinition, JSON,
+};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::{CustomResource, CustomResourceExt, KubeSchema};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
@@ -30,7 +35,9 @@ pub const FINALIZER: &str = "pubsub.dev/topic";
 pub const STATUS_PARTITIONS_MAX: usize = 64;
 
 /// The desired state of a topic.
-#[derive(CustomResource, KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(
+    CustomResource, KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize,
+)]
 #[kube(
     group = "pubsub.dev",
     version = "v1alpha1",
@@ -149,18 +156,27 @@ fn one() -> u32 {
 impl Topic {
     /// Returns the name that the topic has on the brokers, as far as the operator has chosen it.
     pub fn topic_name(&self) -> &str {
-        let recorded = self.status.as_ref().and_then(|status| status.topic_name.as_deref());
+        let recorded = self
+            .status
+            .as_ref()
+            .and_then(|status| status.topic_name.as_deref());
         recorded.unwrap_or_else(|| self.declared_name())
     }
 
     /// Returns whether the object has had a topic. From then on, the topic's name is final.
     pub fn had_topic(&self) -> bool {
-        self.status.as_ref().is_some_and(|status| status.topic_id.is_some())
+        self.status
+            .as_ref()
+            .is_some_and(|status| status.topic_id.is_some())
     }
 
     /// Returns the name that the spec asks for, without a tenant's prefix.
     pub fn declared_name(&self) -> &str {
-        self.spec.topic_name.as_deref().or(self.metadata.name.as_deref()).unwrap_or_default()
+        self.spec
+            .topic_name
+            .as_deref()
+            .or(self.metadata.name.as_deref())
+            .unwrap_or_default()
     }
 }
 
@@ -398,12 +414,19 @@ impl JsonSchema for ByteSize {
 pub fn definition() -> CustomResourceDefinition {
     let mut definition = Topic::crd();
     for version in &mut definition.spec.versions {
-        let schema = version.schema.as_mut().and_then(|schema| schema.open_api_v3_schema.as_mut());
+        let schema = version
+            .schema
+            .as_mut()
+            .and_then(|schema| schema.open_api_v3_schema.as_mut());
         let Some(schema) = schema else { continue };
         // No field of the spec is required, so it is not either. Filled in, it is always there for the rules that compare with
         // the object before. The server tries them on this very value when it takes the definition: so it names every default.
         schema.required = None;
-        if let Some(spec) = schema.properties.as_mut().and_then(|fields| fields.get_mut("spec")) {
+        if let Some(spec) = schema
+            .properties
+            .as_mut()
+            .and_then(|fields| fields.get_mut("spec"))
+        {
             spec.default = Some(JSON(spec_default()));
         }
     }
@@ -412,7 +435,8 @@ pub fn definition() -> CustomResourceDefinition {
 
 /// Returns the spec of an object that has none.
 fn spec_default() -> Value {
-    let spec: TopicSpec = serde_json::from_value(json!({})).expect("no field of a spec is required");
+    let spec: TopicSpec =
+        serde_json::from_value(json!({})).expect("no field of a spec is required");
     serde_json::to_value(spec).expect("plain fields always serialise")
 }
 
@@ -422,9 +446,19 @@ fn spec_default() -> Value {
 /// None that was ever seen: definitions are trees of plain values.
 pub fn yaml() -> Result<String, serde_yaml::Error> {
     let [tenant, usage] = tenant::definitions();
-    let mut definitions = [definition(), Grant::crd(), Subscription::crd(), tenant, usage];
+    let mut definitions = [
+        definition(),
+        Grant::crd(),
+        Subscription::crd(),
+        tenant,
+        usage,
+    ];
     for definition in &mut definitions {
-        definition.metadata.annotations.get_or_insert_default().extend(crate::keep::annotations());
+        definition
+            .metadata
+            .annotations
+            .get_or_insert_default()
+            .extend(crate::keep::annotations());
     }
 
     let texts: Result<Vec<_>, _> = definitions.iter().map(serde_yaml::to_string).collect();
@@ -476,7 +510,11 @@ mod tests {
                 continue;
             }
             let field = resolve(&schema, path).unwrap_or_else(|| panic!("{path} leads nowhere"));
-            let type_ = if field["format"] == "date-time" { &json!("date") } else { &field["type"] };
+            let type_ = if field["format"] == "date-time" {
+                &json!("date")
+            } else {
+                &field["type"]
+            };
             assert_eq!(*type_, column["type"], "{path}");
         }
         assert!(resolve(&schema, ".status.nothing").is_none());
@@ -499,8 +537,16 @@ mod tests {
         for (field, default) in expected {
             assert_eq!(spec[field]["default"], default, "{field}");
         }
-        for field in ["topicName", "replicationFactor", "minInSyncReplicas", "maxRecordBytes"] {
-            assert!(spec[field]["default"].is_null(), "{field} depends on the cluster");
+        for field in [
+            "topicName",
+            "replicationFactor",
+            "minInSyncReplicas",
+            "maxRecordBytes",
+        ] {
+            assert!(
+                spec[field]["default"].is_null(),
+                "{field} depends on the cluster"
+            );
         }
     }
 
@@ -509,18 +555,30 @@ mod tests {
         let schema = schema();
         let rules = |of: &Value| -> Vec<String> {
             let rules = of["x-kubernetes-validations"].as_array().unwrap();
-            rules.iter().map(|rule| rule["rule"].as_str().unwrap().to_owned()).collect()
+            rules
+                .iter()
+                .map(|rule| rule["rule"].as_str().unwrap().to_owned())
+                .collect()
         };
         assert_eq!(rules(&schema).len(), 2);
         assert_eq!(rules(&schema["properties"]["spec"]).len(), 4);
-        assert!(schema["required"].is_null(), "all of a spec may be left out");
+        assert!(
+            schema["required"].is_null(),
+            "all of a spec may be left out"
+        );
         let filled_in = &schema["properties"]["spec"]["default"];
         for field in ["partitions", "encryption"] {
             assert!(!filled_in[field].is_null(), "a rule compares {field}");
         }
-        for (name, field) in schema["properties"]["spec"]["properties"].as_object().unwrap() {
+        for (name, field) in schema["properties"]["spec"]["properties"]
+            .as_object()
+            .unwrap()
+        {
             let text = field["x-kubernetes-validations"].to_string();
-            assert!(!text.contains("oldSelf"), "{name}: leaving the field out would dodge its rule");
+            assert!(
+                !text.contains("oldSelf"),
+                "{name}: leaving the field out would dodge its rule"
+            );
         }
     }
 
@@ -531,8 +589,14 @@ mod tests {
         )
         .unwrap();
         assert_eq!(spec.max_record_bytes, Some(ByteSize("1024".to_owned())));
-        assert_eq!(spec.retention.bytes_per_partition, Some(ByteSize("1Gi".to_owned())));
-        assert_eq!(spec.partitions, 1, "what is not given has the schema's default");
+        assert_eq!(
+            spec.retention.bytes_per_partition,
+            Some(ByteSize("1Gi".to_owned()))
+        );
+        assert_eq!(
+            spec.partitions, 1,
+            "what is not given has the schema's default"
+        );
     }
 
     #[test]
@@ -551,11 +615,21 @@ mod tests {
         // `kubectl` reads YAML 1.1, where these bare words are no text.
         const BOOLEANS: [&str; 6] = ["on", "off", "yes", "no", "y", "n"];
         let yaml = yaml().unwrap();
-        let words = yaml.lines().filter_map(|line| line.trim_start().strip_prefix("- "));
-        let mut words: Vec<_> = words.map(|word| word.trim_matches(['\'', '"']).to_lowercase()).collect();
-        assert!(words.iter().any(|word| word == "disabled"), "the elements of lists were looked at");
+        let words = yaml
+            .lines()
+            .filter_map(|line| line.trim_start().strip_prefix("- "));
+        let mut words: Vec<_> = words
+            .map(|word| word.trim_matches(['\'', '"']).to_lowercase())
+            .collect();
+        assert!(
+            words.iter().any(|word| word == "disabled"),
+            "the elements of lists were looked at"
+        );
         words.retain(|word| BOOLEANS.contains(&word.as_str()));
-        assert!(words.is_empty(), "these need quotes whenever somebody writes them: {words:?}");
+        assert!(
+            words.is_empty(),
+            "these need quotes whenever somebody writes them: {words:?}"
+        );
     }
 
     #[test]

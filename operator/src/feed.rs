@@ -19,8 +19,11 @@ use tracing::{debug, info};
 const LANES: usize = 2;
 /// Waits between tries; the feed never gives up. A broker that is back is soon listened to: until then nobody would notice
 /// the loss of the other one.
-const RETRY: RetryPolicy =
-    RetryPolicy { first: Duration::from_millis(250), cap: Duration::from_secs(3), deadline: Duration::MAX };
+const RETRY: RetryPolicy = RetryPolicy {
+    first: Duration::from_millis(250),
+    cap: Duration::from_secs(3),
+    deadline: Duration::MAX,
+};
 
 /// What the feed is about.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,19 +54,33 @@ struct TakenBroker {
 impl Taken {
     /// Takes a live broker that nobody listens to, another one each turn; `None` if there is none.
     fn take(&self, brokers: &[BrokerDescription], turn: usize) -> Option<TakenBroker> {
-        let mut taken = self.0.lock().expect("no code panics while it holds the set");
-        let alive = brokers.iter().filter(|broker| broker.state != BrokerStanding::Fenced);
-        let free: Vec<&str> =
-            alive.map(|broker| broker.api_base.as_str()).filter(|broker| !taken.contains(*broker)).collect();
+        let mut taken = self
+            .0
+            .lock()
+            .expect("no code panics while it holds the set");
+        let alive = brokers
+            .iter()
+            .filter(|broker| broker.state != BrokerStanding::Fenced);
+        let free: Vec<&str> = alive
+            .map(|broker| broker.api_base.as_str())
+            .filter(|broker| !taken.contains(*broker))
+            .collect();
         let broker = (*free.get(turn.checked_rem(free.len())?)?).to_owned();
         taken.insert(broker.clone());
-        Some(TakenBroker { broker, taken: self.clone() })
+        Some(TakenBroker {
+            broker,
+            taken: self.clone(),
+        })
     }
 }
 
 impl Drop for TakenBroker {
     fn drop(&mut self) {
-        self.taken.0.lock().expect("no code panics while it holds the set").remove(&self.broker);
+        self.taken
+            .0
+            .lock()
+            .expect("no code panics while it holds the set")
+            .remove(&self.broker);
     }
 }
 
@@ -73,17 +90,38 @@ impl Drop for TakenBroker {
 /// Dropping the future closes the connections.
 pub async fn listen(client: Client, metrics: Arc<Metrics>, to: mpsc::Sender<Heard>) {
     let taken = Taken::default();
-    let lane = |lane| follow(lane, taken.clone(), client.clone(), Arc::clone(&metrics), to.clone());
+    let lane = |lane| {
+        follow(
+            lane,
+            taken.clone(),
+            client.clone(),
+            Arc::clone(&metrics),
+            to.clone(),
+        )
+    };
     futures::future::join_all((0..LANES).map(lane)).await;
 }
 
-async fn follow(lane: usize, taken: Taken, client: Client, metrics: Arc<Metrics>, to: mpsc::Sender<Heard>) {
+async fn follow(
+    lane: usize,
+    taken: Taken,
+    client: Client,
+    metrics: Arc<Metrics>,
+    to: mpsc::Sender<Heard>,
+) {
     let mut backoff = Backoff::start(RETRY);
     let mut turn = lane;
     while !to.is_closed() {
-        let brokers = client.admin().brokers().await.map(|list| list.brokers).unwrap_or_default();
+        let brokers = client
+            .admin()
+            .brokers()
+            .await
+            .map(|list| list.brokers)
+            .unwrap_or_default();
         let place = taken.take(&brokers, turn);
-        let stream = place.as_ref().and_then(|place| client.only(&place.broker).ok());
+        let stream = place
+            .as_ref()
+            .and_then(|place| client.only(&place.broker).ok());
         if let Some(stream) = stream.map(|only| only.admin().follow_events(None)) {
             hear(stream, &metrics, &to, &mut backoff).await;
         }
@@ -95,14 +133,23 @@ async fn follow(lane: usize, taken: Taken, client: Client, metrics: Arc<Metrics>
 }
 
 /// Passes on what one broker tells, until that ends or nobody reads.
-async fn hear(mut stream: EventStream, metrics: &Metrics, to: &mpsc::Sender<Heard>, backoff: &mut Backoff) {
+async fn hear(
+    mut stream: EventStream,
+    metrics: &Metrics,
+    to: &mpsc::Sender<Heard>,
+    backoff: &mut Backoff,
+) {
     let mut missed = true;
     loop {
         match stream.next().await {
             Ok(observed) => {
                 debug!(?observed, "event heard");
                 // Nobody told what happened before the first one.
-                let said = if missed { Heard::Anything } else { heard(observed) };
+                let said = if missed {
+                    Heard::Anything
+                } else {
+                    heard(observed)
+                };
                 if std::mem::take(&mut missed) {
                     metrics.feeds_heard.inc();
                     info!("event feed connected");
@@ -150,8 +197,13 @@ mod tests {
         let early = taken.take(&[broker(1, down), broker(2, up), broker(3, up)], 1);
         assert_eq!(of(&early).as_deref(), Some("http://b:3"));
         let three = [broker(1, up), broker(2, up), broker(3, up)];
-        let turns: Vec<_> = (0..4).map(|turn| of(&taken.take(&three, turn)).unwrap()).collect();
-        assert_eq!(turns, ["http://b:1", "http://b:2", "http://b:1", "http://b:2"]);
+        let turns: Vec<_> = (0..4)
+            .map(|turn| of(&taken.take(&three, turn)).unwrap())
+            .collect();
+        assert_eq!(
+            turns,
+            ["http://b:1", "http://b:2", "http://b:1", "http://b:2"]
+        );
         let late = taken.take(&[broker(3, up)], 0);
         assert_eq!(of(&late), None, "the only one is listened to");
         drop(early);
@@ -170,7 +222,10 @@ mod tests {
             broker: None,
             details: serde_json::Map::new(),
         };
-        assert_eq!(heard(Observed::Event(event(Some("orders")))), Heard::Topic("orders".to_owned()));
+        assert_eq!(
+            heard(Observed::Event(event(Some("orders")))),
+            Heard::Topic("orders".to_owned())
+        );
         assert_eq!(heard(Observed::Event(event(None))), Heard::Anything);
         assert_eq!(heard(Observed::Reset), Heard::Anything);
     }

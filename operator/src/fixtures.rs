@@ -18,7 +18,9 @@ use pubsub_client::retry::RetryPolicy;
 use pubsub_client::transport::TransportConfig;
 use pubsub_core::control::image::TopicConfig;
 use pubsub_core::ids::{BrokerId, LeaderEpoch, TopicId};
-use pubsub_core::wire::admin::{BrokerDescription, BrokerStanding, PartitionDescription, TopicDescription};
+use pubsub_core::wire::admin::{
+    BrokerDescription, BrokerStanding, PartitionDescription, TopicDescription,
+};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,7 +37,8 @@ const NOWHERE: &str = "http://127.0.0.1:1";
 pub(crate) fn api_server(address: &str) -> kube::Client {
     // Fails only if a provider was installed before, and then that one serves as well.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    kube::Client::try_from(kube::Config::new(address.parse().expect("an address"))).expect("a client")
+    kube::Client::try_from(kube::Config::new(address.parse().expect("an address")))
+        .expect("a client")
 }
 
 /// Starts an API server that answers method, path and body of a request as a function says.
@@ -44,7 +47,8 @@ pub(crate) async fn scripted_api_server(
 ) -> kube::Client {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = format!("http://{}", listener.local_addr().expect("a bound address"));
-    let answer = async move |method: Method, uri: Uri, body: String| answer(&method, uri.path(), body);
+    let answer =
+        async move |method: Method, uri: Uri, body: String| answer(&method, uri.path(), body);
     // It ends with the test's runtime.
     tokio::spawn(async { axum::serve(listener, Router::new().fallback(answer)).await });
     api_server(&address)
@@ -54,9 +58,11 @@ pub(crate) async fn scripted_api_server(
 pub(crate) fn refusal(code: u16) -> (StatusCode, String) {
     let status = StatusCode::from_u16(code).expect("a status");
     // The same words without blanks, as in NotFound.
-    let reason = status.canonical_reason().unwrap_or_default().replace(' ', "");
-    let body =
-        json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "code": code, "reason": reason});
+    let reason = status
+        .canonical_reason()
+        .unwrap_or_default()
+        .replace(' ', "");
+    let body = json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "code": code, "reason": reason});
     (status, body.to_string())
 }
 
@@ -64,7 +70,8 @@ pub(crate) fn refusal(code: u16) -> (StatusCode, String) {
 pub(crate) async fn agreeing_api_server() -> (kube::Client, mpsc::Receiver<(Method, String)>) {
     let (tx, rx) = mpsc::channel(16);
     let client = scripted_api_server(move |method, _, body| {
-        tx.try_send((method.clone(), body.clone())).expect("a test sends little");
+        tx.try_send((method.clone(), body.clone()))
+            .expect("a test sends little");
         (StatusCode::OK, body)
     });
     (client.await, rx)
@@ -72,7 +79,14 @@ pub(crate) async fn agreeing_api_server() -> (kube::Client, mpsc::Receiver<(Meth
 
 /// What passes work with while neither brokers nor the API server answer.
 pub(crate) fn cut_off() -> Context {
-    let arguments = ["pubsub-operator", "run", "--brokers", NOWHERE, "--pod-name", "operator-0"];
+    let arguments = [
+        "pubsub-operator",
+        "run",
+        "--brokers",
+        NOWHERE,
+        "--pod-name",
+        "operator-0",
+    ];
     let Command::Run(arguments) = Arguments::parse_from(arguments).command else {
         panic!("run was asked for")
     };
@@ -82,7 +96,10 @@ pub(crate) fn cut_off() -> Context {
         ..TransportConfig::default()
     };
     let client = Client::with_config(&[NOWHERE], once).expect("a client");
-    let reporter = Reporter { controller: "tests".to_owned(), instance: None };
+    let reporter = Reporter {
+        controller: "tests".to_owned(),
+        instance: None,
+    };
     Context {
         recorder: Recorder::new(kube.clone(), reporter),
         kube,
@@ -98,11 +115,19 @@ pub(crate) fn cut_off() -> Context {
 /// The tenants `n` and `other`, the pending tenant `waiting`, the tenant `cli` without a namespace, and the namespaces `home` and
 /// `plain`, which are served without being tenants.
 pub(crate) fn tenancy() -> Tenancy {
-    let tenants = [("n", Some("n.")), ("other", Some("other.")), ("waiting", None)];
+    let tenants = [
+        ("n", Some("n.")),
+        ("other", Some("other.")),
+        ("waiting", None),
+    ];
     Tenancy {
         home: "home".to_owned(),
-        plain: Some(Watched::Namespaces(["home".to_owned(), "plain".to_owned()].into())),
-        tenants: tenants.map(|(name, prefix)| (name.to_owned(), prefix.map(str::to_owned))).into(),
+        plain: Some(Watched::Namespaces(
+            ["home".to_owned(), "plain".to_owned()].into(),
+        )),
+        tenants: tenants
+            .map(|(name, prefix)| (name.to_owned(), prefix.map(str::to_owned)))
+            .into(),
         unmanaged: vec!["cli.".to_owned()],
     }
 }
@@ -154,7 +179,9 @@ pub(crate) fn owner(name: &str, second: i64, generation: i64) -> Owner {
         name: name.to_owned(),
         uid: format!("uid-{name}"),
         generation,
-        created: jiff::Timestamp::from_second(second).expect("a small number").to_string(),
+        created: jiff::Timestamp::from_second(second)
+            .expect("a small number")
+            .to_string(),
         transfer_to: None,
     }
 }

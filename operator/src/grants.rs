@@ -51,12 +51,19 @@ pub(crate) struct Grants {
 
 impl Grants {
     pub(crate) fn new(context: Arc<Context>, brokers: Client) -> Self {
-        let (home, mut watched) =
-            (context.config.place.namespace.clone(), context.config.place.watched.clone());
+        let (home, mut watched) = (
+            context.config.place.namespace.clone(),
+            context.config.place.watched.clone(),
+        );
         if let Watched::Namespaces(names) = &mut watched {
             names.insert(home.clone());
         }
-        Self { context, brokers, home, watched }
+        Self {
+            context,
+            brokers,
+            home,
+            watched,
+        }
     }
 
     /// Runs until it is dropped, which loses nothing: it compares all there is each time.
@@ -66,7 +73,11 @@ impl Grants {
         let mut logged = None;
         loop {
             let now = tenancy.borrow_and_update().clone();
-            let failed = self.pass(now.as_deref()).await.err().map(|error| format!("{error:#}"));
+            let failed = self
+                .pass(now.as_deref())
+                .await
+                .err()
+                .map(|error| format!("{error:#}"));
             let wait = if failed.is_some() { AGAIN } else { RESYNC };
             if let Some(reason) = failed.as_ref().filter(|_| failed != logged) {
                 warn!(reason, "brokers may not have all grants; retrying");
@@ -85,30 +96,64 @@ impl Grants {
     /// Until the tenants are known, only the operator's namespace is handled.
     async fn pass(&self, tenancy: Option<&Tenancy>) -> anyhow::Result<()> {
         let (home, none) = (&self.home, Tenancy::default());
-        let scope =
-            tenancy.map_or_else(|| Watched::Namespaces([home.clone()].into()), |_| self.watched.clone());
+        let scope = tenancy.map_or_else(
+            || Watched::Namespaces([home.clone()].into()),
+            |_| self.watched.clone(),
+        );
         let tenancy = tenancy.unwrap_or(&none);
         let (objects, mut declared) = self.list(&scope).await?;
-        let known = self.brokers.admin().grant_specs().await.context("list the brokers' grants")?;
-        let session: Value = self.brokers.transport().json(Request::get("/session")).await?;
-        let name =
-            |object: &Grant| plan::name(home, &object.namespace().unwrap_or_default(), &object.name_any());
+        let known = self
+            .brokers
+            .admin()
+            .grant_specs()
+            .await
+            .context("list the brokers' grants")?;
+        let session: Value = self
+            .brokers
+            .transport()
+            .json(Request::get("/session"))
+            .await?;
+        let name = |object: &Grant| {
+            plan::name(
+                home,
+                &object.namespace().unwrap_or_default(),
+                &object.name_any(),
+            )
+        };
         let planned = plan::plan(home, tenancy, &objects);
-        declared
-            .extend(planned.iter().filter(|(_, planned)| planned.is_ok()).map(|(object, _)| name(object)));
+        declared.extend(
+            planned
+                .iter()
+                .filter(|(_, planned)| planned.is_ok())
+                .map(|(object, _)| name(object)),
+        );
         let own = format!("{home}/");
-        let is_ours =
-            |name: &str| name.starts_with(&own) || tenancy.is_enabled() && name.starts_with(OF_TENANTS);
+        let is_ours = |name: &str| {
+            name.starts_with(&own) || tenancy.is_enabled() && name.starts_with(OF_TENANTS)
+        };
         // Revocations come first, so that no other failure delays them.
-        for name in known.keys().filter(|name| is_ours(name) && !declared.contains(*name)) {
+        for name in known
+            .keys()
+            .filter(|name| is_ours(name) && !declared.contains(*name))
+        {
             self.revoke(name).await?;
         }
         // One object's failure must not hold up the grants of other teams.
         let mut result = Ok(());
         for (object, planned) in &planned {
             let name = name(object);
-            let verdict = self.apply(&name, planned, known.get(&name), !session["subject"].is_null()).await?;
-            result = result.and(self.report(object, planned, verdict, known.contains_key(&name)).await);
+            let verdict = self
+                .apply(
+                    &name,
+                    planned,
+                    known.get(&name),
+                    !session["subject"].is_null(),
+                )
+                .await?;
+            result = result.and(
+                self.report(object, planned, verdict, known.contains_key(&name))
+                    .await,
+            );
         }
         result
     }
@@ -119,9 +164,10 @@ impl Grants {
         let kube = || self.context.kube.clone();
         let apis: Vec<(Api<DeserializeGuard<Grant>>, bool)> = match scope {
             Watched::All => vec![(Api::all(kube()), true)],
-            Watched::Namespaces(names) => {
-                names.iter().map(|name| (Api::namespaced(kube(), name), *name == self.home)).collect()
-            }
+            Watched::Namespaces(names) => names
+                .iter()
+                .map(|name| (Api::namespaced(kube(), name), *name == self.home))
+                .collect(),
         };
         let (mut objects, mut unreadable) = (Vec::new(), BTreeSet::new());
         for (api, is_needed) in apis {
@@ -147,7 +193,11 @@ impl Grants {
 
     async fn revoke(&self, name: &str) -> anyhow::Result<()> {
         match self.brokers.admin().delete_grant(name).await {
-            Err(error) if error.problem().is_none_or(|problem| problem.code != ErrorCode::GrantNotFound) => {
+            Err(error)
+                if error
+                    .problem()
+                    .is_none_or(|problem| problem.code != ErrorCode::GrantNotFound) =>
+            {
                 return Err(error).context("revoke a grant");
             }
             _ => info!(grant = name, "removed from the brokers"),
@@ -169,15 +219,25 @@ impl Grants {
         };
         if was != Some(grant) {
             if let Err(error) = self.brokers.admin().set_grant_spec(name, grant).await {
-                let Some(problem) = error.problem() else { return Err(error).context("apply a grant") };
-                let still = if was.is_some() { "; the previous version is still in force" } else { "" };
+                let Some(problem) = error.problem() else {
+                    return Err(error).context("apply a grant");
+                };
+                let still = if was.is_some() {
+                    "; the previous version is still in force"
+                } else {
+                    ""
+                };
                 return Ok(("False", "Refused", format!("{}{still}", problem.detail)));
             }
             info!(grant = name, "applied to the brokers");
             self.context.topic_is_ready.notify_one();
         }
         Ok(if is_enforced {
-            ("True", "InForce", "the brokers enforce this grant".to_owned())
+            (
+                "True",
+                "InForce",
+                "the brokers enforce this grant".to_owned(),
+            )
         } else {
             (
                 "True",
@@ -194,21 +254,41 @@ impl Grants {
         verdict: Verdict,
         was_known: bool,
     ) -> anyhow::Result<()> {
-        let (before, generation) = (object.status.clone().unwrap_or_default(), object.metadata.generation);
+        let (before, generation) = (
+            object.status.clone().unwrap_or_default(),
+            object.metadata.generation,
+        );
         let namespace = object.namespace().unwrap_or_default();
         // The operator of another release may manage it, or ignore it too. A tenant's grant has full names in its status.
         let was_ours = was_known || !before.topics.is_empty() || !before.groups.is_empty();
-        let is_settled = before.conditions.iter().any(|old| match old.reason.as_str() {
-            IGNORED => old.observed_generation == generation,
-            reason => reason != crate::tenancy::TENANT_NOT_READY,
-        });
+        let is_settled = before
+            .conditions
+            .iter()
+            .any(|old| match old.reason.as_str() {
+                IGNORED => old.observed_generation == generation,
+                reason => reason != crate::tenancy::TENANT_NOT_READY,
+            });
         if verdict.1 == IGNORED && is_settled && !was_ours {
             return Ok(());
         }
-        let confined = planned.as_ref().ok().filter(|_| namespace != self.home).cloned().unwrap_or_default();
-        let ready = updated(&before.conditions, "Ready", generation, verdict, Timestamp::now());
-        let status =
-            GrantStatus { topics: confined.topics, groups: confined.groups, conditions: vec![ready] };
+        let confined = planned
+            .as_ref()
+            .ok()
+            .filter(|_| namespace != self.home)
+            .cloned()
+            .unwrap_or_default();
+        let ready = updated(
+            &before.conditions,
+            "Ready",
+            generation,
+            verdict,
+            Timestamp::now(),
+        );
+        let status = GrantStatus {
+            topics: confined.topics,
+            groups: confined.groups,
+            conditions: vec![ready],
+        };
         if status == before {
             return Ok(());
         }
@@ -223,11 +303,26 @@ impl Grants {
 
 /// Returns the last status of a grant that was in force, and that no operator manages from now on.
 pub(crate) fn farewell(object: &Grant, now: Timestamp) -> Option<GrantStatus> {
-    let before =
-        object.status.clone().filter(|it| it.conditions.iter().any(|ready| ready.status == "True"))?;
-    let verdict = ("Unknown", "NoOperator", "no operator manages this object any more".to_owned());
-    let ready = updated(&before.conditions, "Ready", object.metadata.generation, verdict, now);
-    Some(GrantStatus { conditions: vec![ready], ..before })
+    let before = object
+        .status
+        .clone()
+        .filter(|it| it.conditions.iter().any(|ready| ready.status == "True"))?;
+    let verdict = (
+        "Unknown",
+        "NoOperator",
+        "no operator manages this object any more".to_owned(),
+    );
+    let ready = updated(
+        &before.conditions,
+        "Ready",
+        object.metadata.generation,
+        verdict,
+        now,
+    );
+    Some(GrantStatus {
+        conditions: vec![ready],
+        ..before
+    })
 }
 
 #[cfg(test)]
@@ -246,11 +341,13 @@ mod tests {
         // The API server accepts this time, but it is beyond the range of `Timestamp`.
         let token = json!({"sha256": "0".repeat(64), "expires": "9999-12-31T23:59:59Z"});
         let spec = json!({"tokens": [token], "topics": ["orders"], "allow": ["read"]});
-        let items = [home.as_str(), "team"]
-            .map(|namespace| json!({"metadata": {"namespace": namespace, "name": "g"}, "spec": spec}));
+        let items = [home.as_str(), "team"].map(
+            |namespace| json!({"metadata": {"namespace": namespace, "name": "g"}, "spec": spec}),
+        );
         let list = json!({"metadata": {}, "items": items}).to_string();
         let kube = scripted_api_server(move |_, _, _| (StatusCode::OK, list.clone())).await;
-        let brokers = Client::with_config(&context.config.brokers, TransportConfig::default()).unwrap();
+        let brokers =
+            Client::with_config(&context.config.brokers, TransportConfig::default()).unwrap();
         let grants = Grants::new(Arc::new(Context { kube, ..context }), brokers);
         let (objects, kept) = grants.list(&Watched::All).await.unwrap();
         assert!(objects.is_empty());

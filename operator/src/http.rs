@@ -31,12 +31,19 @@ pub struct Probes {
 impl Probes {
     /// Makes what probes are answered from.
     pub fn new(metrics: Arc<Metrics>, pulse: Arc<Pulse>) -> Self {
-        Self { metrics, pulse, last: Arc::new(Mutex::new((0, Instant::now()))) }
+        Self {
+            metrics,
+            pulse,
+            last: Arc::new(Mutex::new((0, Instant::now()))),
+        }
     }
 
     /// Returns whether the loop turns, or has no reason to.
     fn alive(&self, now: Instant) -> bool {
-        let mut last = self.last.lock().expect("no code panics while it holds the pulse");
+        let mut last = self
+            .last
+            .lock()
+            .expect("no code panics while it holds the pulse");
         let turns = self.pulse.turns();
         if last.0 != turns || self.metrics.leading.get() == 0 {
             *last = (turns, now);
@@ -54,17 +61,26 @@ impl Probes {
 ///
 /// # Errors
 /// When the server fails.
-pub async fn serve(listener: TcpListener, probes: Probes, stop: CancellationToken) -> std::io::Result<()> {
+pub async fn serve(
+    listener: TcpListener,
+    probes: Probes,
+    stop: CancellationToken,
+) -> std::io::Result<()> {
     let router = Router::new()
         .route("/metrics", get(metrics))
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
         .with_state(probes);
-    axum::serve(listener, router).with_graceful_shutdown(stop.cancelled_owned()).await
+    axum::serve(listener, router)
+        .with_graceful_shutdown(stop.cancelled_owned())
+        .await
 }
 
 async fn metrics(State(probes): State<Probes>, headers: HeaderMap) -> impl IntoResponse {
-    let accept = headers.get(ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let accept = headers
+        .get(ACCEPT)
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default();
     let (media, text) = negotiated(probes.metrics.render(), accept);
     ([(CONTENT_TYPE, media)], text)
 }
@@ -73,7 +89,10 @@ async fn livez(State(probes): State<Probes>) -> (StatusCode, &'static str) {
     if probes.alive(Instant::now()) {
         (StatusCode::OK, "ok\n")
     } else {
-        (StatusCode::SERVICE_UNAVAILABLE, "the reconcile loop has been stuck for 30 s: restart the pod\n")
+        (
+            StatusCode::SERVICE_UNAVAILABLE,
+            "the reconcile loop has been stuck for 30 s: restart the pod\n",
+        )
     }
 }
 
@@ -101,7 +120,10 @@ mod tests {
             "one that stands by has nothing to do"
         );
         probes.metrics.leading.set(1);
-        assert!(probes.alive(began + 2 * STUCK_AFTER) && !probes.ready(), "it knows no objects yet");
+        assert!(
+            probes.alive(began + 2 * STUCK_AFTER) && !probes.ready(),
+            "it knows no objects yet"
+        );
         assert!(!probes.alive(began + 4 * STUCK_AFTER));
     }
 }

@@ -6,8 +6,12 @@ use std::collections::BTreeMap;
 pub(crate) fn annotations() -> BTreeMap<String, String> {
     let all = [
         ("helm.sh/resource-policy", "keep"),
-        ("argocd.argoproj.io/sync-options", "Prune=false,Delete=false"),
+        (
+            "argocd.argoproj.io/sync-options",
+            "Prune=false,Delete=false",
+        ),
         ("kustomize.toolkit.fluxcd.io/prune", "disabled"),
     ];
-    all.map(|(name, value)| (name.to_owned(), value.to_owned())).into()
+    all.map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .into()
 }

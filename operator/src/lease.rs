@@ -58,7 +58,10 @@ struct Observation<'a> {
 }
 
 fn holds_off(lease: &Lease) -> bool {
-    let holder = lease.spec.as_ref().and_then(|spec| spec.holder_identity.as_deref());
+    let holder = lease
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.holder_identity.as_deref());
     holder.is_some_and(|holder| holder.ends_with(HOLD_OFF_SUFFIX))
 }
 
@@ -69,19 +72,32 @@ fn decide(lease: &Lease, observation: Observation<'_>) -> Decision {
     if holder.is_empty() || holder == observation.me {
         return Decision::Take;
     }
-    let seconds = spec.lease_duration_seconds.and_then(|seconds| u64::try_from(seconds).ok()).unwrap_or(0);
+    let seconds = spec
+        .lease_duration_seconds
+        .and_then(|seconds| u64::try_from(seconds).ok())
+        .unwrap_or(0);
     let duration = Duration::from_secs(seconds);
     let mut passed = observation.unchanged_for;
     if holds_off(lease) {
-        let held_off = lease.metadata.annotations.as_ref().and_then(|all| all.get(HELD_OFF_ACCOUNT));
+        let held_off = lease
+            .metadata
+            .annotations
+            .as_ref()
+            .and_then(|all| all.get(HELD_OFF_ACCOUNT));
         if let (Some(held_off), Some(mine)) = (held_off, observation.account)
             && held_off != mine
         {
             return Decision::Take;
         }
         // It wrote once. Whoever came later need not wait from then on; clocks that differ by seconds do no harm here.
-        let written = spec.renew_time.map(|time| observation.now.duration_since(time.0));
-        passed = passed.max(written.and_then(|ago| Duration::try_from(ago).ok()).unwrap_or_default());
+        let written = spec
+            .renew_time
+            .map(|time| observation.now.duration_since(time.0));
+        passed = passed.max(
+            written
+                .and_then(|ago| Duration::try_from(ago).ok())
+                .unwrap_or_default(),
+        );
     }
     match duration.checked_sub(passed) {
         Some(left) if !left.is_zero() => Decision::Wait(left),
@@ -95,7 +111,10 @@ async fn account(client: kube::Client) -> Result<Option<String>, LeaseError> {
     let api: Api<SelfSubjectReview> = Api::all(client);
     let (params, review) = (PostParams::default(), SelfSubjectReview::default());
     let asked = tokio::time::timeout(ANSWER_TIMEOUT, api.create(&params, &review)).await;
-    let user = asked.map_err(|_| LeaseError::Timeout)??.status.and_then(|status| status.user_info);
+    let user = asked
+        .map_err(|_| LeaseError::Timeout)??
+        .status
+        .and_then(|status| status.user_info);
     Ok(user.and_then(|user| user.uid).filter(|uid| !uid.is_empty()))
 }
 
@@ -110,7 +129,14 @@ enum LeaseError {
 
 /// Returns whether a Lease that was read is of an earlier time than one that was written before.
 fn is_older(found: Option<&Lease>, written: &Lease) -> bool {
-    let version = |lease: &Lease| lease.metadata.resource_version.as_deref()?.parse::<u64>().ok();
+    let version = |lease: &Lease| {
+        lease
+            .metadata
+            .resource_version
+            .as_deref()?
+            .parse::<u64>()
+            .ok()
+    };
     match (found, version(written)) {
         (None, _) => true,
         (Some(found), Some(written)) => version(found).is_some_and(|found| found < written),
@@ -197,7 +223,8 @@ impl LeaseLock {
         // Without it even operators of a later installation wait; all else is as it should be.
         self.held_off = self.account().await;
         let current = self.read().await?;
-        self.write(current.as_ref(), &self.identity.clone(), duration).await?;
+        self.write(current.as_ref(), &self.identity.clone(), duration)
+            .await?;
         Ok(())
     }
 
@@ -210,7 +237,11 @@ impl LeaseLock {
                 Some(_) | None => Instant::now(),
             };
             self.seen = Some((version, since));
-            let account = if holds_off(lease) { self.account().await } else { None };
+            let account = if holds_off(lease) {
+                self.account().await
+            } else {
+                None
+            };
             let observation = Observation {
                 me: &self.identity,
                 account: account.as_deref(),
@@ -222,7 +253,10 @@ impl LeaseLock {
                 return Ok(decision);
             }
         }
-        match self.write(current.as_ref(), &self.identity.clone(), self.duration).await {
+        match self
+            .write(current.as_ref(), &self.identity.clone(), self.duration)
+            .await
+        {
             Ok(()) => Ok(Decision::Take),
             // Somebody was faster.
             Err(error) if is_status(&error, 409) => Ok(Decision::Wait(self.interval())),
@@ -250,27 +284,50 @@ impl LeaseLock {
         duration: Duration,
     ) -> Result<(), LeaseError> {
         let began = Instant::now();
-        let old = current.and_then(|lease| lease.spec.clone()).unwrap_or_default();
+        let old = current
+            .and_then(|lease| lease.spec.clone())
+            .unwrap_or_default();
         let now = MicroTime(Timestamp::now());
         let same = old.holder_identity.as_deref() == Some(holder);
         let transitions = old.lease_transitions.unwrap_or(0);
         let spec = LeaseSpec {
             holder_identity: Some(holder.to_owned()),
             lease_duration_seconds: i32::try_from(duration.as_secs().max(1)).ok(),
-            acquire_time: if same { old.acquire_time.clone() } else { Some(now.clone()) },
+            acquire_time: if same {
+                old.acquire_time.clone()
+            } else {
+                Some(now.clone())
+            },
             renew_time: Some(now),
-            lease_transitions: Some(if same { transitions } else { transitions.saturating_add(1) }),
+            lease_transitions: Some(if same {
+                transitions
+            } else {
+                transitions.saturating_add(1)
+            }),
             ..old
         };
         let mut metadata = current.map_or_else(
-            || ObjectMeta { name: Some(self.name.clone()), ..ObjectMeta::default() },
-            |lease| ObjectMeta { managed_fields: None, ..lease.metadata.clone() },
+            || ObjectMeta {
+                name: Some(self.name.clone()),
+                ..ObjectMeta::default()
+            },
+            |lease| ObjectMeta {
+                managed_fields: None,
+                ..lease.metadata.clone()
+            },
         );
         let annotations = metadata.annotations.get_or_insert_default();
         // One that an earlier holder left would be about other operators.
         annotations.remove(HELD_OFF_ACCOUNT);
-        annotations.extend(self.held_off.clone().map(|account| (HELD_OFF_ACCOUNT.to_owned(), account)));
-        let lease = Lease { metadata, spec: Some(spec) };
+        annotations.extend(
+            self.held_off
+                .clone()
+                .map(|account| (HELD_OFF_ACCOUNT.to_owned(), account)),
+        );
+        let lease = Lease {
+            metadata,
+            spec: Some(spec),
+        };
         let params = PostParams::default();
         let sent = async {
             match current {
@@ -278,7 +335,9 @@ impl LeaseLock {
                 Some(_) => self.api.replace(&self.name, &params, &lease).await,
             }
         };
-        let written = tokio::time::timeout(ANSWER_TIMEOUT, sent).await.map_err(|_| LeaseError::Timeout)??;
+        let written = tokio::time::timeout(ANSWER_TIMEOUT, sent)
+            .await
+            .map_err(|_| LeaseError::Timeout)??;
         self.held = Some((written, began));
         Ok(())
     }
@@ -290,7 +349,9 @@ impl LeaseLock {
     pub async fn keep(&mut self) -> String {
         loop {
             tokio::time::sleep(self.interval()).await;
-            let Some((lease, renewed)) = self.held.clone() else { return "it was never held".to_owned() };
+            let Some((lease, renewed)) = self.held.clone() else {
+                return "it was never held".to_owned();
+            };
             let until = renewed + self.duration * RENEW_SHARE / 3;
             let renewal = tokio::time::timeout_at(until, self.renew(lease)).await;
             match renewal {
@@ -323,14 +384,19 @@ impl LeaseLock {
         }
         // Another version is there: somebody took it, or only touched it.
         let current = self.read().await.map_err(|_| None)?;
-        let holder = current.as_ref().and_then(|lease| lease.spec.as_ref()?.holder_identity.clone());
+        let holder = current
+            .as_ref()
+            .and_then(|lease| lease.spec.as_ref()?.holder_identity.clone());
         match holder {
             Some(holder) if holder != identity => Err(Some(format!("{holder} holds it"))),
             Some(_) | None => {
-                self.write(current.as_ref(), &identity, self.duration).await.map_err(|_| None)?;
+                self.write(current.as_ref(), &identity, self.duration)
+                    .await
+                    .map_err(|_| None)?;
                 if is_older(current.as_ref(), &lease) {
                     return Err(Some(
-                        "it was deleted or reverted, for example by a restore of a backup".to_owned(),
+                        "it was deleted or reverted, for example by a restore of a backup"
+                            .to_owned(),
                     ));
                 }
                 Ok(())
@@ -340,10 +406,14 @@ impl LeaseLock {
 
     /// Gives the Lease back, so that another operator need not wait until it runs out. A failure is harmless: then it does.
     pub async fn release(&mut self) {
-        let Some((lease, _)) = self.held.take() else { return };
+        let Some((lease, _)) = self.held.take() else {
+            return;
+        };
         match self.write(Some(&lease), "", Duration::from_secs(1)).await {
             Ok(()) => info!(lease = %self.name, "lease released"),
-            Err(error) => warn!(lease = %self.name, %error, "lease was not released and will expire"),
+            Err(error) => {
+                warn!(lease = %self.name, %error, "lease was not released and will expire")
+            }
         }
         self.held = None;
     }
@@ -363,7 +433,10 @@ mod tests {
             renew_time: Some(MicroTime(at(1_000))),
             ..LeaseSpec::default()
         };
-        Lease { metadata: ObjectMeta::default(), spec: Some(spec) }
+        Lease {
+            metadata: ObjectMeta::default(),
+            spec: Some(spec),
+        }
     }
 
     fn at(second: i64) -> Timestamp {
@@ -391,12 +464,17 @@ mod tests {
                 unchanged_for: seconds(unchanged_for),
                 now: at(9_000),
             };
-            assert_eq!(decide(&lease, observation), decision, "{lease:?} {unchanged_for} s");
+            assert_eq!(
+                decide(&lease, observation),
+                decision,
+                "{lease:?} {unchanged_for} s"
+            );
         }
     }
 
     #[test]
-    fn an_operator_is_held_off_until_the_time_that_was_written_or_if_it_came_with_a_later_installation() {
+    fn an_operator_is_held_off_until_the_time_that_was_written_or_if_it_came_with_a_later_installation()
+     {
         let seconds = Duration::from_secs;
         let of = |account: Option<&str>| {
             let mut lease = held_by(&hold_off_identity("job"), 120);
@@ -406,7 +484,12 @@ mod tests {
         };
         let cases = [
             // The operator that is being removed.
-            (of(Some("old")), Some("old"), 1_010, Decision::Wait(seconds(110))),
+            (
+                of(Some("old")),
+                Some("old"),
+                1_010,
+                Decision::Wait(seconds(110)),
+            ),
             (of(Some("old")), Some("old"), 1_120, Decision::Take),
             (of(Some("old")), Some("new"), 1_010, Decision::Take),
             // Who is not known may be that one.
@@ -416,9 +499,17 @@ mod tests {
             (of(None), None, 900, Decision::Wait(seconds(120))),
         ];
         for (lease, account, second, decision) in cases {
-            let observation =
-                Observation { me: "me", account, unchanged_for: Duration::ZERO, now: at(second) };
-            assert_eq!(decide(&lease, observation), decision, "{account:?} {second} s");
+            let observation = Observation {
+                me: "me",
+                account,
+                unchanged_for: Duration::ZERO,
+                now: at(second),
+            };
+            assert_eq!(
+                decide(&lease, observation),
+                decision,
+                "{account:?} {second} s"
+            );
         }
     }
 
@@ -447,7 +538,11 @@ mod tests {
             .await;
             let mut lock = LeaseLock::new(client, "n", "l", "me", Duration::from_secs(15));
             let renewed = lock.renew(mine(10)).await;
-            assert_eq!(renewed.is_err_and(|why| why.is_some()), is_lost, "{found:?}");
+            assert_eq!(
+                renewed.is_err_and(|why| why.is_some()),
+                is_lost,
+                "{found:?}"
+            );
         }
     }
 
@@ -455,7 +550,13 @@ mod tests {
     fn a_holder_stops_before_another_may_begin() {
         let duration = Duration::from_secs(15);
         let stopped = duration * RENEW_SHARE / 3;
-        assert!(stopped + ANSWER_TIMEOUT <= duration, "time is left for what is under way to end");
-        assert!(duration / RENEWALS * 2 < stopped, "one renewal that fails is made good by the next");
+        assert!(
+            stopped + ANSWER_TIMEOUT <= duration,
+            "time is left for what is under way to end"
+        );
+        assert!(
+            duration / RENEWALS * 2 < stopped,
+            "one renewal that fails is made good by the next"
+        );
     }
 }

@@ -46,10 +46,15 @@ use tokio_util::sync::CancellationToken;
 /// When the configuration can't be used, the API server can't be found, or the listener can't be bound.
 pub fn cli_main(args: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
     match Arguments::parse_from(args).command {
-        Command::Crd => Ok(std::io::stdout().lock().write_all(crd::yaml()?.as_bytes())?),
+        Command::Crd => Ok(std::io::stdout()
+            .lock()
+            .write_all(crd::yaml()?.as_bytes())?),
         Command::Release(arguments) => {
             start_log("text");
-            runtime()?.block_on(release::release(Installation::try_from(arguments.place)?, &arguments.except))
+            runtime()?.block_on(release::release(
+                Installation::try_from(arguments.place)?,
+                &arguments.except,
+            ))
         }
         Command::Zone { node, file } => {
             start_log("text");
@@ -73,13 +78,19 @@ pub fn cli_main(args: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
 
 fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
-    builder.worker_threads(2).enable_all().build().context("start the async runtime")
+    builder
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .context("start the async runtime")
 }
 
 fn start_log(format: &str) {
     let filter = tracing_subscriber::EnvFilter::try_from_env("PUBSUB_LOG")
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("info"));
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+    let log = tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_writer(std::io::stderr);
     // A process that embeds the operator may have set up its own log already; that one is used then.
     let _ = if format == "json" {
         log.json().flatten_event(true).try_init()
@@ -111,7 +122,10 @@ fn cancel_on_stdin_eof(stop: CancellationToken) -> anyhow::Result<()> {
         let _ = std::io::copy(&mut std::io::stdin().lock(), &mut std::io::sink());
         stop.cancel();
     };
-    std::thread::Builder::new().name("stdin-eof".to_owned()).spawn(wait).context("start the stdin thread")?;
+    std::thread::Builder::new()
+        .name("stdin-eof".to_owned())
+        .spawn(wait)
+        .context("start the stdin thread")?;
     Ok(())
 }
 

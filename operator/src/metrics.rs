@@ -111,20 +111,36 @@ impl Metrics {
         registry.register("brokers_current", help, self.brokers_current.clone());
         let help = "Whether the wanted number of brokers or size of volumes cannot be reached";
         registry.register("scaling_blocked", help, self.scaling_blocked.clone());
-        let help =
-            "Whether brokers may lack Kubernetes' signing keys or accept tokens of deleted service accounts";
-        registry.register("account_keys_failing", help, self.account_keys_failing.clone());
-        registry.register("reconciles", "Topic reconciliations, by outcome", self.reconciles.clone());
+        let help = "Whether brokers may lack Kubernetes' signing keys or accept tokens of deleted service accounts";
+        registry.register(
+            "account_keys_failing",
+            help,
+            self.account_keys_failing.clone(),
+        );
+        registry.register(
+            "reconciles",
+            "Topic reconciliations, by outcome",
+            self.reconciles.clone(),
+        );
         registry.register(
             "errors",
             "Failed reconciliations, by the source of the error",
             self.errors.clone(),
         );
-        registry.register("queue_depth", "Topics waiting in the reconcile queue", self.queue_depth.clone());
+        registry.register(
+            "queue_depth",
+            "Topics waiting in the reconcile queue",
+            self.queue_depth.clone(),
+        );
         let help = "Time from first seeing a spec until the topic was ready";
         registry.register("ready_seconds", help, self.ready_seconds.clone());
-        registry.register("topics", "Topics, by their condition Ready", self.topics.clone());
-        let help = "Topics on the brokers that no Topic object owns; the operator never changes them";
+        registry.register(
+            "topics",
+            "Topics, by their condition Ready",
+            self.topics.clone(),
+        );
+        let help =
+            "Topics on the brokers that no Topic object owns; the operator never changes them";
         registry.register("topics_unmanaged", help, self.unmanaged.clone());
         registry.register(
             "drifts",
@@ -133,11 +149,22 @@ impl Metrics {
         );
         let help = "Deleted Topics whose finalizer was removed although the topic may still exist";
         registry.register("topics_released", help, self.released.clone());
-        registry.register("leading", "Whether this operator holds the Lease", self.leading.clone());
-        registry.register("feeds_heard", "Brokers whose event feed is connected", self.feeds_heard.clone());
-        registry.register("status_writes", "Writes of a Topic's status", self.status_writes.clone());
-        let help =
-            "Watched namespaces whose Topics cannot be listed, because the namespace or its Role is missing";
+        registry.register(
+            "leading",
+            "Whether this operator holds the Lease",
+            self.leading.clone(),
+        );
+        registry.register(
+            "feeds_heard",
+            "Brokers whose event feed is connected",
+            self.feeds_heard.clone(),
+        );
+        registry.register(
+            "status_writes",
+            "Writes of a Topic's status",
+            self.status_writes.clone(),
+        );
+        let help = "Watched namespaces whose Topics cannot be listed, because the namespace or its Role is missing";
         registry.register("namespaces_refused", help, self.namespaces_refused.clone());
     }
 
@@ -151,7 +178,11 @@ impl Metrics {
 
     /// Resets the gauges of scaling, when this operator does not manage the brokers.
     pub fn forget_scaling(&self) {
-        for gauge in [&self.brokers_wanted, &self.brokers_current, &self.scaling_blocked] {
+        for gauge in [
+            &self.brokers_wanted,
+            &self.brokers_current,
+            &self.scaling_blocked,
+        ] {
             gauge.set(0);
         }
     }
@@ -172,12 +203,22 @@ mod tests {
     #[test]
     fn an_operator_that_does_not_act_any_more_tells_nothing_of_topics() {
         let metrics = Metrics::default();
-        metrics.topics.get_or_create(&ReadyLabel { ready: "True" }).set(3);
+        metrics
+            .topics
+            .get_or_create(&ReadyLabel { ready: "True" })
+            .set(3);
         metrics.unmanaged.set(2);
-        assert!(metrics.render().contains(r#"pubsub_operator_topics{ready="True"} 3"#));
+        assert!(
+            metrics
+                .render()
+                .contains(r#"pubsub_operator_topics{ready="True"} 3"#)
+        );
         metrics.forget_topics();
         let text = metrics.render();
         assert!(!text.contains("pubsub_operator_topics{"), "{text}");
-        assert!(text.contains("pubsub_operator_topics_unmanaged 0"), "{text}");
+        assert!(
+            text.contains("pubsub_operator_topics_unmanaged 0"),
+            "{text}"
+        );
     }
 }

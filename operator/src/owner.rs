@@ -26,7 +26,11 @@ pub struct Owner {
     /// When the object was created, RFC 3339.
     pub created: String,
     /// Another namespace that may adopt the topic once the object is gone.
-    #[serde(default, rename = "transferTo", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        rename = "transferTo",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub transfer_to: Option<String>,
 }
 
@@ -37,7 +41,11 @@ pub struct Assignment {
     /// The namespace.
     pub namespace: String,
     /// Another namespace that may adopt the topic.
-    #[serde(default, rename = "transferTo", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        rename = "transferTo",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub transfer_to: Option<String>,
 }
 
@@ -45,7 +53,9 @@ impl Assignment {
     /// Reads the owner that brokers store; `None` if it is neither a `Topic` nor a namespace.
     pub fn read(stored: &Value) -> Option<Self> {
         let known = stored["kind"] == KIND || stored["kind"] == NAMESPACE_KIND;
-        serde_json::from_value(stored.clone()).ok().filter(|_| known)
+        serde_json::from_value(stored.clone())
+            .ok()
+            .filter(|_| known)
     }
 
     /// Returns whether objects of a namespace may have the topic.
@@ -71,7 +81,10 @@ impl Owner {
 
     /// Returns which namespaces may have this object's topic.
     pub fn assignment(&self) -> Assignment {
-        Assignment { namespace: self.namespace.clone(), transfer_to: self.transfer_to.clone() }
+        Assignment {
+            namespace: self.namespace.clone(),
+            transfer_to: self.transfer_to.clone(),
+        }
     }
 
     /// Returns the owner of a topic that this object leaves behind. Topics without one belong to `home`, the operator's
@@ -86,7 +99,9 @@ impl Owner {
 
     /// Reads what a broker keeps; `None` if something else than a `Topic` owns the topic.
     pub fn read(stored: &Value) -> Option<Self> {
-        serde_json::from_value(stored.clone()).ok().filter(|owner: &Self| owner.kind == KIND)
+        serde_json::from_value(stored.clone())
+            .ok()
+            .filter(|owner: &Self| owner.kind == KIND)
     }
 
     /// Returns what a broker is to keep.
@@ -99,7 +114,10 @@ impl Owner {
     pub fn goes_before(&self, other: &Self, holder: Option<&str>) -> bool {
         let place = |owner: &Self| {
             let created = owner.created.parse::<jiff::Timestamp>().ok();
-            (created, (holder != Some(owner.uid.as_str()), owner.uid.clone()))
+            (
+                created,
+                (holder != Some(owner.uid.as_str()), owner.uid.clone()),
+            )
         };
         match (place(self), place(other)) {
             // An owner without a readable time of creation can't claim to be the older one.
@@ -136,30 +154,72 @@ mod tests {
     #[test]
     fn the_older_object_goes_first_and_of_two_of_one_second_the_lower_uid() {
         let cases = [
-            ("2026-01-01T00:00:00Z", "b", "2026-01-01T00:00:01Z", "a", true),
-            ("2026-01-01T00:00:01Z", "a", "2026-01-01T00:00:00Z", "b", false),
-            ("2026-01-01T00:00:00Z", "a", "2026-01-01T00:00:00Z", "b", true),
-            ("2026-01-01T00:00:00.5Z", "a", "2026-01-01T00:00:00Z", "b", false),
+            (
+                "2026-01-01T00:00:00Z",
+                "b",
+                "2026-01-01T00:00:01Z",
+                "a",
+                true,
+            ),
+            (
+                "2026-01-01T00:00:01Z",
+                "a",
+                "2026-01-01T00:00:00Z",
+                "b",
+                false,
+            ),
+            (
+                "2026-01-01T00:00:00Z",
+                "a",
+                "2026-01-01T00:00:00Z",
+                "b",
+                true,
+            ),
+            (
+                "2026-01-01T00:00:00.5Z",
+                "a",
+                "2026-01-01T00:00:00Z",
+                "b",
+                false,
+            ),
             ("?", "a", "2026-01-01T00:00:00Z", "b", false),
             ("2026-01-01T00:00:00Z", "b", "?", "a", true),
         ];
         for (one, uid, other, other_uid, first) in cases {
             let (one, other) = (owner(one, uid), owner(other, other_uid));
             assert_eq!(one.goes_before(&other, None), first, "{one:?} {other:?}");
-            assert_eq!(other.goes_before(&one, None), !first, "exactly one of two goes first");
+            assert_eq!(
+                other.goes_before(&one, None),
+                !first,
+                "exactly one of two goes first"
+            );
         }
-        assert!(!owner("?", "a").goes_before(&owner("?", "a"), None), "nobody goes before itself");
+        assert!(
+            !owner("?", "a").goes_before(&owner("?", "a"), None),
+            "nobody goes before itself"
+        );
     }
 
     #[test]
     fn of_two_objects_of_one_second_the_one_that_has_the_topic_keeps_it() {
-        let (lower, higher) = (owner("2026-01-01T00:00:00Z", "a"), owner("2026-01-01T00:00:00Z", "b"));
-        for (holder, first) in [(None, true), (Some("a"), true), (Some("b"), false), (Some("c"), true)] {
+        let (lower, higher) = (
+            owner("2026-01-01T00:00:00Z", "a"),
+            owner("2026-01-01T00:00:00Z", "b"),
+        );
+        for (holder, first) in [
+            (None, true),
+            (Some("a"), true),
+            (Some("b"), false),
+            (Some("c"), true),
+        ] {
             assert_eq!(lower.goes_before(&higher, holder), first, "{holder:?}");
             assert_eq!(higher.goes_before(&lower, holder), !first, "{holder:?}");
         }
         let older = owner("2025-12-31T23:59:59Z", "z");
-        assert!(older.goes_before(&lower, Some("a")), "an older one gets it from whoever has it");
+        assert!(
+            older.goes_before(&lower, Some("a")),
+            "an older one gets it from whoever has it"
+        );
     }
 
     #[test]
@@ -167,13 +227,25 @@ mod tests {
         let owner = owner("2026-01-01T00:00:00Z", "u");
         assert_eq!(owner.left_behind("n"), None);
         let left = owner.left_behind("home").unwrap();
-        assert_eq!((Owner::read(&left), Assignment::read(&left)), (None, Some(owner.assignment())));
-        let giving = Owner { transfer_to: Some("heir".to_owned()), ..owner };
+        assert_eq!(
+            (Owner::read(&left), Assignment::read(&left)),
+            (None, Some(owner.assignment()))
+        );
+        let giving = Owner {
+            transfer_to: Some("heir".to_owned()),
+            ..owner
+        };
         for stored in [giving.to_value(), giving.left_behind("n").unwrap()] {
             let assignment = Assignment::read(&stored).unwrap();
-            assert_eq!(["n", "heir", "other"].map(|name| assignment.allows(name)), [true, true, false]);
+            assert_eq!(
+                ["n", "heir", "other"].map(|name| assignment.allows(name)),
+                [true, true, false]
+            );
         }
-        assert_eq!(Assignment::read(&json!({"kind": "Stream", "namespace": "n"})), None);
+        assert_eq!(
+            Assignment::read(&json!({"kind": "Stream", "namespace": "n"})),
+            None
+        );
     }
 
     #[test]

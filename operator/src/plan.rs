@@ -41,7 +41,10 @@ impl Observed {
 
     /// Returns the owner that the brokers keep of the topic.
     pub fn owner(&self) -> Option<Owner> {
-        self.topic.as_ref().and_then(|topic| topic.config.owner.as_ref()).and_then(Owner::read)
+        self.topic
+            .as_ref()
+            .and_then(|topic| topic.config.owner.as_ref())
+            .and_then(Owner::read)
     }
 }
 
@@ -140,7 +143,10 @@ pub enum Plan {
 }
 
 fn refuse(objection: Objection, message: impl Into<String>) -> Plan {
-    Plan::Refuse { objection, message: message.into() }
+    Plan::Refuse {
+        objection,
+        message: message.into(),
+    }
 }
 
 /// Decides what to do for an object.
@@ -157,7 +163,11 @@ pub fn plan(spec: &TopicSpec, name: &str, claim: &Claim, observed: &Observed) ->
     }
     let holder = observed.owner().map(|owner| owner.uid);
     let holder = holder.as_deref();
-    if let Some(rival) = claim.rival.as_ref().filter(|rival| rival.goes_before(&claim.me, holder)) {
+    if let Some(rival) = claim
+        .rival
+        .as_ref()
+        .filter(|rival| rival.goes_before(&claim.me, holder))
+    {
         return refuse(Objection::NameConflict, conflict(name, rival, true));
     }
     if holder != Some(claim.me.uid.as_str())
@@ -166,22 +176,44 @@ pub fn plan(spec: &TopicSpec, name: &str, claim: &Claim, observed: &Observed) ->
         return refuse(objection, message);
     }
     let Some(topic) = &observed.topic else {
-        if let Some(rival) = claim.foreign_rival.as_ref().filter(|rival| rival.goes_before(&claim.me, None)) {
-            let message =
-                format!("the older Topic {rival} also declares topic {name}; use another topicName");
+        if let Some(rival) = claim
+            .foreign_rival
+            .as_ref()
+            .filter(|rival| rival.goes_before(&claim.me, None))
+        {
+            let message = format!(
+                "the older Topic {rival} also declares topic {name}; use another topicName"
+            );
             return refuse(Objection::NameConflict, message);
         }
         return match too_few(&desired, None, observed) {
-            Some(message) => Plan::Wait { obstacle: Obstacle::InsufficientBrokers, message },
+            Some(message) => Plan::Wait {
+                obstacle: Obstacle::InsufficientBrokers,
+                message,
+            },
             None => Plan::Create(Box::new(desired.creation(name, claim.me.to_value()))),
         };
     };
     match &topic.config.owner {
-        None => adopt(spec.adoption_policy, name, false, &desired, claim, topic, observed),
+        None => adopt(
+            spec.adoption_policy,
+            name,
+            false,
+            &desired,
+            claim,
+            topic,
+            observed,
+        ),
         Some(stored) => match Owner::read(stored) {
-            None if Assignment::read(stored).is_some() => {
-                adopt(spec.adoption_policy, name, true, &desired, claim, topic, observed)
-            }
+            None if Assignment::read(stored).is_some() => adopt(
+                spec.adoption_policy,
+                name,
+                true,
+                &desired,
+                claim,
+                topic,
+                observed,
+            ),
             None => refuse(
                 Objection::NameConflict,
                 format!("topic {name} is managed by something other than a Topic: {stored}"),
@@ -191,13 +223,23 @@ pub fn plan(spec: &TopicSpec, name: &str, claim: &Claim, observed: &Observed) ->
                 let why = if drifted { Why::Drifted } else { Why::Updated };
                 match change(&desired, claim, topic, observed, why, false) {
                     // Pausing makes a generation of its own, which is written down once the object goes on.
-                    Plan::Alter(change) if spec.paused && change.differences.is_empty() => Plan::Nothing,
+                    Plan::Alter(change) if spec.paused && change.differences.is_empty() => {
+                        Plan::Nothing
+                    }
                     plan => plan,
                 }
             }
             Some(owner) if claim.owner_is_gone || same_place(&owner, &claim.me) => {
                 let _ = owner;
-                adopt(spec.adoption_policy, name, true, &desired, claim, topic, observed)
+                adopt(
+                    spec.adoption_policy,
+                    name,
+                    true,
+                    &desired,
+                    claim,
+                    topic,
+                    observed,
+                )
             }
             Some(owner) if owner.namespace != claim.me.namespace => refuse(
                 Objection::NameConflict,
@@ -234,11 +276,17 @@ fn same_place(owner: &Owner, me: &Owner) -> bool {
 
 fn supported(spec: &TopicSpec, observed: &Observed) -> Result<Desired, String> {
     // Brokers that were taken away stay on the list, as they last were.
-    let stores = |broker: &&BrokerDescription| broker.holds > 0 || broker.state == BrokerStanding::Active;
+    let stores =
+        |broker: &&BrokerDescription| broker.holds > 0 || broker.state == BrokerStanding::Active;
     let brokers: Vec<_> = observed.brokers.iter().filter(stores).collect();
     let unlike = |sealed: bool| {
-        let brokers = brokers.iter().filter(|broker| broker.sealed != Some(sealed));
-        brokers.map(|broker| broker.broker_id.to_string()).collect::<Vec<_>>().join(", ")
+        let brokers = brokers
+            .iter()
+            .filter(|broker| broker.sealed != Some(sealed));
+        brokers
+            .map(|broker| broker.broker_id.to_string())
+            .collect::<Vec<_>>()
+            .join(", ")
     };
     match spec.encryption {
         Encryption::Inherit => {}
@@ -250,7 +298,10 @@ fn supported(spec: &TopicSpec, observed: &Observed) -> Result<Desired, String> {
             ));
         }
         Encryption::Disabled if brokers.iter().any(|broker| broker.sealed == Some(true)) => {
-            return Err("encryption is Disabled, and the brokers encrypt all records; use Inherit".to_owned());
+            return Err(
+                "encryption is Disabled, and the brokers encrypt all records; use Inherit"
+                    .to_owned(),
+            );
         }
         Encryption::Disabled => {}
     }
@@ -258,7 +309,11 @@ fn supported(spec: &TopicSpec, observed: &Observed) -> Result<Desired, String> {
 }
 
 /// Says so if more replicas are wanted than there are brokers; what the topic has already is not asked for again.
-fn too_few(desired: &Desired, topic: Option<&TopicDescription>, observed: &Observed) -> Option<String> {
+fn too_few(
+    desired: &Desired,
+    topic: Option<&TopicDescription>,
+    observed: &Observed,
+) -> Option<String> {
     let wanted = desired.replication_factor?;
     let room = observed.room(topic.is_none());
     if topic.is_some_and(|topic| topic.replication_factor >= wanted) || wanted <= room {
@@ -282,7 +337,9 @@ fn adopt(
     match policy {
         AdoptionPolicy::Never => refuse(
             Objection::ExistsUnmanaged,
-            format!("topic {name} exists and no Topic owns it; adoptionPolicy Never leaves it alone"),
+            format!(
+                "topic {name} exists and no Topic owns it; adoptionPolicy Never leaves it alone"
+            ),
         ),
         AdoptionPolicy::AdoptIfMatching if !differences.is_empty() => refuse(
             Objection::ExistsUnmanaged,
@@ -291,9 +348,14 @@ fn adopt(
                 desired::listed(&differences)
             ),
         ),
-        AdoptionPolicy::AdoptIfMatching | AdoptionPolicy::Adopt => {
-            change(desired, claim, topic, observed, Why::Adopted, take_ownership)
-        }
+        AdoptionPolicy::AdoptIfMatching | AdoptionPolicy::Adopt => change(
+            desired,
+            claim,
+            topic,
+            observed,
+            Why::Adopted,
+            take_ownership,
+        ),
     }
 }
 
@@ -310,13 +372,24 @@ fn change(
         return Plan::Nothing;
     }
     if let Some(message) = desired.shrinks(topic) {
-        return Plan::Wait { obstacle: Obstacle::RejectedByBroker, message };
+        return Plan::Wait {
+            obstacle: Obstacle::RejectedByBroker,
+            message,
+        };
     }
     if let Some(message) = too_few(desired, Some(topic), observed) {
-        return Plan::Wait { obstacle: Obstacle::InsufficientBrokers, message };
+        return Plan::Wait {
+            obstacle: Obstacle::InsufficientBrokers,
+            message,
+        };
     }
     let request = desired.alteration(&differences, claim.me.to_value());
-    Plan::Alter(Box::new(Change { request, take_ownership, why, differences }))
+    Plan::Alter(Box::new(Change {
+        request,
+        take_ownership,
+        why,
+        differences,
+    }))
 }
 
 #[cfg(test)]

@@ -17,7 +17,11 @@ pub struct Queue<K> {
 
 impl<K> Default for Queue<K> {
     fn default() -> Self {
-        Self { due: BTreeMap::new(), running: BTreeSet::new(), failures: BTreeMap::new() }
+        Self {
+            due: BTreeMap::new(),
+            running: BTreeSet::new(),
+            failures: BTreeMap::new(),
+        }
     }
 }
 
@@ -30,8 +34,13 @@ impl<K: Ord + Clone> Queue<K> {
 
     /// Takes the key that has been due for longest, if there is one and it is not being worked on.
     pub fn take(&mut self, now: Instant) -> Option<K> {
-        let ready = self.due.iter().filter(|(key, at)| **at <= now && !self.running.contains(*key));
-        let key = ready.min_by_key(|(_, at)| **at).map(|(key, _)| key.clone())?;
+        let ready = self
+            .due
+            .iter()
+            .filter(|(key, at)| **at <= now && !self.running.contains(*key));
+        let key = ready
+            .min_by_key(|(_, at)| **at)
+            .map(|(key, _)| key.clone())?;
         self.due.remove(&key);
         self.running.insert(key.clone());
         Some(key)
@@ -61,7 +70,11 @@ impl<K: Ord + Clone> Queue<K> {
 
     /// Returns when the next pass is due of those that could begin.
     pub fn next(&self) -> Option<Instant> {
-        self.due.iter().filter(|(key, _)| !self.running.contains(*key)).map(|(_, at)| *at).min()
+        self.due
+            .iter()
+            .filter(|(key, _)| !self.running.contains(*key))
+            .map(|(_, at)| *at)
+            .min()
     }
 
     /// Returns how many passes are due by now and have not begun.
@@ -84,7 +97,9 @@ pub fn jittered(usual: Duration, chance: f64) -> Duration {
 /// old at `stale_at`.
 pub fn next_poll(now: Instant, wait: Duration, stale_at: Option<Instant>) -> Instant {
     let usual = now + wait;
-    stale_at.filter(|at| *at > now).map_or(usual, |at| at.min(usual))
+    stale_at
+        .filter(|at| *at > now)
+        .map_or(usual, |at| at.min(usual))
 }
 
 #[cfg(test)]
@@ -103,7 +118,11 @@ mod tests {
         assert_eq!(queue.next(), Some(now + SECOND));
         assert_eq!(queue.take(now), None);
         assert_eq!(queue.take(now + SECOND), Some("a"));
-        assert_eq!(queue.next(), None, "it was one pass, however often it was asked for");
+        assert_eq!(
+            queue.next(),
+            None,
+            "it was one pass, however often it was asked for"
+        );
     }
 
     #[test]
@@ -113,7 +132,10 @@ mod tests {
         queue.ask("a", now);
         assert_eq!(queue.take(now), Some("a"));
         queue.ask("a", now);
-        assert_eq!((queue.take(now), queue.next(), queue.depth(now)), (None, None, 1));
+        assert_eq!(
+            (queue.take(now), queue.next(), queue.depth(now)),
+            (None, None, 1)
+        );
         queue.done(&"a", false);
         assert_eq!(queue.take(now), Some("a"));
     }
@@ -156,9 +178,20 @@ mod tests {
     #[test]
     fn a_wait_ends_when_what_is_known_becomes_too_old() {
         let now = Instant::now();
-        assert_eq!(next_poll(now, 30 * SECOND, Some(now + 4 * SECOND)), now + 4 * SECOND);
+        assert_eq!(
+            next_poll(now, 30 * SECOND, Some(now + 4 * SECOND)),
+            now + 4 * SECOND
+        );
         assert_eq!(next_poll(now, SECOND, Some(now + 4 * SECOND)), now + SECOND);
-        assert_eq!(next_poll(now, 30 * SECOND, None), now + 30 * SECOND, "nothing is known");
-        assert_eq!(next_poll(now, 30 * SECOND, Some(now)), now + 30 * SECOND, "that was said already");
+        assert_eq!(
+            next_poll(now, 30 * SECOND, None),
+            now + 30 * SECOND,
+            "nothing is known"
+        );
+        assert_eq!(
+            next_poll(now, 30 * SECOND, Some(now)),
+            now + 30 * SECOND,
+            "that was said already"
+        );
     }
 }

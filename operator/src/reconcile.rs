@@ -139,29 +139,62 @@ impl Found {
 /// # Cancel safety
 /// Dropping the future leaves a step perhaps done and perhaps not; the next pass goes on.
 pub async fn reconcile(context: &Context, job: Job) -> Done {
-    let Job { observed_at, counters_at, held_up_since, .. } = job;
-    let failed = Done { topic: None, again: Again::BackOff, observed_at, counters_at, held_up_since };
-    let Some(me) = Owner::of(&job.topic) else { return failed };
+    let Job {
+        observed_at,
+        counters_at,
+        held_up_since,
+        ..
+    } = job;
+    let failed = Done {
+        topic: None,
+        again: Again::BackOff,
+        observed_at,
+        counters_at,
+        held_up_since,
+    };
+    let Some(me) = Owner::of(&job.topic) else {
+        return failed;
+    };
     let (topic, name) = ((*job.topic).clone(), job.topic.topic_name().to_owned());
-    let mut pass = Pass { context, job, topic, name, me, observed: None, held_up_since: None, wrote: false };
+    let mut pass = Pass {
+        context,
+        job,
+        topic,
+        name,
+        me,
+        observed: None,
+        held_up_since: None,
+        wrote: false,
+    };
     let made = tokio::time::timeout(PASS_TIME_MAX, pass.run()).await;
     let again = match made {
         Ok(Ok(again)) => again,
         Ok(Err(error)) => {
             // What is gone or was changed meanwhile comes back by the watch.
-            let passing =
-                matches!(&error, kube::Error::Api(status) if status.code == 404 || status.code == 409);
+            let passing = matches!(&error, kube::Error::Api(status) if status.code == 404 || status.code == 409);
             if passing {
                 debug!(topic = %pass.me, %error, "object changed during reconciliation");
             } else {
                 warn!(topic = %pass.me, %error, "API server refused the request or did not respond");
-                context.metrics.errors.get_or_create(&SourceLabel { source: "api_server" }).inc();
+                context
+                    .metrics
+                    .errors
+                    .get_or_create(&SourceLabel {
+                        source: "api_server",
+                    })
+                    .inc();
             }
             Again::BackOff
         }
         Err(_) => {
             warn!(topic = %pass.me, "reconciliation timed out");
-            context.metrics.errors.get_or_create(&SourceLabel { source: "api_server" }).inc();
+            context
+                .metrics
+                .errors
+                .get_or_create(&SourceLabel {
+                    source: "api_server",
+                })
+                .inc();
             Again::BackOff
         }
     };
@@ -189,7 +222,9 @@ impl Pass<'_> {
         } else {
             self.arrive().await?
         };
-        let label = OutcomeLabel { outcome: outcome_label(&found.outcome) };
+        let label = OutcomeLabel {
+            outcome: outcome_label(&found.outcome),
+        };
         self.context.metrics.reconciles.get_or_create(&label).inc();
         self.tell(&found.outcome).await?;
         Ok(found.again)
@@ -212,7 +247,11 @@ impl Pass<'_> {
             Err(error) => {
                 debug!(topic = %self.me, %error, "no broker responded");
                 self.observed = None;
-                self.context.metrics.errors.get_or_create(&SourceLabel { source: "brokers" }).inc();
+                self.context
+                    .metrics
+                    .errors
+                    .get_or_create(&SourceLabel { source: "brokers" })
+                    .inc();
                 Err(Outcome::Unreachable(self.unreachable()))
             }
         }
@@ -221,18 +260,28 @@ impl Pass<'_> {
     /// Returns a message if the observation is not of the managed cluster. Creating the topic there would split its records.
     fn other_cluster(&self, observed: &Observed) -> Option<String> {
         let expected = self.context.cluster_id.borrow().clone()?;
-        let found = observed.cluster_id.as_ref().filter(|found| **found != expected)?;
-        Some(format!("a broker of cluster {found} responded, but this release runs cluster {expected}"))
+        let found = observed
+            .cluster_id
+            .as_ref()
+            .filter(|found| **found != expected)?;
+        Some(format!(
+            "a broker of cluster {found} responded, but this release runs cluster {expected}"
+        ))
     }
 
     /// Says the same each time: a message that counted tries would make each of them a write.
     fn unreachable(&self) -> String {
-        format!("no broker responds at {}", self.context.config.brokers.join(", "))
+        format!(
+            "no broker responds at {}",
+            self.context.config.brokers.join(", ")
+        )
     }
 
     /// Returns the topic's dead-letter topic, or the topic whose dead letters it holds, if that exists.
     async fn companion(&self) -> Result<Option<TopicDescription>, CallError> {
-        let Some(name) = namespaces::companion(&self.name) else { return Ok(None) };
+        let Some(name) = namespaces::companion(&self.name) else {
+            return Ok(None);
+        };
         Ok(self.context.brokers.observe(&name).await?.topic)
     }
 
@@ -252,8 +301,15 @@ impl Pass<'_> {
             me: self.me.clone(),
             rival: self.job.rival.clone(),
             // With tenancy, any namespace could otherwise block a name by declaring it first.
-            foreign_rival: self.job.foreign_rival.clone().filter(|_| !self.job.tenancy.is_enabled()),
-            has_own_prefix: self.job.tenancy.is_own_topic(&self.me.namespace, &self.name),
+            foreign_rival: self
+                .job
+                .foreign_rival
+                .clone()
+                .filter(|_| !self.job.tenancy.is_enabled()),
+            has_own_prefix: self
+                .job
+                .tenancy
+                .is_own_topic(&self.me.namespace, &self.name),
             owner_is_gone,
             companion,
             may_adopt_unmanaged: self.context.config.adopters.contains(&self.me.namespace),
@@ -269,9 +325,18 @@ impl Pass<'_> {
             Ok(observed) => observed,
             Err(outcome) => return Ok(Found::new(outcome, Again::BackOff)),
         };
-        let owns = observed.owner().is_some_and(|owner| owner.uid == self.me.uid);
-        let Ok(companion) = (if owns { Ok(None) } else { self.companion().await }) else {
-            return Ok(Found::new(Outcome::Unreachable(self.unreachable()), Again::BackOff));
+        let owns = observed
+            .owner()
+            .is_some_and(|owner| owner.uid == self.me.uid);
+        let Ok(companion) = (if owns {
+            Ok(None)
+        } else {
+            self.companion().await
+        }) else {
+            return Ok(Found::new(
+                Outcome::Unreachable(self.unreachable()),
+                Again::BackOff,
+            ));
         };
         let claim = self.claim(&observed, companion).await?;
         let plan = plan(&self.topic.spec, &self.name, &claim, &observed);
@@ -285,17 +350,22 @@ impl Pass<'_> {
         if owns || matches!(plan, Plan::Nothing | Plan::Create(_) | Plan::Alter(_)) {
             // Before the topic is made: an object that is deleted right after must not leave it behind. It is there also while
             // a change has to wait.
-            self.set_finalizer(departure::needs_finalizer(self.topic.spec.deletion_policy)).await?;
+            self.set_finalizer(departure::needs_finalizer(self.topic.spec.deletion_policy))
+                .await?;
         }
         match plan {
             Plan::Nothing => Ok(Found::new(Outcome::Settled, Again::Resync)),
             Plan::Refuse { objection, message } => {
                 self.tell_refusal(objection, &message).await;
-                Ok(Found::new(Outcome::Refused(objection, message), Again::Resync))
+                Ok(Found::new(
+                    Outcome::Refused(objection, message),
+                    Again::Resync,
+                ))
             }
-            Plan::Wait { obstacle, message } => {
-                Ok(Found::new(Outcome::Waiting(obstacle, message), Again::Resync))
-            }
+            Plan::Wait { obstacle, message } => Ok(Found::new(
+                Outcome::Waiting(obstacle, message),
+                Again::Resync,
+            )),
             Plan::Create(_) if self.topic.spec.paused => Ok(Found::new(
                 Outcome::Paused("paused; the topic would be created".to_owned()),
                 Again::Resync,
@@ -321,7 +391,11 @@ impl Pass<'_> {
     }
 
     /// Looks whether the brokers have what was just asked of them. `failed` is what came of asking, if it was no success.
-    async fn requeue(&mut self, claim: &Claim, failed: Option<Found>) -> Result<Found, kube::Error> {
+    async fn requeue(
+        &mut self,
+        claim: &Claim,
+        failed: Option<Found>,
+    ) -> Result<Found, kube::Error> {
         let observed = match self.observe().await {
             Ok(observed) => observed,
             Err(outcome) => return Ok(Found::new(outcome, Again::BackOff)),
@@ -343,9 +417,16 @@ impl Pass<'_> {
 
     async fn tell_refusal(&self, objection: Objection, message: &str) {
         let reason = status::objection(objection);
-        let told = self.topic.status.iter().flat_map(|status| &status.conditions).any(|condition| {
-            condition.type_ == "Accepted" && condition.reason == reason && condition.message == message
-        });
+        let told = self
+            .topic
+            .status
+            .iter()
+            .flat_map(|status| &status.conditions)
+            .any(|condition| {
+                condition.type_ == "Accepted"
+                    && condition.reason == reason
+                    && condition.message == message
+            });
         if !told {
             self.warn(reason, message).await;
         }
@@ -354,7 +435,12 @@ impl Pass<'_> {
     /// Writes the status if it says something new.
     async fn tell(&mut self, outcome: &Outcome) -> Result<(), kube::Error> {
         let observed_ago = self.job.observed_at.map(|at| at.elapsed());
-        if status::still_holds(&self.topic, outcome, observed_ago, self.context.config.observation_age) {
+        if status::still_holds(
+            &self.topic,
+            outcome,
+            observed_ago,
+            self.context.config.observation_age,
+        ) {
             return Ok(());
         }
         let seen = Seen {
@@ -365,18 +451,29 @@ impl Pass<'_> {
             now: jiff::Timestamp::now(),
         };
         let status = status::status(&seen);
-        let due = self.job.counters_at.is_none_or(|at| at.elapsed() >= COUNTERS_INTERVAL);
+        let due = self
+            .job
+            .counters_at
+            .is_none_or(|at| at.elapsed() >= COUNTERS_INTERVAL);
         // By chance up to half as early, so that objects which were made together are not all written together.
         let age = jittered(OBSERVATION_RENEWAL * 3 / 4, rand::random());
         let write = match status::compare(self.topic.status.as_ref(), &status) {
             status::Differs::None => false,
-            status::Differs::Observation => status::is_overdue(self.topic.status.as_ref(), seen.now, age),
+            status::Differs::Observation => {
+                status::is_overdue(self.topic.status.as_ref(), seen.now, age)
+            }
             status::Differs::Counters => due,
             status::Differs::Facts => true,
         };
         if write {
-            let ready = status::condition(&status, "Ready").unwrap_or_default().to_owned();
-            let before = self.topic.status.as_ref().and_then(|status| status::condition(status, "Ready"));
+            let ready = status::condition(&status, "Ready")
+                .unwrap_or_default()
+                .to_owned();
+            let before = self
+                .topic
+                .status
+                .as_ref()
+                .and_then(|status| status::condition(status, "Ready"));
             if before != Some(ready.as_str()) {
                 info!(topic = %self.me, ready, outcome = outcome_label(outcome), "topic readiness changed");
             }
@@ -387,12 +484,18 @@ impl Pass<'_> {
     }
 
     fn has_finalizer(&self) -> bool {
-        self.topic.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == FINALIZER)
+        self.topic
+            .metadata
+            .finalizers
+            .iter()
+            .flatten()
+            .any(|finalizer| finalizer == FINALIZER)
     }
 }
 
 fn no_controller() -> Outcome {
-    let text = "the cluster has no controller right now, so the topic cannot be observed or changed";
+    let text =
+        "the cluster has no controller right now, so the topic cannot be observed or changed";
     Outcome::NoController(text.to_owned())
 }
 

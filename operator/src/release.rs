@@ -43,14 +43,27 @@ const ENDING_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) async fn release(place: Installation, except: &[String]) -> anyhow::Result<()> {
     let kube = kubernetes().await?;
     let identity = hold_off_identity(&place.identity);
-    let mut lease = LeaseLock::new(kube.clone(), &place.namespace, &place.lease, &identity, HELD_OFF);
-    lease.seize(HELD_OFF).await.context("take the Lease from the operator")?;
+    let mut lease = LeaseLock::new(
+        kube.clone(),
+        &place.namespace,
+        &place.lease,
+        &identity,
+        HELD_OFF,
+    );
+    lease
+        .seize(HELD_OFF)
+        .await
+        .context("take the Lease from the operator")?;
     tokio::time::sleep(NOTICED_AFTER).await;
     abandon(&kube, &place.watched, except).await
 }
 
 /// Takes the finalizer off all objects but those of `except`, and then tells in their status that no operator looks after them.
-pub(crate) async fn abandon(kube: &kube::Client, watched: &Watched, except: &[String]) -> anyhow::Result<()> {
+pub(crate) async fn abandon(
+    kube: &kube::Client,
+    watched: &Watched,
+    except: &[String],
+) -> anyhow::Result<()> {
     let scopes: Vec<Option<&str>> = match watched {
         Watched::All => vec![None],
         Watched::Namespaces(names) => names.iter().map(|name| Some(name.as_str())).collect(),
@@ -59,13 +72,20 @@ pub(crate) async fn abandon(kube: &kube::Client, watched: &Watched, except: &[St
     for namespace in &scopes {
         released += release_all(kube, *namespace, except).await?;
     }
-    info!(released, "finalizers removed; topics and their records stay");
+    info!(
+        released,
+        "finalizers removed; topics and their records stay"
+    );
     let told = async {
         for namespace in scopes {
             let topics = tell_all(kube, namespace, except, farewell).await;
             let subscriptions = tell_all(kube, namespace, except, subscriptions::farewell).await;
             let grants = tell_all(kube, namespace, except, grants::farewell).await;
-            let tenants = if namespace.is_none() { tenants::abandon(kube).await } else { Ok(()) };
+            let tenants = if namespace.is_none() {
+                tenants::abandon(kube).await
+            } else {
+                Ok(())
+            };
             if let Err(error) = topics.and(subscriptions).and(grants).and(tenants) {
                 warn!(namespace, %error, "some objects could not be marked as unmanaged");
             }
@@ -81,9 +101,18 @@ pub(crate) async fn abandon(kube: &kube::Client, watched: &Watched, except: &[St
 /// be new in such a namespace is refused for that reason, also if it is only tried.
 pub(crate) async fn is_ending(kube: &kube::Client, place: &Installation) -> bool {
     let api: Api<Lease> = Api::namespaced(kube.clone(), &place.namespace);
-    let metadata = ObjectMeta { name: Some(place.lease.clone()), ..ObjectMeta::default() };
-    let lease = Lease { metadata, ..Lease::default() };
-    let only_try = PostParams { dry_run: true, ..PostParams::default() };
+    let metadata = ObjectMeta {
+        name: Some(place.lease.clone()),
+        ..ObjectMeta::default()
+    };
+    let lease = Lease {
+        metadata,
+        ..Lease::default()
+    };
+    let only_try = PostParams {
+        dry_run: true,
+        ..PostParams::default()
+    };
     match tokio::time::timeout(ENDING_TIMEOUT, api.create(&only_try, &lease)).await {
         Ok(Err(kube::Error::Api(refusal))) => names_ending(&refusal),
         Ok(Ok(_) | Err(_)) | Err(_) => false,
@@ -101,7 +130,11 @@ where
 }
 
 /// Takes the finalizer off all objects of a namespace, or of all but `except`.
-async fn release_all(kube: &kube::Client, namespace: Option<&str>, except: &[String]) -> anyhow::Result<u32> {
+async fn release_all(
+    kube: &kube::Client,
+    namespace: Option<&str>,
+    except: &[String],
+) -> anyhow::Result<u32> {
     let api: Api<Topic> = objects(kube, namespace);
     let mut params = ListParams::default().limit(PAGE);
     let mut released = 0;
@@ -113,8 +146,11 @@ async fn release_all(kube: &kube::Client, namespace: Option<&str>, except: &[Str
             }
             page => page.context("list Topics")?,
         };
-        let held =
-            page.items.into_iter().map(|object| object.metadata).filter(|object| is_held(object, except));
+        let held = page
+            .items
+            .into_iter()
+            .map(|object| object.metadata)
+            .filter(|object| is_held(object, except));
         let ended: Vec<_> = futures::stream::iter(held)
             .map(|object| let_go(kube, object))
             .buffer_unordered(WRITES_AT_ONCE)
@@ -132,18 +168,32 @@ async fn release_all(kube: &kube::Client, namespace: Option<&str>, except: &[Str
 }
 
 fn is_held(object: &ObjectMeta, except: &[String]) -> bool {
-    let managed = object.namespace.as_ref().is_some_and(|namespace| except.contains(namespace));
-    !managed && object.finalizers.iter().flatten().any(|finalizer| finalizer == FINALIZER)
+    let managed = object
+        .namespace
+        .as_ref()
+        .is_some_and(|namespace| except.contains(namespace));
+    !managed
+        && object
+            .finalizers
+            .iter()
+            .flatten()
+            .any(|finalizer| finalizer == FINALIZER)
 }
 
 /// Takes the finalizer off an object; returns whether it was still there.
 async fn let_go(kube: &kube::Client, object: ObjectMeta) -> anyhow::Result<bool> {
-    let (name, namespace) = (object.name.unwrap_or_default(), object.namespace.unwrap_or_default());
+    let (name, namespace) = (
+        object.name.unwrap_or_default(),
+        object.namespace.unwrap_or_default(),
+    );
     let mut finalizers = object.finalizers.unwrap_or_default();
     finalizers.retain(|finalizer| finalizer != FINALIZER);
     let patch = json!({"metadata": {"uid": object.uid, "finalizers": finalizers}});
     let api: Api<Topic> = Api::namespaced(kube.clone(), &namespace);
-    match api.patch_metadata(&name, &PatchParams::default(), &Patch::Merge(patch)).await {
+    match api
+        .patch_metadata(&name, &PatchParams::default(), &Patch::Merge(patch))
+        .await
+    {
         Ok(_) => Ok(true),
         // Deleted or made anew meanwhile: nothing holds the old one any more.
         Err(kube::Error::Api(status)) if status.code == 404 || status.code == 409 => Ok(false),
@@ -168,12 +218,19 @@ async fn tell_all<K: Kind, S: Serialize>(
         };
         let objects = page.items.into_iter().filter_map(|object| object.0.ok());
         let writes = objects.filter_map(|object| {
-            let home = object.meta().namespace.clone().filter(|home| !except.contains(home))?;
+            let home = object
+                .meta()
+                .namespace
+                .clone()
+                .filter(|home| !except.contains(home))?;
             let status = farewell(&object, Timestamp::now())?;
             let api: Api<K> = Api::namespaced(kube.clone(), &home);
             Some(async move { apply_status(&api, object.meta(), &status).await })
         });
-        let written: Vec<_> = futures::stream::iter(writes).buffer_unordered(WRITES_AT_ONCE).collect().await;
+        let written: Vec<_> = futures::stream::iter(writes)
+            .buffer_unordered(WRITES_AT_ONCE)
+            .collect()
+            .await;
         for done in written {
             match done {
                 Err(kube::Error::Api(status)) if status.code == 404 || status.code == 409 => {}
@@ -192,7 +249,13 @@ fn farewell(topic: &Topic, now: Timestamp) -> Option<TopicStatus> {
     let before = topic.status.as_ref()?;
     let text = "no operator manages this object any more; the topic is unchanged";
     let outcome = Outcome::Abandoned(text.to_owned());
-    let last = status(&Seen { topic, observed: None, outcome: &outcome, groups: None, now });
+    let last = status(&Seen {
+        topic,
+        observed: None,
+        outcome: &outcome,
+        groups: None,
+        now,
+    });
     (compare(Some(before), &last) != Differs::None).then_some(last)
 }
 
@@ -218,10 +281,17 @@ mod tests {
             release_all(&kube, namespace, &[]).await
         };
         for (code, namespace) in [(403, Some("gone")), (404, Some("gone")), (404, None)] {
-            assert_eq!(refused(code, namespace).await.unwrap(), 0, "{code} {namespace:?}");
+            assert_eq!(
+                refused(code, namespace).await.unwrap(),
+                0,
+                "{code} {namespace:?}"
+            );
         }
         for (code, namespace) in [(500, Some("here")), (403, None)] {
-            assert!(refused(code, namespace).await.is_err(), "{code} {namespace:?}: Topics may be there");
+            assert!(
+                refused(code, namespace).await.is_err(),
+                "{code} {namespace:?}: Topics may be there"
+            );
         }
     }
 
@@ -248,11 +318,20 @@ mod tests {
             (StatusCode::OK, json!(object("a", 1)).to_string())
         })
         .await;
-        abandon(&kube, &Watched::All, &["kept".to_owned()]).await.unwrap();
+        abandon(&kube, &Watched::All, &["kept".to_owned()])
+            .await
+            .unwrap();
         let writes = writes.lock().unwrap();
-        let [(first, finalizers), (second, status)] = &writes[..] else { panic!("{writes:?}") };
-        assert!(first.ends_with("/namespaces/here/topics/a") && second.ends_with("/topics/a/status"));
-        assert!(finalizers.contains(r#""finalizers":["other/one"]"#), "{finalizers}");
+        let [(first, finalizers), (second, status)] = &writes[..] else {
+            panic!("{writes:?}")
+        };
+        assert!(
+            first.ends_with("/namespaces/here/topics/a") && second.ends_with("/topics/a/status")
+        );
+        assert!(
+            finalizers.contains(r#""finalizers":["other/one"]"#),
+            "{finalizers}"
+        );
         assert!(status.contains("NoOperator"), "{status}");
     }
 
@@ -261,9 +340,15 @@ mod tests {
         let mut topic = object("t", 3);
         let now = jiff::Timestamp::UNIX_EPOCH;
         assert_eq!(farewell(&topic, now), None, "it never said anything");
-        topic.status = Some(TopicStatus { isr: Some("3/3".to_owned()), ..TopicStatus::default() });
+        topic.status = Some(TopicStatus {
+            isr: Some("3/3".to_owned()),
+            ..TopicStatus::default()
+        });
         let last = farewell(&topic, now).unwrap();
-        assert_eq!((condition(&last, "Ready"), last.isr.as_deref()), (Some("Unknown"), Some("3/3")));
+        assert_eq!(
+            (condition(&last, "Ready"), last.isr.as_deref()),
+            (Some("Unknown"), Some("3/3"))
+        );
         topic.status = Some(last);
         assert_eq!(farewell(&topic, now), None);
     }
@@ -271,20 +356,30 @@ mod tests {
     #[tokio::test]
     async fn only_a_refusal_that_names_the_cause_says_that_a_namespace_is_ending() {
         let (watched, text) = (Watched::All, String::new);
-        let place =
-            Installation { watched, namespace: "n".to_owned(), identity: text(), lease: "l".to_owned() };
+        let place = Installation {
+            watched,
+            namespace: "n".to_owned(),
+            identity: text(),
+            lease: "l".to_owned(),
+        };
         let because = |cause: &str| {
-            let details =
-                json!({"causes": [{"reason": cause, "message": "m", "field": "metadata.namespace"}]});
-            json!({"kind": "Status", "status": "Failure", "code": 403, "details": details}).to_string()
+            let details = json!({"causes": [{"reason": cause, "message": "m", "field": "metadata.namespace"}]});
+            json!({"kind": "Status", "status": "Failure", "code": 403, "details": details})
+                .to_string()
         };
         let cases = [
-            ((StatusCode::FORBIDDEN, because("NamespaceTerminating")), true),
+            (
+                (StatusCode::FORBIDDEN, because("NamespaceTerminating")),
+                true,
+            ),
             ((StatusCode::FORBIDDEN, because("Other")), false),
             // No right to make a Lease, one that is there, and one that could be made.
             (refusal(403), false),
             (refusal(409), false),
-            ((StatusCode::CREATED, json!(Lease::default()).to_string()), false),
+            (
+                (StatusCode::CREATED, json!(Lease::default()).to_string()),
+                false,
+            ),
         ];
         for (answer, ending) in cases {
             let said = answer.clone();

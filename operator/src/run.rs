@@ -35,9 +35,14 @@ const FEED_MAX: usize = 256;
 
 /// Runs the operator until `stop`.
 pub(crate) async fn run(config: Config, stop: CancellationToken) -> anyhow::Result<()> {
-    let listener = TcpListener::bind((config.host.as_str(), config.port)).await.with_context(|| {
-        format!("listen on {}:{} (OPERATOR_HOST, OPERATOR_PORT)", config.host, config.port)
-    })?;
+    let listener = TcpListener::bind((config.host.as_str(), config.port))
+        .await
+        .with_context(|| {
+            format!(
+                "listen on {}:{} (OPERATOR_HOST, OPERATOR_PORT)",
+                config.host, config.port
+            )
+        })?;
     let address = listener.local_addr().context("read the bound address")?;
     let (metrics, pulse) = (Arc::new(Metrics::default()), Arc::new(Pulse::default()));
     let probes = Probes::new(Arc::clone(&metrics), Arc::clone(&pulse));
@@ -48,19 +53,28 @@ pub(crate) async fn run(config: Config, stop: CancellationToken) -> anyhow::Resu
 
     let config = Arc::new(config);
     let kube = kubernetes().await?;
-    let client = Client::with_config(&config.brokers, transport(&config)).context("read PUBSUB_BROKERS")?;
+    let client =
+        Client::with_config(&config.brokers, transport(&config)).context("read PUBSUB_BROKERS")?;
     let polls = TransportConfig {
         answer_timeout: POLL_TIMEOUT,
         connect_timeout: POLL_CONNECT_TIMEOUT,
         ..transport(&config)
     };
     let polls = Client::with_config(&config.brokers, polls).context("read PUBSUB_BROKERS")?;
-    let scaling = Client::with_config(&config.brokers, transport(&config)).context("read PUBSUB_BROKERS")?;
+    let scaling =
+        Client::with_config(&config.brokers, transport(&config)).context("read PUBSUB_BROKERS")?;
     let place = &config.place;
-    let mut lease =
-        LeaseLock::new(kube.clone(), &place.namespace, &place.lease, &place.identity, config.lease_duration);
-    let reporter =
-        Reporter { controller: "pubsub-operator".to_owned(), instance: Some(place.identity.clone()) };
+    let mut lease = LeaseLock::new(
+        kube.clone(),
+        &place.namespace,
+        &place.lease,
+        &place.identity,
+        config.lease_duration,
+    );
+    let reporter = Reporter {
+        controller: "pubsub-operator".to_owned(),
+        instance: Some(place.identity.clone()),
+    };
     let context = Arc::new(Context {
         recorder: Recorder::new(kube.clone(), reporter),
         kube,
@@ -101,7 +115,10 @@ fn transport(config: &Config) -> TransportConfig {
         retry: RetryPolicy::default().within(BROKER_DEADLINE),
         ca_pem: config.ca_pem.iter().cloned().collect(),
         encrypted_only: config.tls_only,
-        credentials: config.secret.clone().map_or(usual.credentials, Credentials::Secret),
+        credentials: config
+            .secret
+            .clone()
+            .map_or(usual.credentials, Credentials::Secret),
         ..usual
     }
 }
@@ -117,7 +134,9 @@ async fn act(
 ) {
     let lost = CancellationToken::new();
     // What an earlier term knew of the tenants may be stale.
-    context.tenancy.send_replace(context.config.tenancy.is_none().then(Arc::default));
+    context
+        .tenancy
+        .send_replace(context.config.tenancy.is_none().then(Arc::default));
     let tenants = crate::tenants::follow(Arc::clone(context), client.clone());
     let tenants = tokio::spawn(lost.clone().run_until_cancelled_owned(tenants));
     let accounts = crate::accounts::follow(Arc::clone(context), client.clone());
@@ -135,7 +154,8 @@ async fn act(
     let subscriptions = tokio::spawn(lost.clone().run_until_cancelled_owned(subscriptions));
     let controller = Controller::new(Arc::clone(context), Arc::clone(pulse));
     let mut acting = std::pin::pin!(async {
-        lost.run_until_cancelled(crate::scaling::load_cluster_id(context)).await;
+        lost.run_until_cancelled(crate::scaling::load_cluster_id(context))
+            .await;
         controller.run(feed, stop.clone(), lost.clone()).await;
     });
     let ending = async {

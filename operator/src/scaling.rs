@@ -37,7 +37,9 @@ const PASS_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Loads the recorded cluster id, so that no Topic is reconciled with another cluster before the first pass.
 pub(crate) async fn load_cluster_id(context: &Context) {
-    let Some(name) = context.config.statefulset.as_deref() else { return };
+    let Some(name) = context.config.statefulset.as_deref() else {
+        return;
+    };
     // Unmanaged brokers have no status ConfigMap. After other failures, the passes load it.
     let _ = tokio::time::timeout(IDLE, Report::open(context, name)).await;
 }
@@ -46,7 +48,9 @@ pub(crate) async fn load_cluster_id(context: &Context) {
 ///
 /// `client` must not learn addresses: its requests to those would name whichever cluster responded last.
 pub(crate) async fn follow(context: Arc<Context>, client: Client) {
-    let Some(name) = context.config.statefulset.as_deref() else { return };
+    let Some(name) = context.config.statefulset.as_deref() else {
+        return;
+    };
     let only = watcher::Config::default().fields(&format!("metadata.name={name}"));
     let changes = watcher::watcher(maps(&context), only).default_backoff();
     let mut changes = pin!(changes.filter(|event| std::future::ready(event.is_ok())));
@@ -69,7 +73,10 @@ pub(crate) async fn follow(context: Arc<Context>, client: Client) {
 async fn pass(context: &Context, client: &Client, name: &str) -> anyhow::Result<Duration> {
     // The StatefulSet is read first, and written only if it has not changed since. So if Helm takes it back, either that write fails,
     // or the ConfigMap, which Helm changes before the StatefulSet, already says so.
-    let live = statefulsets(context).get_opt(name).await.context("read the StatefulSet");
+    let live = statefulsets(context)
+        .get_opt(name)
+        .await
+        .context("read the StatefulSet");
     let manifest = match maps(context).get(name).await {
         Ok(map) => Manifest::read(&map).transpose(),
         // Manifests other than the chart's have neither the ConfigMap nor the right to read it.
@@ -81,12 +88,26 @@ async fn pass(context: &Context, client: &Client, name: &str) -> anyhow::Result<
         context.cluster_id.send_replace(None);
         return Ok(IDLE);
     };
-    let report = Report::open(context, name).await.context("read the status ConfigMap")?;
-    let wanted = manifest.as_ref().ok().map(|manifest| manifest.wanted.brokers);
+    let report = Report::open(context, name)
+        .await
+        .context("read the status ConfigMap")?;
+    let wanted = manifest
+        .as_ref()
+        .ok()
+        .map(|manifest| manifest.wanted.brokers);
     let outcome = match &manifest {
         Ok(manifest) => {
-            context.metrics.brokers_wanted.set(i64::from(manifest.wanted.brokers));
-            let pass = Pass { context, client, report: &report, name, manifest };
+            context
+                .metrics
+                .brokers_wanted
+                .set(i64::from(manifest.wanted.brokers));
+            let pass = Pass {
+                context,
+                client,
+                report: &report,
+                name,
+                manifest,
+            };
             match pass.run(live?.map(|object| json!(object))).await {
                 Ok(outcome) => outcome,
                 Err(error) => match status_code(&error) {
@@ -94,16 +115,29 @@ async fn pass(context: &Context, client: &Client, name: &str) -> anyhow::Result<
                         debug!(%error, "the StatefulSet changed during the pass");
                         return Ok(NEXT);
                     }
-                    Some(400 | 403 | 422) => Outcome::stopped(Phase::Blocked, "Rejected", describe(&error)),
+                    Some(400 | 403 | 422) => {
+                        Outcome::stopped(Phase::Blocked, "Rejected", describe(&error))
+                    }
                     _ => Outcome::stopped(Phase::Progressing, "Retrying", describe(&error)),
                 },
             }
         }
         Err(error) => Outcome::stopped(Phase::Blocked, "InvalidManifest", format!("{error:#}")),
     };
-    let Some(brokers) = outcome.brokers else { return Ok(NEXT) };
-    let phase = report.write(wanted, &brokers, outcome.volumes.as_ref()).await.context("write the status")?;
-    Ok(if phase == Phase::Progressing || brokers.phase == Phase::Progressing { BUSY } else { IDLE })
+    let Some(brokers) = outcome.brokers else {
+        return Ok(NEXT);
+    };
+    let phase = report
+        .write(wanted, &brokers, outcome.volumes.as_ref())
+        .await
+        .context("write the status")?;
+    Ok(
+        if phase == Phase::Progressing || brokers.phase == Phase::Progressing {
+            BUSY
+        } else {
+            IDLE
+        },
+    )
 }
 
 fn status_code(error: &anyhow::Error) -> Option<u16> {

@@ -20,8 +20,15 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use std::time::Duration;
 
 /// The types of all conditions, in the order in which they are written.
-pub const TYPES: [&str; 7] =
-    ["Accepted", "Programmed", "Available", "Replicated", "Ready", "Reconciling", "Stalled"];
+pub const TYPES: [&str; 7] = [
+    "Accepted",
+    "Programmed",
+    "Available",
+    "Replicated",
+    "Ready",
+    "Reconciling",
+    "Stalled",
+];
 
 /// What came of one pass over an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,7 +87,10 @@ pub fn status(seen: &Seen<'_>) -> TopicStatus {
         )
     };
     let conditions = TYPES.into_iter().zip(verdicts).map(condition).collect();
-    let current = seen.observed.filter(|observed| observed.controller).map(|observed| &observed.topic);
+    let current = seen
+        .observed
+        .filter(|observed| observed.controller)
+        .map(|observed| &observed.topic);
     let mut status = match (current, seen.outcome) {
         // The topic is another object's: its figures are not this one's.
         (_, Outcome::Refused(Objection::NameConflict | Objection::ExistsUnmanaged, _)) => {
@@ -104,12 +114,17 @@ pub fn status(seen: &Seen<'_>) -> TopicStatus {
     }
     // A topic that is only remembered keeps the cluster that it was in, also when another one answers by now.
     let remembered = status.cluster_id.filter(|_| status.topic_id.is_some());
-    let answering = seen.observed.and_then(|observed| observed.cluster_id.clone());
+    let answering = seen
+        .observed
+        .and_then(|observed| observed.cluster_id.clone());
     status.cluster_id = remembered.or(answering).or(before.cluster_id);
     status.topic_name = Some(seen.topic.topic_name().to_owned());
     status.observed_generation = generation;
-    status.last_observed =
-        if current.is_some() { Some(Time(whole_seconds(seen.now))) } else { before.last_observed };
+    status.last_observed = if current.is_some() {
+        Some(Time(whole_seconds(seen.now)))
+    } else {
+        before.last_observed
+    };
     status.conditions = conditions;
     status
 }
@@ -122,7 +137,9 @@ pub(crate) fn updated(
     (status, reason, message): (&str, &str, String),
     now: Timestamp,
 ) -> Condition {
-    let same = before.iter().find(|old| old.type_ == type_ && old.status == status);
+    let same = before
+        .iter()
+        .find(|old| old.type_ == type_ && old.status == status);
     Condition {
         type_: type_.to_owned(),
         status: status.to_owned(),
@@ -130,8 +147,10 @@ pub(crate) fn updated(
         message,
         observed_generation: generation,
         // Kubernetes keeps whole seconds; with more, each pass would find another time than is stored.
-        last_transition_time: same
-            .map_or_else(|| Time(whole_seconds(now)), |old| old.last_transition_time.clone()),
+        last_transition_time: same.map_or_else(
+            || Time(whole_seconds(now)),
+            |old| old.last_transition_time.clone(),
+        ),
     }
 }
 
@@ -155,14 +174,25 @@ pub enum Differs {
 
 /// Compares two statuses.
 pub fn compare(before: Option<&TopicStatus>, now: &TopicStatus) -> Differs {
-    let Some(before) = before else { return Differs::Facts };
+    let Some(before) = before else {
+        return Differs::Facts;
+    };
     if before == now {
         return Differs::None;
     }
-    if *before == (TopicStatus { last_observed: before.last_observed.clone(), ..now.clone() }) {
+    if *before
+        == (TopicStatus {
+            last_observed: before.last_observed.clone(),
+            ..now.clone()
+        })
+    {
         return Differs::Observation;
     }
-    if without_counters(before) == without_counters(now) { Differs::Counters } else { Differs::Facts }
+    if without_counters(before) == without_counters(now) {
+        Differs::Counters
+    } else {
+        Differs::Facts
+    }
 }
 
 /// Returns whether the time of the observation is to be renewed that is written with an object: there is none, or it is `age`
@@ -192,14 +222,21 @@ pub fn still_holds(
 ) -> bool {
     // An ordinary election is over long before what was observed is too old.
     let nothing_seen = matches!(outcome, Outcome::Unreachable(_) | Outcome::NoController(_));
-    let about = topic.status.as_ref().and_then(|status| status.observed_generation);
+    let about = topic
+        .status
+        .as_ref()
+        .and_then(|status| status.observed_generation);
     let present = about.is_some() && about == topic.metadata.generation;
     nothing_seen && present && observed_ago.is_some_and(|ago| ago < age_max)
 }
 
 /// Returns the status of a condition, if it is there.
 pub fn condition<'a>(status: &'a TopicStatus, type_: &str) -> Option<&'a str> {
-    status.conditions.iter().find(|condition| condition.type_ == type_).map(|found| found.status.as_str())
+    status
+        .conditions
+        .iter()
+        .find(|condition| condition.type_ == type_)
+        .map(|found| found.status.as_str())
 }
 
 #[cfg(test)]

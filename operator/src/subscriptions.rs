@@ -3,7 +3,10 @@
 //! Each look compares all objects with what the brokers have. Nothing is kept at the brokers but a group's settings, and those
 //! stay with its progress when the object goes: so there is no finalizer. [`plan`] and [`status`] decide, and this file asks.
 
-#![allow(clippy::result_large_err, reason = "an outcome is built once for each object and pass")]
+#![allow(
+    clippy::result_large_err,
+    reason = "an outcome is built once for each object and pass"
+)]
 
 mod names;
 mod plan;
@@ -40,8 +43,11 @@ const TOGETHER: Duration = Duration::from_millis(200);
 /// How long after an observation has become too old its object is looked at.
 const MOMENT: Duration = Duration::from_millis(50);
 /// Waits while something is missing that may come by itself.
-const AGAIN: RetryPolicy =
-    RetryPolicy { first: Duration::from_secs(1), cap: Duration::from_secs(30), deadline: Duration::MAX };
+const AGAIN: RetryPolicy = RetryPolicy {
+    first: Duration::from_secs(1),
+    cap: Duration::from_secs(30),
+    deadline: Duration::MAX,
+};
 
 /// An object, and what is remembered of it.
 #[derive(Clone, Debug)]
@@ -65,7 +71,11 @@ pub(crate) struct Subscriptions {
 
 impl Subscriptions {
     pub(crate) fn new(context: Arc<Context>) -> Self {
-        Self { context, entries: BTreeMap::new(), listed: false }
+        Self {
+            context,
+            entries: BTreeMap::new(),
+            listed: false,
+        }
     }
 
     /// Runs until it is dropped, which loses nothing: it compares all there is each time.
@@ -102,15 +112,28 @@ impl Subscriptions {
         match seen {
             Seen::Object(object) => {
                 let key = Key::of(object.as_ref());
-                let was_served = object.status.as_ref().is_some_and(|status| status.group_prefix.is_some());
-                let mut entry =
-                    Entry { object: Arc::from(object), observed_at: None, written_at: None, was_served };
+                let was_served = object
+                    .status
+                    .as_ref()
+                    .is_some_and(|status| status.group_prefix.is_some());
+                let mut entry = Entry {
+                    object: Arc::from(object),
+                    observed_at: None,
+                    written_at: None,
+                    was_served,
+                };
                 let before = self.entries.remove(&key);
                 let what = |entry: &Entry| {
                     let metadata = &entry.object.metadata;
-                    (metadata.uid.clone(), metadata.generation, metadata.deletion_timestamp.is_some())
+                    (
+                        metadata.uid.clone(),
+                        metadata.generation,
+                        metadata.deletion_timestamp.is_some(),
+                    )
                 };
-                let is_known = before.as_ref().is_some_and(|before| what(before) == what(&entry));
+                let is_known = before
+                    .as_ref()
+                    .is_some_and(|before| what(before) == what(&entry));
                 if let Some(before) = before.filter(|before| what(before).0 == what(&entry).0) {
                     (entry.observed_at, entry.written_at) = (before.observed_at, before.written_at);
                     entry.was_served |= before.was_served;
@@ -119,9 +142,14 @@ impl Subscriptions {
                 !is_known
             }
             Seen::Gone(key) => self.entries.remove(&key).is_some(),
-            Seen::Listed { keys, namespace, complete } => {
+            Seen::Listed {
+                keys,
+                namespace,
+                complete,
+            } => {
                 let here = |key: &Key| namespace.as_ref().is_none_or(|name| *name == key.namespace);
-                self.entries.retain(|key, _| !here(key) || keys.contains(key));
+                self.entries
+                    .retain(|key, _| !here(key) || keys.contains(key));
                 self.listed |= complete;
                 true
             }
@@ -138,22 +166,41 @@ impl Subscriptions {
         if !self.entries.values().any(|entry| stays(&entry)) {
             return true;
         }
-        let Some(tenancy) = self.context.tenancy.borrow().clone() else { return false };
+        let Some(tenancy) = self.context.tenancy.borrow().clone() else {
+            return false;
+        };
         let known = self.known(&tenancy).await;
-        let firsts =
-            Firsts::of(self.entries.values().filter(stays).map(|entry| entry.object.as_ref()), &tenancy);
+        let firsts = Firsts::of(
+            self.entries
+                .values()
+                .filter(stays)
+                .map(|entry| entry.object.as_ref()),
+            &tenancy,
+        );
         let reconciliations: Vec<_> = self
             .entries
             .iter()
             .filter(|(_, entry)| stays(entry))
             .map(|(key, entry)| {
-                let planned = names::group(&entry.object, &tenancy)
-                    .and_then(|_| plan::plan(&entry.object, &firsts, known.as_ref().map_err(plan::failed)?));
-                reconcile_one(Arc::clone(&self.context), key.clone(), entry.clone(), planned)
+                let planned = names::group(&entry.object, &tenancy).and_then(|_| {
+                    plan::plan(
+                        &entry.object,
+                        &firsts,
+                        known.as_ref().map_err(plan::failed)?,
+                    )
+                });
+                reconcile_one(
+                    Arc::clone(&self.context),
+                    key.clone(),
+                    entry.clone(),
+                    planned,
+                )
             })
             .collect();
-        let reconciled: Vec<_> =
-            futures::stream::iter(reconciliations).buffer_unordered(AT_ONCE).collect().await;
+        let reconciled: Vec<_> = futures::stream::iter(reconciliations)
+            .buffer_unordered(AT_ONCE)
+            .collect()
+            .await;
         let mut is_settled = true;
         for (key, entry, settled) in reconciled {
             is_settled &= settled;
@@ -164,9 +211,20 @@ impl Subscriptions {
 
     async fn known(&self, tenancy: &Arc<Tenancy>) -> Result<Known, CallError> {
         let brokers = &self.context.brokers;
-        let shares = self.entries.values().any(|entry| names::other_namespace(&entry.object).is_some());
-        let grants = if shares { brokers.grants().await? } else { BTreeMap::new() };
-        Ok(Known::new(Arc::clone(tenancy), brokers.topics().await?, grants))
+        let shares = self
+            .entries
+            .values()
+            .any(|entry| names::other_namespace(&entry.object).is_some());
+        let grants = if shares {
+            brokers.grants().await?
+        } else {
+            BTreeMap::new()
+        };
+        Ok(Known::new(
+            Arc::clone(tenancy),
+            brokers.topics().await?,
+            grants,
+        ))
     }
 }
 
@@ -179,19 +237,25 @@ async fn reconcile_one(
 ) -> (Key, Entry, bool) {
     let reconcile_all = async {
         let outcome = match planned {
-            Ok(wanted) => bring(&context.brokers, &wanted).await.unwrap_or_else(|error| {
-                debug!(subscription = %key, %error, "brokers did not apply the request");
-                plan::failed(&error)
-            }),
+            Ok(wanted) => bring(&context.brokers, &wanted)
+                .await
+                .unwrap_or_else(|error| {
+                    debug!(subscription = %key, %error, "brokers did not apply the request");
+                    plan::failed(&error)
+                }),
             Err(outcome) => outcome,
         };
         if outcome.is_observed() {
             entry.observed_at = Some(Instant::now());
         }
         entry.was_served |= !matches!(outcome, Outcome::Refused(NOT_A_TENANT, _));
-        let settled =
-            matches!(outcome, Outcome::Taking(_) | Outcome::Polled(_) | Outcome::Refused(NOT_A_TENANT, _));
-        tell(&context, &key, &mut entry, &outcome).await.map(|()| settled)
+        let settled = matches!(
+            outcome,
+            Outcome::Taking(_) | Outcome::Polled(_) | Outcome::Refused(NOT_A_TENANT, _)
+        );
+        tell(&context, &key, &mut entry, &outcome)
+            .await
+            .map(|()| settled)
     };
     let settled = match tokio::time::timeout(PASS_TIME_MAX, reconcile_all).await {
         Ok(Ok(settled)) => settled,
@@ -215,8 +279,14 @@ async fn bring(brokers: &Brokers, wanted: &Wanted) -> Result<Outcome, CallError>
     let work = match wanted.met_by(group.as_ref()) {
         Some(work) => work,
         None => {
-            let work = brokers.configure(&wanted.group.name, &wanted.request(group.as_ref())).await?;
-            info!(group = wanted.group.name, topic = work.topic, "settings applied to the brokers");
+            let work = brokers
+                .configure(&wanted.group.name, &wanted.request(group.as_ref()))
+                .await?;
+            info!(
+                group = wanted.group.name,
+                topic = work.topic,
+                "settings applied to the brokers"
+            );
             // The settings can change the lag, for example by starting the group at the end.
             group = brokers.group(&wanted.group.name).await?;
             work
@@ -231,15 +301,32 @@ async fn bring(brokers: &Brokers, wanted: &Wanted) -> Result<Outcome, CallError>
 }
 
 /// Writes the status if it says something new.
-async fn tell(context: &Context, key: &Key, entry: &mut Entry, outcome: &Outcome) -> Result<(), kube::Error> {
+async fn tell(
+    context: &Context,
+    key: &Key,
+    entry: &mut Entry,
+    outcome: &Outcome,
+) -> Result<(), kube::Error> {
     let observed_ago = entry.observed_at.map(|at| at.elapsed());
-    if status::still_holds(&entry.object, outcome, observed_ago, context.config.observation_age) {
+    if status::still_holds(
+        &entry.object,
+        outcome,
+        observed_ago,
+        context.config.observation_age,
+    ) {
         return Ok(());
     }
     let is_ignored = matches!(outcome, Outcome::Refused(NOT_A_TENANT, _));
-    let mut conditions = entry.object.status.iter().flat_map(|status| &status.conditions);
+    let mut conditions = entry
+        .object
+        .status
+        .iter()
+        .flat_map(|status| &status.conditions);
     // Unless this operator has written that status, the operator of another release manages the object.
-    if is_ignored && !entry.was_served && conditions.any(|condition| condition.reason != NOT_A_TENANT) {
+    if is_ignored
+        && !entry.was_served
+        && conditions.any(|condition| condition.reason != NOT_A_TENANT)
+    {
         return Ok(());
     }
     let mut status = status::status(&entry.object, outcome, Timestamp::now());
@@ -267,6 +354,14 @@ async fn tell(context: &Context, key: &Key, entry: &mut Entry, outcome: &Outcome
 /// Returns the last status of an object that no operator looks after from now on, unless it says so already.
 pub(crate) fn farewell(object: &Subscription, now: Timestamp) -> Option<SubscriptionStatus> {
     let text = "no operator manages this object any more; the group is unchanged";
-    let last = status::status(object, &Outcome::Unknown("NoOperator", text.to_owned()), now);
-    object.status.as_ref().is_some_and(|before| *before != last).then_some(last)
+    let last = status::status(
+        object,
+        &Outcome::Unknown("NoOperator", text.to_owned()),
+        now,
+    );
+    object
+        .status
+        .as_ref()
+        .is_some_and(|before| *before != last)
+        .then_some(last)
 }

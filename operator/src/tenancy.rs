@@ -46,10 +46,20 @@ impl Tenancy {
 
     /// Returns how the resources of a namespace are treated.
     pub fn standing(&self, namespace: &str) -> Standing<'_> {
-        match self.tenants.get(namespace).filter(|_| namespace != self.home) {
+        match self
+            .tenants
+            .get(namespace)
+            .filter(|_| namespace != self.home)
+        {
             Some(Some(prefix)) => Standing::Tenant(prefix),
             Some(None) => Standing::Pending,
-            None if self.plain.as_ref().is_none_or(|plain| plain.contains(namespace)) => Standing::Plain,
+            None if self
+                .plain
+                .as_ref()
+                .is_none_or(|plain| plain.contains(namespace)) =>
+            {
+                Standing::Plain
+            }
             None => Standing::Ignored,
         }
     }
@@ -87,7 +97,11 @@ impl Tenancy {
 
 /// Returns a name or a pattern with a prefix. One that has it already stays as it is.
 pub fn prefixed(prefix: &str, name: &str) -> String {
-    if name.starts_with(prefix) { name.to_owned() } else { format!("{prefix}{name}") }
+    if name.starts_with(prefix) {
+        name.to_owned()
+    } else {
+        format!("{prefix}{name}")
+    }
 }
 
 /// Returns the message for [`NOT_A_TENANT`].
@@ -100,7 +114,9 @@ pub fn not_a_tenant(namespace: &str) -> String {
 
 /// Returns the message for [`TENANT_NOT_READY`].
 pub fn tenant_not_ready(namespace: &str) -> String {
-    format!("the brokers have not accepted Tenant {namespace} yet; `kubectl describe tenantusage` shows why")
+    format!(
+        "the brokers have not accepted Tenant {namespace} yet; `kubectl describe tenantusage` shows why"
+    )
 }
 
 #[cfg(test)]
@@ -112,9 +128,15 @@ mod tests {
     fn only_tenants_and_listed_namespaces_are_served() {
         let mut tenancy = tenancy();
         tenancy.tenants.insert("home".to_owned(), None);
-        let standings = ["n", "waiting", "plain", "home", "stranger"].map(|name| tenancy.standing(name));
-        let expected =
-            [Standing::Tenant("n."), Standing::Pending, Standing::Plain, Standing::Plain, Standing::Ignored];
+        let standings =
+            ["n", "waiting", "plain", "home", "stranger"].map(|name| tenancy.standing(name));
+        let expected = [
+            Standing::Tenant("n."),
+            Standing::Pending,
+            Standing::Plain,
+            Standing::Plain,
+            Standing::Ignored,
+        ];
         assert_eq!(standings, expected);
         assert_eq!(Tenancy::default().standing("stranger"), Standing::Plain);
     }
@@ -135,7 +157,10 @@ mod tests {
             ("n", "n.dead", false, false),
             ("plain", "n.dead", false, false),
         ] {
-            let found = (tenancy.is_own_topic(namespace, topic), tenancy.is_foreign_topic(namespace, topic));
+            let found = (
+                tenancy.is_own_topic(namespace, topic),
+                tenancy.is_foreign_topic(namespace, topic),
+            );
             assert_eq!(found, (own, foreign), "{topic} in {namespace}");
         }
     }

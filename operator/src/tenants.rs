@@ -60,15 +60,25 @@ enum Failure {
 
 /// Runs until it is dropped, which loses nothing. It returns at once without tenancy.
 pub(crate) async fn follow(context: Arc<Context>, brokers: Client) {
-    let Some(plain) = context.config.tenancy.clone() else { return };
+    let Some(plain) = context.config.tenancy.clone() else {
+        return;
+    };
     let api: Api<Object> = Api::all(context.kube.clone());
-    let tenants = Arc::new(Tenants { context, brokers, changed: Notify::new() });
+    let tenants = Arc::new(Tenants {
+        context,
+        brokers,
+        changed: Notify::new(),
+    });
     let (drifted, triggers) = futures::channel::mpsc::channel(0);
     let controller = Controller::new(api, watcher::Config::default())
         .with_config(controller::Config::default().concurrency(CONCURRENCY))
         .reconcile_all_on(triggers);
     let store = controller.store();
-    let reconciled = controller.run(reconcile, |_, _, _| Action::requeue(AGAIN), Arc::clone(&tenants));
+    let reconciled = controller.run(
+        reconcile,
+        |_, _, _| Action::requeue(AGAIN),
+        Arc::clone(&tenants),
+    );
     let reconciled = reconciled.for_each(async |result| match result {
         Err(controller::Error::QueueError(error)) => {
             warn!(%error, "Tenants cannot be watched; is the definition of tenants.pubsub.dev installed?");
@@ -94,11 +104,17 @@ async fn reconcile(object: Arc<Object>, tenants: Arc<Tenants>) -> Result<Action,
             return Ok(Action::await_change());
         }
     };
-    tokio::time::timeout(PASS_TIME_MAX, tenants.reconcile(object)).await.map_err(|_| Failure::Timeout)?
+    tokio::time::timeout(PASS_TIME_MAX, tenants.reconcile(object))
+        .await
+        .map_err(|_| Failure::Timeout)?
 }
 
 /// Writes the team's copy of a status. Kubernetes deletes it together with the `Tenant`.
-async fn copy(kube: &kube::Client, object: &Tenant, status: &TenantStatus) -> Result<(), kube::Error> {
+async fn copy(
+    kube: &kube::Client,
+    object: &Tenant,
+    status: &TenantStatus,
+) -> Result<(), kube::Error> {
     let name = object.name_any();
     let copy = json!({
         "apiVersion": TenantUsage::api_version(&()),
@@ -108,7 +124,14 @@ async fn copy(kube: &kube::Client, object: &Tenant, status: &TenantStatus) -> Re
         "status": status,
     });
     let api: Api<TenantUsage> = Api::namespaced(kube.clone(), &name);
-    match api.patch(&name, &PatchParams::apply(MANAGER).force(), &Patch::Apply(copy)).await {
+    match api
+        .patch(
+            &name,
+            &PatchParams::apply(MANAGER).force(),
+            &Patch::Apply(copy),
+        )
+        .await
+    {
         // The namespace does not exist yet, or is being deleted.
         Err(kube::Error::Api(refusal)) if refusal.code == 404 || names_ending(&refusal) => Ok(()),
         written => written.map(drop),
@@ -117,14 +140,21 @@ async fn copy(kube: &kube::Client, object: &Tenant, status: &TenantStatus) -> Re
 
 /// Says in the status of all Tenants that no operator manages them any more.
 pub(crate) async fn abandon(kube: &kube::Client) -> Result<(), kube::Error> {
-    let listed = match Api::<Object>::all(kube.clone()).list(&ListParams::default()).await {
+    let listed = match Api::<Object>::all(kube.clone())
+        .list(&ListParams::default())
+        .await
+    {
         // Only the release with tenancy may list them.
         Err(kube::Error::Api(refusal)) if [403, 404].contains(&refusal.code) => return Ok(()),
         listed => listed?,
     };
     let objects = listed.items.into_iter().filter_map(|object| object.0.ok());
-    for object in objects.filter(|object| object.status.as_ref().is_some_and(|it| !it.conditions.is_empty()))
-    {
+    for object in objects.filter(|object| {
+        object
+            .status
+            .as_ref()
+            .is_some_and(|it| !it.conditions.is_empty())
+    }) {
         let status = plan::status(&object, &Verdict::Abandoned, Timestamp::now());
         apply_status(&Api::<Tenant>::all(kube.clone()), &object.metadata, &status).await?;
         copy(kube, &object, &status).await?;
@@ -134,7 +164,12 @@ pub(crate) async fn abandon(kube: &kube::Client) -> Result<(), kube::Error> {
 
 impl Tenants {
     async fn reconcile(&self, object: &Tenant) -> Result<Action, Failure> {
-        let Context { kube, config, metrics, .. } = &*self.context;
+        let Context {
+            kube,
+            config,
+            metrics,
+            ..
+        } = &*self.context;
         let verdict = self.apply(object).await.unwrap_or_else(|error| {
             debug!(tenant = object.name_any(), %error, "brokers did not respond");
             Verdict::Unreachable
@@ -150,8 +185,11 @@ impl Tenants {
             }
         };
         copy(kube, object, status).await?;
-        let wait =
-            if matches!(verdict, Verdict::InForce(_)) { config.resync } else { AGAIN.min(config.resync) };
+        let wait = if matches!(verdict, Verdict::InForce(_)) {
+            config.resync
+        } else {
+            AGAIN.min(config.resync)
+        };
         Ok(Action::requeue(jittered(wait, rand::random())))
     }
 
@@ -161,23 +199,38 @@ impl Tenants {
             Ok(found) => Some(found),
             Err(error) if is_not_found(&error) => None,
             // A failed read says nothing about a tenant that is in force.
-            Err(error) if object.status.as_ref().is_some_and(|status| status.prefix.is_some()) => {
+            Err(error)
+                if object
+                    .status
+                    .as_ref()
+                    .is_some_and(|status| status.prefix.is_some()) =>
+            {
                 return Err(error);
             }
             Err(error) => return refusal(error, None),
         };
         // Members can write owners into their own topics, so these count only before the tenant exists.
-        let owners = if found.is_none() { self.context.brokers.owners().await? } else { BTreeMap::new() };
-        match plan::plan(object, &self.context.config.place.namespace, found.clone(), &owners) {
+        let owners = if found.is_none() {
+            self.context.brokers.owners().await?
+        } else {
+            BTreeMap::new()
+        };
+        match plan::plan(
+            object,
+            &self.context.config.place.namespace,
+            found.clone(),
+            &owners,
+        ) {
             Plan::Report(verdict) => Ok(verdict),
             Plan::Write(wanted) => match admin.set_tenant(&name, &wanted).await {
                 Ok(written) => {
                     info!(tenant = name, "applied to the brokers");
                     Ok(Verdict::InForce(written))
                 }
-                Err(error) => {
-                    refusal(error, found.filter(|found| found.tenant.owner.as_deref() == Some(OWNER)))
-                }
+                Err(error) => refusal(
+                    error,
+                    found.filter(|found| found.tenant.owner.as_deref() == Some(OWNER)),
+                ),
             },
         }
     }
@@ -209,25 +262,41 @@ impl Tenants {
                 },
                 () = self.changed.notified() => {}
             }
-            let in_force = |object: &Object| object.0.as_ref().ok()?.status.as_ref()?.prefix.clone();
-            let unmanaged = known.values().filter(|tenant| tenant.owner.as_deref() != Some(OWNER));
+            let in_force =
+                |object: &Object| object.0.as_ref().ok()?.status.as_ref()?.prefix.clone();
+            let unmanaged = known
+                .values()
+                .filter(|tenant| tenant.owner.as_deref() != Some(OWNER));
             let tenancy = Some(Arc::new(Tenancy {
                 home: self.context.config.place.namespace.clone(),
                 plain: Some(plain.clone()),
-                tenants: store.state().iter().map(|object| (object.name_any(), in_force(object))).collect(),
+                tenants: store
+                    .state()
+                    .iter()
+                    .map(|object| (object.name_any(), in_force(object)))
+                    .collect(),
                 unmanaged: unmanaged.map(|tenant| tenant.prefix.clone()).collect(),
             }));
-            self.context.tenancy.send_if_modified(|old| std::mem::replace(old, tenancy.clone()) != tenancy);
+            self.context
+                .tenancy
+                .send_if_modified(|old| std::mem::replace(old, tenancy.clone()) != tenancy);
         }
     }
 
     /// Removes the tenants whose object is gone, and returns the others.
-    async fn sweep(&self, store: &Store<Object>) -> Result<BTreeMap<String, wire::Tenant>, CallError> {
+    async fn sweep(
+        &self,
+        store: &Store<Object>,
+    ) -> Result<BTreeMap<String, wire::Tenant>, CallError> {
         let admin = self.brokers.admin();
         let found = admin.tenants().await?;
         // An object that cannot be parsed keeps its tenant.
         let prefix = |object: &Object| object.0.as_ref().ok().map(Tenant::prefix);
-        let declared = store.state().iter().map(|object| (object.name_any(), prefix(object))).collect();
+        let declared = store
+            .state()
+            .iter()
+            .map(|object| (object.name_any(), prefix(object)))
+            .collect();
         let mut kept = BTreeMap::new();
         for TenantDescription { name, tenant, .. } in found {
             if !plan::is_obsolete(&name, &tenant, &declared) {
@@ -248,19 +317,28 @@ impl Tenants {
 }
 
 fn is_not_found(error: &CallError) -> bool {
-    error.problem().is_some_and(|problem| problem.extended_code() == Some(ExtendedCode::TenantNotFound))
+    error
+        .problem()
+        .is_some_and(|problem| problem.extended_code() == Some(ExtendedCode::TenantNotFound))
 }
 
 /// Returns the verdict for a request that the brokers refused. `kept` is the version that stays in force.
 fn refusal(error: CallError, kept: Option<TenantDescription>) -> Result<Verdict, CallError> {
-    let Some(problem) = error.problem() else { return Err(error) };
+    let Some(problem) = error.problem() else {
+        return Err(error);
+    };
     let (reason, message) = match problem.code {
         ErrorCode::Conflict => ("PrefixInUse", problem.detail.to_string()),
         ErrorCode::RouteNotFound | ErrorCode::MethodNotAllowed | ErrorCode::Unsupported => (
             "OlderBroker",
-            "a broker does not support tenants: upgrade all brokers and wait ten minutes".to_owned(),
+            "a broker does not support tenants: upgrade all brokers and wait ten minutes"
+                .to_owned(),
         ),
         _ => ("RejectedByBroker", error.to_string()),
     };
-    Ok(Verdict::Refused { reason, message, kept })
+    Ok(Verdict::Refused {
+        reason,
+        message,
+        kept,
+    })
 }

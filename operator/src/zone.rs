@@ -15,10 +15,16 @@ pub(crate) async fn write(node: &str, file: &Path) -> anyhow::Result<()> {
         return Ok(());
     }
     let nodes = Api::<Node>::all(crate::kubernetes().await?);
-    let found = nodes.get_metadata(node).await.with_context(|| format!("read the labels of node {node}"))?;
+    let found = nodes
+        .get_metadata(node)
+        .await
+        .with_context(|| format!("read the labels of node {node}"))?;
     let zone = found.labels().get(LABEL);
     if zone.is_none() {
-        tracing::warn!("node {node} has no label {LABEL}, so replicas are placed without regard to zones");
+        tracing::warn!(
+            "node {node} has no label {LABEL}, so replicas are placed without regard to zones"
+        );
     }
-    std::fs::write(file, zone.map_or("", String::as_str)).with_context(|| format!("write {}", file.display()))
+    std::fs::write(file, zone.map_or("", String::as_str))
+        .with_context(|| format!("write {}", file.display()))
 }

@@ -48,7 +48,9 @@ impl ApiServer {
     /// When it can't be started.
     pub async fn shared() -> &'static Self {
         static SERVER: OnceCell<ApiServer> = OnceCell::const_new();
-        SERVER.get_or_init(|| async { Self::start().await.expect("an API server starts") }).await
+        SERVER
+            .get_or_init(|| async { Self::start().await.expect("an API server starts") })
+            .await
     }
 
     /// Starts an API server for one test that changes cluster-wide objects. It runs until this process ends.
@@ -62,10 +64,16 @@ impl ApiServer {
     async fn start() -> anyhow::Result<Self> {
         // Fails only if a provider was installed before, and then that one serves as well.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let dir = TempDir::with_prefix("pubsub-api-").context("a temporary directory")?.keep();
+        let dir = TempDir::with_prefix("pubsub-api-")
+            .context("a temporary directory")?
+            .keep();
         let plane = dir.join("plane");
         let end = Command::new("sh")
-            .args(["-c", r#"cat >/dev/null; "$1" down "$2" >/dev/null 2>&1; rm -rf "$3""#, "end"])
+            .args([
+                "-c",
+                r#"cat >/dev/null; "$1" down "$2" >/dev/null 2>&1; rm -rf "$3""#,
+                "end",
+            ])
             .args([&script(), &plane, &dir])
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
@@ -75,13 +83,26 @@ impl ApiServer {
             .spawn()
             .context("start what ends the API server")?;
         let mut up = tokio::process::Command::new(script());
-        let up = up.arg("up").arg(&plane).output().await.context("run control-plane.sh")?;
+        let up = up
+            .arg("up")
+            .arg(&plane)
+            .output()
+            .await
+            .context("run control-plane.sh")?;
         if !up.status.success() {
             bail!("control-plane.sh: {}", String::from_utf8_lossy(&up.stderr));
         }
-        let printed =
-            String::from_utf8_lossy(&up.stdout).trim().lines().last().unwrap_or_default().to_owned();
-        let server = Self { kubeconfig: PathBuf::from(printed), dir, _end: end };
+        let printed = String::from_utf8_lossy(&up.stdout)
+            .trim()
+            .lines()
+            .last()
+            .unwrap_or_default()
+            .to_owned();
+        let server = Self {
+            kubeconfig: PathBuf::from(printed),
+            dir,
+            _end: end,
+        };
         server.install().await?;
         Ok(server)
     }
@@ -93,17 +114,32 @@ impl ApiServer {
     pub async fn install(&self) -> anyhow::Result<()> {
         // As a person does it, from the file that is kept: readers of YAML differ.
         let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../manifests/crd.yaml");
-        self.kubectl(&["apply", "--server-side", "-f", &file.display().to_string()]).await?;
+        self.kubectl(&["apply", "--server-side", "-f", &file.display().to_string()])
+            .await?;
         let topics: Api<Topic> = Api::all(self.client().await);
         eventually("topics are served", TOPIC_DEADLINE, async || {
-            topics.list(&ListParams::default()).await.map(drop).context("list")
+            topics
+                .list(&ListParams::default())
+                .await
+                .map(drop)
+                .context("list")
         })
         .await;
         // The list of what there is comes later than what there is, and kubectl keeps it for hours once it has asked for it.
         eventually("kubectl knows all kinds", TOPIC_DEADLINE, async || {
-            let listed = self.kubectl(&["api-resources", "--api-group=pubsub.dev", "-o", "name"]).await?;
-            let kinds = ["topics", "grants", "subscriptions", "tenants", "tenantusages"];
-            let all = kinds.iter().all(|kind| listed.contains(&format!("{kind}.pubsub.dev")));
+            let listed = self
+                .kubectl(&["api-resources", "--api-group=pubsub.dev", "-o", "name"])
+                .await?;
+            let kinds = [
+                "topics",
+                "grants",
+                "subscriptions",
+                "tenants",
+                "tenantusages",
+            ];
+            let all = kinds
+                .iter()
+                .all(|kind| listed.contains(&format!("{kind}.pubsub.dev")));
             if all { Ok(()) } else { bail!("{listed:?}") }
         })
         .await;
@@ -117,8 +153,9 @@ impl ApiServer {
     pub async fn client(&self) -> kube::Client {
         let kubeconfig = Kubeconfig::read_from(&self.kubeconfig).expect("a kubeconfig");
         let options = KubeConfigOptions::default();
-        let config =
-            kube::Config::from_custom_kubeconfig(kubeconfig, &options).await.expect("a configuration");
+        let config = kube::Config::from_custom_kubeconfig(kubeconfig, &options)
+            .await
+            .expect("a configuration");
         kube::Client::try_from(config).expect("a client")
     }
 
@@ -129,11 +166,23 @@ impl ApiServer {
     pub async fn namespace(&'static self, name: &str) -> Space {
         let client = self.client().await;
         let name = crate::cluster::topic::unique(name);
-        let metadata = ObjectMeta { name: Some(name.clone()), ..ObjectMeta::default() };
+        let metadata = ObjectMeta {
+            name: Some(name.clone()),
+            ..ObjectMeta::default()
+        };
         let api: Api<Namespace> = Api::all(client.clone());
-        let namespace = Namespace { metadata, ..Namespace::default() };
-        api.create(&PostParams::default(), &namespace).await.expect("a namespace");
-        Space { server: self, client, name }
+        let namespace = Namespace {
+            metadata,
+            ..Namespace::default()
+        };
+        api.create(&PostParams::default(), &namespace)
+            .await
+            .expect("a namespace");
+        Space {
+            server: self,
+            client,
+            name,
+        }
     }
 
     /// Runs `kubectl` and returns what it printed.
@@ -150,18 +199,36 @@ impl ApiServer {
     /// As [`ApiServer::kubectl`].
     pub async fn kubectl_with(&self, arguments: &[&str], input: &str) -> anyhow::Result<String> {
         let home = std::env::var("HOME").unwrap_or_default();
-        let cache = std::env::var("PUBSUB_K8S_CACHE").unwrap_or_else(|_| format!("{home}/.cache/pubsub/k8s"));
+        let cache = std::env::var("PUBSUB_K8S_CACHE")
+            .unwrap_or_else(|_| format!("{home}/.cache/pubsub/k8s"));
         let mut command = tokio::process::Command::new(format!("{cache}/bin/kubectl"));
         // Another server may have had this one's port before: what is remembered of that one must not be found.
-        command.arg("--kubeconfig").arg(&self.kubeconfig).arg("--cache-dir").arg(self.dir.join("kubectl"));
-        command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
+            .arg("--kubeconfig")
+            .arg(&self.kubeconfig)
+            .arg("--cache-dir")
+            .arg(self.dir.join("kubectl"));
+        command
+            .args(arguments)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
         let mut child = command.spawn().context("run kubectl")?;
         let mut stdin = child.stdin.take().context("a pipe to kubectl")?;
-        stdin.write_all(input.as_bytes()).await.context("write to kubectl")?;
+        stdin
+            .write_all(input.as_bytes())
+            .await
+            .context("write to kubectl")?;
         drop(stdin);
-        let ran = child.wait_with_output().await.context("read from kubectl")?;
+        let ran = child
+            .wait_with_output()
+            .await
+            .context("read from kubectl")?;
         if !ran.status.success() {
-            bail!("kubectl {arguments:?}: {}", String::from_utf8_lossy(&ran.stderr));
+            bail!(
+                "kubectl {arguments:?}: {}",
+                String::from_utf8_lossy(&ran.stderr)
+            );
         }
         Ok(String::from_utf8_lossy(&ran.stdout).into_owned())
     }
@@ -199,7 +266,10 @@ impl Space {
             "metadata": {"name": name}, "spec": spec,
         });
         let params = PatchParams::apply("tests").force();
-        Ok(self.topics().patch(name, &params, &Patch::Apply(object)).await?)
+        Ok(self
+            .topics()
+            .patch(name, &params, &Patch::Apply(object))
+            .await?)
     }
 
     /// Returns a Topic.
@@ -224,16 +294,22 @@ impl Space {
         let what = format!("{type_} of {name} is {status} because of {reason}");
         eventually(&what, 3 * TOPIC_DEADLINE, async || {
             let topic = self.get(name).await?;
-            let found = topic
-                .status
-                .as_ref()
-                .and_then(|status| status.conditions.iter().find(|condition| condition.type_ == type_));
+            let found = topic.status.as_ref().and_then(|status| {
+                status
+                    .conditions
+                    .iter()
+                    .find(|condition| condition.type_ == type_)
+            });
             let fits = found.is_some_and(|found| {
                 found.status == status
                     && found.reason == reason
                     && found.observed_generation == topic.metadata.generation
             });
-            if fits { Ok(topic) } else { bail!("{:?}", topic.status.map(|status| status.conditions)) }
+            if fits {
+                Ok(topic)
+            } else {
+                bail!("{:?}", topic.status.map(|status| status.conditions))
+            }
         })
         .await
     }
@@ -245,27 +321,46 @@ impl Space {
 
     /// Waits until a Topic is gone.
     pub async fn gone(&self, name: &str) {
-        eventually(&format!("{name} is gone"), TOPIC_DEADLINE, async || {
-            match self.topics().get_opt(name).await? {
+        eventually(
+            &format!("{name} is gone"),
+            TOPIC_DEADLINE,
+            async || match self.topics().get_opt(name).await? {
                 None => Ok(()),
                 Some(topic) => bail!("{:?}", topic.metadata),
-            }
-        })
+            },
+        )
         .await;
     }
 
     /// Waits for an Event about a Topic and returns its note.
     pub async fn event(&self, name: &str, reason: &str) -> String {
         let api: Api<Event> = Api::namespaced(self.client.clone(), &self.name);
-        eventually(&format!("event {reason} of {name}"), TOPIC_DEADLINE, async || {
-            let events = api.list(&ListParams::default()).await?;
-            let about = |event: &&Event| {
-                event.regarding.as_ref().and_then(|object| object.name.as_deref()) == Some(name)
-            };
-            let found = events.iter().filter(about).find(|event| event.reason.as_deref() == Some(reason));
-            let others: Vec<_> = events.iter().filter(about).map(|event| event.reason.clone()).collect();
-            found.and_then(|event| event.note.clone()).with_context(|| format!("there are {others:?}"))
-        })
+        eventually(
+            &format!("event {reason} of {name}"),
+            TOPIC_DEADLINE,
+            async || {
+                let events = api.list(&ListParams::default()).await?;
+                let about = |event: &&Event| {
+                    event
+                        .regarding
+                        .as_ref()
+                        .and_then(|object| object.name.as_deref())
+                        == Some(name)
+                };
+                let found = events
+                    .iter()
+                    .filter(about)
+                    .find(|event| event.reason.as_deref() == Some(reason));
+                let others: Vec<_> = events
+                    .iter()
+                    .filter(about)
+                    .map(|event| event.reason.clone())
+                    .collect();
+                found
+                    .and_then(|event| event.note.clone())
+                    .with_context(|| format!("there are {others:?}"))
+            },
+        )
         .await
     }
 
@@ -276,7 +371,10 @@ impl Space {
     pub async fn holder(&self) -> anyhow::Result<String> {
         let api: Api<Lease> = Api::namespaced(self.client.clone(), &self.name);
         let lease = api.get("pubsub-operator").await?;
-        lease.spec.and_then(|spec| spec.holder_identity).context("nobody holds it")
+        lease
+            .spec
+            .and_then(|spec| spec.holder_identity)
+            .context("nobody holds it")
     }
 
     /// Returns how many Topics have each status of Ready.
@@ -286,7 +384,10 @@ impl Space {
     pub async fn count_ready(&self) -> anyhow::Result<usize> {
         let list = self.topics().list(&ListParams::default()).await?;
         let ready = |topic: &&Topic| {
-            topic.status.as_ref().is_some_and(|status| condition(status, "Ready") == Some("True"))
+            topic
+                .status
+                .as_ref()
+                .is_some_and(|status| condition(status, "Ready") == Some("True"))
         };
         Ok(list.iter().filter(ready).count())
     }
@@ -296,7 +397,9 @@ impl Space {
     /// # Errors
     /// When the API server refuses.
     pub async fn create(&self, name: &str, spec: TopicSpec) -> anyhow::Result<()> {
-        self.topics().create(&PostParams::default(), &Topic::new(name, spec)).await?;
+        self.topics()
+            .create(&PostParams::default(), &Topic::new(name, spec))
+            .await?;
         Ok(())
     }
 }
@@ -336,11 +439,18 @@ impl Operator {
         .chain(extra)
         .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
         .collect();
-        let log = space.server.dir().join(format!("{}-{name}.log", space.name));
+        let log = space
+            .server
+            .dir()
+            .join(format!("{}-{name}.log", space.name));
         let program = binary("pubsub-operator");
         let process = Process::start_with(name, &program, &["run"], &variables, &log, &watchdog);
         let process = process.expect("the operator starts");
-        Self { process, url: format!("http://127.0.0.1:{port}"), log }
+        Self {
+            process,
+            url: format!("http://127.0.0.1:{port}"),
+            log,
+        }
     }
 
     /// Starts an operator for brokers of a cluster.
@@ -357,10 +467,18 @@ impl Operator {
     /// When it fails.
     pub async fn release(space: &Space, name: &str) {
         let mut command = tokio::process::Command::new(binary("pubsub-operator"));
-        let command = command.arg("release").env("KUBECONFIG", &space.server.kubeconfig);
-        let command = command.env("POD_NAME", name).env("POD_NAMESPACE", &space.name);
+        let command = command
+            .arg("release")
+            .env("KUBECONFIG", &space.server.kubeconfig);
+        let command = command
+            .env("POD_NAME", name)
+            .env("POD_NAMESPACE", &space.name);
         let ran = command.output().await.expect("the operator runs");
-        assert!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
+        assert!(
+            ran.status.success(),
+            "{}",
+            String::from_utf8_lossy(&ran.stderr)
+        );
     }
 
     /// Returns the process, to stop it or to ask how it ended.

@@ -51,14 +51,20 @@ pub struct Options {
 ///
 /// # Errors
 /// When the harness itself can't go on.
-pub async fn run(options: &Options, mut interrupted: watch::Receiver<bool>) -> anyhow::Result<Report> {
+pub async fn run(
+    options: &Options,
+    mut interrupted: watch::Receiver<bool>,
+) -> anyhow::Result<Report> {
     let begun = Instant::now();
     let mut rng = Rng::new(options.seed);
     let mut report = Report::new(options.seed);
     let mut round = 0;
     loop {
-        let mut pass =
-            if options.schedules.is_empty() { SCHEDULES.to_vec() } else { options.schedules.clone() };
+        let mut pass = if options.schedules.is_empty() {
+            SCHEDULES.to_vec()
+        } else {
+            options.schedules.clone()
+        };
         if options.schedules.is_empty() {
             shuffle(&mut pass, &mut rng);
         }
@@ -67,7 +73,8 @@ pub async fn run(options: &Options, mut interrupted: watch::Receiver<bool>) -> a
             let wanted = round == 0 && (place == 0 || !options.schedules.is_empty());
             if *interrupted.borrow() || (begun.elapsed() >= options.duration && !wanted) {
                 if round == 0 {
-                    report.not_reached = pass[place..].iter().map(|schedule| schedule.name).collect();
+                    report.not_reached =
+                        pass[place..].iter().map(|schedule| schedule.name).collect();
                 }
                 return Ok(report);
             }
@@ -118,7 +125,14 @@ pub async fn one(
     };
     let (settled, world) = settle::settle(world, outcome).await;
     let repeat = format!("make chaos SCHEDULE={} SEED={seed}", schedule.name);
-    judge(Run::of(schedule.name, seed, &settled.history), &settled, &world, begun, &options.keep, &repeat)
+    judge(
+        Run::of(schedule.name, seed, &settled.history),
+        &settled,
+        &world,
+        begun,
+        &options.keep,
+        &repeat,
+    )
 }
 
 /// Checks the history of a finished run. `repeat` is the command that repeats it.
@@ -154,8 +168,10 @@ fn accuse(run: &Run, history: &History, world: &World, keep: &Path) -> anyhow::R
     }
     let kept = kept_at(keep, run);
     world.cluster.keep(&kept)?;
-    std::fs::write(kept.join("run.json"), serde_json::to_vec_pretty(run)?).context("write the findings")?;
-    std::fs::write(kept.join("history.json"), serde_json::to_vec(history)?).context("write the history")?;
+    std::fs::write(kept.join("run.json"), serde_json::to_vec_pretty(run)?)
+        .context("write the findings")?;
+    std::fs::write(kept.join("history.json"), serde_json::to_vec(history)?)
+        .context("write the history")?;
     eprintln!("  data and logs: {}", kept.display());
     Ok(())
 }
@@ -167,5 +183,8 @@ fn kept_at(keep: &Path, run: &Run) -> PathBuf {
         0 => keep.join(&name),
         number => keep.join(format!("{name}-{number}")),
     });
-    places.into_iter().find(|place| !place.exists()).expect("numbers don't run out")
+    places
+        .into_iter()
+        .find(|place| !place.exists())
+        .expect("numbers don't run out")
 }

@@ -119,14 +119,37 @@ impl Cluster {
             let (api_proxy, peer_proxy) = (ports::free(), ports::free());
             proxies.add(id, api_proxy, http).expect("a free port");
             proxies.add(id, peer_proxy, peer).expect("a free port");
-            (api_base, peer_base) = (format!("http://{api_proxy}"), format!("http://{peer_proxy}"));
+            (api_base, peer_base) = (
+                format!("http://{api_proxy}"),
+                format!("http://{peer_proxy}"),
+            );
         }
         let data = self.dir.path().join(format!("data{id}"));
         let log = self.dir.path().join(format!("broker{id}.log"));
-        let place = BrokerLayout { id, http, peer, kafka: ports::free(), api_base, peer_base, data, log };
-        let mounted = self.settings.volume_mib.map(|mib| Volume::mount(&place.data, mib));
-        let volume = mounted.transpose().expect("a volume can be mounted, as was tried before");
-        let broker = Broker { place, process: None, volume, environment: Vec::new(), log_from: 0 };
+        let place = BrokerLayout {
+            id,
+            http,
+            peer,
+            kafka: ports::free(),
+            api_base,
+            peer_base,
+            data,
+            log,
+        };
+        let mounted = self
+            .settings
+            .volume_mib
+            .map(|mib| Volume::mount(&place.data, mib));
+        let volume = mounted
+            .transpose()
+            .expect("a volume can be mounted, as was tried before");
+        let broker = Broker {
+            place,
+            process: None,
+            volume,
+            environment: Vec::new(),
+            log_from: 0,
+        };
         self.lock().insert(id, broker);
         self.prepare_syncs(id);
     }
@@ -142,7 +165,10 @@ impl Cluster {
 
     /// Returns the ids of all brokers but one.
     pub fn others(&self, id: u32) -> Vec<u32> {
-        self.ids().into_iter().filter(|other| *other != id).collect()
+        self.ids()
+            .into_iter()
+            .filter(|other| *other != id)
+            .collect()
     }
 
     /// Returns where a broker is.
@@ -196,25 +222,42 @@ impl Cluster {
         }
         variables.extend(self.settings.environment.iter().cloned());
         let log = self.dir.path().join("discovery.log");
-        let process =
-            Process::start("discovery", &binary("pubsub-discovery"), &variables, &log, &self.watchdog);
-        *self.discovery.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some(process.expect("discovery starts"));
+        let process = Process::start(
+            "discovery",
+            &binary("pubsub-discovery"),
+            &variables,
+            &log,
+            &self.watchdog,
+        );
+        *self
+            .discovery
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = Some(process.expect("discovery starts"));
     }
 
     /// Returns whether the discovery service was started and not killed.
     pub fn discovery_runs(&self) -> bool {
-        self.discovery.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+        self.discovery
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .is_some()
     }
 
     /// Kills the discovery service.
     pub fn kill_discovery(&self) {
-        *self.discovery.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self
+            .discovery
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = None;
     }
 
     /// Returns the environment that the harness gives a broker at `place`.
     pub fn broker_environment(&self, place: &BrokerLayout) -> Vec<(String, String)> {
-        let discovery = if self.settings.discovery { self.discovery_url() } else { String::new() };
+        let discovery = if self.settings.discovery {
+            self.discovery_url()
+        } else {
+            String::new()
+        };
         let mut variables = environment(&[
             ("BROKER_ID", &place.id.to_string()),
             ("BROKER_HTTP_HOST", "127.0.0.1"),
@@ -226,16 +269,32 @@ impl Cluster {
             ("DISCOVERY_URL", &discovery),
             ("PUBSUB_DATA_DIR", &place.data.display().to_string()),
             ("PUBSUB_CLUSTER_SECRET", SECRET),
-            ("PUBSUB_TIMEOUT_SCALE", &await_condition::timeout_scale().to_string()),
-            ("PUBSUB_LOG", &std::env::var("PUBSUB_TEST_LOG").unwrap_or_else(|_| "info".to_owned())),
+            (
+                "PUBSUB_TIMEOUT_SCALE",
+                &await_condition::timeout_scale().to_string(),
+            ),
+            (
+                "PUBSUB_LOG",
+                &std::env::var("PUBSUB_TEST_LOG").unwrap_or_else(|_| "info".to_owned()),
+            ),
         ]);
         variables.extend(self.sync_environment(place.id));
         if self.settings.kafka {
-            variables.push(("PUBSUB_KAFKA_PORT".to_owned(), place.kafka.port().to_string()));
+            variables.push((
+                "PUBSUB_KAFKA_PORT".to_owned(),
+                place.kafka.port().to_string(),
+            ));
         }
         if self.settings.static_peers {
-            let places: Vec<BrokerLayout> = self.lock().values().map(|broker| broker.place.clone()).collect();
-            let peers: Vec<_> = places.iter().map(|peer| format!("{}={}", peer.id, peer.peer_base)).collect();
+            let places: Vec<BrokerLayout> = self
+                .lock()
+                .values()
+                .map(|broker| broker.place.clone())
+                .collect();
+            let peers: Vec<_> = places
+                .iter()
+                .map(|peer| format!("{}={}", peer.id, peer.peer_base))
+                .collect();
             variables.push(("BROKER_PEERS".to_owned(), peers.join(",")));
         }
         if !self.settings.discovery && !self.settings.voters.is_empty() {
@@ -284,12 +343,21 @@ impl Cluster {
         let (script, path);
         if let Some((soft, hard)) = self.settings.open_files {
             script = format!(r#"ulimit -Sn {soft} && ulimit -Hn {hard} && exec "$0" "$@""#);
-            path = std::mem::replace(&mut program, "sh".into()).display().to_string();
+            path = std::mem::replace(&mut program, "sh".into())
+                .display()
+                .to_string();
             arguments.splice(..0, ["-c", &script, &path]);
         }
 
-        Process::start_with(&name, &program, &arguments, variables, &place.log, &self.watchdog)
-            .expect("the broker starts")
+        Process::start_with(
+            &name,
+            &program,
+            &arguments,
+            variables,
+            &place.log,
+            &self.watchdog,
+        )
+        .expect("the broker starts")
     }
 
     /// Adds a broker to the cluster and starts it.
@@ -300,12 +368,17 @@ impl Cluster {
 
     /// Returns the process id of a broker that runs.
     pub fn pid(&self, id: u32) -> Option<u32> {
-        self.lock().get(&id).and_then(|broker| broker.process.as_ref()).map(Process::pid)
+        self.lock()
+            .get(&id)
+            .and_then(|broker| broker.process.as_ref())
+            .map(Process::pid)
     }
 
     /// Returns whether a broker's process runs.
     pub fn is_running(&self, id: u32) -> bool {
-        self.lock().get(&id).is_some_and(|broker| broker.process.is_some())
+        self.lock()
+            .get(&id)
+            .is_some_and(|broker| broker.process.is_some())
     }
 
     /// Deletes the data of a broker that does not run.
@@ -334,16 +407,24 @@ impl Cluster {
     /// Makes [`Cluster::log`] and the report of a failure start here.
     pub fn mark_logs(&self) {
         for broker in self.lock().values_mut() {
-            broker.log_from = std::fs::metadata(&broker.place.log).map_or(0, |metadata| metadata.len());
+            broker.log_from =
+                std::fs::metadata(&broker.place.log).map_or(0, |metadata| metadata.len());
         }
     }
 
     /// Prints the ends of all logs.
     pub fn print_logs(&self) {
         for broker in self.lock().values() {
-            let running = if broker.process.is_some() { "runs" } else { "does not run" };
+            let running = if broker.process.is_some() {
+                "runs"
+            } else {
+                "does not run"
+            };
             let tail = log_tail(&broker.place.log, broker.log_from, LOG_LINES);
-            eprintln!("---- broker {} {running}, end of its log:\n{tail}", broker.place.id);
+            eprintln!(
+                "---- broker {} {running}, end of its log:\n{tail}",
+                broker.place.id
+            );
         }
         if self.settings.discovery {
             let tail = log_tail(&self.dir.path().join("discovery.log"), 0, LOG_LINES);
@@ -361,35 +442,53 @@ impl Cluster {
     /// Waits until one broker is ready.
     pub async fn wait_broker_ready(&self, id: u32) {
         let (http, url) = (Http::new(), format!("{}/readyz", self.url(id)));
-        eventually(&format!("broker {id} is ready"), READY_DEADLINE, async || {
-            self.check_alive(id)?;
-            let answer = http.get(&url).await?;
-            if answer.status == 200 { Ok(()) } else { bail!("{answer}") }
-        })
+        eventually(
+            &format!("broker {id} is ready"),
+            READY_DEADLINE,
+            async || {
+                self.check_alive(id)?;
+                let answer = http.get(&url).await?;
+                if answer.status == 200 {
+                    Ok(())
+                } else {
+                    bail!("{answer}")
+                }
+            },
+        )
         .await;
     }
 
     /// Returns the controller and its epoch, once all running brokers agree on it.
     pub async fn controller(&self) -> (u32, u64) {
-        let ids: Vec<u32> = self.ids().into_iter().filter(|id| self.is_running(*id)).collect();
+        let ids: Vec<u32> = self
+            .ids()
+            .into_iter()
+            .filter(|id| self.is_running(*id))
+            .collect();
         self.controller_among(&ids).await
     }
 
     /// Returns the controller and its epoch, once the given brokers agree on it and it is one of them.
     pub async fn controller_among(&self, ids: &[u32]) -> (u32, u64) {
         let http = Http::new();
-        eventually(&format!("brokers {ids:?} agree on one controller"), READY_DEADLINE, async || {
-            let mut said = Vec::new();
-            for id in ids {
-                said.push(leader_answer(&http, &self.url(*id)).await?);
-            }
-            let agreed = said.iter().all(|(leader, epoch, _)| (leader, epoch) == (&said[0].0, &said[0].1));
-            let (leader, epoch, _) = said[0];
-            match leader {
-                Some(leader) if agreed && ids.contains(&leader) => Ok((leader, epoch)),
-                _ => bail!("they say {said:?}"),
-            }
-        })
+        eventually(
+            &format!("brokers {ids:?} agree on one controller"),
+            READY_DEADLINE,
+            async || {
+                let mut said = Vec::new();
+                for id in ids {
+                    said.push(leader_answer(&http, &self.url(*id)).await?);
+                }
+                let agreed = said
+                    .iter()
+                    .all(|(leader, epoch, _)| (leader, epoch) == (&said[0].0, &said[0].1));
+                let (leader, epoch, _) = said[0];
+                match leader {
+                    Some(leader) if agreed && ids.contains(&leader) => Ok((leader, epoch)),
+                    _ => bail!("they say {said:?}"),
+                }
+            },
+        )
         .await
     }
 }
@@ -422,23 +521,33 @@ impl Drop for Cluster {
 /// When it doesn't answer as it should.
 pub async fn leader_answer(http: &Http, url: &str) -> anyhow::Result<(Option<u32>, u64, bool)> {
     let url = format!("{url}/admin/leader");
-    let answer = http.try_send("GET", &url, Default::default(), Duration::from_secs(2)).await?;
+    let answer = http
+        .try_send("GET", &url, Default::default(), Duration::from_secs(2))
+        .await?;
     if answer.status != 200 {
         bail!("{answer}");
     }
     let body = answer.json();
     let leader = body["leader_id"].as_u64().map(u32::try_from).transpose()?;
-    let epoch =
-        body["controller_epoch"].as_u64().with_context(|| format!("no controller_epoch in {answer}"))?;
+    let epoch = body["controller_epoch"]
+        .as_u64()
+        .with_context(|| format!("no controller_epoch in {answer}"))?;
     let this = body["this_broker_is_leader"].as_bool();
-    Ok((leader, epoch, this.with_context(|| format!("no this_broker_is_leader in {answer}"))?))
+    Ok((
+        leader,
+        epoch,
+        this.with_context(|| format!("no this_broker_is_leader in {answer}"))?,
+    ))
 }
 
 /// Returns ids from a JSON list, sorted.
 pub fn ids_of(list: &Value) -> Vec<u32> {
     let items = list.as_array().map(Vec::as_slice).unwrap_or_default();
-    let mut ids: Vec<u32> =
-        items.iter().filter_map(Value::as_u64).filter_map(|id| id.try_into().ok()).collect();
+    let mut ids: Vec<u32> = items
+        .iter()
+        .filter_map(Value::as_u64)
+        .filter_map(|id| id.try_into().ok())
+        .collect();
     ids.sort_unstable();
     ids
 }
@@ -448,5 +557,8 @@ fn list(ids: &[u32]) -> String {
 }
 
 fn environment(variables: &[(&str, &str)]) -> Vec<(String, String)> {
-    variables.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
+    variables
+        .iter()
+        .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
+        .collect()
 }

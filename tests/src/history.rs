@@ -71,7 +71,10 @@ pub struct Place {
 impl Place {
     /// Names a partition.
     pub fn of(topic: &str, partition: u32) -> Self {
-        Self { topic: topic.to_owned(), partition }
+        Self {
+            topic: topic.to_owned(),
+            partition,
+        }
     }
 }
 
@@ -279,7 +282,10 @@ impl History {
 
     /// Returns how many records were acknowledged.
     pub fn acked(&self) -> usize {
-        let acked = self.publishes.iter().filter(|publish| publish.outcome.acked().is_some());
+        let acked = self
+            .publishes
+            .iter()
+            .filter(|publish| publish.outcome.acked().is_some());
         acked.map(|publish| publish.values.len()).sum()
     }
 
@@ -310,7 +316,11 @@ pub struct PartitionEnding {
 impl PartitionEnding {
     /// Returns one of the logs; [`check`] has made sure that they are equal.
     pub fn log(&self) -> &[Stored] {
-        self.logs.values().next().map(Vec::as_slice).unwrap_or_default()
+        self.logs
+            .values()
+            .next()
+            .map(Vec::as_slice)
+            .unwrap_or_default()
     }
 }
 
@@ -337,11 +347,16 @@ pub struct Ending {
 impl Ending {
     /// Returns the end of a single partition of a single topic.
     pub fn of_log(place: &Place, log: &[Stored]) -> Self {
-        let partition = PartitionEnding { logs: BTreeMap::from([(0, log.to_vec())]) };
+        let partition = PartitionEnding {
+            logs: BTreeMap::from([(0, log.to_vec())]),
+        };
         let topic = TopicEnding {
             partitions: BTreeMap::from([(place.partition, partition)]),
             ..TopicEnding::default()
         };
-        Self { topics: BTreeMap::from([(place.topic.clone(), topic)]), ..Self::default() }
+        Self {
+            topics: BTreeMap::from([(place.topic.clone(), topic)]),
+            ..Self::default()
+        }
     }
 }

@@ -33,12 +33,17 @@ impl Answer {
     /// # Panics
     /// When it is not JSON.
     pub fn json(&self) -> Value {
-        serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{self} is not JSON: {error}"))
+        serde_json::from_slice(&self.body)
+            .unwrap_or_else(|error| panic!("{self} is not JSON: {error}"))
     }
 
     /// Returns one header as text, empty if it is absent.
     pub fn header(&self, name: &str) -> String {
-        self.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned()
+        self.headers
+            .get(name)
+            .and_then(|value| value.to_str().ok())
+            .unwrap_or_default()
+            .to_owned()
     }
 
     /// Returns the JSON body of an answer that must have the status `status`.
@@ -59,7 +64,10 @@ impl Answer {
     pub fn expect_problem(self, status: u16, code: &str) -> Value {
         assert_eq!(self.status, status, "wrong status: {self}");
         let problem = self.problem();
-        assert!(code.is_empty() || problem["code"] == code, "the code is not {code}: {self}");
+        assert!(
+            code.is_empty() || problem["code"] == code,
+            "the code is not {code}: {self}"
+        );
         problem
     }
 
@@ -70,16 +78,31 @@ impl Answer {
     #[track_caller]
     pub fn problem(&self) -> Value {
         let media = self.header("content-type");
-        assert!(media.starts_with("application/problem+json"), "media type {media:?}: {self}");
+        assert!(
+            media.starts_with("application/problem+json"),
+            "media type {media:?}: {self}"
+        );
         let problem = self.json();
         for member in ["type", "title", "code"] {
-            assert!(problem[member].is_string(), "the problem has no text {member:?}: {self}");
+            assert!(
+                problem[member].is_string(),
+                "the problem has no text {member:?}: {self}"
+            );
         }
-        assert!(is_detail(&problem["detail"]), "the problem's detail is of no known form: {self}");
-        assert_eq!(problem["status"], self.status, "the problem's status differs from the answer's: {self}");
+        assert!(
+            is_detail(&problem["detail"]),
+            "the problem's detail is of no known form: {self}"
+        );
+        assert_eq!(
+            problem["status"], self.status,
+            "the problem's status differs from the answer's: {self}"
+        );
         let code = problem["code"].as_str().unwrap_or_default();
         let stable = |c: char| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_';
-        assert!(!code.is_empty() && code.chars().all(stable), "{code:?} is not UPPER_SNAKE: {self}");
+        assert!(
+            !code.is_empty() && code.chars().all(stable),
+            "{code:?} is not UPPER_SNAKE: {self}"
+        );
         problem
     }
 }
@@ -90,8 +113,9 @@ fn is_detail(detail: &Value) -> bool {
     let text = |value: &Value| value.as_str().is_some_and(|text| !text.is_empty());
     match detail {
         Value::Array(errors) => {
-            let complete =
-                |error: &Value| text(&error["type"]) && error["loc"].is_array() && text(&error["msg"]);
+            let complete = |error: &Value| {
+                text(&error["type"]) && error["loc"].is_array() && text(&error["msg"])
+            };
             !errors.is_empty() && errors.iter().all(complete)
         }
         Value::Object(about) => about.get("error").is_some_and(text),
@@ -102,7 +126,13 @@ fn is_detail(detail: &Value) -> bool {
 impl std::fmt::Display for Answer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let text: String = self.text().chars().take(600).collect();
-        write!(f, "{} -> {} [{}] {text}", self.asked, self.status, self.header("content-type"))
+        write!(
+            f,
+            "{} -> {} [{}] {text}",
+            self.asked,
+            self.status,
+            self.header("content-type")
+        )
     }
 }
 
@@ -118,7 +148,10 @@ pub struct Content {
 impl Content {
     /// A body of the given media type.
     pub fn of(media: &str, body: impl Into<Vec<u8>>) -> Self {
-        Self { headers: vec![("content-type".to_owned(), media.to_owned())], body: Some(body.into()) }
+        Self {
+            headers: vec![("content-type".to_owned(), media.to_owned())],
+            body: Some(body.into()),
+        }
     }
 
     /// A JSON body, sent as the very text given.
@@ -194,17 +227,32 @@ impl Http {
         let response = request.send().await?;
         let (status, headers) = (response.status().as_u16(), response.headers().clone());
         let body = response.bytes().await?;
-        Ok(Answer { status, headers, body, asked })
+        Ok(Answer {
+            status,
+            headers,
+            body,
+            asked,
+        })
     }
 
-    fn request(&self, method: reqwest::Method, url: &str, content: &Content) -> reqwest::RequestBuilder {
+    fn request(
+        &self,
+        method: reqwest::Method,
+        url: &str,
+        content: &Content,
+    ) -> reqwest::RequestBuilder {
         let mut request = self.client.request(method, url);
         for (name, value) in &content.headers {
             request = request.header(name, value);
         }
         let tokens = TOKENS.read().unwrap_or_else(PoisonError::into_inner);
-        let known = tokens.iter().find(|(base, _)| url.starts_with(base.as_str()));
-        let own = content.headers.iter().any(|(name, _)| name.eq_ignore_ascii_case("authorization"));
+        let known = tokens
+            .iter()
+            .find(|(base, _)| url.starts_with(base.as_str()));
+        let own = content
+            .headers
+            .iter()
+            .any(|(name, _)| name.eq_ignore_ascii_case("authorization"));
         match known.filter(|_| !own) {
             Some((_, token)) => request.bearer_auth(token),
             None => request,
@@ -242,7 +290,8 @@ impl Http {
     /// # Errors
     /// When no answer came.
     pub async fn post_json(&self, url: &str, body: &Value) -> anyhow::Result<Answer> {
-        self.send("POST", url, Content::json(body.to_string())).await
+        self.send("POST", url, Content::json(body.to_string()))
+            .await
     }
 
     /// Sends a DELETE.
@@ -258,7 +307,8 @@ impl Http {
     /// # Errors
     /// When no answer came.
     pub async fn open(&self, url: &str, accept: &str) -> anyhow::Result<reqwest::Response> {
-        self.stream(url, Content::default().with("accept", accept)).await
+        self.stream(url, Content::default().with("accept", accept))
+            .await
     }
 
     /// The same with any headers.
@@ -267,6 +317,9 @@ impl Http {
     /// When no answer came.
     pub async fn stream(&self, url: &str, content: Content) -> anyhow::Result<reqwest::Response> {
         let request = self.request(reqwest::Method::GET, url, &content);
-        request.send().await.with_context(|| format!("GET {url} got no answer"))
+        request
+            .send()
+            .await
+            .with_context(|| format!("GET {url} got no answer"))
     }
 }

@@ -32,26 +32,40 @@ impl Connection {
     /// # Errors
     /// Like every method here: the connection failed or was closed, or the response is malformed.
     pub async fn open(address: SocketAddr) -> anyhow::Result<Self> {
-        let stream = TcpStream::connect(address).await.with_context(|| format!("connect to {address}"))?;
+        let stream = TcpStream::connect(address)
+            .await
+            .with_context(|| format!("connect to {address}"))?;
         stream.set_nodelay(true)?;
-        Ok(Self { stream, correlation: 0 })
+        Ok(Self {
+            stream,
+            correlation: 0,
+        })
     }
 
     /// Connects and authenticates with a token, which must be accepted.
     pub async fn authenticated(address: SocketAddr, token: &str) -> anyhow::Result<Self> {
         let mut connection = Self::open(address).await?;
         let (code, message) = connection.authenticate(token).await?;
-        ensure!(code == 0, "authentication failed with code {code}: {message}");
+        ensure!(
+            code == 0,
+            "authentication failed with code {code}: {message}"
+        );
         Ok(connection)
     }
 
     /// Runs SASL PLAIN, and returns the error code and message.
     pub async fn authenticate(&mut self, token: &str) -> anyhow::Result<(i16, String)> {
-        self.call(Api::SaslHandshake, 1, |to| to.string("PLAIN")).await?;
+        self.call(Api::SaslHandshake, 1, |to| to.string("PLAIN"))
+            .await?;
         let message = Bytes::from(format!("\0any\0{token}"));
-        let response = self.call(Api::SaslAuthenticate, 1, |to| to.bytes(&[message])).await?;
+        let response = self
+            .call(Api::SaslAuthenticate, 1, |to| to.bytes(&[message]))
+            .await?;
         let mut from = Reader::new(&response, false);
-        Ok((from.i16()?, from.nullable_string()?.unwrap_or_default().to_owned()))
+        Ok((
+            from.i16()?,
+            from.nullable_string()?.unwrap_or_default().to_owned(),
+        ))
     }
 
     /// Sends a request without waiting for its response.
@@ -63,7 +77,13 @@ impl Connection {
     ) -> anyhow::Result<()> {
         self.correlation += 1;
         let mut to = Writer::bare();
-        body(to.i32(0).i16(api as i16).i16(version).i32(self.correlation).string("test"));
+        body(
+            to.i32(0)
+                .i16(api as i16)
+                .i16(version)
+                .i32(self.correlation)
+                .string("test"),
+        );
         Ok(self.stream.write_all(&to.finish()).await?)
     }
 
@@ -74,7 +94,9 @@ impl Connection {
             self.stream.read_exact(&mut frame).await?;
             anyhow::Ok(Bytes::from(frame).split_off(4))
         };
-        tokio::time::timeout(TIMEOUT, read).await.context("no response")?
+        tokio::time::timeout(TIMEOUT, read)
+            .await
+            .context("no response")?
     }
 
     /// Sends a request and returns the body of its response.
@@ -101,14 +123,22 @@ impl Connection {
         body(&mut to);
         // Without the length and the correlation id, this is the header's tagged fields and the body.
         let encoded = to.finish().split_off(8);
-        let response =
-            self.call(api, version, |to| encoded.iter().fold(to, |to, byte| to.i8(byte.cast_signed())));
-        Ok(response.await?.split_off(usize::from(flexible && api != Api::ApiVersions)))
+        let response = self.call(api, version, |to| {
+            encoded
+                .iter()
+                .fold(to, |to, byte| to.i8(byte.cast_signed()))
+        });
+        Ok(response
+            .await?
+            .split_off(usize::from(flexible && api != Api::ApiVersions)))
     }
 
     /// Returns whether the broker closes the connection in time, without sending anything more.
     pub async fn is_closed_within(&mut self, timeout: Duration) -> bool {
-        matches!(tokio::time::timeout(timeout, self.stream.read(&mut [0])).await, Ok(Ok(0) | Err(_)))
+        matches!(
+            tokio::time::timeout(timeout, self.stream.read(&mut [0])).await,
+            Ok(Ok(0) | Err(_))
+        )
     }
 
     /// Sends one batch without waiting for the response; with `acks` 0 there is none.
@@ -121,7 +151,11 @@ impl Connection {
     ) -> anyhow::Result<()> {
         self.send(Api::Produce, 3, |to| {
             to.nullable_string(None).i16(acks).i32(30_000);
-            to.i32(1).string(topic).i32(1).i32(partition).bytes(std::slice::from_ref(batch))
+            to.i32(1)
+                .string(topic)
+                .i32(1)
+                .i32(partition)
+                .bytes(std::slice::from_ref(batch))
         })
         .await
     }
@@ -155,7 +189,12 @@ impl Connection {
         let response = self
             .call(Api::Fetch, 4, |to| {
                 to.i32(-1).i32(0).i32(0).i32(8 << 20).i8(0);
-                to.i32(1).string(topic).i32(1).i32(partition).i64(offset).i32(8 << 20)
+                to.i32(1)
+                    .string(topic)
+                    .i32(1)
+                    .i32(partition)
+                    .i64(offset)
+                    .i32(8 << 20)
             })
             .await?;
         let mut from = Reader::new(&response, false);
@@ -163,20 +202,35 @@ impl Connection {
         skip_to_first_partition(&mut from)?;
         let (code, high_watermark, _last_stable) = (from.i16()?, from.i64()?, from.i64()?);
         let _aborted = from.list(|from| Ok((from.i64()?, from.i64()?)))?;
-        Ok((code, high_watermark, response.slice_ref(from.bytes()?.unwrap_or_default())))
+        Ok((
+            code,
+            high_watermark,
+            response.slice_ref(from.bytes()?.unwrap_or_default()),
+        ))
     }
 
     /// Returns the records from an offset to the high watermark. They must be uncompressed, and this broker their leader.
-    pub async fn records(&mut self, topic: &str, partition: i32, from: i64) -> anyhow::Result<Vec<Fetched>> {
+    pub async fn records(
+        &mut self,
+        topic: &str,
+        partition: i32,
+        from: i64,
+    ) -> anyhow::Result<Vec<Fetched>> {
         let (mut all, mut next) = (Vec::new(), from);
         loop {
             let (code, high_watermark, batches) = self.fetch(topic, partition, next).await?;
-            ensure!(code == 0, "fetching {topic}/{partition} at {next} failed with code {code}");
+            ensure!(
+                code == 0,
+                "fetching {topic}/{partition} at {next} failed with code {code}"
+            );
             if next >= high_watermark {
                 return Ok(all);
             }
             let (records, end) = batch::decode(batches)?;
-            ensure!(end > next, "fetching {topic}/{partition} at {next} made no progress");
+            ensure!(
+                end > next,
+                "fetching {topic}/{partition} at {next} made no progress"
+            );
             all.extend(records.into_iter().filter(|fetched| fetched.offset >= next));
             next = end;
         }
@@ -185,7 +239,9 @@ impl Connection {
 
 /// Returns whether a version of an API has compact lengths and tagged fields.
 pub fn is_flexible(api: Api, version: i16) -> bool {
-    Api::ALL.into_iter().any(|(known, _, _, first_flexible)| known == api && version >= first_flexible)
+    Api::ALL
+        .into_iter()
+        .any(|(known, _, _, first_flexible)| known == api && version >= first_flexible)
 }
 
 /// Skips the list lengths, topic name and index that precede the fields of a response's first partition.

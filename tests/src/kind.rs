@@ -32,7 +32,12 @@ impl Call {
     /// Names the program and its arguments.
     pub fn of<'a>(program: &str, arguments: impl IntoIterator<Item = &'a str>) -> Self {
         let arguments = arguments.into_iter().map(str::to_owned).collect();
-        Self { program: program.to_owned(), arguments, stdin: None, deadline: COMMAND_DEADLINE }
+        Self {
+            program: program.to_owned(),
+            arguments,
+            stdin: None,
+            deadline: COMMAND_DEADLINE,
+        }
     }
 
     /// The same with a text on its standard input.
@@ -60,7 +65,10 @@ impl Call {
         let shown = format!("{} {}", self.program, self.arguments.join(" "));
         let mut command = Command::new(&self.program);
         command.args(&self.arguments).kill_on_drop(true);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
         let mut child = command.spawn().with_context(|| format!("start {shown}"))?;
         let mut stdin = child.stdin.take().context("a pipe was asked for")?;
         let text = self.stdin.clone().unwrap_or_default();
@@ -75,7 +83,11 @@ impl Call {
             .with_context(|| format!("run {shown}"))?;
         let printed = String::from_utf8_lossy(&output.stdout).into_owned();
         if !output.status.success() {
-            bail!("{shown}: {}: {}{printed}", output.status, String::from_utf8_lossy(&output.stderr));
+            bail!(
+                "{shown}: {}: {}{printed}",
+                output.status,
+                String::from_utf8_lossy(&output.stderr)
+            );
         }
         Ok(printed)
     }
@@ -86,7 +98,8 @@ impl Call {
     /// Those of [`Call::run`], and when it prints something else.
     pub async fn json(&self) -> anyhow::Result<Value> {
         let printed = self.run().await?;
-        serde_json::from_str(&printed).with_context(|| format!("{} printed no JSON: {printed}", self.program))
+        serde_json::from_str(&printed)
+            .with_context(|| format!("{} printed no JSON: {printed}", self.program))
     }
 }
 
@@ -97,7 +110,9 @@ pub fn kubectl<'a>(arguments: impl IntoIterator<Item = &'a str>) -> Call {
 
 /// Returns the file of the checkout with that path.
 pub fn checkout(path: &str) -> String {
-    let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap_or_else(|| ".".as_ref());
+    let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR"))
+        .parent()
+        .unwrap_or_else(|| ".".as_ref());
     root.join(path).display().to_string()
 }
 

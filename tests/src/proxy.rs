@@ -74,11 +74,17 @@ impl Proxies {
     /// # Errors
     /// When the port is taken.
     pub fn add(&self, to: u32, listen: SocketAddr, target: SocketAddr) -> anyhow::Result<()> {
-        let runtime = self.runtime.as_ref().context("the proxies run until they are dropped")?;
+        let runtime = self
+            .runtime
+            .as_ref()
+            .context("the proxies run until they are dropped")?;
         // Nobody listens behind it yet, but a port that is taken is found out here.
         drop(std::net::TcpListener::bind(listen).with_context(|| format!("listen on {listen}"))?);
         let gone = Arc::new(Notify::new());
-        self.doors.lock().unwrap_or_else(PoisonError::into_inner).push((to, Arc::clone(&gone)));
+        self.doors
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .push((to, Arc::clone(&gone)));
         let (callers, faults) = (self.callers.clone(), self.faults.subscribe());
         runtime.spawn(async move {
             while let Some(listener) = opened(listen, target).await {
@@ -97,12 +103,18 @@ impl Proxies {
     /// Says that broker `id` was killed, so that from now on nobody is let in. It is noticed when it listens again.
     pub fn gone(&self, id: u32) {
         let doors = self.doors.lock().unwrap_or_else(PoisonError::into_inner);
-        doors.iter().filter(|(to, _)| *to == id).for_each(|(_, gone)| gone.notify_one());
+        doors
+            .iter()
+            .filter(|(to, _)| *to == id)
+            .for_each(|(_, gone)| gone.notify_one());
     }
 
     /// Says which process is broker `id` now.
     pub fn set_process(&self, id: u32, pid: u32) {
-        self.processes.lock().unwrap_or_else(PoisonError::into_inner).insert(pid, id);
+        self.processes
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(pid, id);
     }
 
     /// Cuts the given links.
@@ -112,20 +124,28 @@ impl Proxies {
 
     /// Delays what the given links carry, in each direction, until everything is healed.
     pub fn delay(&self, links: impl IntoIterator<Item = Link>, delay: Duration) {
-        self.faults.send_modify(|faults| faults.delays.extend(links.into_iter().map(|link| (link, delay))));
+        self.faults.send_modify(|faults| {
+            faults
+                .delays
+                .extend(links.into_iter().map(|link| (link, delay)))
+        });
     }
 
     /// Cuts a broker off from all others, both ways.
     pub fn isolate(&self, id: u32, others: impl IntoIterator<Item = u32>) {
         self.cut(
-            others.into_iter().filter(|other| *other != id).flat_map(|other| [(id, other), (other, id)]),
+            others
+                .into_iter()
+                .filter(|other| *other != id)
+                .flat_map(|other| [(id, other), (other, id)]),
         );
     }
 
     /// Heals the given links.
     pub fn mend(&self, links: impl IntoIterator<Item = Link>) {
         let mended: BTreeSet<Link> = links.into_iter().collect();
-        self.faults.send_modify(|faults| faults.cut.retain(|link| !mended.contains(link)));
+        self.faults
+            .send_modify(|faults| faults.cut.retain(|link| !mended.contains(link)));
     }
 
     /// Heals everything.
@@ -169,9 +189,18 @@ async fn accept(
 ) {
     while let Ok((inbound, source)) = listener.accept().await {
         let (faults, gone) = (faults.clone(), Arc::clone(gone));
-        let Ok(listen) = inbound.local_addr() else { continue };
+        let Ok(listen) = inbound.local_addr() else {
+            continue;
+        };
         let (reply, identified) = oneshot::channel();
-        if callers.send(Caller { source, listen, reply }).is_err() {
+        if callers
+            .send(Caller {
+                source,
+                listen,
+                reply,
+            })
+            .is_err()
+        {
             return;
         }
         tokio::spawn(async move {
@@ -192,7 +221,9 @@ async fn forward(
     if wait_healed(&mut faults, link).await.is_none() {
         return;
     }
-    let Ok(outbound) = TcpStream::connect(target).await else { return gone.notify_one() };
+    let Ok(outbound) = TcpStream::connect(target).await else {
+        return gone.notify_one();
+    };
     // Small messages must not wait for each other; a socket that refuses the option is about to fail anyway.
     let _ = (inbound.set_nodelay(true), outbound.set_nodelay(true));
     let (inbound_read, inbound_write) = inbound.into_split();
@@ -211,14 +242,18 @@ async fn copy(
 ) {
     let mut buffer = vec![0; 64 << 10];
     loop {
-        let Ok(count @ 1..) = from.read(&mut buffer).await else { return };
+        let Ok(count @ 1..) = from.read(&mut buffer).await else {
+            return;
+        };
 
         let delay = link.and_then(|link| faults.borrow().delays.get(&link).copied());
         if let Some(delay) = delay {
             tokio::time::sleep(delay).await;
         }
 
-        if wait_healed(&mut faults, link).await.is_none() || to.write_all(&buffer[..count]).await.is_err() {
+        if wait_healed(&mut faults, link).await.is_none()
+            || to.write_all(&buffer[..count]).await.is_err()
+        {
             return;
         }
     }
@@ -226,7 +261,11 @@ async fn copy(
 
 async fn wait_healed(faults: &mut watch::Receiver<Faults>, link: Option<Link>) -> Option<()> {
     let Some(link) = link else { return Some(()) };
-    faults.wait_for(|faults| !faults.cut.contains(&link)).await.ok().map(|_| ())
+    faults
+        .wait_for(|faults| !faults.cut.contains(&link))
+        .await
+        .ok()
+        .map(|_| ())
 }
 
 /// A connection from `source` to `listen`, and who wants to know whose it is.
@@ -244,10 +283,20 @@ fn identify(calls: &mpsc::Receiver<Caller>, processes: &Mutex<BTreeMap<u32, u32>
         let callers: Vec<Caller> = std::iter::once(first).chain(calls.try_iter()).collect();
         let table = std::fs::read_to_string("/proc/net/tcp").unwrap_or_default();
         let inodes = inodes(&table);
-        let known = processes.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let sockets: HashMap<String, u32> =
-            known.iter().flat_map(|(pid, id)| sockets(*pid).map(|socket| (socket, *id))).collect();
-        for Caller { source, listen, reply } in callers {
+        let known = processes
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone();
+        let sockets: HashMap<String, u32> = known
+            .iter()
+            .flat_map(|(pid, id)| sockets(*pid).map(|socket| (socket, *id)))
+            .collect();
+        for Caller {
+            source,
+            listen,
+            reply,
+        } in callers
+        {
             let socket = inode(&inodes, source, listen).map(|inode| format!("socket:[{inode}]"));
             // Nobody waits when the run is over.
             let _ = reply.send(socket.and_then(|socket| sockets.get(&socket).copied()));
@@ -259,7 +308,10 @@ fn identify(calls: &mpsc::Receiver<Caller>, processes: &Mutex<BTreeMap<u32, u32>
 fn inodes(table: &str) -> HashMap<(&str, &str), &str> {
     let lines = table.lines().skip(1).filter_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
-        Some(((*fields.get(1)?, *fields.get(2)?), *fields.get(9).filter(|inode| **inode != "0")?))
+        Some((
+            (*fields.get(1)?, *fields.get(2)?),
+            *fields.get(9).filter(|inode| **inode != "0")?,
+        ))
     });
     lines.collect()
 }
@@ -270,19 +322,36 @@ fn inode<'a>(
     local: SocketAddr,
     remote: SocketAddr,
 ) -> Option<&'a str> {
-    inodes.get(&(in_table(local)?.as_str(), in_table(remote)?.as_str())).copied()
+    inodes
+        .get(&(in_table(local)?.as_str(), in_table(remote)?.as_str()))
+        .copied()
 }
 
 /// Returns an address as the kernel's table writes it.
 fn in_table(address: SocketAddr) -> Option<String> {
-    let SocketAddr::V4(address) = address else { return None };
-    Some(format!("{:08X}:{:04X}", u32::from_ne_bytes(address.ip().octets()), address.port()))
+    let SocketAddr::V4(address) = address else {
+        return None;
+    };
+    Some(format!(
+        "{:08X}:{:04X}",
+        u32::from_ne_bytes(address.ip().octets()),
+        address.port()
+    ))
 }
 
 /// Returns the names of what a process has open, its sockets among them.
 fn sockets(pid: u32) -> impl Iterator<Item = String> {
-    let descriptors = std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-    descriptors.filter_map(|entry| std::fs::read_link(entry.path()).ok()?.into_os_string().into_string().ok())
+    let descriptors = std::fs::read_dir(format!("/proc/{pid}/fd"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    descriptors.filter_map(|entry| {
+        std::fs::read_link(entry.path())
+            .ok()?
+            .into_os_string()
+            .into_string()
+            .ok()
+    })
 }
 
 #[cfg(test)]
@@ -351,7 +420,8 @@ mod tests {
         inbound.read_exact(&mut byte).await.unwrap();
         proxies.cut([(1, 2)]);
         stream.write_all(b"b").await.unwrap();
-        let held = tokio::time::timeout(Duration::from_millis(200), inbound.read_exact(&mut byte)).await;
+        let held =
+            tokio::time::timeout(Duration::from_millis(200), inbound.read_exact(&mut byte)).await;
         assert!(held.is_err(), "a byte came over a cut link");
         proxies.heal();
         inbound.read_exact(&mut byte).await.unwrap();

@@ -17,12 +17,20 @@ use std::time::Duration;
 
 /// Returns the settings of three brokers with authentication and Kafka's protocol.
 pub fn settings() -> Settings {
-    Settings { environment: vec![("PUBSUB_AUTH".into(), "on".into())], kafka: true, ..Settings::default() }
+    Settings {
+        environment: vec![("PUBSUB_AUTH".into(), "on".into())],
+        kafka: true,
+        ..Settings::default()
+    }
 }
 
 /// Returns a token that the brokers of every test cluster accept.
 pub fn token_of(subject: Subject) -> String {
-    ticket::issue(&PeerSecret::new(SECRET).expect("it is long enough"), subject, Duration::from_secs(3_600))
+    ticket::issue(
+        &PeerSecret::new(SECRET).expect("it is long enough"),
+        subject,
+        Duration::from_secs(3_600),
+    )
 }
 
 /// One caller of a tenant's topic. Clones share their HTTP connections.
@@ -46,11 +54,22 @@ impl Team {
     /// Like every method here: when a request that must succeed does not.
     pub async fn create(cluster: &Arc<Cluster>, partitions: u32, quotas: Value) -> Self {
         let name = unique("team");
-        let (topic, token) =
-            (format!("{name}.orders"), token_of(Subject::ServiceAccount(format!("{name}/app"))));
-        let team = Self { cluster: Arc::clone(cluster), name, topic, token, http: Http::new() };
+        let (topic, token) = (
+            format!("{name}.orders"),
+            token_of(Subject::ServiceAccount(format!("{name}/app"))),
+        );
+        let team = Self {
+            cluster: Arc::clone(cluster),
+            name,
+            topic,
+            token,
+            http: Http::new(),
+        };
         let topic = json!({"name": team.topic, "rf": 3, "partitions": partitions});
-        team.administrator().json(1, "POST /admin/topics?wait=ready", &topic).await.expect(200);
+        team.administrator()
+            .json(1, "POST /admin/topics?wait=ready", &topic)
+            .await
+            .expect(200);
         team.set_quotas(quotas).await;
         team
     }
@@ -58,7 +77,11 @@ impl Team {
     /// Returns another caller of the same topic, with its own connections.
     #[must_use]
     pub fn with_token(&self, token: String) -> Self {
-        Self { token, http: Http::new(), ..self.clone() }
+        Self {
+            token,
+            http: Http::new(),
+            ..self.clone()
+        }
     }
 
     /// Returns an administrator as a caller of the same topic.
@@ -70,22 +93,36 @@ impl Team {
     /// Replaces the tenant's quotas, and waits until every broker knows them.
     pub async fn set_quotas(&self, quotas: Value) {
         let tenant = json!({"members": {"service_accounts": [format!("{}/*", self.name)]}, "quotas": quotas});
-        let (administrator, operation) = (self.administrator(), format!("PUT /admin/tenants/{}", self.name));
+        let (administrator, operation) = (
+            self.administrator(),
+            format!("PUT /admin/tenants/{}", self.name),
+        );
         eventually("the cluster supports tenants", READY_DEADLINE, async || {
             let answer = administrator.json(1, &operation, &tenant).await;
             ensure!(answer.status == 200, "{answer}");
             Ok(())
         })
         .await;
-        self.await_description("the quotas", |described| described["quotas"] == quotas).await;
+        self.await_description("the quotas", |described| described["quotas"] == quotas)
+            .await;
     }
 
     /// Waits until every running broker describes the tenant in a way that `holds`.
     pub async fn await_description(&self, what: &str, holds: impl Fn(&Value) -> bool) {
-        let (administrator, operation) = (self.administrator(), format!("GET /admin/tenants/{}", self.name));
-        for via in self.cluster.ids().into_iter().filter(|id| self.cluster.is_running(*id)) {
+        let (administrator, operation) = (
+            self.administrator(),
+            format!("GET /admin/tenants/{}", self.name),
+        );
+        for via in self
+            .cluster
+            .ids()
+            .into_iter()
+            .filter(|id| self.cluster.is_running(*id))
+        {
             eventually(what, READY_DEADLINE, async || {
-                let answer = administrator.send(via, &operation, Content::default()).await;
+                let answer = administrator
+                    .send(via, &operation, Content::default())
+                    .await;
                 ensure!(answer.status == 200 && holds(&answer.json()), "{answer}");
                 Ok(())
             })
@@ -98,12 +135,16 @@ impl Team {
         let (method, path) = operation.split_once(' ').expect("a method and a path");
         let url = self.cluster.url(via) + &path.replace("TOPIC", &self.topic);
         let content = content.with("Authorization", &format!("Bearer {}", self.token));
-        self.http.send(method, &url, content).await.expect("the broker responds")
+        self.http
+            .send(method, &url, content)
+            .await
+            .expect("the broker responds")
     }
 
     /// Sends a request with a JSON body.
     pub async fn json(&self, via: u32, operation: &str, body: &Value) -> Answer {
-        self.send(via, operation, Content::json(body.to_string())).await
+        self.send(via, operation, Content::json(body.to_string()))
+            .await
     }
 
     /// Publishes one record of so many bytes.
@@ -118,9 +159,17 @@ impl Team {
 
     /// Returns an authenticated Kafka connection to the leader of a partition.
     pub async fn kafka(&self, partition: i32) -> Connection {
-        let mut client = Client::new(self.cluster.place(1).kafka, Some(&token_of(Subject::Administrator)));
-        let leader = client.find(Target::Leader(&self.topic, partition)).await.expect("it has a leader");
-        Connection::authenticated(leader, &self.token).await.expect("the token is accepted")
+        let mut client = Client::new(
+            self.cluster.place(1).kafka,
+            Some(&token_of(Subject::Administrator)),
+        );
+        let leader = client
+            .find(Target::Leader(&self.topic, partition))
+            .await
+            .expect("it has a leader");
+        Connection::authenticated(leader, &self.token)
+            .await
+            .expect("the token is accepted")
     }
 }
 

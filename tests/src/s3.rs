@@ -26,7 +26,12 @@ pub const SECRET_KEY: &str = "11111111111111111111111111111111111111111111111111
 /// When it cannot be installed.
 pub async fn program() -> String {
     let script = Call::of(&checkout("scripts/garage.sh"), []).within(Duration::from_secs(600));
-    script.run().await.expect("garage is installed").trim().to_owned()
+    script
+        .run()
+        .await
+        .expect("garage is installed")
+        .trim()
+        .to_owned()
 }
 
 /// Returns the configuration of a single server. It has no peers, no discovery and no trace sink, so it contacts nobody.
@@ -43,9 +48,14 @@ pub fn config(dir: &str, rpc: SocketAddr, api: SocketAddr) -> String {
 /// # Panics
 /// When a command fails.
 pub async fn set_up(garage: impl Fn(Vec<&str>) -> Call) {
-    eventually("garage responds", Duration::from_secs(120), async || garage(vec!["status"]).run().await)
-        .await;
-    let node = garage(vec!["node", "id", "--quiet"]).run().await.expect("garage has an id");
+    eventually("garage responds", Duration::from_secs(120), async || {
+        garage(vec!["status"]).run().await
+    })
+    .await;
+    let node = garage(vec!["node", "id", "--quiet"])
+        .run()
+        .await
+        .expect("garage has an id");
     for command in [
         format!("layout assign --zone one --capacity 1G {}", &node[..16]).as_str(),
         "layout apply --version 1",
@@ -53,7 +63,10 @@ pub async fn set_up(garage: impl Fn(Vec<&str>) -> Call) {
         &format!("key import --yes {KEY_ID} {SECRET_KEY}"),
         &format!("bucket allow --read --write {BUCKET} --key {KEY_ID}"),
     ] {
-        garage(command.split(' ').collect()).run().await.expect(command);
+        garage(command.split(' ').collect())
+            .run()
+            .await
+            .expect(command);
     }
 }
 
@@ -71,12 +84,19 @@ impl Server {
     /// # Panics
     /// When it does not start.
     pub async fn start() -> Self {
-        let (program, dir, address) = (program().await, TempDir::new().expect("a directory"), ports::free());
+        let (program, dir, address) = (
+            program().await,
+            TempDir::new().expect("a directory"),
+            ports::free(),
+        );
         let place = dir.path().to_string_lossy().into_owned();
         let file = format!("{place}/garage.toml");
-        std::fs::write(&file, config(&place, ports::free(), address)).expect("the configuration is written");
-        let (watchdog, log) =
-            (Watchdog::start(dir.path()).expect("a watchdog"), dir.path().join("garage.log"));
+        std::fs::write(&file, config(&place, ports::free(), address))
+            .expect("the configuration is written");
+        let (watchdog, log) = (
+            Watchdog::start(dir.path()).expect("a watchdog"),
+            dir.path().join("garage.log"),
+        );
         let process = Process::start_with(
             "garage",
             Path::new(&program),
@@ -87,7 +107,11 @@ impl Server {
         );
         let process = process.expect("garage starts");
         set_up(|arguments| Call::of(&program, ["-c", &file].into_iter().chain(arguments))).await;
-        Self { _process: process, address, dir }
+        Self {
+            _process: process,
+            address,
+            dir,
+        }
     }
 
     /// Returns a directory that is removed with the server.
@@ -126,9 +150,16 @@ impl Gate {
     /// When it cannot listen.
     pub async fn start(server: &Server, uploads: usize, then: Then) -> Self {
         let listener = TcpListener::bind(ports::free()).await.expect("a free port");
-        let state = Arc::new(watch::Sender::new(State { uploads, reached: false, open: false }));
-        let (address, target, shared) =
-            (listener.local_addr().expect("an address"), server.address, state.clone());
+        let state = Arc::new(watch::Sender::new(State {
+            uploads,
+            reached: false,
+            open: false,
+        }));
+        let (address, target, shared) = (
+            listener.local_addr().expect("an address"),
+            server.address,
+            state.clone(),
+        );
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 tokio::spawn(forward(client, target, shared.clone(), then));
@@ -155,12 +186,16 @@ async fn forward(
     then: Then,
 ) -> std::io::Result<()> {
     let mut server = TcpStream::connect(target).await?;
-    let ((mut requests, mut to_client), (mut responses, mut to_server)) = (client.split(), server.split());
+    let ((mut requests, mut to_client), (mut responses, mut to_server)) =
+        (client.split(), server.split());
     let upstream = async {
         let mut buffer = vec![0; 1 << 16];
         loop {
             let count = requests.read(&mut buffer).await?;
-            let line = buffer[..count].split(|byte| *byte == b'\n').next().unwrap_or_default();
+            let line = buffer[..count]
+                .split(|byte| *byte == b'\n')
+                .next()
+                .unwrap_or_default();
             let mut waits = false;
             if line.starts_with(b"PUT ") && String::from_utf8_lossy(line).contains("/data/") {
                 state.send_modify(|state| {

@@ -52,7 +52,11 @@ pub struct Scenario {
 
 impl fmt::Debug for Scenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ({} brokers, {} voters)", self.name, self.brokers, self.voters)
+        write!(
+            f,
+            "{} ({} brokers, {} voters)",
+            self.name, self.brokers, self.voters
+        )
     }
 }
 
@@ -107,15 +111,26 @@ impl fmt::Display for Violation {
         for line in &self.trace {
             writeln!(f, "{line}")?;
         }
-        let name = self.invariant.map_or_else(|| "a panic".to_owned(), |invariant| format!("{invariant:?}"));
+        let name = self.invariant.map_or_else(
+            || "a panic".to_owned(),
+            |invariant| format!("{invariant:?}"),
+        );
         writeln!(
             f,
             "{name} at {} ms in {} with seed {}: {}",
             self.at_ms, self.scenario, self.seed, self.detail
         )?;
-        let numbers = self.faults.iter().map(u64::to_string).collect::<Vec<_>>().join(",");
+        let numbers = self
+            .faults
+            .iter()
+            .map(u64::to_string)
+            .collect::<Vec<_>>()
+            .join(",");
         let (make, cargo) = if self.left_out {
-            (format!(" FAULTS={numbers}"), format!(" SIM_FAULTS={numbers}"))
+            (
+                format!(" FAULTS={numbers}"),
+                format!(" SIM_FAULTS={numbers}"),
+            )
         } else {
             Default::default()
         };
@@ -133,7 +148,11 @@ impl fmt::Display for Violation {
 /// # Errors
 /// The first broken invariant, or a panic of a machine, with as few of a random mix's faults as break it too, and the trace of
 /// a second, verbose run with only those.
-pub fn run(seed: u64, scenario: &Scenario, weakened: &[Weakening]) -> Result<Report, Box<Violation>> {
+pub fn run(
+    seed: u64,
+    scenario: &Scenario,
+    weakened: &[Weakening],
+) -> Result<Report, Box<Violation>> {
     run_with(seed, scenario, weakened, None)
 }
 
@@ -147,7 +166,13 @@ pub fn run_with(
     weakened: &[Weakening],
     only: Option<BTreeSet<u64>>,
 ) -> Result<Report, Box<Violation>> {
-    let run = Run { seed, scenario, weakened, only, verbose: false };
+    let run = Run {
+        seed,
+        scenario,
+        weakened,
+        only,
+        verbose: false,
+    };
     match run.once() {
         Ok(report) => Ok(report),
         Err(violation) => Err(shrink::shrink(&run, &violation)),
@@ -158,14 +183,36 @@ pub fn run_with(
 ///
 /// # Errors
 /// As [`run`], with nothing left out.
-pub fn run_verbose(seed: u64, scenario: &Scenario, weakened: &[Weakening]) -> Result<Report, Box<Violation>> {
-    Run { seed, scenario, weakened, only: None, verbose: true }.once()
+pub fn run_verbose(
+    seed: u64,
+    scenario: &Scenario,
+    weakened: &[Weakening],
+) -> Result<Report, Box<Violation>> {
+    Run {
+        seed,
+        scenario,
+        weakened,
+        only: None,
+        verbose: true,
+    }
+    .once()
 }
 
 /// Runs seeds from `first` on until one shows a violation; `None` if `count` seeds show none.
-pub fn search(first: u64, count: u64, scenario: &Scenario, weakened: &[Weakening]) -> Option<Box<Violation>> {
+pub fn search(
+    first: u64,
+    count: u64,
+    scenario: &Scenario,
+    weakened: &[Weakening],
+) -> Option<Box<Violation>> {
     (first..first + count).find_map(|seed| {
-        let run = Run { seed, scenario, weakened, only: None, verbose: false };
+        let run = Run {
+            seed,
+            scenario,
+            weakened,
+            only: None,
+            verbose: false,
+        };
         run.once().err()
     })
 }
@@ -182,8 +229,10 @@ struct Run<'a> {
 
 impl Run<'_> {
     fn once(&self) -> Result<Report, Box<Violation>> {
-        let trace_lines =
-            std::env::var("SIM_TRACE_LINES").ok().and_then(|lines| lines.parse().ok()).unwrap_or(150);
+        let trace_lines = std::env::var("SIM_TRACE_LINES")
+            .ok()
+            .and_then(|lines| lines.parse().ok())
+            .unwrap_or(150);
         let setup = Setup {
             seed: self.seed,
             brokers: self.scenario.brokers,
@@ -206,7 +255,12 @@ impl Run<'_> {
         Ok(world.report())
     }
 
-    fn violation(&self, world: &mut World, invariant: Option<Invariant>, detail: String) -> Box<Violation> {
+    fn violation(
+        &self,
+        world: &mut World,
+        invariant: Option<Invariant>,
+        detail: String,
+    ) -> Box<Violation> {
         let happened = |number: &u64| self.only.as_ref().is_none_or(|only| only.contains(number));
         Box::new(Violation {
             invariant,
@@ -231,7 +285,12 @@ impl World {
             images: self.metadata.settled_count(),
             batches: self.logs.committed_batches(),
             acknowledged: self.clients.acknowledged,
-            read: self.clients.consumers.iter().map(|consumer| consumer.records).sum(),
+            read: self
+                .clients
+                .consumers
+                .iter()
+                .map(|consumer| consumer.records)
+                .sum(),
             commits: self.members.commits,
             transactions: self.transactors.checks.count(true),
         }

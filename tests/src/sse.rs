@@ -42,7 +42,12 @@ impl EventStream {
         if status != 200 {
             bail!("{url} -> {status} {}", response.text().await?);
         }
-        Ok(Self { response, text: String::new(), last_id: last_id.to_owned(), retry_ms: None })
+        Ok(Self {
+            response,
+            text: String::new(),
+            last_id: last_id.to_owned(),
+            retry_ms: None,
+        })
     }
 
     /// Returns the next event; `None` when the stream has ended.
@@ -59,13 +64,22 @@ impl EventStream {
                         return Ok(Some(event));
                     }
                 }
-                match self.response.chunk().await.context("the connection broke")? {
-                    Some(chunk) => self.text.push_str(std::str::from_utf8(&chunk).context("no UTF-8")?),
+                match self
+                    .response
+                    .chunk()
+                    .await
+                    .context("the connection broke")?
+                {
+                    Some(chunk) => self
+                        .text
+                        .push_str(std::str::from_utf8(&chunk).context("no UTF-8")?),
                     None => return Ok(None),
                 }
             }
         };
-        tokio::time::timeout(wait, next).await.context("no event in time")?
+        tokio::time::timeout(wait, next)
+            .await
+            .context("no event in time")?
     }
 
     /// Returns the next event of one kind, passing over others.
@@ -76,14 +90,16 @@ impl EventStream {
         let next = async {
             loop {
                 let event = self.next(wait).await?;
-                let event =
-                    event.with_context(|| format!("the stream ended before an event of kind {kind}"))?;
+                let event = event
+                    .with_context(|| format!("the stream ended before an event of kind {kind}"))?;
                 if event.kind == kind {
                     return Ok(event);
                 }
             }
         };
-        tokio::time::timeout(wait, next).await.with_context(|| format!("no {kind} in time"))?
+        tokio::time::timeout(wait, next)
+            .await
+            .with_context(|| format!("no {kind} in time"))?
     }
 
     fn take(&mut self, block: &str) -> anyhow::Result<Option<Event>> {
@@ -99,6 +115,10 @@ impl EventStream {
                 _ => bail!("{line:?} is no line of an event"),
             }
         }
-        Ok(data.map(|data| Event { kind, id: self.last_id.clone(), data }))
+        Ok(data.map(|data| Event {
+            kind,
+            id: self.last_id.clone(),
+            data,
+        }))
     }
 }

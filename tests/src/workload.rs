@@ -40,7 +40,10 @@ impl Clock {
 
     /// Returns the span from `began` to now.
     pub fn since(self, began: Ms) -> Span {
-        Span { began, ended: self.now() }
+        Span {
+            began,
+            ended: self.now(),
+        }
     }
 }
 
@@ -59,12 +62,19 @@ impl Stage {
     pub fn new(cluster: &Arc<impl Brokers + 'static>, publishers: usize) -> Self {
         let progress = (0..publishers).map(|_| AtomicUsize::new(0)).collect();
         let cluster: Arc<dyn Brokers> = cluster.clone();
-        Self { cluster, clock: Clock::start(), progress: Arc::new(progress) }
+        Self {
+            cluster,
+            clock: Clock::start(),
+            progress: Arc::new(progress),
+        }
     }
 
     /// Returns how many records each publisher got acknowledged so far.
     pub fn acked(&self) -> Vec<usize> {
-        self.progress.iter().map(|count| count.load(Ordering::Relaxed)).collect()
+        self.progress
+            .iter()
+            .map(|count| count.load(Ordering::Relaxed))
+            .collect()
     }
 
     fn note_acked(&self, publisher: usize, records: usize) {
@@ -117,7 +127,11 @@ impl Crew {
 /// Returns what a request for a change came to that got no answer: only what never reached a broker was surely not done.
 fn unanswered<T>(error: &reqwest::Error) -> Outcome<T> {
     let why = format!("{error:?}");
-    if error.is_connect() { Outcome::Refused(why) } else { Outcome::Unknown(why) }
+    if error.is_connect() {
+        Outcome::Refused(why)
+    } else {
+        Outcome::Unknown(why)
+    }
 }
 
 /// Which broker to ask: the same one while it answers, another one after a failure, and each of them now and then.
@@ -133,7 +147,11 @@ const TURN: u32 = 64;
 
 impl Route {
     fn new(cluster: &Arc<dyn Brokers>, seed: u64) -> Self {
-        let mut route = Self { broker: 0, answered: 0, rng: Rng::new(seed) };
+        let mut route = Self {
+            broker: 0,
+            answered: 0,
+            rng: Rng::new(seed),
+        };
         route.broker = route.rng.pick(&cluster.ids()).unwrap_or_default();
         route
     }
@@ -154,7 +172,11 @@ impl Route {
     /// Goes on to the next broker in a ring, as a client does that tries each once.
     fn next(&mut self, cluster: &Arc<dyn Brokers>) {
         let ids = cluster.ids();
-        self.broker =
-            ids.iter().copied().find(|id| *id > self.broker).or(ids.first().copied()).unwrap_or_default();
+        self.broker = ids
+            .iter()
+            .copied()
+            .find(|id| *id > self.broker)
+            .or(ids.first().copied())
+            .unwrap_or_default();
     }
 }

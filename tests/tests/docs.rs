@@ -44,7 +44,10 @@ struct Block {
 }
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .parent()
+        .unwrap()
+        .to_owned()
 }
 
 fn read(path: &str) -> String {
@@ -57,14 +60,20 @@ fn blocks(document: &str) -> Vec<Block> {
     let mut lines = document.lines().enumerate();
     let (mut adjacent, mut new_broker) = (false, None);
     while let Some((number, line)) = lines.next() {
-        if let Some(id) = line.strip_prefix("<!-- broker ").and_then(|rest| rest.strip_suffix(" joins -->")) {
+        if let Some(id) = line
+            .strip_prefix("<!-- broker ")
+            .and_then(|rest| rest.strip_suffix(" joins -->"))
+        {
             new_broker = Some(id.parse().unwrap());
         }
         let Some(language) = line.strip_prefix("```") else {
             adjacent &= line.is_empty();
             continue;
         };
-        let body = lines.by_ref().map(|(_, line)| line).take_while(|line| *line != "```");
+        let body = lines
+            .by_ref()
+            .map(|(_, line)| line)
+            .take_while(|line| *line != "```");
         let text = body.map(|line| format!("{line}\n")).collect::<String>();
         let shows = matches!(language, "json" | "text");
         match found.last_mut() {
@@ -72,8 +81,15 @@ fn blocks(document: &str) -> Vec<Block> {
                 before.shown = Some((language.to_owned(), text));
             }
             _ => {
-                let (language, line, new_broker) = (language.to_owned(), number + 2, new_broker.take());
-                found.push(Block { language, line, text, new_broker, shown: None });
+                let (language, line, new_broker) =
+                    (language.to_owned(), number + 2, new_broker.take());
+                found.push(Block {
+                    language,
+                    line,
+                    text,
+                    new_broker,
+                    shown: None,
+                });
             }
         }
         adjacent = true;
@@ -89,12 +105,18 @@ fn fits(shown: &Value, got: &Value) -> bool {
             let open = shown.contains_key(MORE);
             let known = shown.iter().filter(|(name, _)| *name != MORE);
             (open || shown.len() == got.len())
-                && known.into_iter().all(|(name, value)| got.get(name).is_some_and(|got| fits(value, got)))
+                && known
+                    .into_iter()
+                    .all(|(name, value)| got.get(name).is_some_and(|got| fits(value, got)))
         }
         (Value::Array(shown), Value::Array(got)) => {
             let open = shown.last().is_some_and(|last| last == MORE);
             let known = &shown[..shown.len() - usize::from(open)];
-            let enough = if open { got.len() >= known.len() } else { got.len() == known.len() };
+            let enough = if open {
+                got.len() >= known.len()
+            } else {
+                got.len() == known.len()
+            };
             enough && known.iter().zip(got).all(|(shown, got)| fits(shown, got))
         }
         (shown, got) => shown == got,
@@ -107,22 +129,38 @@ fn is_placeholder(text: &str) -> bool {
 
 /// Compares lines of text; `<anything>` in a line stands for one or more characters, a line `…` for any further lines.
 fn fits_text(shown: &str, got: &str) -> bool {
-    let (shown, got): (Vec<&str>, Vec<&str>) = (shown.trim().lines().collect(), got.trim().lines().collect());
+    let (shown, got): (Vec<&str>, Vec<&str>) =
+        (shown.trim().lines().collect(), got.trim().lines().collect());
     let open = shown.last().is_some_and(|last| *last == MORE);
     let known = &shown[..shown.len() - usize::from(open)];
-    let enough = if open { got.len() >= known.len() } else { got.len() == known.len() };
-    enough && known.iter().zip(got).all(|(shown, got)| fits_line(shown, got))
+    let enough = if open {
+        got.len() >= known.len()
+    } else {
+        got.len() == known.len()
+    };
+    enough
+        && known
+            .iter()
+            .zip(got)
+            .all(|(shown, got)| fits_line(shown, got))
 }
 
 fn fits_line(shown: &str, got: &str) -> bool {
     let mut rest = got;
     let mut pattern = shown;
-    while let Some((fixed, (_, after))) =
-        pattern.split_once('<').and_then(|(fixed, rest)| Some((fixed, rest.split_once('>')?)))
+    while let Some((fixed, (_, after))) = pattern
+        .split_once('<')
+        .and_then(|(fixed, rest)| Some((fixed, rest.split_once('>')?)))
     {
-        let Some(behind) = rest.strip_prefix(fixed) else { return false };
+        let Some(behind) = rest.strip_prefix(fixed) else {
+            return false;
+        };
         let until = after.split('<').next().unwrap_or_default();
-        let end = if until.is_empty() { behind.len() } else { behind.find(until).unwrap_or(0) };
+        let end = if until.is_empty() {
+            behind.len()
+        } else {
+            behind.find(until).unwrap_or(0)
+        };
         if end == 0 {
             return false;
         }
@@ -134,14 +172,20 @@ fn fits_line(shown: &str, got: &str) -> bool {
 /// Puts a cluster's addresses in the place of those that documents name.
 fn addressed(cluster: &Cluster, text: &str) -> String {
     cluster.ids().into_iter().fold(text.to_owned(), |text, id| {
-        text.replace(&format!("http://127.0.0.1:{}", 8_080 + id), &cluster.url(id))
+        text.replace(
+            &format!("http://127.0.0.1:{}", 8_080 + id),
+            &cluster.url(id),
+        )
     })
 }
 
 /// Runs all shell blocks of a document and checks what they print.
 async fn run_document(cluster: &Cluster, path: &str) {
     let blocks = blocks(&read(path));
-    let shell: Vec<&Block> = blocks.iter().filter(|block| block.language == "sh").collect();
+    let shell: Vec<&Block> = blocks
+        .iter()
+        .filter(|block| block.language == "sh")
+        .collect();
     assert!(!shell.is_empty(), "{path} has no shell block");
     let mut bash = Bash::start(cluster, path).await;
     for block in shell {
@@ -172,7 +216,8 @@ impl Bash {
         std::fs::create_dir_all(&directory).unwrap();
         let programs = binary("pubsub").parent().unwrap().to_owned();
         let others = std::env::var_os("PATH").unwrap();
-        let search = std::env::join_paths(std::iter::once(programs).chain(std::env::split_paths(&others)));
+        let search =
+            std::env::join_paths(std::iter::once(programs).chain(std::env::split_paths(&others)));
         let mut child = Command::new("bash")
             .arg("-s")
             .current_dir(&directory)
@@ -186,7 +231,13 @@ impl Bash {
         let mut stdin = child.stdin.take().unwrap();
         stdin.write_all(PRELUDE.as_bytes()).await.unwrap();
         let finished = BufReader::new(child.stdout.take().unwrap()).lines();
-        Self { child, stdin, finished, directory, ends: Instant::now() + DOCUMENT_DEADLINE }
+        Self {
+            child,
+            stdin,
+            finished,
+            directory,
+            ends: Instant::now() + DOCUMENT_DEADLINE,
+        }
     }
 
     /// Runs a block and returns what it printed.
@@ -198,7 +249,10 @@ impl Bash {
         let out = output("out");
         if !matches!(line, Ok(Ok(Some(_)))) {
             let status = self.child.try_wait();
-            panic!("{place}: failed ({status:?})\n{text}\nprinted: {out}\nand: {}", output("err"));
+            panic!(
+                "{place}: failed ({status:?})\n{text}\nprinted: {out}\nand: {}",
+                output("err")
+            );
         }
         out
     }
@@ -207,15 +261,25 @@ impl Bash {
 fn check_shown(cluster: &Cluster, place: &str, language: &str, shown: &str, out: &str) {
     let shown = addressed(cluster, shown);
     if language == "text" {
-        assert!(fits_text(&shown, out), "{place}\nshown: {shown}\nprinted: {out}");
+        assert!(
+            fits_text(&shown, out),
+            "{place}\nshown: {shown}\nprinted: {out}"
+        );
         return;
     }
-    let expected: Value = serde_json::from_str(&shown).unwrap_or_else(|error| panic!("{place}: {error}"));
+    let expected: Value =
+        serde_json::from_str(&shown).unwrap_or_else(|error| panic!("{place}: {error}"));
     let printed = serde_json::Deserializer::from_str(out).into_iter::<Value>();
-    let got = printed.last().expect("the block prints something").unwrap_or_else(|error| {
-        panic!("{place}: {error}\nprinted: {out}");
-    });
-    assert!(fits(&expected, &got), "{place}\nshown: {expected:#}\nprinted: {got:#}");
+    let got = printed
+        .last()
+        .expect("the block prints something")
+        .unwrap_or_else(|error| {
+            panic!("{place}: {error}\nprinted: {out}");
+        });
+    assert!(
+        fits(&expected, &got),
+        "{place}\nshown: {expected:#}\nprinted: {got:#}"
+    );
 }
 
 #[tokio::test]
@@ -244,14 +308,23 @@ async fn the_guide_to_tracing_works() {
 
 /// Makes the project that a guide describes, with the client of this checkout.
 fn rust_project(directory: &Path, guide: &[Block]) {
-    let manifest = guide.iter().find(|block| block.language == "toml").expect("it names the dependencies");
+    let manifest = guide
+        .iter()
+        .find(|block| block.language == "toml")
+        .expect("it names the dependencies");
     let client = root().join("client");
-    let dependencies = manifest.text.replace("../pubsub/client", client.to_str().unwrap());
+    let dependencies = manifest
+        .text
+        .replace("../pubsub/client", client.to_str().unwrap());
     std::fs::create_dir_all(directory.join("src")).unwrap();
     let package = "[package]\nname = \"orders\"\nversion = \"0.1.0\"\nedition = \"2024\"\n\n";
     // The same versions as here, so nothing is fetched. Their features differ, so they are compiled again, without optimization.
     let profile = "[profile.dev]\ndebug = false\n";
-    std::fs::write(directory.join("Cargo.toml"), format!("{package}{dependencies}\n{profile}")).unwrap();
+    std::fs::write(
+        directory.join("Cargo.toml"),
+        format!("{package}{dependencies}\n{profile}"),
+    )
+    .unwrap();
     std::fs::copy(root().join("Cargo.lock"), directory.join("Cargo.lock")).unwrap();
 }
 
@@ -265,13 +338,21 @@ async fn build_rust(directory: &Path) -> PathBuf {
         .output()
         .await
         .unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     target.join("debug/orders")
 }
 
 /// Runs a program and returns what it printed. One that goes on until it is interrupted is, once as much came as is shown.
 async fn run_until_shown(program: &Path, shown: &str, goes_on: bool) -> String {
-    let mut child = Command::new(program).stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+    let mut child = Command::new(program)
+        .stdout(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
+        .unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     let printed = async {
         let mut printed = String::new();
@@ -282,10 +363,15 @@ async fn run_until_shown(program: &Path, shown: &str, goes_on: bool) -> String {
             let id = i32::try_from(child.id().unwrap()).unwrap();
             kill_process(Pid::from_raw(id).unwrap(), Signal::INT).unwrap();
         }
-        assert!(child.wait().await.unwrap().success(), "it printed {printed}");
+        assert!(
+            child.wait().await.unwrap().success(),
+            "it printed {printed}"
+        );
         printed
     };
-    tokio::time::timeout(DOCUMENT_DEADLINE, printed).await.expect("it prints what is shown")
+    tokio::time::timeout(DOCUMENT_DEADLINE, printed)
+        .await
+        .expect("it prints what is shown")
 }
 
 #[tokio::test]
@@ -295,11 +381,19 @@ async fn the_guide_for_rust_works() {
     let guide = blocks(&read(path));
     rust_project(&directory, &guide);
     for block in guide.iter().filter(|block| block.language == "rust") {
-        std::fs::write(directory.join("src/main.rs"), addressed(&cluster, &block.text)).unwrap();
+        std::fs::write(
+            directory.join("src/main.rs"),
+            addressed(&cluster, &block.text),
+        )
+        .unwrap();
         let (_, shown) = block.shown.as_ref().expect("it shows what is printed");
         let goes_on = block.text.contains("ctrl_c");
         let printed = run_until_shown(&build_rust(&directory).await, shown, goes_on).await;
-        assert!(fits_text(shown, &printed), "{path}:{}\nshown: {shown}\nprinted: {printed}", block.line);
+        assert!(
+            fits_text(shown, &printed),
+            "{path}:{}\nshown: {shown}\nprinted: {printed}",
+            block.line
+        );
     }
 }
 
@@ -333,7 +427,8 @@ fn a_shown_answer_fits_what_was_printed_and_nothing_else() {
 
 #[test]
 fn a_block_that_shows_belongs_to_the_one_right_before_it() {
-    let text = "<!-- broker 4 joins -->\n```sh\nask\n```\n\n```json\n1\n```\nWords.\n\n```json\n2\n```\n";
+    let text =
+        "<!-- broker 4 joins -->\n```sh\nask\n```\n\n```json\n1\n```\nWords.\n\n```json\n2\n```\n";
     let found = blocks(text);
     assert_eq!((found[0].new_broker, found[1].new_broker), (Some(4), None));
     assert_eq!(found.len(), 2, "{found:?}");

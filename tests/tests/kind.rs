@@ -54,7 +54,10 @@ async fn release() -> Held<'static> {
     }
     let release = Arc::clone(place.as_ref().unwrap());
     release.wait_ready().await;
-    Held { _place: place, release }
+    Held {
+        _place: place,
+        release,
+    }
 }
 
 /// Prints what was measured, so that it can be found in a long log.
@@ -79,7 +82,10 @@ async fn judge(load: Load, topic: &Topic, replicas: &[u32], fault: &str, pause_m
     loaded.check(&topic.equal_log(replicas).await);
     let pause = loaded.longest_pause();
     figure(&format!("longest pause, {fault}"), pause);
-    assert!(pause < pause_max, "{fault}: nothing was acknowledged for {pause:?}");
+    assert!(
+        pause < pause_max,
+        "{fault}: nothing was acknowledged for {pause:?}"
+    );
 }
 
 /// Returns what tells brokers' pods from those before them.

@@ -15,8 +15,18 @@ use std::process::{Command, Stdio};
 static CLUSTER: Shared = Shared::new(Settings::default);
 
 /// Endings of names that say a unit which is none of Prometheus' base units.
-const OTHER_UNITS: &[&str] =
-    &["ms", "millis", "milliseconds", "minutes", "hours", "kib", "mib", "kb", "mb", "percent"];
+const OTHER_UNITS: &[&str] = &[
+    "ms",
+    "millis",
+    "milliseconds",
+    "minutes",
+    "hours",
+    "kib",
+    "mib",
+    "kb",
+    "mb",
+    "percent",
+];
 /// Endings that samples of histograms have.
 const PARTS: &[&str] = &["_bucket", "_sum", "_count"];
 
@@ -41,13 +51,35 @@ fn faults(text: &str) -> Vec<String> {
         let rules = [
             (helped.contains(name), "has no help"),
             (!kind.is_empty(), "has no type"),
-            ((kind == "counter") == name.ends_with("_total"), "counters, and only they, end in _total"),
-            (histogram.is_some() || whole.is_none(), "ends like a part of a histogram"),
-            (name.chars().all(plain), "is not in small letters with underscores"),
-            (!words.iter().any(|word| OTHER_UNITS.contains(word)), "has a unit that is no base unit"),
-            (!["gauge", "counter", "histogram"].iter().any(|kind| words.contains(kind)), "names its type"),
+            (
+                (kind == "counter") == name.ends_with("_total"),
+                "counters, and only they, end in _total",
+            ),
+            (
+                histogram.is_some() || whole.is_none(),
+                "ends like a part of a histogram",
+            ),
+            (
+                name.chars().all(plain),
+                "is not in small letters with underscores",
+            ),
+            (
+                !words.iter().any(|word| OTHER_UNITS.contains(word)),
+                "has a unit that is no base unit",
+            ),
+            (
+                !["gauge", "counter", "histogram"]
+                    .iter()
+                    .any(|kind| words.contains(kind)),
+                "names its type",
+            ),
         ];
-        faults.extend(rules.iter().filter(|(kept, _)| !kept).map(|(_, rule)| format!("{name}: {rule}")));
+        faults.extend(
+            rules
+                .iter()
+                .filter(|(kept, _)| !kept)
+                .map(|(_, rule)| format!("{name}: {rule}")),
+        );
     }
     faults
 }
@@ -56,11 +88,24 @@ fn faults(text: &str) -> Vec<String> {
 #[track_caller]
 fn assert_clean(text: &str) {
     let faults = faults(text);
-    assert!(text.len() > 100 && faults.is_empty(), "{}\n{text}", faults.join("\n"));
+    assert!(
+        text.len() > 100 && faults.is_empty(),
+        "{}\n{text}",
+        faults.join("\n")
+    );
     if let Some(promtool) = std::env::var_os("PROMTOOL") {
         let arguments = ["check", "metrics"];
-        let mut child = Command::new(promtool).args(arguments).stdin(Stdio::piped()).spawn().unwrap();
-        child.stdin.take().unwrap().write_all(text.as_bytes()).unwrap();
+        let mut child = Command::new(promtool)
+            .args(arguments)
+            .stdin(Stdio::piped())
+            .spawn()
+            .unwrap();
+        child
+            .stdin
+            .take()
+            .unwrap()
+            .write_all(text.as_bytes())
+            .unwrap();
         assert!(child.wait().unwrap().success(), "promtool complains");
     }
 }
@@ -75,7 +120,10 @@ async fn brokers_and_discovery_export_clean_metrics() {
         assert_clean(&http.get(&format!("{url}/metrics")).await.unwrap().text());
     }
     let open = Content::default().with("accept", "application/openmetrics-text; version=1.0.0");
-    let open = http.send("GET", &format!("{}/metrics", cluster.url(1)), open).await.unwrap();
+    let open = http
+        .send("GET", &format!("{}/metrics", cluster.url(1)), open)
+        .await
+        .unwrap();
     assert!(
         open.text().contains("# TYPE pubsub_pushes counter\n") && open.text().ends_with("# EOF\n"),
         "{open}"
@@ -85,9 +133,21 @@ async fn brokers_and_discovery_export_clean_metrics() {
 #[test]
 fn the_operator_exports_clean_metrics() {
     let metrics = Metrics::default();
-    metrics.reconciles.get_or_create(&OutcomeLabel { outcome: "Ready" }).inc();
-    metrics.errors.get_or_create(&SourceLabel { source: "brokers" }).inc();
-    metrics.topics.get_or_create(&ReadyLabel { ready: "True" }).set(1);
-    metrics.released.get_or_create(&CauseLabel { cause: "deadline" }).inc();
+    metrics
+        .reconciles
+        .get_or_create(&OutcomeLabel { outcome: "Ready" })
+        .inc();
+    metrics
+        .errors
+        .get_or_create(&SourceLabel { source: "brokers" })
+        .inc();
+    metrics
+        .topics
+        .get_or_create(&ReadyLabel { ready: "True" })
+        .set(1);
+    metrics
+        .released
+        .get_or_create(&CauseLabel { cause: "deadline" })
+        .inc();
     assert_clean(&negotiated(metrics.render(), "*/*").1);
 }

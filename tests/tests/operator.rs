@@ -46,13 +46,23 @@ async fn space(name: &str) -> Space {
 
 /// Sends a request to a cluster's first broker, which must succeed.
 async fn ask(cluster: &Cluster, method: &str, path: &str, body: &Value) -> Value {
-    let content = if body.is_null() { Content::default() } else { Content::json(body.to_string()) };
-    let answer = Http::new().send(method, &format!("{}{path}", cluster.url(1)), content).await.unwrap();
+    let content = if body.is_null() {
+        Content::default()
+    } else {
+        Content::json(body.to_string())
+    };
+    let answer = Http::new()
+        .send(method, &format!("{}{path}", cluster.url(1)), content)
+        .await
+        .unwrap();
     answer.expect(200)
 }
 
 /// Returns a topic as the brokers describe it, or `None`.
 async fn described(cluster: &Cluster, topic: &str) -> Option<Value> {
-    let answer = Http::new().get(&format!("{}/admin/topics/{topic}", cluster.url(1))).await.unwrap();
+    let answer = Http::new()
+        .get(&format!("{}/admin/topics/{topic}", cluster.url(1)))
+        .await
+        .unwrap();
     (answer.status == 200).then(|| answer.json())
 }

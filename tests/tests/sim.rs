@@ -16,9 +16,10 @@ use std::time::Instant;
 const SEEDS: u64 = 1_000;
 
 fn setting(name: &str) -> Option<u64> {
-    std::env::var(name)
-        .ok()
-        .map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is a number, not {text:?}")))
+    std::env::var(name).ok().map(|text| {
+        text.parse()
+            .unwrap_or_else(|_| panic!("{name} is a number, not {text:?}"))
+    })
 }
 
 /// Runs a share of all seeds on one mix and prints what they did and how fast.
@@ -30,9 +31,21 @@ fn survives(mix: &Scenario) {
         return;
     }
     // A seed with transactions takes three times as long.
-    let cost = if mix.name.starts_with("transaction") { 3 } else { 1 };
-    let mixes = if only.is_some() { 1 } else { cost * u64::try_from(MIXES.len()).unwrap() };
-    let seeds = setting("SIM_SEEDS").unwrap_or(if setting("SIM_SEED").is_some() { 1 } else { SEEDS });
+    let cost = if mix.name.starts_with("transaction") {
+        3
+    } else {
+        1
+    };
+    let mixes = if only.is_some() {
+        1
+    } else {
+        cost * u64::try_from(MIXES.len()).unwrap()
+    };
+    let seeds = setting("SIM_SEEDS").unwrap_or(if setting("SIM_SEED").is_some() {
+        1
+    } else {
+        SEEDS
+    });
     let share = seeds.div_ceil(mixes);
     let first = setting("SIM_SEED").unwrap_or(1);
     let start = Instant::now();
@@ -45,7 +58,8 @@ fn survives(mix: &Scenario) {
     }
     let seconds = start.elapsed().as_secs_f64();
     let sum = |of: fn(&Report) -> u64| reports.iter().map(of).sum::<u64>();
-    let rate = |count: u64| f64::from(u32::try_from(count).unwrap_or(u32::MAX)) / seconds.max(0.001);
+    let rate =
+        |count: u64| f64::from(u32::try_from(count).unwrap_or(u32::MAX)) / seconds.max(0.001);
     println!(
         "{}: {share} seeds in {seconds:.1} s: {:.1} seeds/s, {:.0} steps/s, {:.0} simulated s; {} terms, {} images, \
          {} batches, {} acknowledged, {} read, {} commits of groups, {} transactions",
@@ -61,7 +75,11 @@ fn survives(mix: &Scenario) {
         sum(|report| report.commits),
         sum(|report| report.transactions),
     );
-    assert!(sum(|report| report.acknowledged) >= share, "the clients of {} get nothing done", mix.name);
+    assert!(
+        sum(|report| report.acknowledged) >= share,
+        "the clients of {} get nothing done",
+        mix.name
+    );
 }
 
 #[test]
@@ -112,9 +130,15 @@ fn no_invariant_breaks_when_a_broker_loses_synced_writes() {
 #[test]
 fn the_same_seed_gives_byte_identical_traces() {
     for mix in &MIXES {
-        let once = run_verbose(7, mix, &[]).map_err(|violation| violation.to_string()).unwrap();
-        let again = run_verbose(7, mix, &[]).map_err(|violation| violation.to_string()).unwrap();
-        let other = run_verbose(8, mix, &[]).map_err(|violation| violation.to_string()).unwrap();
+        let once = run_verbose(7, mix, &[])
+            .map_err(|violation| violation.to_string())
+            .unwrap();
+        let again = run_verbose(7, mix, &[])
+            .map_err(|violation| violation.to_string())
+            .unwrap();
+        let other = run_verbose(8, mix, &[])
+            .map_err(|violation| violation.to_string())
+            .unwrap();
         assert_eq!(once, again, "{}", mix.name);
         assert_ne!(once.trace_hash, other.trace_hash, "{}", mix.name);
     }
@@ -127,10 +151,18 @@ fn a_failing_schedule_is_shrunk_to_the_faults_that_it_takes() {
     let found = search(1, 100, &mix, &rule).unwrap();
     let shrunk = run(found.seed, &mix, &rule).unwrap_err();
     assert_eq!(shrunk.invariant, found.invariant);
-    assert!(shrunk.faults.len() < found.faults.len(), "{} of {}", shrunk.faults.len(), found.faults.len());
+    assert!(
+        shrunk.faults.len() < found.faults.len(),
+        "{} of {}",
+        shrunk.faults.len(),
+        found.faults.len()
+    );
     let only = shrunk.faults.iter().copied().collect();
     let again = run_with(found.seed, &mix, &rule, Some(only)).unwrap_err();
-    assert_eq!((again.invariant, again.at_ms), (shrunk.invariant, shrunk.at_ms));
+    assert_eq!(
+        (again.invariant, again.at_ms),
+        (shrunk.invariant, shrunk.at_ms)
+    );
     assert!(shrunk.to_string().contains("FAULTS="), "{shrunk}");
 }
 
@@ -142,10 +174,17 @@ fn one_seed() {
     let name = asked.clone().unwrap_or_else(|| "ordinary_3".to_owned());
     let scenario = named(&name).unwrap_or_else(|| panic!("there is no scenario {name:?}"));
     let without = std::env::var("SIM_WITHOUT").unwrap_or_default();
-    let without: Vec<_> =
-        mutants::TESTED.iter().copied().filter(|rule| format!("{rule:?}") == without).collect();
+    let without: Vec<_> = mutants::TESTED
+        .iter()
+        .copied()
+        .filter(|rule| format!("{rule:?}") == without)
+        .collect();
     let faults = std::env::var("SIM_FAULTS").ok();
-    let faults = faults.map(|text| text.split(',').filter_map(|number| number.trim().parse().ok()).collect());
+    let faults = faults.map(|text| {
+        text.split(',')
+            .filter_map(|number| number.trim().parse().ok())
+            .collect()
+    });
     let first = setting("SIM_SEED").unwrap_or(1);
     let many = setting("SIM_SEEDS").filter(|_| setting("SIM_SEED").is_none() && asked.is_some());
     for seed in first..first + many.unwrap_or(1) {

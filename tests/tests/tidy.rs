@@ -14,8 +14,16 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Names that say nothing about what a file holds.
-const NAMES_REFUSED: &[&str] =
-    &["mod.rs", "util.rs", "utils.rs", "helper.rs", "helpers.rs", "common.rs", "misc.rs", "impls.rs"];
+const NAMES_REFUSED: &[&str] = &[
+    "mod.rs",
+    "util.rs",
+    "utils.rs",
+    "helper.rs",
+    "helpers.rs",
+    "common.rs",
+    "misc.rs",
+    "impls.rs",
+];
 /// Which crates each crate may use. Broker, discovery and operator don't know each other.
 const DIRECTIONS: &[(&str, &[&str])] = &[
     ("core", &[]),
@@ -23,13 +31,22 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
     ("broker", &["core", "client"]),
     ("discovery", &["core", "client"]),
     ("operator", &["core", "client"]),
-    ("cli", &["core", "client", "broker", "discovery", "operator", "bench"]),
+    (
+        "cli",
+        &["core", "client", "broker", "discovery", "operator", "bench"],
+    ),
     ("bench", &["core"]),
-    ("tests", &["core", "client", "broker", "discovery", "operator", "cli"]),
+    (
+        "tests",
+        &["core", "client", "broker", "discovery", "operator", "cli"],
+    ),
 ];
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .parent()
+        .unwrap()
+        .to_owned()
 }
 
 fn read(path: &str) -> String {
@@ -44,10 +61,17 @@ fn files(ending: &str) -> Vec<String> {
         for entry in fs::read_dir(&directory).unwrap() {
             let path = entry.unwrap().path();
             let name = path.file_name().unwrap().to_str().unwrap().to_owned();
-            if path.is_dir() && !name.starts_with('.') && name != "target" && name != "node_modules" {
+            if path.is_dir() && !name.starts_with('.') && name != "target" && name != "node_modules"
+            {
                 directories.push(path);
             } else if name.ends_with(ending) {
-                found.push(path.strip_prefix(root()).unwrap().to_str().unwrap().to_owned());
+                found.push(
+                    path.strip_prefix(root())
+                        .unwrap()
+                        .to_str()
+                        .unwrap()
+                        .to_owned(),
+                );
             }
         }
     }
@@ -56,14 +80,21 @@ fn files(ending: &str) -> Vec<String> {
 }
 
 fn assert_none(complaints: Vec<String>, rule: &str) {
-    assert!(complaints.is_empty(), "{rule}\n  {}", complaints.join("\n  "));
+    assert!(
+        complaints.is_empty(),
+        "{rule}\n  {}",
+        complaints.join("\n  ")
+    );
 }
 
 #[test]
 fn file_names_say_what_is_inside() {
     let named = |path: &String| NAMES_REFUSED.contains(&path.rsplit('/').next().unwrap());
     let complaints = files(".rs").into_iter().filter(named).collect();
-    assert_none(complaints, "name a file by what it holds; modules are `name.rs` and `name/part.rs`");
+    assert_none(
+        complaints,
+        "name a file by what it holds; modules are `name.rs` and `name/part.rs`",
+    );
 }
 
 #[test]
@@ -77,10 +108,17 @@ fn every_channel_has_a_bound() {
     let mut complaints = Vec::new();
     for path in files(".rs") {
         let text = read(&path);
-        complaints
-            .extend(refused.iter().filter(|word| text.contains(*word)).map(|word| format!("{path}: {word}")));
+        complaints.extend(
+            refused
+                .iter()
+                .filter(|word| text.contains(*word))
+                .map(|word| format!("{path}: {word}")),
+        );
     }
-    assert_none(complaints, "a queue without a bound hides overload until memory ends");
+    assert_none(
+        complaints,
+        "a queue without a bound hides overload until memory ends",
+    );
 }
 
 fn modules_of(package: &str) -> Modules {
@@ -99,7 +137,12 @@ const CYCLE_ADVICE: &str = "move what two files need from each other into a thir
 fn imports_have_no_cycles() {
     let mut complaints = Vec::new();
     for package in ["core", "client", "discovery", "operator", "cli"] {
-        complaints.extend(modules_of(package).cycles().iter().map(|import| format!("{package}: {import}")));
+        complaints.extend(
+            modules_of(package)
+                .cycles()
+                .iter()
+                .map(|import| format!("{package}: {import}")),
+        );
     }
     assert_none(complaints, CYCLE_ADVICE);
 }
@@ -107,8 +150,10 @@ fn imports_have_no_cycles() {
 #[test]
 fn broker_imports_have_no_cycles() {
     let mut modules = modules_of("broker");
-    for (_, source) in
-        modules.0.iter_mut().filter(|(name, _)| name.first().is_some_and(|top| top == layers::EXEMPT))
+    for (_, source) in modules
+        .0
+        .iter_mut()
+        .filter(|(name, _)| name.first().is_some_and(|top| top == layers::EXEMPT))
     {
         source.paths.clear();
     }
@@ -126,17 +171,26 @@ fn broker_paths_lead_down() {
 #[test]
 fn broker_adapters_go_through_the_service() {
     let complaints = layers::paths_around_the_service(&modules_of("broker"));
-    assert_none(complaints, "adapters and tasks do not use each other, and http and kafka call the service");
+    assert_none(
+        complaints,
+        "adapters and tasks do not use each other, and http and kafka call the service",
+    );
 }
 
 #[test]
 fn broker_service_and_tasks_use_no_protocol_types() {
-    assert_none(layers::protocol_types(&modules_of("broker")), "only adapters know HTTP and Kafka requests");
+    assert_none(
+        layers::protocol_types(&modules_of("broker")),
+        "only adapters know HTTP and Kafka requests",
+    );
 }
 
 #[test]
 fn broker_grants_are_checked_only_in_the_service() {
-    assert_none(layers::grant_checks(&modules_of("broker")), "let the service authorize the operation");
+    assert_none(
+        layers::grant_checks(&modules_of("broker")),
+        "let the service authorize the operation",
+    );
 }
 
 /// Returns the project's crates that a manifest names as dependencies of any kind.
@@ -171,32 +225,49 @@ fn crates_depend_on_each_other_in_one_direction() {
                 .map(|used| format!("{name} uses {used}")),
         );
     }
-    assert_none(complaints, "core <- client <- {broker, discovery, operator} <- cli, tests");
+    assert_none(
+        complaints,
+        "core <- client <- {broker, discovery, operator} <- cli, tests",
+    );
 }
 
 #[test]
 fn every_crate_takes_the_lints_of_the_workspace() {
-    let without = |path: &String| path.contains('/') && !read(path).contains("[lints]\nworkspace = true");
-    assert_none(files("Cargo.toml").into_iter().filter(without).collect(), "add [lints] workspace = true");
+    let without =
+        |path: &String| path.contains('/') && !read(path).contains("[lints]\nworkspace = true");
+    assert_none(
+        files("Cargo.toml").into_iter().filter(without).collect(),
+        "add [lints] workspace = true",
+    );
 }
 
 #[test]
 fn the_rules_keep_the_settings_of_all_crates_and_add_their_own() {
     let core = read("core/clippy.toml");
     let missing = |line: &&str| !line.starts_with('#') && !core.contains(*line);
-    let complaints = read("clippy.toml").lines().filter(missing).map(str::to_owned).collect();
-    assert_none(complaints, "core/clippy.toml replaces clippy.toml and must repeat its settings");
+    let complaints = read("clippy.toml")
+        .lines()
+        .filter(missing)
+        .map(str::to_owned)
+        .collect();
+    assert_none(
+        complaints,
+        "core/clippy.toml replaces clippy.toml and must repeat its settings",
+    );
     assert!(core.contains("disallowed-types") && core.contains("disallowed-methods"));
 }
 
 /// Returns the pieces of a document between backticks.
 fn code_spans(text: &str) -> impl Iterator<Item = &str> {
-    text.lines().flat_map(|line| line.split('`').skip(1).step_by(2))
+    text.lines()
+        .flat_map(|line| line.split('`').skip(1).step_by(2))
 }
 
 /// Returns the words of all pieces between backticks.
 fn words_in_code(text: &str) -> BTreeSet<&str> {
-    code_spans(text).flat_map(|span| span.split(|c: char| !c.is_ascii_alphanumeric() && c != '_')).collect()
+    code_spans(text)
+        .flat_map(|span| span.split(|c: char| !c.is_ascii_alphanumeric() && c != '_'))
+        .collect()
 }
 
 #[test]
@@ -231,15 +302,22 @@ fn anchors(text: &str) -> BTreeSet<String> {
     let mut in_code = false;
     for line in text.lines() {
         in_code ^= line.starts_with("```");
-        let Some(title) = line.trim_start_matches('#').strip_prefix(' ') else { continue };
+        let Some(title) = line.trim_start_matches('#').strip_prefix(' ') else {
+            continue;
+        };
         if in_code || !line.starts_with('#') {
             continue;
         }
-        let kept = title.trim().chars().filter(|c| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_'));
+        let kept = title
+            .trim()
+            .chars()
+            .filter(|c| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_'));
         let anchor = kept.collect::<String>().replace(' ', "-").to_lowercase();
         // Further headings of the same text get a number.
         let same = (1..).map(|number: u32| format!("{anchor}-{number}"));
-        let free = std::iter::once(anchor.clone()).chain(same).find(|anchor| !found.contains(anchor));
+        let free = std::iter::once(anchor.clone())
+            .chain(same)
+            .find(|anchor| !found.contains(anchor));
         found.extend(free);
     }
     found
@@ -251,11 +329,19 @@ fn links_between_documents_lead_somewhere() {
     for path in files(".md") {
         let text = read(&path);
         let directory = root().join(&path).parent().unwrap().to_owned();
-        let links = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
+        let links = text
+            .split("](")
+            .skip(1)
+            .filter_map(|rest| rest.split(')').next());
         for link in links.filter(|link| !link.contains("://")) {
             let (target, anchor) = link.split_once('#').unwrap_or((link, ""));
-            let file = if target.is_empty() { root().join(&path) } else { directory.join(target) };
-            let has_anchor = || anchors(&fs::read_to_string(&file).unwrap_or_default()).contains(anchor);
+            let file = if target.is_empty() {
+                root().join(&path)
+            } else {
+                directory.join(target)
+            };
+            let has_anchor =
+                || anchors(&fs::read_to_string(&file).unwrap_or_default()).contains(anchor);
             if !file.exists() || (!anchor.is_empty() && !has_anchor()) {
                 complaints.push(format!("{path}: {link}"));
             }
@@ -268,7 +354,10 @@ fn links_between_documents_lead_somewhere() {
 fn documents_that_programs_and_the_chart_name_exist() {
     let is_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '/' | '-' | '_');
     let mut complaints = Vec::new();
-    for path in [".rs", ".yaml", ".tpl", ".py", ".js", ".sh"].into_iter().flat_map(files) {
+    for path in [".rs", ".yaml", ".tpl", ".py", ".js", ".sh"]
+        .into_iter()
+        .flat_map(files)
+    {
         for rest in read(&path).split("docs/").skip(1) {
             let name = rest.split(|c: char| !is_name(c)).next().unwrap();
             let document = format!("docs/{name}.md");
@@ -290,7 +379,11 @@ fn an_anchor_is_made_of_the_text_of_its_heading() {
 #[test]
 fn documents_name_only_make_targets_that_exist() {
     let makefile = read("Makefile");
-    let exists = |target: &str| makefile.lines().any(|line| line.starts_with(&format!("{target}:")));
+    let exists = |target: &str| {
+        makefile
+            .lines()
+            .any(|line| line.starts_with(&format!("{target}:")))
+    };
     let mut complaints = Vec::new();
     for path in files(".md") {
         for span in code_spans(&read(&path)).filter_map(|span| span.strip_prefix("make ")) {
@@ -307,21 +400,33 @@ fn documents_name_only_make_targets_that_exist() {
 fn documented_invariants() -> BTreeSet<String> {
     let is_id = |cell: &&str| {
         let mut letters = cell.chars();
-        letters.next().is_some_and(|letter| letter.is_ascii_uppercase())
+        letters
+            .next()
+            .is_some_and(|letter| letter.is_ascii_uppercase())
             && letters.as_str().parse::<u8>().is_ok()
     };
     let text = read("docs/internals/protocol.md");
-    let first_cells = text.lines().filter_map(|line| line.strip_prefix("| ")?.split(" |").next());
+    let first_cells = text
+        .lines()
+        .filter_map(|line| line.strip_prefix("| ")?.split(" |").next());
     first_cells.filter(is_id).map(str::to_owned).collect()
 }
 
 #[test]
 fn documented_invariants_are_those_of_the_code() {
     let source = read("core/src/invariants.rs");
-    let body = source.split("pub enum Invariant {").nth(1).unwrap().split("\n}").next().unwrap();
+    let body = source
+        .split("pub enum Invariant {")
+        .nth(1)
+        .unwrap()
+        .split("\n}")
+        .next()
+        .unwrap();
     let named = body.lines().map(|line| line.trim().trim_end_matches(','));
-    let in_code =
-        named.filter(|line| !line.is_empty() && !line.starts_with('/')).map(str::to_owned).collect();
+    let in_code = named
+        .filter(|line| !line.is_empty() && !line.starts_with('/'))
+        .map(str::to_owned)
+        .collect();
     assert_eq!(
         documented_invariants(),
         in_code,
@@ -331,11 +436,20 @@ fn documented_invariants_are_those_of_the_code() {
 
 #[test]
 fn every_invariant_is_named_where_it_is_kept() {
-    let elsewhere = |path: &String| path != "core/src/invariants.rs" && path != "tests/tests/tidy.rs";
-    let sources: Vec<String> = files(".rs").into_iter().filter(elsewhere).map(|path| read(&path)).collect();
-    let words: BTreeSet<&str> =
-        sources.iter().flat_map(|text| text.split(|c: char| !c.is_ascii_alphanumeric())).collect();
-    let unnamed = documented_invariants().into_iter().filter(|id| !words.contains(id.as_str()));
+    let elsewhere =
+        |path: &String| path != "core/src/invariants.rs" && path != "tests/tests/tidy.rs";
+    let sources: Vec<String> = files(".rs")
+        .into_iter()
+        .filter(elsewhere)
+        .map(|path| read(&path))
+        .collect();
+    let words: BTreeSet<&str> = sources
+        .iter()
+        .flat_map(|text| text.split(|c: char| !c.is_ascii_alphanumeric()))
+        .collect();
+    let unnamed = documented_invariants()
+        .into_iter()
+        .filter(|id| !words.contains(id.as_str()));
     let complaints = unnamed.map(|id| format!("{id} is named nowhere")).collect();
     assert_none(
         complaints,
@@ -346,11 +460,22 @@ fn every_invariant_is_named_where_it_is_kept() {
 #[test]
 fn every_dependency_has_its_reason_on_record() {
     let manifest = read("Cargo.toml");
-    let section = manifest.split("[workspace.dependencies]").nth(1).unwrap().split("\n[").next().unwrap();
-    let names = section.lines().filter_map(|line| line.split_once(" = ")).map(|(name, _)| name);
+    let section = manifest
+        .split("[workspace.dependencies]")
+        .nth(1)
+        .unwrap()
+        .split("\n[")
+        .next()
+        .unwrap();
+    let names = section
+        .lines()
+        .filter_map(|line| line.split_once(" = "))
+        .map(|(name, _)| name);
     let reasons = read("docs/dependencies.md");
-    let table: BTreeSet<&str> =
-        reasons.lines().flat_map(|line| line.split([',', '|', ' ', '(', ')'])).collect();
+    let table: BTreeSet<&str> = reasons
+        .lines()
+        .flat_map(|line| line.split([',', '|', ' ', '(', ')']))
+        .collect();
     let missing = names
         .filter(|name| !name.starts_with("pubsub-") && !table.contains(name))
         .map(str::to_owned)
@@ -362,14 +487,24 @@ fn every_dependency_has_its_reason_on_record() {
 fn every_setting_of_the_programs_is_documented() {
     let page = read("docs/reference/configuration.md");
     let mut complaints = Vec::new();
-    for path in files(".rs").into_iter().filter(|path| path != "tests/tests/tidy.rs") {
-        for name in read(&path).split(" env = \"").skip(1).filter_map(|rest| rest.split('"').next()) {
+    for path in files(".rs")
+        .into_iter()
+        .filter(|path| path != "tests/tests/tidy.rs")
+    {
+        for name in read(&path)
+            .split(" env = \"")
+            .skip(1)
+            .filter_map(|rest| rest.split('"').next())
+        {
             if !words_in_code(&page).contains(name) {
                 complaints.push(format!("{path}: {name}"));
             }
         }
     }
-    assert_none(complaints, "name these variables in docs/reference/configuration.md, in backticks");
+    assert_none(
+        complaints,
+        "name these variables in docs/reference/configuration.md, in backticks",
+    );
 }
 
 #[test]
@@ -378,8 +513,15 @@ fn no_failure_is_expected_by_panicking_and_no_test_is_skipped_without_a_reason()
     let mut complaints = Vec::new();
     for path in files(".rs") {
         let text = read(&path);
-        complaints
-            .extend(refused.iter().filter(|word| text.contains(*word)).map(|word| format!("{path}: {word}")));
+        complaints.extend(
+            refused
+                .iter()
+                .filter(|word| text.contains(*word))
+                .map(|word| format!("{path}: {word}")),
+        );
     }
-    assert_none(complaints, "assert what happens; say what a skipped test needs");
+    assert_none(
+        complaints,
+        "assert what happens; say what a skipped test needs",
+    );
 }

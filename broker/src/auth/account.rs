@@ -9,7 +9,9 @@ use std::sync::Arc;
 
 /// Returns the service account that a token claims to be of, as `namespace/name`.
 fn account_of(token: &Unverified<'_>) -> Result<String, String> {
-    let account = token.claims["sub"].as_str().and_then(|sub| sub.strip_prefix("system:serviceaccount:"));
+    let account = token.claims["sub"]
+        .as_str()
+        .and_then(|sub| sub.strip_prefix("system:serviceaccount:"));
     let (namespace, name) = account.and_then(|account| account.split_once(':')).ok_or_else(|| {
         format!(
             "the token is neither a service account's, nor is its issuer {:?} listed in PUBSUB_OIDC_ISSUERS",
@@ -24,8 +26,7 @@ pub(super) fn policy_for<'a>(
     token: &Unverified<'_>,
     policy: Option<&'a AccountPolicy>,
 ) -> Result<&'a AccountPolicy, String> {
-    let why =
-        "service account tokens are not accepted here: to accept them, set PUBSUB_AUDIENCE on the brokers";
+    let why = "service account tokens are not accepted here: to accept them, set PUBSUB_AUDIENCE on the brokers";
     account_of(token).and_then(|_| policy.ok_or_else(|| why.to_owned()))
 }
 
@@ -40,7 +41,11 @@ impl Accounts {
     pub(super) fn parse(json: Arc<Value>) -> Self {
         // Only an older controller accepts what does not parse. No token is valid then.
         let supplied = AccountKeys::deserialize(&*json).unwrap_or_default();
-        Self { keys: KeySet::parse(&supplied.keys), json, supplied }
+        Self {
+            keys: KeySet::parse(&supplied.keys),
+            json,
+            supplied,
+        }
     }
 
     pub(super) fn is_of(&self, json: &Arc<Value>) -> bool {
@@ -62,8 +67,10 @@ impl Accounts {
         policy: &AccountPolicy,
     ) -> Result<(Verified, AccountToken), String> {
         let audiences = Vec::from_iter(policy.audiences(&self.supplied, token.issuer()));
-        let key =
-            self.keys.verify(token, policy.issuers(&self.supplied), &audiences).map_err(|why| match why {
+        let key = self
+            .keys
+            .verify(token, policy.issuers(&self.supplied), &audiences)
+            .map_err(|why| match why {
                 Refused::Claim(why) => why,
                 Refused::UnknownKey | Refused::Signature => {
                     "the token is not signed with a key of this Kubernetes cluster".to_owned()
@@ -71,11 +78,24 @@ impl Accounts {
             })?;
         let (claims, own) = (&token.claims, &token.claims["kubernetes.io"]);
         // Kubernetes may give a token a year and want it renewed after an hour.
-        let ends_ms =
-            [&claims["exp"], &own["warnafter"]].into_iter().filter_map(jwt::end_ms).min().unwrap_or(0);
-        let uid = own["serviceaccount"]["uid"].as_str().unwrap_or_default().to_owned();
+        let ends_ms = [&claims["exp"], &own["warnafter"]]
+            .into_iter()
+            .filter_map(jwt::end_ms)
+            .min()
+            .unwrap_or(0);
+        let uid = own["serviceaccount"]["uid"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned();
         let account = AccountToken::new(uid, jwt::time_ms(&claims["iat"]).unwrap_or(0));
-        Ok((Verified { identity: Identity::ServiceAccount(account_of(token)?), ends_ms, key }, account))
+        Ok((
+            Verified {
+                identity: Identity::ServiceAccount(account_of(token)?),
+                ends_ms,
+                key,
+            },
+            account,
+        ))
     }
 }
 
@@ -86,36 +106,70 @@ mod tests {
     use crate::auth::jwt::testing::{Signer, in_seconds};
     use serde_json::json;
 
-    fn verify(mut supplied: Value, claim: &str, value: Value) -> Result<(Verified, AccountToken), String> {
+    fn verify(
+        mut supplied: Value,
+        claim: &str,
+        value: Value,
+    ) -> Result<(Verified, AccountToken), String> {
         let signer = Signer::new("k");
         supplied["keys"] = json!([signer.key()]);
         let mut claims = json!({"iss": "https://kops", "aud": ["pubsub.here"], "exp": in_seconds(600), "iat": 7,
             "sub": "system:serviceaccount:shop:web"});
         claims[claim] = value;
-        let (token, policy) =
-            (signer.sign(&claims), AccountPolicy { audience: "pubsub.here".into(), ..Default::default() });
+        let (token, policy) = (
+            signer.sign(&claims),
+            AccountPolicy {
+                audience: "pubsub.here".into(),
+                ..Default::default()
+            },
+        );
         Accounts::parse(Arc::new(supplied)).verify(&Unverified::read(&token).unwrap(), &policy)
     }
 
     #[test]
     fn the_issuer_and_audiences_that_the_operator_reports_are_matched_exactly() {
         let kops = || json!({"issuers": ["https://kops"], "audiences": ["kubernetes.svc.default"]});
-        for audience in
-            ["pubsub.here", "kubernetes.svc.default", "https://kubernetes.default.svc", "https://kops"]
-        {
+        for audience in [
+            "pubsub.here",
+            "kubernetes.svc.default",
+            "https://kubernetes.default.svc",
+            "https://kops",
+        ] {
             let (verified, _) = verify(kops(), "aud", json!([audience])).unwrap();
-            assert_eq!(verified.identity, Identity::ServiceAccount("shop/web".to_owned()));
+            assert_eq!(
+                verified.identity,
+                Identity::ServiceAccount("shop/web".to_owned())
+            );
         }
         for audience in ["vault", "https://kubernetes.default.svc.example.com"] {
-            assert!(verify(kops(), "aud", json!([audience])).unwrap_err().contains("audience is"));
+            assert!(
+                verify(kops(), "aud", json!([audience]))
+                    .unwrap_err()
+                    .contains("audience is")
+            );
         }
-        assert!(verify(kops(), "iss", json!("https://other")).unwrap_err().contains("issuer is"));
-        assert!(verify(kops(), "sub", json!("somebody")).unwrap_err().contains("neither"));
+        assert!(
+            verify(kops(), "iss", json!("https://other"))
+                .unwrap_err()
+                .contains("issuer is")
+        );
+        assert!(
+            verify(kops(), "sub", json!("somebody"))
+                .unwrap_err()
+                .contains("neither")
+        );
     }
 
     #[test]
     fn keys_from_an_older_operator_still_verify_a_pods_default_token() {
-        assert!(verify(json!({}), "aud", json!(["https://kubernetes.default.svc.cluster.local"])).is_ok());
+        assert!(
+            verify(
+                json!({}),
+                "aud",
+                json!(["https://kubernetes.default.svc.cluster.local"])
+            )
+            .is_ok()
+        );
         assert!(verify(json!({}), "aud", json!(["kubernetes.svc.default"])).is_err());
     }
 
@@ -123,6 +177,9 @@ mod tests {
     fn a_token_ends_when_kubernetes_wants_it_renewed() {
         let own = json!({"warnafter": 100, "serviceaccount": {"uid": "u"}});
         let (verified, account) = verify(json!({}), "kubernetes.io", own).unwrap();
-        assert_eq!((verified.ends_ms, account), (130_000, AccountToken::new("u".to_owned(), 7_000)));
+        assert_eq!(
+            (verified.ends_ms, account),
+            (130_000, AccountToken::new("u".to_owned(), 7_000))
+        );
     }
 }

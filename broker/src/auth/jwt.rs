@@ -45,7 +45,11 @@ impl<'a> Unverified<'a> {
         let why = "the token is neither a Pubsub token nor a signed JSON web token of a service account or an OIDC \
             issuer: check for quotes or extra text around it";
         let token = jsonwebtoken::dangerous::insecure_decode(text).map_err(|_| why.to_owned())?;
-        Ok(Self { text, header: token.header, claims: token.claims })
+        Ok(Self {
+            text,
+            header: token.header,
+            claims: token.claims,
+        })
     }
 
     pub(super) fn issuer(&self) -> &str {
@@ -90,14 +94,23 @@ struct Key {
 impl Key {
     fn parse(key: &Value) -> Option<Self> {
         let public = DecodingKey::from_jwk(&Jwk::deserialize(key).ok()?).ok()?;
-        if public.family() == AlgorithmFamily::Hmac || key.get("use").is_some_and(|used| used != "sig") {
+        if public.family() == AlgorithmFamily::Hmac
+            || key.get("use").is_some_and(|used| used != "sig")
+        {
             return None;
         }
         // Only the numbers identify a key, whatever else is listed with it.
-        let numbers = ["n", "e", "x", "y"].map(|name| key[name].as_str().unwrap_or_default()).join(".");
+        let numbers = ["n", "e", "x", "y"]
+            .map(|name| key[name].as_str().unwrap_or_default())
+            .join(".");
         let fingerprint = URL_SAFE_NO_PAD.encode(Sha256::digest(numbers)).into();
         let algorithm = key.get("alg").filter(|name| name.is_string()).cloned();
-        Some(Self { id: key["kid"].as_str().map(str::to_owned), algorithm, fingerprint, public })
+        Some(Self {
+            id: key["kid"].as_str().map(str::to_owned),
+            algorithm,
+            fingerprint,
+            public,
+        })
     }
 }
 
@@ -132,21 +145,36 @@ impl KeySet {
             validation.set_issuer(issuers);
         }
         let (algorithm, mut refused) = (serde_json::json!(token.header.alg), Refused::UnknownKey);
-        for key in self.0.iter().filter(|key| token.key_id().is_none_or(|id| key.id.as_deref() == Some(id))) {
+        for key in self.0.iter().filter(|key| {
+            token
+                .key_id()
+                .is_none_or(|id| key.id.as_deref() == Some(id))
+        }) {
             if token.key_id().is_some() {
                 refused = Refused::Signature;
             }
-            if key.algorithm.as_ref().is_some_and(|only| *only != algorithm) {
+            if key
+                .algorithm
+                .as_ref()
+                .is_some_and(|only| *only != algorithm)
+            {
                 continue;
             }
-            let Err(error) = jsonwebtoken::decode::<IgnoredAny>(token.text, &key.public, &validation) else {
+            let Err(error) =
+                jsonwebtoken::decode::<IgnoredAny>(token.text, &key.public, &validation)
+            else {
                 return Ok(key.fingerprint.clone());
             };
             let mismatch = |name: &str, claim: &str, accepted: String| {
-                format!("the token's {name} is {}, not {accepted}", quoted(&token.claims[claim].to_string()))
+                format!(
+                    "the token's {name} is {}, not {accepted}",
+                    quoted(&token.claims[claim].to_string())
+                )
             };
             return Err(Refused::Claim(match error.kind() {
-                ErrorKind::InvalidSignature | ErrorKind::InvalidAlgorithm | ErrorKind::Base64(_) => continue,
+                ErrorKind::InvalidSignature
+                | ErrorKind::InvalidAlgorithm
+                | ErrorKind::Base64(_) => continue,
                 ErrorKind::ExpiredSignature => EXPIRED.to_owned(),
                 ErrorKind::ImmatureSignature => "the token is not valid yet".to_owned(),
                 ErrorKind::InvalidAudience => mismatch("audience", "aud", audiences.join(" or ")),
@@ -154,7 +182,8 @@ impl KeySet {
                 ErrorKind::MissingRequiredClaim(claim) | ErrorKind::InvalidClaimFormat(claim) => {
                     format!("the token has no valid claim {claim}")
                 }
-                _ => "the token is malformed, or needs an extension that brokers do not support".to_owned(),
+                _ => "the token is malformed, or needs an extension that brokers do not support"
+                    .to_owned(),
             }));
         }
         Err(refused)
@@ -174,7 +203,11 @@ mod tests {
     }
 
     fn verify(keys: &[Value], token: &str) -> Result<Arc<str>, Refused> {
-        KeySet::parse(keys).verify(&Unverified::read(token).unwrap(), &["here".to_owned()], &["pubsub"])
+        KeySet::parse(keys).verify(
+            &Unverified::read(token).unwrap(),
+            &["here".to_owned()],
+            &["pubsub"],
+        )
     }
 
     #[test]
@@ -187,7 +220,11 @@ mod tests {
         };
         assert!(KeySet::parse(&[signer.key()]).has(&with("aud", json!("pubsub")).unwrap()));
         for (claim, value, why) in [
-            ("aud", json!("pubsub2"), "audience is \"pubsub2\", not pubsub"),
+            (
+                "aud",
+                json!("pubsub2"),
+                "audience is \"pubsub2\", not pubsub",
+            ),
             ("aud", json!([]), "audience is"),
             ("aud", json!(null), "claim aud"),
             ("iss", json!("here/"), "issuer is"),
@@ -208,7 +245,13 @@ mod tests {
     fn only_a_listed_signing_key_verifies_and_only_with_its_algorithm() {
         let (signer, impostor, other) = (Signer::new("k"), Signer::new("k"), Signer::new("other"));
         let token = signer.sign(&claims());
-        assert!(verify(&[json!("no key"), impostor.key(), other.key(), signer.key()], &token).is_ok());
+        assert!(
+            verify(
+                &[json!("no key"), impostor.key(), other.key(), signer.key()],
+                &token
+            )
+            .is_ok()
+        );
         assert_eq!(verify(&[impostor.key()], &token), Err(Refused::Signature));
         assert_eq!(verify(&[other.key()], &token), Err(Refused::UnknownKey));
         for (field, value) in [("use", "enc"), ("alg", "ES384")] {
@@ -216,14 +259,26 @@ mod tests {
             key[field] = json!(value);
             assert!(verify(&[key], &token).is_err(), "{field}");
         }
-        assert!(Unverified::read(&format!("{}.", unsigned(&json!({"alg": "none"}), &claims()))).is_err());
+        assert!(
+            Unverified::read(&format!(
+                "{}.",
+                unsigned(&json!({"alg": "none"}), &claims())
+            ))
+            .is_err()
+        );
     }
 
     #[test]
     fn a_published_secret_verifies_nothing() {
         let text = unsigned(&json!({"alg": "HS256"}), &claims());
-        let tag = ring::hmac::sign(&ring::hmac::Key::new(ring::hmac::HMAC_SHA256, b"abc"), text.as_bytes());
-        let keys = [json!({"kty": "oct", "k": URL_SAFE_NO_PAD.encode("abc")}), Signer::new("k").key()];
+        let tag = ring::hmac::sign(
+            &ring::hmac::Key::new(ring::hmac::HMAC_SHA256, b"abc"),
+            text.as_bytes(),
+        );
+        let keys = [
+            json!({"kty": "oct", "k": URL_SAFE_NO_PAD.encode("abc")}),
+            Signer::new("k").key(),
+        ];
         assert_eq!(
             verify(&keys, &format!("{text}.{}", URL_SAFE_NO_PAD.encode(tag))),
             Err(Refused::UnknownKey)
@@ -233,9 +288,13 @@ mod tests {
     #[test]
     fn a_token_without_a_key_id_is_tried_with_each_key() {
         let pair = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap();
-        let key = json!({"kty": "OKP", "crv": "Ed25519", "x": URL_SAFE_NO_PAD.encode(pair.public_key())});
+        let key =
+            json!({"kty": "OKP", "crv": "Ed25519", "x": URL_SAFE_NO_PAD.encode(pair.public_key())});
         let text = unsigned(&json!({"alg": "EdDSA"}), &claims());
-        let token = format!("{text}.{}", URL_SAFE_NO_PAD.encode(pair.sign(text.as_bytes())));
+        let token = format!(
+            "{text}.{}",
+            URL_SAFE_NO_PAD.encode(pair.sign(text.as_bytes()))
+        );
         assert!(verify(&[Signer::new("k").key(), key], &token).is_ok());
     }
 }

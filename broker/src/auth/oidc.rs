@@ -46,7 +46,9 @@ pub struct Issuers(Arc<Vec<Issuer>>);
 
 impl fmt::Debug for Issuers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.0.iter().map(|issuer| &issuer.config.issuer)).finish()
+        f.debug_list()
+            .entries(self.0.iter().map(|issuer| &issuer.config.issuer))
+            .finish()
     }
 }
 
@@ -56,12 +58,14 @@ impl Issuers {
         let mut issuers: Vec<Issuer> = Vec::new();
         for config in serde_json::from_str::<Vec<IssuerConfig>>(json)? {
             let name = config.name.clone();
-            let repeats = |other: &Issuer| other.config.name == name || other.config.issuer == config.issuer;
+            let repeats =
+                |other: &Issuer| other.config.name == name || other.config.issuer == config.issuer;
             ensure!(
                 !issuers.iter().any(repeats),
                 "entry {name:?} has the name or the issuer of an earlier one"
             );
-            issuers.push(Issuer::open(config, directory).with_context(|| format!("entry {name:?}"))?);
+            issuers
+                .push(Issuer::open(config, directory).with_context(|| format!("entry {name:?}"))?);
         }
         Ok(Self(Arc::new(issuers)))
     }
@@ -111,12 +115,25 @@ pub(super) struct Issuer {
 impl Issuer {
     fn open(config: IssuerConfig, directory: &Path) -> anyhow::Result<Self> {
         config.check()?;
-        let (http, file) =
-            (published::client(&config)?, directory.join(format!("oidc-{}.json", config.name)));
+        let (http, file) = (
+            published::client(&config)?,
+            directory.join(format!("oidc-{}.json", config.name)),
+        );
         let published = Arc::new(Published::load(&config, &file).unwrap_or_default());
-        let known = Known { keys: Arc::new(KeySet::parse(&published.keys)), published, ..Known::default() };
+        let known = Known {
+            keys: Arc::new(KeySet::parse(&published.keys)),
+            published,
+            ..Known::default()
+        };
         let (wanted, unknown) = Default::default();
-        Ok(Self { config, http, file, known: watch::Sender::new(known), wanted, unknown })
+        Ok(Self {
+            config,
+            http,
+            file,
+            known: watch::Sender::new(known),
+            wanted,
+            unknown,
+        })
     }
 
     pub(super) fn has_key(&self, fingerprint: &str) -> bool {
@@ -131,7 +148,9 @@ impl Issuer {
     /// Checks the ID token of a login to the console.
     pub(super) fn verify_id_token(&self, token: &str) -> Result<Verified, Denied> {
         if token.len() > TOKEN_BYTES_MAX {
-            return Err(Denied::Unknown(format!("the ID token is longer than {TOKEN_BYTES_MAX} bytes")));
+            return Err(Denied::Unknown(format!(
+                "the ID token is longer than {TOKEN_BYTES_MAX} bytes"
+            )));
         }
         let token = Unverified::read(token).map_err(Denied::Unknown)?;
         self.verify_for(&token, self.config.client_id.as_deref().as_slice())
@@ -143,31 +162,42 @@ impl Issuer {
             (known.keys.clone(), known.succeeded)
         };
         let unsigned = || {
-            Denied::Unknown(format!("the token is not signed with a key of OIDC issuer {}", self.config.name))
+            Denied::Unknown(format!(
+                "the token is not signed with a key of OIDC issuer {}",
+                self.config.name
+            ))
         };
-        let key = keys.verify(token, std::slice::from_ref(&self.config.issuer), audiences).map_err(
-            |why| match why {
+        let key = keys
+            .verify(token, std::slice::from_ref(&self.config.issuer), audiences)
+            .map_err(|why| match why {
                 Refused::Claim(why) => Denied::Unknown(why),
-                Refused::UnknownKey => {
-                    self.pending_after(succeeded, token.key_id().unwrap_or_default()).unwrap_or_else(unsigned)
-                }
+                Refused::UnknownKey => self
+                    .pending_after(succeeded, token.key_id().unwrap_or_default())
+                    .unwrap_or_else(unsigned),
                 Refused::Signature => {
                     // The issuer may have replaced a key under the same id.
                     self.wanted.notify_one();
                     unsigned()
                 }
-            },
-        )?;
+            })?;
         let user = self.config.user(&token.claims).map_err(Denied::Unknown)?;
         let ends_ms = jwt::end_ms(&token.claims["exp"]).unwrap_or(0);
-        Ok(Verified { identity: Identity::User(Arc::new(user)), ends_ms, key })
+        Ok(Verified {
+            identity: Identity::User(Arc::new(user)),
+            ends_ms,
+            key,
+        })
     }
 
     /// Like [`Issuer::pending_after`], for the fingerprint in a session's ticket.
     pub(super) fn pending(&self, fingerprint: &str) -> Option<Denied> {
         let known = self.known.borrow();
         // If the key has just arrived, the caller only needs to try again.
-        let succeeded = if known.keys.has(fingerprint) { 0 } else { known.succeeded };
+        let succeeded = if known.keys.has(fingerprint) {
+            0
+        } else {
+            known.succeeded
+        };
         drop(known);
         self.pending_after(succeeded, fingerprint)
     }
@@ -191,7 +221,8 @@ impl Issuer {
         let started = known.borrow().started;
         self.wanted.notify_one();
         // After a timeout the caller finds the key still missing, and reports that.
-        let _ = tokio::time::timeout(FETCH_WAIT, known.wait_for(|known| known.finished > started)).await;
+        let _ = tokio::time::timeout(FETCH_WAIT, known.wait_for(|known| known.finished > started))
+            .await;
     }
 
     fn login_provider(&self) -> Option<LoginProvider> {
@@ -227,7 +258,11 @@ impl Issuer {
             if let Some(published) = &fetched
                 && (!is_saved || *published != self.known.borrow().published)
             {
-                tracing::info!(issuer, keys = published.keys.len(), "fetched an OIDC issuer's keys");
+                tracing::info!(
+                    issuer,
+                    keys = published.keys.len(),
+                    "fetched an OIDC issuer's keys"
+                );
                 is_saved = self.save(published.clone()).await;
             }
             self.known.send_modify(|known| {
@@ -237,7 +272,11 @@ impl Issuer {
                     (known.published, known.succeeded) = (published, known.started);
                 }
             });
-            let pause = if failure.is_some() { RETRY_PAUSE } else { PAUSE_MAX };
+            let pause = if failure.is_some() {
+                RETRY_PAUSE
+            } else {
+                PAUSE_MAX
+            };
             logged = failure;
             tokio::time::sleep(PAUSE_MIN).await;
             // Either way it is time to fetch.
@@ -260,8 +299,7 @@ mod tests {
     use serde_json::json;
 
     fn open(entries: &[(&str, &str)]) -> anyhow::Result<Issuers> {
-        let entry =
-            |(name, issuer): &(&str, &str)| json!({"name": name, "issuer": issuer, "audiences": ["a"]});
+        let entry = |(name, issuer): &(&str, &str)| json!({"name": name, "issuer": issuer, "audiences": ["a"]});
         let json = json!(entries.iter().map(entry).collect::<Vec<_>>()).to_string();
         Issuers::open(&json, tempfile::tempdir().unwrap().path())
     }
@@ -282,7 +320,8 @@ mod tests {
             [1, 2, 3].map(|succeeded| issuer.pending_after(succeeded, "k").is_some()),
             [true, true, false]
         );
-        (0..3 * UNKNOWN_KEYS_MAX).for_each(|number| drop(issuer.pending_after(3, &number.to_string())));
+        (0..3 * UNKNOWN_KEYS_MAX)
+            .for_each(|number| drop(issuer.pending_after(3, &number.to_string())));
         assert!(issuer.unknown.lock().unwrap().len() <= UNKNOWN_KEYS_MAX);
     }
 }

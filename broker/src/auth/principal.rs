@@ -12,7 +12,9 @@ const SESSION_TICKET_BYTES_MAX: usize = 3_900;
 impl Principal {
     /// Returns who it is and what that one may do; `None` where nobody is asked.
     pub(crate) fn rights(&self) -> Option<Result<(Identity, Arc<Rights>), Denied>> {
-        let Self::Somebody { access, known, .. } = self else { return None };
+        let Self::Somebody { access, known, .. } = self else {
+            return None;
+        };
         Some(
             access
                 .valid(known)
@@ -23,20 +25,32 @@ impl Principal {
     /// Returns the authenticated caller, if there is one.
     pub(crate) fn identity(&self) -> Option<&Identity> {
         match self {
-            Self::Somebody { known: Ok(credential), .. } => Some(&credential.identity),
+            Self::Somebody {
+                known: Ok(credential),
+                ..
+            } => Some(&credential.identity),
             _ => None,
         }
     }
 
     /// Returns the caller as it is stored with a setting: a user keeps only the groups that give it rights now.
     pub(crate) fn to_store(&self) -> Option<Identity> {
-        let Self::Somebody { access, known: Ok(Credential { identity, .. }), .. } = self else { return None };
+        let Self::Somebody {
+            access,
+            known: Ok(Credential { identity, .. }),
+            ..
+        } = self
+        else {
+            return None;
+        };
         Some(access.rights(identity).without_unused_groups(identity))
     }
 
     /// Returns the rights of a caller whose token is valid, also while refusals are only logged.
     fn held(&self) -> Option<Arc<Rights>> {
-        let Self::Somebody { access, known, .. } = self else { return None };
+        let Self::Somebody { access, known, .. } = self else {
+            return None;
+        };
         Some(access.rights(access.valid(known).ok()?))
     }
 
@@ -47,7 +61,8 @@ impl Principal {
 
     /// Returns whether the caller is a member of that tenant.
     pub(crate) fn is_member(&self, tenant: &str) -> bool {
-        self.held().is_some_and(|rights| rights.tenants().any(|name| **name == *tenant))
+        self.held()
+            .is_some_and(|rights| rights.tenants().any(|name| **name == *tenant))
     }
 
     /// Returns whether it is an administrator or the brokers themselves. With authentication off, no client is.
@@ -62,7 +77,11 @@ impl Principal {
 
     /// Waits, for a few seconds at most, until the issuer of its token has been asked for its keys.
     pub(crate) async fn key_fetched(&self) {
-        if let Self::Somebody { access, known: Err(Denied::KeyPending(name)), .. } = self
+        if let Self::Somebody {
+            access,
+            known: Err(Denied::KeyPending(name)),
+            ..
+        } = self
             && let Some(issuer) = access.0.config.issuers.named(name)
         {
             issuer.fetched().await;
@@ -81,16 +100,26 @@ impl Principal {
     /// Returns for how long the token that was shown is good, ms; 0 where that has no end.
     pub(crate) fn left_ms(&self) -> i64 {
         match self {
-            Self::Somebody { known: Ok(Credential { ends, .. }), .. } if *ends < i64::MAX => {
-                (ends - crate::clock::wall_ms()).max(1)
-            }
+            Self::Somebody {
+                known: Ok(Credential { ends, .. }),
+                ..
+            } if *ends < i64::MAX => (ends - crate::clock::wall_ms()).max(1),
             _ => 0,
         }
     }
 
     /// Returns whether nobody could listen to the request.
     pub(crate) fn is_encrypted(&self) -> bool {
-        matches!(self, Self::Somebody { via: Some(Via { encrypted: true, .. }), .. })
+        matches!(
+            self,
+            Self::Somebody {
+                via: Some(Via {
+                    encrypted: true,
+                    ..
+                }),
+                ..
+            }
+        )
     }
 
     /// Checks whether something may be done now. What grants say counts from the moment that this broker knows it.
@@ -114,9 +143,10 @@ impl Principal {
     pub(crate) fn may_monitor(&self, what: What<'_>) -> Result<(), Denied> {
         self.check(|subject, rights| match rights.monitors(what) {
             true => Ok(()),
-            false => {
-                Err(format!("{subject} may not read {what}: {}", grant_for(subject, what, "read or monitor")))
-            }
+            false => Err(format!(
+                "{subject} may not read {what}: {}",
+                grant_for(subject, what, "read or monitor")
+            )),
         })
     }
 
@@ -136,24 +166,39 @@ impl Principal {
         self.check(|subject, rights| match rights.sees(topic) {
             true => Ok(()),
             false => {
-                let grant =
-                    grant_for(subject, What::Topic(topic), "the action you need: publish, read or manage");
-                Err(format!("{subject} may not see topic {}: {grant}", quoted(topic)))
+                let grant = grant_for(
+                    subject,
+                    What::Topic(topic),
+                    "the action you need: publish, read or manage",
+                );
+                Err(format!(
+                    "{subject} may not see topic {}: {grant}",
+                    quoted(topic)
+                ))
             }
         })
     }
 
-    fn check(&self, allowed: impl Fn(&Identity, &Rights) -> Result<(), String>) -> Result<(), Denied> {
+    fn check(
+        &self,
+        allowed: impl Fn(&Identity, &Rights) -> Result<(), String>,
+    ) -> Result<(), Denied> {
         let (access, known, via) = match self {
             Self::Somebody { access, known, via } => (access, known, *via),
             Self::Undecided => return Err(Denied::Undecided),
             Self::System | Self::Anybody => return Ok(()),
         };
-        let refuse = |text: String, rights: &Rights| Denied::Forbidden(text + &access.prefix_hint(rights));
+        let refuse =
+            |text: String, rights: &Rights| Denied::Forbidden(text + &access.prefix_hint(rights));
         let decide = |subject| {
-            access.decide(subject, |rights| allowed(subject, &rights).map_err(|text| refuse(text, &rights)))
+            access.decide(subject, |rights| {
+                allowed(subject, &rights).map_err(|text| refuse(text, &rights))
+            })
         };
-        let outcome = access.valid(known).and_then(decide).inspect_err(|denied| access.tell(denied, via));
+        let outcome = access
+            .valid(known)
+            .and_then(decide)
+            .inspect_err(|denied| access.tell(denied, via));
         if access.only_warns() { Ok(()) } else { outcome }
     }
 
@@ -164,11 +209,16 @@ impl Principal {
     pub(crate) fn may_reset(&self, topic: &str) -> Result<(), Denied> {
         let what = What::Topic(topic);
         self.check(|subject, rights| {
-            if [Action::Read, Action::Manage].iter().any(|action| rights.allow(*action, what).is_some()) {
+            if [Action::Read, Action::Manage]
+                .iter()
+                .any(|action| rights.allow(*action, what).is_some())
+            {
                 return Ok(());
             }
             let grant = grant_for(subject, what, "read or manage");
-            Err(format!("{subject} may not change committed offsets in {what}: {grant}"))
+            Err(format!(
+                "{subject} may not change committed offsets in {what}: {grant}"
+            ))
         })
     }
 
@@ -206,7 +256,10 @@ impl Principal {
     fn lists(&self, shown: impl Fn(&Rights) -> bool) -> bool {
         match self {
             Self::Somebody { access, known, .. } => {
-                access.only_warns() || access.valid(known).is_ok_and(|subject| shown(&access.rights(subject)))
+                access.only_warns()
+                    || access
+                        .valid(known)
+                        .is_ok_and(|subject| shown(&access.rights(subject)))
             }
             Self::Undecided => false,
             Self::System | Self::Anybody => true,
@@ -219,8 +272,17 @@ impl Principal {
     /// # Errors
     /// The user's groups do not fit into a cookie, even without those that no grant names.
     pub(crate) fn session_ticket(&self, life: Duration) -> Result<Option<String>, Denied> {
-        let Self::Somebody { access, known: Ok(credential), .. } = self else { return Ok(None) };
-        let Some(secret) = &access.0.secret else { return Ok(None) };
+        let Self::Somebody {
+            access,
+            known: Ok(credential),
+            ..
+        } = self
+        else {
+            return Ok(None);
+        };
+        let Some(secret) = &access.0.secret else {
+            return Ok(None);
+        };
         let sign = |identity: Identity| {
             let mut claims = Claims::new(identity, life);
             claims.expires_ms = claims.expires_ms.min(credential.ends);
@@ -239,7 +301,11 @@ impl Principal {
     }
 
     /// Says which grant would allow something.
-    pub(crate) fn missing_grant(identity: &Identity, permission: Permission, what: What<'_>) -> String {
+    pub(crate) fn missing_grant(
+        identity: &Identity,
+        permission: Permission,
+        what: What<'_>,
+    ) -> String {
         grant_for(identity, what, &permission.to_string())
     }
 }
@@ -280,16 +346,36 @@ mod tests {
     fn access(mode: AccessMode) -> Access {
         let secret = Arc::new(PeerSecret::new("the secret of this cluster").unwrap());
         let (_, images) = watch::channel(None);
-        Access::new(AccessConfig { mode, ..AccessConfig::default() }, Some(secret), images, || true)
+        Access::new(
+            AccessConfig {
+                mode,
+                ..AccessConfig::default()
+            },
+            Some(secret),
+            images,
+            || true,
+        )
     }
 
     #[test]
     fn nobody_is_asked_unless_it_is_wanted_and_a_warning_refuses_nothing() {
-        assert_eq!(access(AccessMode::Off).who(None, None).may(Action::Manage, What::Cluster), Ok(()));
-        assert_eq!(access(AccessMode::Warn).who(None, None).may(Action::Manage, What::Cluster), Ok(()));
+        assert_eq!(
+            access(AccessMode::Off)
+                .who(None, None)
+                .may(Action::Manage, What::Cluster),
+            Ok(())
+        );
+        assert_eq!(
+            access(AccessMode::Warn)
+                .who(None, None)
+                .may(Action::Manage, What::Cluster),
+            Ok(())
+        );
         assert!(access(AccessMode::Warn).who(None, None).sees("a"));
-        let refused =
-            access(AccessMode::On).who(None, None).may(Action::Publish, What::Topic("a")).unwrap_err();
+        let refused = access(AccessMode::On)
+            .who(None, None)
+            .may(Action::Publish, What::Topic("a"))
+            .unwrap_err();
         assert!(matches!(refused, Denied::Unknown(why) if why.contains("Bearer")));
         assert!(!access(AccessMode::On).who(None, None).sees("a"));
     }
@@ -297,12 +383,23 @@ mod tests {
     #[test]
     fn a_cluster_is_as_it_was_founded_and_closed_until_that_is_known() {
         let (images_in, images) = watch::channel(None);
-        let config = AccessConfig { mode: AccessMode::Auto, ..AccessConfig::default() };
+        let config = AccessConfig {
+            mode: AccessMode::Auto,
+            ..AccessConfig::default()
+        };
         let access = Access::new(config, None, images, || true);
-        let asked = || access.who(None, None).may(Action::Publish, What::Topic("a"));
+        let asked = || {
+            access
+                .who(None, None)
+                .may(Action::Publish, What::Topic("a"))
+        };
         assert_eq!(asked(), Err(Denied::Undecided));
         let cluster = pubsub_core::ids::ClusterId(uuid::Uuid::from_u128(1));
-        let older = Image::genesis(cluster, pubsub_core::ids::ControllerEpoch(1), Default::default());
+        let older = Image::genesis(
+            cluster,
+            pubsub_core::ids::ControllerEpoch(1),
+            Default::default(),
+        );
         images_in.send_replace(Some(Arc::new(older.clone())));
         assert_eq!(asked(), Ok(()));
         images_in.send_replace(Some(Arc::new(older.with_identity())));
@@ -313,9 +410,17 @@ mod tests {
     fn refused_tokens_are_not_kept_and_their_log_lines_are_bounded() {
         let access = access(AccessMode::On);
         for number in 0..2 * LOGGED_MAX {
-            assert!(access.who(Some(&format!("pst_{number}")), None).is_known().is_err());
+            assert!(
+                access
+                    .who(Some(&format!("pst_{number}")), None)
+                    .is_known()
+                    .is_err()
+            );
         }
-        assert!(access.0.subjects.read().unwrap().is_empty() && access.0.rights.read().unwrap().is_empty());
+        assert!(
+            access.0.subjects.read().unwrap().is_empty()
+                && access.0.rights.read().unwrap().is_empty()
+        );
         assert_eq!(access.0.told.read().unwrap().len(), LOGGED_MAX);
     }
 
@@ -323,7 +428,11 @@ mod tests {
     fn grants_are_searched_once_also_for_a_caller_that_has_none() {
         let caller = Identity::ServiceAccount("shop/web".to_owned());
         let cluster = pubsub_core::ids::ClusterId(uuid::Uuid::from_u128(1));
-        let image = Image::genesis(cluster, pubsub_core::ids::ControllerEpoch(1), Default::default());
+        let image = Image::genesis(
+            cluster,
+            pubsub_core::ids::ControllerEpoch(1),
+            Default::default(),
+        );
         let (_, images) = watch::channel(Some(Arc::new(image)));
         let access = Access::new(AccessConfig::default(), None, images, || true);
         let rights = access.rights(&caller);
@@ -335,11 +444,17 @@ mod tests {
         let access = access(AccessMode::On);
         let secret = access.0.secret.clone().unwrap();
         let administrator = ticket::issue(&secret, Subject::Administrator, Duration::from_secs(60));
-        assert_eq!(access.who(Some(&administrator), None).may(Action::Manage, What::Cluster), Ok(()));
+        assert_eq!(
+            access
+                .who(Some(&administrator), None)
+                .may(Action::Manage, What::Cluster),
+            Ok(())
+        );
         let account = Subject::ServiceAccount("shop/web".to_owned());
         let web = ticket::issue(&secret, account, Duration::from_secs(60));
-        let Err(Denied::Forbidden(why)) =
-            access.who(Some(&web), None).may(Action::Publish, What::Topic("orders"))
+        let Err(Denied::Forbidden(why)) = access
+            .who(Some(&web), None)
+            .may(Action::Publish, What::Topic("orders"))
         else {
             panic!("it may not")
         };
@@ -355,11 +470,17 @@ mod tests {
             .session_ticket(Duration::from_secs(3_600))
             .unwrap()
             .unwrap();
-        assert!(ticket::read(&secret, &page).unwrap().1 <= ticket::read(&secret, &administrator).unwrap().1);
+        assert!(
+            ticket::read(&secret, &page).unwrap().1
+                <= ticket::read(&secret, &administrator).unwrap().1
+        );
         let over = ticket::issue(&secret, Subject::Administrator, Duration::ZERO);
         assert!(
             matches!(access.who(Some(&over), None).is_known(), Err(Denied::Unknown(why)) if why.contains("expired"))
         );
-        assert!(matches!(access.who(Some("pst_nobody"), None).is_known(), Err(Denied::Unknown(_))));
+        assert!(matches!(
+            access.who(Some("pst_nobody"), None).is_known(),
+            Err(Denied::Unknown(_))
+        ));
     }
 }

@@ -41,8 +41,14 @@ pub(crate) struct Found {
 
 impl Found {
     pub(crate) fn of(hard: &Hard, replicas: &[StoredReplica]) -> Self {
-        let ends = replicas.iter().map(|replica| (replica.partition, replica.log_end)).collect();
-        Self { image: hard.accepted.clone(), ends }
+        let ends = replicas
+            .iter()
+            .map(|replica| (replica.partition, replica.log_end))
+            .collect();
+        Self {
+            image: hard.accepted.clone(),
+            ends,
+        }
     }
 }
 
@@ -133,7 +139,11 @@ impl Broker {
         let status = self.inner.control.status.borrow().clone();
         // A control plane that waits for a hung disk keeps showing its last state.
         if self.has_lost_controller() {
-            Status { controller: None, leading: false, ..status }
+            Status {
+                controller: None,
+                leading: false,
+                ..status
+            }
         } else {
             status
         }
@@ -141,7 +151,11 @@ impl Broker {
 
     /// Returns whether a controller is known to serve without this broker.
     pub(crate) fn has_lost_controller(&self) -> bool {
-        self.ends().detached().borrow().as_ref().is_some_and(|it| it.is_excluded && !it.has_controller)
+        self.ends()
+            .detached()
+            .borrow()
+            .as_ref()
+            .is_some_and(|it| it.is_excluded && !it.has_controller)
     }
 
     /// Returns a broker's endpoint from the image, discovery, configuration or gossip (in that order of trust).
@@ -164,8 +178,13 @@ impl Broker {
         expected_offset: Option<Offset>,
         timeout: Duration,
     ) -> Result<Appended, AppendError> {
-        let only_if = OnlyIf { log_end: expected_offset, leader_epoch: None };
-        self.begin_append(partition, batch, acks, only_if, timeout).await.await
+        let only_if = OnlyIf {
+            log_end: expected_offset,
+            leader_epoch: None,
+        };
+        self.begin_append(partition, batch, acks, only_if, timeout)
+            .await
+            .await
     }
 
     /// As [`Broker::append`], but returns once the records are in their place behind those before: what it returns waits for the
@@ -179,14 +198,22 @@ impl Broker {
         timeout: Duration,
     ) -> impl Future<Output = Result<Appended, AppendError>> + Send + use<> {
         let (begun, records) = (Instant::now(), u64::from(batch.count()));
-        let leader_epoch = self.view(partition).map(|view| view.borrow().leader_epoch).unwrap_or_default();
+        let leader_epoch = self
+            .view(partition)
+            .map(|view| view.borrow().leader_epoch)
+            .unwrap_or_default();
         let in_flight = self.inner.replicas.gate.enter(partition, leader_epoch);
         let handed = match self.inner.delayed.refuses(partition, &batch) {
             _ if in_flight.is_none() => Err(AppendError::NotLeader { leader: None }),
             true => Err(AppendError::TooManyDelayed),
             false if self.inner.store.storage_full() => Err(AppendError::StorageFull),
             false if self.inner.store.is_backlogged() => Err(AppendError::Overloaded),
-            false => self.inner.replicas.hand_over(partition, batch, acks, only_if, timeout).await,
+            false => {
+                self.inner
+                    .replicas
+                    .hand_over(partition, batch, acks, only_if, timeout)
+                    .await
+            }
         };
         let inner = Arc::clone(&self.inner);
         async move {
@@ -222,7 +249,9 @@ impl Broker {
                     | AppendError::TooManyDelayed,
                 ) => "refused",
             };
-            inner.metrics.publish(outcome, records, begun.elapsed().as_secs_f64());
+            inner
+                .metrics
+                .publish(outcome, records, begun.elapsed().as_secs_f64());
             result
         }
     }
@@ -241,18 +270,30 @@ impl Broker {
         within: Duration,
     ) -> Result<Result<Appended, AppendError>, LinkError> {
         let parts = [request.head(), request.batch.bytes().clone()];
-        let answer = self.inner.links.ask(leader, Kind::Append, parts, within).await?;
+        let answer = self
+            .inner
+            .links
+            .ask(leader, Kind::Append, parts, within)
+            .await?;
         serde_json::from_slice(&answer).map_err(|_| LinkError::NoAnswer)
     }
 
     /// Has a log that is led here in this term start at `to`.
-    pub(crate) async fn trim(&self, partition: TopicPartition, leader_epoch: LeaderEpoch, to: Offset) {
+    pub(crate) async fn trim(
+        &self,
+        partition: TopicPartition,
+        leader_epoch: LeaderEpoch,
+        to: Offset,
+    ) {
         self.inner.replicas.trim(partition, leader_epoch, to).await;
     }
 
     /// Returns whether this broker leads a partition in a term for certain; see [`ReplicasHandle::confirm`].
     pub(crate) async fn leads(&self, partition: TopicPartition, leader_epoch: LeaderEpoch) -> bool {
-        self.inner.replicas.confirm(partition, leader_epoch, PROOF).await
+        self.inner
+            .replicas
+            .confirm(partition, leader_epoch, PROOF)
+            .await
     }
 
     /// Returns a watch on one replica held here; `None` if there is none.
@@ -267,12 +308,18 @@ impl Broker {
 
     /// Returns whether the cluster has reached a feature level; if not, has the controller raise it once all brokers can follow.
     pub(crate) fn reaches(&self, level: u16) -> bool {
-        let reached = self.image().is_some_and(|image| image.feature_level >= level);
+        let reached = self
+            .image()
+            .is_some_and(|image| image.feature_level >= level);
         let inner = &self.inner;
         // Said once: the control task remembers it.
         if !reached
             && inner.needs_level.load(Ordering::Relaxed) < level
-            && inner.control.inbox.try_send(ToControl::Input(Input::Need { level })).is_ok()
+            && inner
+                .control
+                .inbox
+                .try_send(ToControl::Input(Input::Need { level }))
+                .is_ok()
         {
             inner.needs_level.store(level, Ordering::Relaxed);
         }
@@ -291,7 +338,10 @@ impl Broker {
         end: Offset,
         bytes_max: usize,
     ) -> Result<Vec<Batch>, StoreError> {
-        self.inner.store.read_as(partition, from, end, (bytes_max, Form::Plain)).await
+        self.inner
+            .store
+            .read_as(partition, from, end, (bytes_max, Form::Plain))
+            .await
     }
 
     /// Asks the coordinator of a group once, wherever it is.
@@ -301,7 +351,11 @@ impl Broker {
     ///
     /// # Cancel safety
     /// Dropping the future does not undo the request.
-    pub async fn group(&self, request: GroupRequest, until: Instant) -> Result<GroupReply, GroupError> {
+    pub async fn group(
+        &self,
+        request: GroupRequest,
+        until: Instant,
+    ) -> Result<GroupReply, GroupError> {
         let asked = tokio::time::timeout_at(until, self.inner.groups.ask(request, until)).await;
         asked.unwrap_or(Err(GroupError::Unavailable))
     }

@@ -20,7 +20,12 @@ impl Broker {
     pub(crate) fn local_contact(&self) -> Option<Local> {
         let image = self.image()?;
         let health = self.inner.health.assessment.borrow();
-        Some(Local::new(self.id(), &image, &self.inner.control.status.borrow(), &health))
+        Some(Local::new(
+            self.id(),
+            &image,
+            &self.inner.control.status.borrow(),
+            &health,
+        ))
     }
 }
 
@@ -50,7 +55,9 @@ pub(crate) async fn run(
             Some(finished) = requests.next() => Some(finished),
             _ = ticks.tick() => None,
         };
-        let (Some(local), Some(image)) = (broker.local_contact(), broker.image()) else { continue };
+        let (Some(local), Some(image)) = (broker.local_contact(), broker.image()) else {
+            continue;
+        };
 
         if let Some((source, response)) = finished {
             pending.remove(&source);
@@ -62,8 +69,12 @@ pub(crate) async fn run(
             for source in sources.into_iter().filter(|source| pending.insert(*source)) {
                 // Only the controller's view is certain to be current.
                 let own = (local.controller == Some(broker.id())).then(|| local.membership.clone());
-                requests
-                    .push(async move { (source, ask(broker, source, discovery_url, own, timeout).await) });
+                requests.push(async move {
+                    (
+                        source,
+                        ask(broker, source, discovery_url, own, timeout).await,
+                    )
+                });
             }
         }
 
@@ -91,7 +102,14 @@ async fn ask(
         }
         Source::Discovery => {
             let body = serde_json::to_vec(&own).expect("plain data");
-            peers.post(discovery_url.ok_or(NoResponse)?, "/membership", body.into(), timeout).await
+            peers
+                .post(
+                    discovery_url.ok_or(NoResponse)?,
+                    "/membership",
+                    body.into(),
+                    timeout,
+                )
+                .await
         }
     };
 
@@ -111,12 +129,20 @@ fn publish(broker: &Broker, detached: Option<Detached>) {
     }
 
     match &detached {
-        Some(Detached { reachable, is_excluded, has_controller: true }) => tracing::warn!(
+        Some(Detached {
+            reachable,
+            is_excluded,
+            has_controller: true,
+        }) => tracing::warn!(
             reachable = ?Vec::from_iter(reachable.iter().map(|id| id.0)),
             others_serve = is_excluded,
             "this broker is cut off from some others: it serves only partitions whose leaders are reachable"
         ),
-        Some(Detached { reachable, is_excluded, has_controller: false }) => tracing::warn!(
+        Some(Detached {
+            reachable,
+            is_excluded,
+            has_controller: false,
+        }) => tracing::warn!(
             reachable = ?Vec::from_iter(reachable.iter().map(|id| id.0)),
             others_serve = is_excluded,
             "this broker is cut off from the controller or its disk is stalled: it serves only partitions \

@@ -16,7 +16,8 @@ use pubsub_core::Mono;
 use pubsub_core::control::image::Image;
 use pubsub_core::control::rebalance::BalanceMode;
 use pubsub_core::control::{
-    Action, BootstrapObstacle, Command, Control, Event, Hard, Input, Outcome, Refusal, Status, Ticket,
+    Action, BootstrapObstacle, Command, Control, Event, Hard, Input, Outcome, Refusal, Status,
+    Ticket,
 };
 use pubsub_core::ids::{BrokerId, ClusterId};
 use pubsub_core::limits::{INBOX_MAX, MESSAGES_MAX, PROTO};
@@ -44,7 +45,10 @@ pub(crate) enum ToControl {
     /// Admin requests to be committed together, each with the place for its outcome.
     ProposeAll(Vec<(Command, oneshot::Sender<Result<Outcome, Refusal>>)>),
     /// Go on as the only voter, without those whose volumes are gone.
-    FoundAnew(BTreeSet<BrokerId>, oneshot::Sender<Result<Outcome, Refusal>>),
+    FoundAnew(
+        BTreeSet<BrokerId>,
+        oneshot::Sender<Result<Outcome, Refusal>>,
+    ),
     /// Hand over and stop; answered when done.
     Stop(oneshot::Sender<()>),
 }
@@ -75,7 +79,12 @@ impl ControlHandle {
     /// Dropping the future does not undo the request.
     pub(crate) async fn found_anew(&self, lost: BTreeSet<BrokerId>) -> Result<Outcome, Refusal> {
         let (reply, outcome) = oneshot::channel();
-        if self.inbox.send(ToControl::FoundAnew(lost, reply)).await.is_err() {
+        if self
+            .inbox
+            .send(ToControl::FoundAnew(lost, reply))
+            .await
+            .is_err()
+        {
             return Err(Refusal::NotController { controller: None });
         }
         outcome.await.unwrap_or(Err(Refusal::Unknown))
@@ -85,7 +94,10 @@ impl ControlHandle {
     ///
     /// # Cancel safety
     /// Dropping the future does not undo the requests.
-    pub(crate) async fn propose_all(&self, commands: Vec<Command>) -> Vec<Result<Outcome, Refusal>> {
+    pub(crate) async fn propose_all(
+        &self,
+        commands: Vec<Command>,
+    ) -> Vec<Result<Outcome, Refusal>> {
         let (mut all, mut outcomes) = (Vec::new(), Vec::new());
         for command in commands {
             let (reply, outcome) = oneshot::channel();
@@ -94,10 +106,17 @@ impl ControlHandle {
         }
         // A task that ended drops the places for the replies, which says the same as an answer that never comes.
         let sent = self.inbox.send(ToControl::ProposeAll(all)).await.is_ok();
-        let lost =
-            move |_| Err(if sent { Refusal::Unknown } else { Refusal::NotController { controller: None } });
+        let lost = move |_| {
+            Err(if sent {
+                Refusal::Unknown
+            } else {
+                Refusal::NotController { controller: None }
+            })
+        };
         let outcomes = join_all(outcomes).await.into_iter();
-        outcomes.map(|outcome| outcome.unwrap_or_else(lost)).collect()
+        outcomes
+            .map(|outcome| outcome.unwrap_or_else(lost))
+            .collect()
     }
 }
 
@@ -226,7 +245,10 @@ impl ControlTask {
                 self.step(input).await
             }
             ToControl::ProposeAll(all) => {
-                let all = all.into_iter().map(|(command, reply)| (self.ticket(reply), command)).collect();
+                let all = all
+                    .into_iter()
+                    .map(|(command, reply)| (self.ticket(reply), command))
+                    .collect();
                 self.step(Input::ProposeAll(all)).await
             }
             ToControl::FoundAnew(lost, reply) => {
@@ -250,7 +272,10 @@ impl ControlTask {
     async fn step(&mut self, input: Input) -> anyhow::Result<()> {
         let mut next = Some(input);
         while let Some(input) = next {
-            next = self.step_once(input).await?.map(|took_ms| Input::Persisted { took_ms });
+            next = self
+                .step_once(input)
+                .await?
+                .map(|took_ms| Input::Persisted { took_ms });
         }
         Ok(())
     }
@@ -267,7 +292,10 @@ impl ControlTask {
             took_ms = started.map(|started| self.now() - started).or(took_ms);
         }
         let events = std::mem::take(&mut self.events_now);
-        self.news.lines(self.parts.hard.broker_id, &events, applied.as_deref()).iter().for_each(Line::log);
+        self.news
+            .lines(self.parts.hard.broker_id, &events, applied.as_deref())
+            .iter()
+            .for_each(Line::log);
         self.keep_events(events).await?;
         Ok(took_ms)
     }
@@ -279,8 +307,10 @@ impl ControlTask {
     ) -> anyhow::Result<T> {
         let meta = self.parts.meta.clone();
         self.writes.start();
-        let done =
-            tokio::task::spawn_blocking(move || work(&mut meta.lock().expect("a panic ends the task"))).await;
+        let done = tokio::task::spawn_blocking(move || {
+            work(&mut meta.lock().expect("a panic ends the task"))
+        })
+        .await;
         self.writes.finish();
         Ok(done?)
     }
@@ -289,11 +319,15 @@ impl ControlTask {
         match action {
             Action::Persist(hard) => {
                 let cluster_id = hard.cluster_id;
-                self.write(move |meta| meta.persist(&hard)).await?.map_err(|error| {
-                    anyhow::Error::new(error)
-                        .context("election state could not be synced to disk; the process must exit")
-                })?;
-                self.cluster.send_if_modified(|known| std::mem::replace(known, cluster_id) != cluster_id);
+                self.write(move |meta| meta.persist(&hard))
+                    .await?
+                    .map_err(|error| {
+                        anyhow::Error::new(error).context(
+                            "election state could not be synced to disk; the process must exit",
+                        )
+                    })?;
+                self.cluster
+                    .send_if_modified(|known| std::mem::replace(known, cluster_id) != cluster_id);
             }
             Action::Send { to, message } => self.send(to, message),
             Action::Apply(image) => {
@@ -314,7 +348,11 @@ impl ControlTask {
                 }
                 self.events_now.push(event);
             }
-            Action::Pause { pause, wait_ms, lasts_ms } => {
+            Action::Pause {
+                pause,
+                wait_ms,
+                lasts_ms,
+            } => {
                 let [wait, lasts] = [wait_ms, lasts_ms].map(Duration::from_millis);
                 // Nobody listens while the process starts or ends. The controller expects loss.
                 let _ = self.pauses.send(PauseRequest { pause, wait, lasts });
@@ -335,12 +373,18 @@ impl ControlTask {
         if events.is_empty() {
             return Ok(());
         }
-        match self.write(move |meta| meta.append_events(crate::clock::wall_ms(), &events)).await? {
+        match self
+            .write(move |meta| meta.append_events(crate::clock::wall_ms(), &events))
+            .await?
+        {
             Ok(newest) => drop(self.events.send_replace(newest)),
-            Err(StoreError::DiskFull) => tracing::debug!("the disk is full: events were not stored"),
+            Err(StoreError::DiskFull) => {
+                tracing::debug!("the disk is full: events were not stored")
+            }
             Err(error) if error.is_passing() => tracing::warn!(%error, "events were not stored"),
             Err(error) => {
-                let text = "events could not be stored in the election state file; the process must exit";
+                let text =
+                    "events could not be stored in the election state file; the process must exit";
                 return Err(anyhow::Error::new(error).context(text));
             }
         }
@@ -349,15 +393,23 @@ impl ControlTask {
 
     fn publish(&mut self) {
         let status = self.parts.machine.status(self.now());
-        self.status.send_if_modified(|known| std::mem::replace(known, status.clone()) != status);
+        self.status
+            .send_if_modified(|known| std::mem::replace(known, status.clone()) != status);
         if Instant::now() >= self.gossip_due {
             self.gossip_due = Instant::now() + Duration::from_secs(1);
-            self.parts.endpoints.learn_gossip(self.parts.machine.peers());
-            self.parts.endpoints.learn_kafka(&self.parts.machine.gossip());
+            self.parts
+                .endpoints
+                .learn_gossip(self.parts.machine.peers());
+            self.parts
+                .endpoints
+                .learn_kafka(&self.parts.machine.gossip());
             let known = self.hearsay();
             self.gossip.send_replace(known);
             self.tell_of_founders();
-            self.news.placement(&status.risks).iter().for_each(Line::log);
+            self.news
+                .placement(&status.risks)
+                .iter()
+                .for_each(Line::log);
             let image = self.images.borrow().clone();
             if let Some(line) = self.news.second(status.controller, image.as_deref()) {
                 line.log();
@@ -372,7 +424,9 @@ impl ControlTask {
         }
         let obstacle = self.parts.machine.bootstrap_obstacle(self.now());
         if let Some(reason) = obstacle.filter(|_| obstacle != self.bootstrap_obstacle) {
-            tracing::warn!("this broker has an empty volume, and does not create a cluster: {reason}");
+            tracing::warn!(
+                "this broker has an empty volume, and does not create a cluster: {reason}"
+            );
         }
         self.bootstrap_obstacle = obstacle;
 
@@ -408,34 +462,43 @@ impl ControlTask {
             let mut value = serde_json::to_value(entry).expect("plain data");
             value["broker_id"] = entry.id.0.into();
             value["status"] = status.into();
-            value["silent_ms"] = u64::try_from(silence.as_millis()).unwrap_or(u64::MAX).into();
+            value["silent_ms"] = u64::try_from(silence.as_millis())
+                .unwrap_or(u64::MAX)
+                .into();
             value
         });
         known.collect()
     }
 
     fn send(&mut self, to: BrokerId, message: Message) {
-        let outbox = self.outboxes.entry((to, message.holds_image())).or_insert_with(|| {
-            // Metadata is sent again until it is known to have arrived: what waits behind one body is the same once more.
-            let waiting = if message.holds_image() { 1 } else { MESSAGES_MAX };
-            let (outbox, messages) = mpsc::channel(waiting);
-            let sender = Sender {
-                header: PeerHeader {
-                    cluster_id: None,
-                    from: self.parts.hard.broker_id,
-                    from_storage: self.parts.hard.storage_id,
-                    to,
-                    proto: PROTO,
-                },
-                cluster: self.cluster.subscribe(),
-                endpoints: self.parts.endpoints.clone(),
-                peers: self.parts.peers.clone(),
-                control: self.to_self.clone(),
-                timeout: Duration::from_millis(400) * self.parts.timeout_scale,
-            };
-            tokio::spawn(sender.run(messages, self.parts.fatal.clone()));
-            outbox
-        });
+        let outbox = self
+            .outboxes
+            .entry((to, message.holds_image()))
+            .or_insert_with(|| {
+                // Metadata is sent again until it is known to have arrived: what waits behind one body is the same once more.
+                let waiting = if message.holds_image() {
+                    1
+                } else {
+                    MESSAGES_MAX
+                };
+                let (outbox, messages) = mpsc::channel(waiting);
+                let sender = Sender {
+                    header: PeerHeader {
+                        cluster_id: None,
+                        from: self.parts.hard.broker_id,
+                        from_storage: self.parts.hard.storage_id,
+                        to,
+                        proto: PROTO,
+                    },
+                    cluster: self.cluster.subscribe(),
+                    endpoints: self.parts.endpoints.clone(),
+                    peers: self.parts.peers.clone(),
+                    control: self.to_self.clone(),
+                    timeout: Duration::from_millis(400) * self.parts.timeout_scale,
+                };
+                tokio::spawn(sender.run(messages, self.parts.fatal.clone()));
+                outbox
+            });
         // Full means that the peer hangs: the machine expects loss and sends again.
         let _ = outbox.try_send(message);
     }

@@ -23,11 +23,24 @@ pub(crate) enum Question {
     /// How many bytes wait for each topic.
     Bytes(oneshot::Sender<BTreeMap<TopicId, u64>>),
     /// See [`pubsub_core::delay::Pending::summary`].
-    List { topic: TopicId, from: (i64, Offset), limit: usize, reply: oneshot::Sender<Summary> },
+    List {
+        topic: TopicId,
+        from: (i64, Offset),
+        limit: usize,
+        reply: oneshot::Sender<Summary>,
+    },
     /// Which of these origins are still pending, each with its current offset.
-    Locate { topic: TopicId, origins: Vec<Offset>, reply: oneshot::Sender<Vec<(Offset, Offset)>> },
+    Locate {
+        topic: TopicId,
+        origins: Vec<Offset>,
+        reply: oneshot::Sender<Vec<(Offset, Offset)>>,
+    },
     /// Cancels the records with an id, or all. An error says that nothing was cancelled.
-    Cancel { topic: TopicId, id: Option<Uuid>, reply: oneshot::Sender<Result<Cancelled, AppendError>> },
+    Cancel {
+        topic: TopicId,
+        id: Option<Uuid>,
+        reply: oneshot::Sender<Result<Cancelled, AppendError>>,
+    },
 }
 
 /// The number of waiting publishes of each partition, and the way to its task.
@@ -65,7 +78,9 @@ impl Delayed {
     /// Returns how many wait for a topic; `None` unless the partition is led here in that epoch.
     pub(crate) async fn waiting_for(&self, led: Led, topic: TopicId) -> Option<usize> {
         let (reply, count) = oneshot::channel();
-        self.task(led)?.try_send(Question::Count(topic, reply)).ok()?;
+        self.task(led)?
+            .try_send(Question::Count(topic, reply))
+            .ok()?;
         count.await.ok()
     }
 
@@ -74,25 +89,44 @@ impl Delayed {
         &self,
         timeout: Duration,
     ) -> Vec<(TopicPartition, BTreeMap<TopicId, u64>)> {
-        let askers: Vec<_> = self.counts().iter().map(|(led, (_, asker))| (led.0, asker.clone())).collect();
+        let askers: Vec<_> = self
+            .counts()
+            .iter()
+            .map(|(led, (_, asker))| (led.0, asker.clone()))
+            .collect();
         let answers = askers.into_iter().map(|(partition, asker)| async move {
             let (reply, bytes) = oneshot::channel();
             asker.try_send(Question::Bytes(reply)).ok()?;
-            Some((partition, tokio::time::timeout(timeout, bytes).await.ok()?.ok()?))
+            Some((
+                partition,
+                tokio::time::timeout(timeout, bytes).await.ok()?.ok()?,
+            ))
         });
-        futures::future::join_all(answers).await.into_iter().flatten().collect()
+        futures::future::join_all(answers)
+            .await
+            .into_iter()
+            .flatten()
+            .collect()
     }
 
     /// Starts to show a partition, and returns the questions about it.
     pub(crate) fn show(&self, led: Led) -> (Shown, mpsc::Receiver<Question>) {
         let (asker, questions) = mpsc::channel(QUESTIONS_MAX);
-        (Shown { led, all: self.clone(), asker }, questions)
+        (
+            Shown {
+                led,
+                all: self.clone(),
+                asker,
+            },
+            questions,
+        )
     }
 
     /// Returns whether a batch is for the internal topic, and would make more wait there than is kept.
     pub(crate) fn refuses(&self, partition: TopicPartition, batch: &Batch) -> bool {
-        let is_full =
-            |(led, (count, _)): (&Led, &(usize, _))| led.0 == partition && *count >= DELAY_WAITING_MAX;
+        let is_full = |(led, (count, _)): (&Led, &(usize, _))| {
+            led.0 == partition && *count >= DELAY_WAITING_MAX
+        };
         self.counts().iter().any(is_full) && adds(batch)
     }
 }
@@ -107,7 +141,9 @@ pub(crate) struct Shown {
 impl Shown {
     /// Shows another number.
     pub(crate) fn set(&self, waiting: usize) {
-        self.all.counts().insert(self.led, (waiting, self.asker.clone()));
+        self.all
+            .counts()
+            .insert(self.led, (waiting, self.asker.clone()));
     }
 }
 

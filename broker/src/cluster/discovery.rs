@@ -39,11 +39,23 @@ impl DiscoveryHandle {
         self.endpoints.learn_discovery(&map.brokers);
         let known = self.endpoints.discovered();
         // The control task ends only with the process.
-        let _ = self.control.send(ToControl::Input(Input::Peers(known))).await;
-        let _ = self.control.send(ToControl::Input(Input::Discovery { responded: true })).await;
-        if let Some(founders) = map.genesis_voters.filter(|list| list.len() <= DISCOVERY_BROKERS_MAX) {
+        let _ = self
+            .control
+            .send(ToControl::Input(Input::Peers(known)))
+            .await;
+        let _ = self
+            .control
+            .send(ToControl::Input(Input::Discovery { responded: true }))
+            .await;
+        if let Some(founders) = map
+            .genesis_voters
+            .filter(|list| list.len() <= DISCOVERY_BROKERS_MAX)
+        {
             // The control task ends only with the process.
-            let _ = self.control.send(ToControl::Input(Input::Genesis(founders))).await;
+            let _ = self
+                .control
+                .send(ToControl::Input(Input::Genesis(founders)))
+                .await;
         }
         if self.instance.send_replace(Some(map.instance)) != Some(map.instance) {
             self.register.notify_one();
@@ -65,7 +77,9 @@ pub(crate) async fn register(
     let body = Bytes::from(serde_json::to_vec(&me).expect("plain data"));
     let mut failures: u32 = 0;
     loop {
-        let answer = peers.post(&url, "/register", body.clone(), Duration::from_secs(2)).await;
+        let answer = peers
+            .post(&url, "/register", body.clone(), Duration::from_secs(2))
+            .await;
         let map = match answer {
             Ok(answer) if answer.status.is_success() => {
                 serde_json::from_slice::<DiscoveryMap>(&answer.body).ok()
@@ -88,9 +102,16 @@ pub(crate) async fn register(
             futures::FutureExt::now_or_never(handle.register.notified());
         } else {
             // The control task ends only with the process.
-            let _ = handle.control.send(ToControl::Input(Input::Discovery { responded: false })).await;
+            let _ = handle
+                .control
+                .send(ToControl::Input(Input::Discovery { responded: false }))
+                .await;
         }
-        let pause = if failures == 0 { 10_000 } else { 200 << failures.min(5) };
+        let pause = if failures == 0 {
+            10_000
+        } else {
+            200 << failures.min(5)
+        };
         let jitter = rand::rng().random_range(0.8..1.2);
         tokio::select! {
             () = cancel.cancelled() => return Ok(()),

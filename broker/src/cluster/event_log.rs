@@ -40,7 +40,11 @@ const HEADLESS_TOLD_AFTER: u32 = 5;
 
 impl News {
     /// Says once that the cluster has had no controller for a while. To be called every second.
-    pub(crate) fn second(&mut self, controller: Option<BrokerId>, image: Option<&Image>) -> Option<Line> {
+    pub(crate) fn second(
+        &mut self,
+        controller: Option<BrokerId>,
+        image: Option<&Image>,
+    ) -> Option<Line> {
         let Some(image) = image.filter(|_| controller.is_none()) else {
             self.headless = 0;
             return None;
@@ -59,11 +63,21 @@ impl News {
     /// Warns of voters that share a node, once for each placement.
     pub(crate) fn placement(&mut self, risks: &Risks) -> Vec<Line> {
         let before = std::mem::replace(&mut self.shared_nodes, risks.node_warnings().collect());
-        self.shared_nodes.iter().filter(|text| !before.contains(text)).cloned().map(Line::Warn).collect()
+        self.shared_nodes
+            .iter()
+            .filter(|text| !before.contains(text))
+            .cloned()
+            .map(Line::Warn)
+            .collect()
     }
 
     /// Returns what to say of events that belong together. `image` is what they led to.
-    pub(crate) fn lines(&mut self, me: BrokerId, events: &[Event], image: Option<&Image>) -> Vec<Line> {
+    pub(crate) fn lines(
+        &mut self,
+        me: BrokerId,
+        events: &[Event],
+        image: Option<&Image>,
+    ) -> Vec<Line> {
         let mut lines = Vec::new();
         let mut gone = BTreeSet::new();
         for event in events {
@@ -132,7 +146,11 @@ fn consequences(gone: BrokerId, events: &[Event]) -> String {
     let (mut led, mut leaderless, mut lacking, mut untold) = (0, 0, 0, 0);
     for event in events {
         match event {
-            Event::LeaderChanged { before, leader: None, .. } if *before == Some(gone) => leaderless += 1,
+            Event::LeaderChanged {
+                before,
+                leader: None,
+                ..
+            } if *before == Some(gone) => leaderless += 1,
             Event::LeaderChanged { before, .. } if *before == Some(gone) => led += 1,
             Event::IsrChanged { left, .. } if left.contains(&gone) => lacking += 1,
             Event::MoreChanged { count } => untold = *count,
@@ -145,9 +163,16 @@ fn consequences(gone: BrokerId, events: &[Event]) -> String {
         ("with one fewer in-sync replica", lacking),
         ("and further changes", untold),
     ];
-    let said: Vec<_> =
-        said.iter().filter(|(_, count)| *count > 0).map(|(what, count)| format!("{what}: {count}")).collect();
-    if said.is_empty() { String::new() } else { format!(". Partitions {}", said.join("; ")) }
+    let said: Vec<_> = said
+        .iter()
+        .filter(|(_, count)| *count > 0)
+        .map(|(what, count)| format!("{what}: {count}"))
+        .collect();
+    if said.is_empty() {
+        String::new()
+    } else {
+        format!(". Partitions {}", said.join("; "))
+    }
 }
 
 /// Sums up what happened to partitions by other causes than the loss of these brokers.
@@ -156,13 +181,25 @@ fn others(events: &[Event], gone: &BTreeSet<BrokerId>) -> Vec<Line> {
     let mut slow = BTreeSet::new();
     for event in events {
         match event {
-            Event::LeaderChanged { topic, partition, leader, before, .. }
-                if before.is_none_or(|before| !gone.contains(&before)) =>
-            {
+            Event::LeaderChanged {
+                topic,
+                partition,
+                leader,
+                before,
+                ..
+            } if before.is_none_or(|before| !gone.contains(&before)) => {
                 let found = format!("{topic}/{partition}");
-                if leader.is_some() { moved.push(found) } else { leaderless.push(found) }
+                if leader.is_some() {
+                    moved.push(found)
+                } else {
+                    leaderless.push(found)
+                }
             }
-            Event::IsrChanged { left, cause: IsrCause::Lagged, .. } => {
+            Event::IsrChanged {
+                left,
+                cause: IsrCause::Lagged,
+                ..
+            } => {
                 slow.extend(left.iter().copied().filter(|id| !gone.contains(id)));
             }
             _ => {}
@@ -173,9 +210,11 @@ fn others(events: &[Event], gone: &BTreeSet<BrokerId>) -> Vec<Line> {
         [one] => Some(one.clone()),
         [first, ..] => Some(format!("{} partitions, {first} among them,", names.len())),
     };
-    let slow = slow
-        .iter()
-        .map(|id| Line::Warn(format!("broker {id} is falling behind: some of its replicas are out of sync")));
+    let slow = slow.iter().map(|id| {
+        Line::Warn(format!(
+            "broker {id} is falling behind: some of its replicas are out of sync"
+        ))
+    });
     let moved = some(&moved).map(|names| Line::Info(format!("{names} got a new leader")));
     let leaderless = some(&leaderless).map(|names| Line::Warn(format!("{names} got no leader")));
     slow.chain(moved).chain(leaderless).collect()
@@ -192,12 +231,25 @@ mod tests {
 
     fn led(partition: u32, before: BrokerId, leader: Option<BrokerId>) -> Event {
         let topic = TopicName::try_from("orders").unwrap();
-        Event::LeaderChanged { topic, partition, leader, before: Some(before), leader_epoch: LeaderEpoch(2) }
+        Event::LeaderChanged {
+            topic,
+            partition,
+            leader,
+            before: Some(before),
+            leader_epoch: LeaderEpoch(2),
+        }
     }
 
     fn left(partition: u32, who: BrokerId, cause: IsrCause) -> Event {
         let topic = TopicName::try_from("orders").unwrap();
-        Event::IsrChanged { topic, partition, isr: vec![ME], joined: vec![], left: vec![who], cause }
+        Event::IsrChanged {
+            topic,
+            partition,
+            isr: vec![ME],
+            joined: vec![],
+            left: vec![who],
+            cause,
+        }
     }
 
     fn said(events: &[Event]) -> Vec<String> {
@@ -205,7 +257,11 @@ mod tests {
             Line::Warn(text) => format!("WARN {text}"),
             Line::Info(text) => format!("INFO {text}"),
         };
-        News::default().lines(ME, events, None).iter().map(line).collect()
+        News::default()
+            .lines(ME, events, None)
+            .iter()
+            .map(line)
+            .collect()
     }
 
     #[test]
@@ -221,13 +277,19 @@ mod tests {
                  fewer in-sync replica: 21"
             ]
         );
-        assert_eq!(said(&[Event::BrokerFenced { broker: GONE }]), ["WARN broker 3 is down"]);
+        assert_eq!(
+            said(&[Event::BrokerFenced { broker: GONE }]),
+            ["WARN broker 3 is down"]
+        );
         assert_eq!(
             said(&[Event::BrokerFenced { broker: ME }]),
             ["WARN the other brokers considered this broker down"]
         );
-        let many =
-            [Event::BrokerFenced { broker: GONE }, led(0, GONE, Some(ME)), Event::MoreChanged { count: 9 }];
+        let many = [
+            Event::BrokerFenced { broker: GONE },
+            led(0, GONE, Some(ME)),
+            Event::MoreChanged { count: 9 },
+        ];
         assert_eq!(
             said(&many),
             ["WARN broker 3 is down. Partitions with another leader: 1; and further changes: 9"]
@@ -237,13 +299,29 @@ mod tests {
     #[test]
     fn what_happens_to_partitions_otherwise_is_summed_up() {
         let two = BrokerId(2);
-        assert_eq!(said(&[led(4, two, Some(ME))]), ["INFO orders/4 got a new leader"]);
-        let several = [led(4, two, Some(ME)), led(5, two, Some(ME)), led(6, two, None)];
+        assert_eq!(
+            said(&[led(4, two, Some(ME))]),
+            ["INFO orders/4 got a new leader"]
+        );
+        let several = [
+            led(4, two, Some(ME)),
+            led(5, two, Some(ME)),
+            led(6, two, None),
+        ];
         let lines = said(&several);
-        assert_eq!(lines[0], "INFO 2 partitions, orders/4 among them, got a new leader");
+        assert_eq!(
+            lines[0],
+            "INFO 2 partitions, orders/4 among them, got a new leader"
+        );
         assert_eq!(lines[1], "WARN orders/6 got no leader");
-        let slow = [left(1, two, IsrCause::Lagged), left(2, two, IsrCause::Lagged)];
-        assert_eq!(said(&slow), ["WARN broker 2 is falling behind: some of its replicas are out of sync"]);
+        let slow = [
+            left(1, two, IsrCause::Lagged),
+            left(2, two, IsrCause::Lagged),
+        ];
+        assert_eq!(
+            said(&slow),
+            ["WARN broker 2 is falling behind: some of its replicas are out of sync"]
+        );
         assert_eq!(said(&[left(1, two, IsrCause::Moved)]), [""; 0]);
     }
 
@@ -257,11 +335,16 @@ mod tests {
         );
         let back = news.lines(ME, &[Event::BrokerActive { broker: GONE }], None);
         assert_eq!(back, [Line::Info("broker 3 is active".to_owned())]);
-        let caught_up = Line::Info("broker 3 has caught up: all of its replicas are in sync".to_owned());
+        let caught_up =
+            Line::Info("broker 3 has caught up: all of its replicas are in sync".to_owned());
         assert_eq!(news.lines(ME, &[], Some(&image)), [caught_up]);
         assert_eq!(news.lines(ME, &[], Some(&image)), []);
         let whole = news.lines(ME, &[Event::BrokerActive { broker: GONE }], Some(&image));
-        assert_eq!(whole, [Line::Info("broker 3 is active".to_owned())], "it had nothing to catch up with");
+        assert_eq!(
+            whole,
+            [Line::Info("broker 3 is active".to_owned())],
+            "it had nothing to catch up with"
+        );
     }
 
     #[test]
@@ -270,7 +353,9 @@ mod tests {
         let image = Image::genesis(cluster, ControllerEpoch(1), Default::default());
         let mut news = News::default();
         let mut told = |controller, seconds: u32| {
-            (0..seconds).filter_map(|_| news.second(controller, Some(&image))).count()
+            (0..seconds)
+                .filter_map(|_| news.second(controller, Some(&image)))
+                .count()
         };
         assert_eq!(
             (told(None, 4), told(Some(ME), 1), told(None, 4)),

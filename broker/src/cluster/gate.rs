@@ -40,11 +40,17 @@ pub(crate) struct InFlight(Gate, TopicPartition);
 
 impl Gate {
     /// Admits a publish, unless the partition is paused in this leader epoch or a later one.
-    pub(crate) fn enter(&self, partition: TopicPartition, leader_epoch: LeaderEpoch) -> Option<InFlight> {
+    pub(crate) fn enter(
+        &self,
+        partition: TopicPartition,
+        leader_epoch: LeaderEpoch,
+    ) -> Option<InFlight> {
         let mut state = self.state();
         let paused = state.paused.get(&partition);
         if paused.is_some_and(|(epoch, until)| leader_epoch <= *epoch && Instant::now() < *until)
-            || state.closed_until.is_some_and(|until| Instant::now() < until)
+            || state
+                .closed_until
+                .is_some_and(|until| Instant::now() < until)
         {
             return None;
         }
@@ -53,7 +59,11 @@ impl Gate {
     }
 
     /// Admits a write that must not be refused, once the partition is no longer paused.
-    pub(super) async fn await_entry(&self, partition: TopicPartition, leader_epoch: LeaderEpoch) -> InFlight {
+    pub(super) async fn await_entry(
+        &self,
+        partition: TopicPartition,
+        leader_epoch: LeaderEpoch,
+    ) -> InFlight {
         loop {
             match self.enter(partition, leader_epoch) {
                 Some(in_flight) => return in_flight,
@@ -101,7 +111,10 @@ mod tests {
     use super::*;
     use pubsub_core::ids::TopicId;
 
-    const PARTITION: TopicPartition = TopicPartition { topic: TopicId(uuid::Uuid::nil()), partition: 0 };
+    const PARTITION: TopicPartition = TopicPartition {
+        topic: TopicId(uuid::Uuid::nil()),
+        partition: 0,
+    };
     const LASTS: Duration = Duration::from_secs(5);
 
     #[tokio::test(start_paused = true)]

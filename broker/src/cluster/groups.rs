@@ -67,7 +67,8 @@ impl GroupsHandle {
         if is_list(&request) {
             return self.list_here(&request).await;
         }
-        self.ask_here(partition_of(&reader_of(&request)), request).await
+        self.ask_here(partition_of(&reader_of(&request)), request)
+            .await
     }
 
     /// Returns how far the groups are that are coordinated here, by partition of the internal topic.
@@ -81,21 +82,36 @@ impl GroupsHandle {
     /// Returns the partitions of the internal topic that are led here.
     pub(crate) fn coordinated(&self) -> BTreeSet<u32> {
         let image = self.control.images.borrow().clone();
-        image.map(|image| led_by(&image, self.me).into_keys().collect()).unwrap_or_default()
+        image
+            .map(|image| led_by(&image, self.me).into_keys().collect())
+            .unwrap_or_default()
     }
 
     async fn list_here(&self, request: &GroupRequest) -> Answer {
         listed(
             request,
-            self.coordinated().into_iter().map(|partition| self.ask_here(partition, request.clone())),
+            self.coordinated()
+                .into_iter()
+                .map(|partition| self.ask_here(partition, request.clone())),
         )
         .await
     }
 
     async fn list(&self, request: &GroupRequest) -> Answer {
-        let image = self.control.images.borrow().clone().ok_or(GroupError::Unavailable)?;
-        let Some((_, topic)) = groups_topic(&image) else { return self.list_here(request).await };
-        let leaders: BTreeSet<_> = topic.partitions.iter().map(|partition| partition.leader).collect();
+        let image = self
+            .control
+            .images
+            .borrow()
+            .clone()
+            .ok_or(GroupError::Unavailable)?;
+        let Some((_, topic)) = groups_topic(&image) else {
+            return self.list_here(request).await;
+        };
+        let leaders: BTreeSet<_> = topic
+            .partitions
+            .iter()
+            .map(|partition| partition.leader)
+            .collect();
         let list = async |leader| match leader {
             // A list without the groups of a partition that nobody leads would say that they are gone.
             None => Err(GroupError::Unavailable),
@@ -116,14 +132,21 @@ impl GroupsHandle {
         answer.await.unwrap_or(Err(lost))
     }
 
-    async fn ask_partition(&self, partition: u32, mut request: GroupRequest, until: Instant) -> Answer {
+    async fn ask_partition(
+        &self,
+        partition: u32,
+        mut request: GroupRequest,
+        until: Instant,
+    ) -> Answer {
         let deadline = (Instant::now() + FIND_COORDINATOR).min(until - LAST_WORD);
         loop {
             let mut images = self.control.images.clone();
             let image = images.borrow_and_update().clone();
             let answer = match image.and_then(|image| coordinator(&image, partition)) {
                 None => Err(GroupError::Unavailable),
-                Some(leader) if leader == self.me => self.ask_here(partition, request.clone()).await,
+                Some(leader) if leader == self.me => {
+                    self.ask_here(partition, request.clone()).await
+                }
                 Some(leader) => self.remote(leader, &request).await,
             };
             match answer {
@@ -140,7 +163,11 @@ impl GroupsHandle {
 
     async fn remote(&self, leader: BrokerId, request: &GroupRequest) -> Answer {
         let body = Bytes::from(serde_json::to_vec(request).expect("plain data"));
-        match self.questions.ask(leader, Kind::Group, [body, Bytes::new()], ONE_TRY).await {
+        match self
+            .questions
+            .ask(leader, Kind::Group, [body, Bytes::new()], ONE_TRY)
+            .await
+        {
             Ok(answer) => serde_json::from_slice(&answer).unwrap_or(Err(unanswered(request))),
             Err(LinkError::NotSent | LinkError::Older) => Err(GroupError::Unavailable),
             Err(LinkError::NoAnswer) => Err(unanswered(request)),
@@ -150,12 +177,19 @@ impl GroupsHandle {
 
 /// Returns whether a request goes to every coordinator.
 fn is_list(request: &GroupRequest) -> bool {
-    matches!(request, GroupRequest::List | GroupRequest::ListTransactions | GroupRequest::Purged { .. })
+    matches!(
+        request,
+        GroupRequest::List | GroupRequest::ListTransactions | GroupRequest::Purged { .. }
+    )
 }
 
 /// Merges the lists of several coordinators.
-async fn listed(request: &GroupRequest, lists: impl Iterator<Item = impl Future<Output = Answer>>) -> Answer {
-    let (mut names, mut all_active, mut transactions) = (BTreeSet::new(), Vec::new(), BTreeMap::new());
+async fn listed(
+    request: &GroupRequest,
+    lists: impl Iterator<Item = impl Future<Output = Answer>>,
+) -> Answer {
+    let (mut names, mut all_active, mut transactions) =
+        (BTreeSet::new(), Vec::new(), BTreeMap::new());
     let lists = match request {
         // The first error must not cancel the notices to the other coordinators.
         GroupRequest::Purged { .. } => join_all(lists).await.into_iter().collect(),
@@ -172,16 +206,23 @@ async fn listed(request: &GroupRequest, lists: impl Iterator<Item = impl Future<
         }
     }
     Ok(match request {
-        GroupRequest::ListTransactions => {
-            GroupReply::Transactions { all: transactions.into_iter().collect() }
-        }
-        _ => GroupReply::Listed { groups: names.into_iter().collect(), active: all_active },
+        GroupRequest::ListTransactions => GroupReply::Transactions {
+            all: transactions.into_iter().collect(),
+        },
+        _ => GroupReply::Listed {
+            groups: names.into_iter().collect(),
+            active: all_active,
+        },
     })
 }
 
 /// Returns what is known of a request whose response was lost.
 fn unanswered(request: &GroupRequest) -> GroupError {
-    if request.is_write() { GroupError::Unknown } else { GroupError::Unavailable }
+    if request.is_write() {
+        GroupError::Unknown
+    } else {
+        GroupError::Unavailable
+    }
 }
 
 /// Says that nothing was done, because this broker does not coordinate (yet).
@@ -219,7 +260,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_purge_reaches_the_other_coordinators_if_one_is_unavailable() {
-        let request = GroupRequest::Purged { topic: TopicId(uuid::Uuid::nil()), log_starts: Vec::new() };
+        let request = GroupRequest::Purged {
+            topic: TopicId(uuid::Uuid::nil()),
+            log_starts: Vec::new(),
+        };
         let reached = Cell::new(0);
         let ask = async |is_available: bool| {
             if !is_available {

@@ -32,20 +32,40 @@ pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Re
     }
 }
 
-async fn serve(broker: &Broker, PauseRequest { pause: request, wait, lasts }: PauseRequest) {
+async fn serve(
+    broker: &Broker,
+    PauseRequest {
+        pause: request,
+        wait,
+        lasts,
+    }: PauseRequest,
+) {
     broker.inner.replicas.gate.pause(&request.partitions, lasts);
     let partitions = await_idle(broker, &request.partitions, wait).await;
-    let input = Input::Paused(Pause { partitions, ..request });
+    let input = Input::Paused(Pause {
+        partitions,
+        ..request
+    });
     // The control task ends only with the process.
-    let _ = broker.inner.control.inbox.send(ToControl::Input(input)).await;
+    let _ = broker
+        .inner
+        .control
+        .inbox
+        .send(ToControl::Input(input))
+        .await;
 }
 
 /// Pauses every partition that this broker leads. Returns whether all of them became idle within `wait`.
 pub(crate) async fn pause_all(broker: &Broker, wait: Duration, lasts: Duration) -> bool {
     // A topic that was just created may have partitions that this broker starts to lead in a moment.
     broker.inner.replicas.gate.close(lasts);
-    let led = broker.views().into_iter().filter(|(_, view)| view.role == Role::Leader);
-    let terms: Vec<Term> = led.map(|(partition, view)| (partition, view.leader_epoch)).collect();
+    let led = broker
+        .views()
+        .into_iter()
+        .filter(|(_, view)| view.role == Role::Leader);
+    let terms: Vec<Term> = led
+        .map(|(partition, view)| (partition, view.leader_epoch))
+        .collect();
     await_idle(broker, &terms, wait).await.len() == terms.len()
 }
 

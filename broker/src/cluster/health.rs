@@ -77,7 +77,10 @@ pub(crate) struct HealthTask {
 pub(crate) fn task(parts: HealthParts) -> (HealthTask, HealthHandle) {
     let (to_self, inbox) = mpsc::channel(INBOX_MAX);
     let assessment = watch::Sender::default();
-    let handle = HealthHandle { inbox: to_self, assessment: assessment.subscribe() };
+    let handle = HealthHandle {
+        inbox: to_self,
+        assessment: assessment.subscribe(),
+    };
     let outboxes = Outboxes::new(Sender {
         me: parts.me,
         cluster: parts.control.cluster.clone(),
@@ -87,7 +90,17 @@ pub(crate) fn task(parts: HealthParts) -> (HealthTask, HealthHandle) {
         shortest_round_trip: watch::Sender::default(),
     });
     let outgoing = parts.replicas.signals.notices.subscribe();
-    (HealthTask { parts, inbox, outgoing, outboxes, assessment, is_delivered: true }, handle)
+    (
+        HealthTask {
+            parts,
+            inbox,
+            outgoing,
+            outboxes,
+            assessment,
+            is_delivered: true,
+        },
+        handle,
+    )
 }
 
 impl HealthTask {
@@ -98,18 +111,26 @@ impl HealthTask {
     pub(crate) async fn run(self, cancel: CancellationToken) -> anyhow::Result<()> {
         let (ended, outcome) = oneshot::channel();
         let serve = move || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build();
             // Nobody waits for the outcome once the process is exiting.
             let _ = ended.send(runtime.and_then(|runtime| runtime.block_on(self.serve(cancel))));
         };
-        std::thread::Builder::new().name("pubsub-health".to_owned()).spawn(serve)?;
+        std::thread::Builder::new()
+            .name("pubsub-health".to_owned())
+            .spawn(serve)?;
         Ok(outcome.await.context("its thread panicked")??)
     }
 
     async fn serve(mut self, cancel: CancellationToken) -> std::io::Result<()> {
         let probes = WriteCounts::default();
         let mut syncs = probe::start(self.parts.data_dir.clone(), probes.clone())?;
-        let writers = [probes, self.parts.control.writes.clone(), self.parts.replicas.signals.writes.clone()];
+        let writers = [
+            probes,
+            self.parts.control.writes.clone(),
+            self.parts.replicas.signals.writes.clone(),
+        ];
         let mut watchdogs = writers.map(Watchdog::new);
 
         let mut due = Instant::now();
@@ -127,17 +148,34 @@ impl HealthTask {
         }
     }
 
-    fn observe(&self, syncs: &mut watch::Receiver<Duration>, watchdogs: &mut [Watchdog; 3]) -> Observation {
+    fn observe(
+        &self,
+        syncs: &mut watch::Receiver<Duration>,
+        watchdogs: &mut [Watchdog; 3],
+    ) -> Observation {
         let sync = syncs.borrow_and_update();
-        let unfinished_ms = watchdogs.each_mut().map(|watchdog| watchdog.check() * TICK_MS);
+        let unfinished_ms = watchdogs
+            .each_mut()
+            .map(|watchdog| watchdog.check() * TICK_MS);
         let [probe_ms, ..] = unfinished_ms;
-        self.parts.metrics.health.sync_seconds.set(Duration::from_millis(probe_ms).max(*sync).as_secs_f64());
+        self.parts
+            .metrics
+            .health
+            .sync_seconds
+            .set(Duration::from_millis(probe_ms).max(*sync).as_secs_f64());
 
         Observation {
             sync_ms: sync.has_changed().then(|| millis(*sync)),
             round_trip_ms: self.outboxes.take_round_trip().map(millis),
             unfinished_ms: unfinished_ms.into_iter().max().unwrap_or(0),
-            disk_full: self.parts.control.status.borrow().risks.disk_full.contains(&self.parts.me),
+            disk_full: self
+                .parts
+                .control
+                .status
+                .borrow()
+                .risks
+                .disk_full
+                .contains(&self.parts.me),
             corrupt: !self.parts.store.corruption().partitions().is_empty(),
             at_connection_limit: descriptors::is_at_limit(),
             unresponsive: self.parts.replicas.signals.unresponsive.borrow().clone(),
@@ -145,7 +183,10 @@ impl HealthTask {
     }
 
     fn step(&mut self, observation: Observation) {
-        let (now, image) = (millis(self.parts.started.elapsed()), self.parts.control.images.borrow().clone());
+        let (now, image) = (
+            millis(self.parts.started.elapsed()),
+            self.parts.control.images.borrow().clone(),
+        );
         for (to, report) in self.parts.machine.step(now, image.as_deref(), observation) {
             self.send(to, Notice::Report(report));
         }
@@ -161,7 +202,10 @@ impl HealthTask {
         }
         if !self.is_delivered {
             let to_control = self.to_control(control::Input::Health(current.clone()));
-            let to_replicas = self.parts.replicas.try_send(partition::Input::Health(current.clone()));
+            let to_replicas = self
+                .parts
+                .replicas
+                .try_send(partition::Input::Health(current.clone()));
             self.is_delivered = to_control && to_replicas;
         }
     }
@@ -179,7 +223,9 @@ impl HealthTask {
         match notice {
             Notice::Report(report) => self.parts.machine.receive(from, report),
             Notice::Compare(message) => {
-                self.parts.replicas.try_send(partition::Input::Compare { from, message });
+                self.parts
+                    .replicas
+                    .try_send(partition::Input::Compare { from, message });
             }
             Notice::Decline(declines) => {
                 self.to_control(control::Input::Declined(declines));
@@ -188,15 +234,27 @@ impl HealthTask {
     }
 
     fn to_control(&self, input: control::Input) -> bool {
-        self.parts.control.inbox.try_send(ToControl::Input(input)).is_ok()
+        self.parts
+            .control
+            .inbox
+            .try_send(ToControl::Input(input))
+            .is_ok()
     }
 }
 
 fn log_changes(before: &Assessment, after: &Assessment) {
-    for fault in after.faults.difference(&before.faults).filter(|fault| fault.needs_warning()) {
+    for fault in after
+        .faults
+        .difference(&before.faults)
+        .filter(|fault| fault.needs_warning())
+    {
         tracing::warn!("{fault}");
     }
-    for fault in before.faults.difference(&after.faults).filter(|fault| fault.needs_warning()) {
+    for fault in before
+        .faults
+        .difference(&after.faults)
+        .filter(|fault| fault.needs_warning())
+    {
         tracing::info!(broker = %fault.broker, cause = fault.cause.name(), "a fault ended");
     }
 }

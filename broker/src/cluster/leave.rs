@@ -69,8 +69,22 @@ impl Leave {
         peers: PeerClient,
         stopping: CancellationToken,
     ) -> Self {
-        let ControlHandle { images, cluster, status, .. } = control.clone();
-        Self { me, images, cluster, status, endpoints, peers, stopping, state: Arc::default() }
+        let ControlHandle {
+            images,
+            cluster,
+            status,
+            ..
+        } = control.clone();
+        Self {
+            me,
+            images,
+            cluster,
+            status,
+            endpoints,
+            peers,
+            stopping,
+            state: Arc::default(),
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -88,7 +102,14 @@ impl Leave {
             Some(image) => {
                 let others = self.others(&image).await;
                 let waited = u64::try_from(waited.as_millis()).unwrap_or(u64::MAX);
-                Leaving { me: self.me, going, waited, others: &others, risks: &risks }.advice(&image)
+                Leaving {
+                    me: self.me,
+                    going,
+                    waited,
+                    others: &others,
+                    risks: &risks,
+                }
+                .advice(&image)
             }
         };
         let advice = match advice {
@@ -106,7 +127,13 @@ impl Leave {
         let mut state = self.state();
         let asked = Instant::now();
         if state.own().is_none() {
-            state.own = Some(Own { since: asked, asked, going: false, now, said: None });
+            state.own = Some(Own {
+                since: asked,
+                asked,
+                going: false,
+                now,
+                said: None,
+            });
         }
         let own = state.own.as_mut().expect("it was made if there was none");
         own.asked = asked;
@@ -117,7 +144,9 @@ impl Leave {
     /// Keeps what others are told, and tells people what is new.
     fn remember(&self, advice: &Advice) {
         let mut state = self.state();
-        let Some(own) = state.own.as_mut() else { return };
+        let Some(own) = state.own.as_mut() else {
+            return;
+        };
         own.going = advice.may_stop;
         if own.said.as_ref() != Some(advice) {
             let reason = &advice.reason;
@@ -143,15 +172,28 @@ impl Leave {
 
     async fn others(&self, image: &Image) -> BTreeMap<BrokerId, Intent> {
         let others = image.brokers.keys().copied().filter(|id| *id != self.me);
-        let told = others.map(async |id| (id, self.tell(id).await.unwrap_or_else(|| self.last_heard(id))));
+        let told = others.map(async |id| {
+            (
+                id,
+                self.tell(id).await.unwrap_or_else(|| self.last_heard(id)),
+            )
+        });
         join_all(told).await.into_iter().collect()
     }
 
     async fn tell(&self, to: BrokerId) -> Option<Intent> {
-        let notice = LeaveNotice { from: self.me, to, cluster: *self.cluster.borrow() };
+        let notice = LeaveNotice {
+            from: self.me,
+            to,
+            cluster: *self.cluster.borrow(),
+        };
         let body = serde_json::to_vec(&notice).expect("plain data").into();
         let peer = self.endpoints.get(to)?.peer_base;
-        let answer = self.peers.post(&peer, "/internal/leaving", body, ANSWER_WITHIN).await.ok()?;
+        let answer = self
+            .peers
+            .post(&peer, "/internal/leaving", body, ANSWER_WITHIN)
+            .await
+            .ok()?;
         match answer.status.as_u16() {
             200 => serde_json::from_slice(&answer.body).ok(),
             // A version that does not know the question.
@@ -161,7 +203,11 @@ impl Leave {
     }
 
     fn last_heard(&self, id: BrokerId) -> Intent {
-        let heard = self.state().heard.get(&id).is_some_and(|at| at.elapsed() < LASTS);
+        let heard = self
+            .state()
+            .heard
+            .get(&id)
+            .is_some_and(|at| at.elapsed() < LASTS);
         if heard { Intent::Gone } else { Intent::Silent }
     }
 }

@@ -26,7 +26,13 @@ impl Broker {
         }
 
         // Silence alone is no reason: if no broker has a controller, all would leave the load balancer.
-        if self.ends().detached().borrow().as_ref().is_some_and(|detached| detached.is_excluded) {
+        if self
+            .ends()
+            .detached()
+            .borrow()
+            .as_ref()
+            .is_some_and(|detached| detached.is_excluded)
+        {
             return Err(
                 "the other brokers serve without this one: it is cut off from some or all of them, or its \
                 disk is stalled"
@@ -36,9 +42,11 @@ impl Broker {
 
         self.caught_up()?;
         match status.awaits_vote {
-            true => Err("waiting to vote again: this broker has a new volume, so it cannot vote in \
+            true => Err(
+                "waiting to vote again: this broker has a new volume, so it cannot vote in \
                 controller elections until the controller restores its vote, in about 30 s"
-                .to_owned()),
+                    .to_owned(),
+            ),
             false => Ok(()),
         }
     }
@@ -47,13 +55,29 @@ impl Broker {
     /// broker away before that. Later a broker that falls behind serves on. Replicas that a full disk keeps from catching up are
     /// not waited for, or a full cluster could not be restarted.
     fn caught_up(&self) -> Result<(), String> {
-        let mut state = self.inner.catch_up.lock().expect("no holder of this lock panics");
-        let (Some(catch_up), Some(image)) = (state.as_mut(), self.image()) else { return Ok(()) };
-        let (full, reserve) = (self.inner.store.storage_full(), self.inner.store.has_reserve());
+        let mut state = self
+            .inner
+            .catch_up
+            .lock()
+            .expect("no holder of this lock panics");
+        let (Some(catch_up), Some(image)) = (state.as_mut(), self.image()) else {
+            return Ok(());
+        };
+        let (full, reserve) = (
+            self.inner.store.storage_full(),
+            self.inner.store.has_reserve(),
+        );
         let can_grow = |topic: &TopicName| !full || (reserve && topic.as_str() == GROUPS_TOPIC);
-        let behind: Vec<_> = image.behind(self.inner.id).filter(|(topic, _)| can_grow(topic)).collect();
-        let log_ends = behind.iter().map(|(_, at)| (*at, self.last_end(*at).unwrap_or_default())).collect();
-        let now = u64::try_from(self.inner.started.elapsed().as_millis()).expect("milliseconds fit 64 bits");
+        let behind: Vec<_> = image
+            .behind(self.inner.id)
+            .filter(|(topic, _)| can_grow(topic))
+            .collect();
+        let log_ends = behind
+            .iter()
+            .map(|(_, at)| (*at, self.last_end(*at).unwrap_or_default()))
+            .collect();
+        let now = u64::try_from(self.inner.started.elapsed().as_millis())
+            .expect("milliseconds fit 64 bits");
         if let (true, [(topic, at), more @ ..]) = (catch_up.waits(now, log_ends), &behind[..]) {
             let (partition, more) = (at.partition, more.len());
             return Err(format!(

@@ -20,7 +20,8 @@ use pubsub_core::control::{Input as ControlInput, Ticket};
 use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 use pubsub_core::limits::{INBOX_MAX, INFLIGHT_BYTES_MAX};
 use pubsub_core::partition::{
-    Acks, Action, AppendError, Appended, Input, ProducerBatch, ReplicaView, Replicas, RequestId, WriteId,
+    Acks, Action, AppendError, Appended, Input, ProducerBatch, ReplicaView, Replicas, RequestId,
+    WriteId,
 };
 use pubsub_core::record::Batch;
 use pubsub_core::wire::internal::{ReplicateReply, ReplicateRequest};
@@ -64,11 +65,22 @@ enum ToReplicas {
     /// What an idempotency key was used for.
     FindKey(keys::FindKey),
     /// Whether this broker still leads in a term.
-    Confirm { partition: TopicPartition, leader_epoch: LeaderEpoch, reply: oneshot::Sender<bool> },
+    Confirm {
+        partition: TopicPartition,
+        leader_epoch: LeaderEpoch,
+        reply: oneshot::Sender<bool>,
+    },
     /// The last batch of each producer of a replica.
-    Producers { partition: TopicPartition, reply: oneshot::Sender<Vec<ProducerBatch>> },
+    Producers {
+        partition: TopicPartition,
+        reply: oneshot::Sender<Vec<ProducerBatch>>,
+    },
     /// A leader's request.
-    Request { from: BrokerId, request: ReplicateRequest, reply: oneshot::Sender<ReplicateReply> },
+    Request {
+        from: BrokerId,
+        request: ReplicateRequest,
+        reply: oneshot::Sender<ReplicateReply>,
+    },
     /// Straight to the machine.
     Input(Box<Input>),
 }
@@ -99,16 +111,25 @@ impl ReplicasHandle {
     ) -> Result<impl Future<Output = AppendResult> + Send + use<>, AppendError> {
         let deadline = Instant::now() + timeout;
         let weight = u32::try_from(batch.bytes().len()).expect("batches are bounded by limits");
-        let (permit, slot) =
-            match (self.bytes.clone().try_acquire_many_owned(weight), self.inbox.try_reserve()) {
-                (Ok(permit), Ok(slot)) => (permit, slot),
-                partial => {
-                    drop(partial);
-                    Box::pin(self.await_capacity(weight, deadline)).await?
-                }
-            };
+        let (permit, slot) = match (
+            self.bytes.clone().try_acquire_many_owned(weight),
+            self.inbox.try_reserve(),
+        ) {
+            (Ok(permit), Ok(slot)) => (permit, slot),
+            partial => {
+                drop(partial);
+                Box::pin(self.await_capacity(weight, deadline)).await?
+            }
+        };
         let (reply, outcome) = oneshot::channel();
-        slot.send(ToReplicas::Append { partition, batch, acks, only_if, permit, reply });
+        slot.send(ToReplicas::Append {
+            partition,
+            batch,
+            acks,
+            only_if,
+            permit,
+            reply,
+        });
         Ok(async move {
             match tokio::time::timeout_at(deadline, outcome).await {
                 Err(_) => Err(AppendError::TimedOut),
@@ -124,11 +145,23 @@ impl ReplicasHandle {
         deadline: Instant,
     ) -> Result<(OwnedSemaphorePermit, mpsc::Permit<'_, ToReplicas>), AppendError> {
         let both = async {
-            let permit =
-                self.bytes.clone().acquire_many_owned(bytes).await.expect("the semaphore is never closed");
-            Ok((permit, self.inbox.reserve().await.map_err(|_| AppendError::NotLeader { leader: None })?))
+            let permit = self
+                .bytes
+                .clone()
+                .acquire_many_owned(bytes)
+                .await
+                .expect("the semaphore is never closed");
+            Ok((
+                permit,
+                self.inbox
+                    .reserve()
+                    .await
+                    .map_err(|_| AppendError::NotLeader { leader: None })?,
+            ))
         };
-        tokio::time::timeout_at(deadline, both).await.unwrap_or(Err(AppendError::Overloaded))
+        tokio::time::timeout_at(deadline, both)
+            .await
+            .unwrap_or(Err(AppendError::Overloaded))
     }
 
     /// As [`ReplicasHandle::hand_over`], and waits.
@@ -143,7 +176,9 @@ impl ReplicasHandle {
         only_if: OnlyIf,
         timeout: Duration,
     ) -> AppendResult {
-        self.hand_over(partition, batch, acks, only_if, timeout).await?.await
+        self.hand_over(partition, batch, acks, only_if, timeout)
+            .await?
+            .await
     }
 
     /// Returns whether this broker leads a partition in a term for certain: when it was asked, nobody had succeeded it.
@@ -159,16 +194,30 @@ impl ReplicasHandle {
     ) -> bool {
         let (reply, leads) = oneshot::channel();
         let ask = async {
-            self.inbox.send(ToReplicas::Confirm { partition, leader_epoch, reply }).await.ok()?;
+            self.inbox
+                .send(ToReplicas::Confirm {
+                    partition,
+                    leader_epoch,
+                    reply,
+                })
+                .await
+                .ok()?;
             leads.await.ok()
         };
-        tokio::time::timeout(timeout, ask).await.ok().flatten().unwrap_or(false)
+        tokio::time::timeout(timeout, ask)
+            .await
+            .ok()
+            .flatten()
+            .unwrap_or(false)
     }
 
     /// Returns the last batch of each producer that a replica remembers; `None` if this broker is stopping.
     pub(crate) async fn producers(&self, partition: TopicPartition) -> Option<Vec<ProducerBatch>> {
         let (reply, producers) = oneshot::channel();
-        self.inbox.send(ToReplicas::Producers { partition, reply }).await.ok()?;
+        self.inbox
+            .send(ToReplicas::Producers { partition, reply })
+            .await
+            .ok()?;
         producers.await.ok()
     }
 
@@ -179,13 +228,30 @@ impl ReplicasHandle {
         request: ReplicateRequest,
     ) -> Option<ReplicateReply> {
         let (reply, outcome) = oneshot::channel();
-        self.inbox.send(ToReplicas::Request { from, request, reply }).await.ok()?;
+        self.inbox
+            .send(ToReplicas::Request {
+                from,
+                request,
+                reply,
+            })
+            .await
+            .ok()?;
         outcome.await.ok()
     }
 
     /// Has a log that is led in this term start at `to`, or where the committed records end if that is before.
-    pub(crate) async fn trim(&self, partition: TopicPartition, leader_epoch: LeaderEpoch, to: Offset) {
-        self.send(Input::Trim { partition, leader_epoch, to }).await;
+    pub(crate) async fn trim(
+        &self,
+        partition: TopicPartition,
+        leader_epoch: LeaderEpoch,
+        to: Offset,
+    ) {
+        self.send(Input::Trim {
+            partition,
+            leader_epoch,
+            to,
+        })
+        .await;
     }
 
     /// Gives the machine an input that has no response.
@@ -196,18 +262,28 @@ impl ReplicasHandle {
 
     /// See [`crate::cluster::broker::Broker::view`].
     pub(crate) fn view(&self, partition: TopicPartition) -> Option<watch::Receiver<ReplicaView>> {
-        self.views.read().get(&partition).map(watch::Sender::subscribe)
+        self.views
+            .read()
+            .get(&partition)
+            .map(watch::Sender::subscribe)
     }
 
     /// Returns how many readers watch a replica.
     #[cfg(test)]
     pub(crate) fn watchers(&self, partition: TopicPartition) -> usize {
-        self.views.read().get(&partition).map_or(0, watch::Sender::receiver_count)
+        self.views
+            .read()
+            .get(&partition)
+            .map_or(0, watch::Sender::receiver_count)
     }
 
     /// Returns what there is to see of every replica held here.
     pub(crate) fn views(&self) -> BTreeMap<TopicPartition, ReplicaView> {
-        self.views.read().iter().map(|(partition, view)| (*partition, view.borrow().clone())).collect()
+        self.views
+            .read()
+            .iter()
+            .map(|(partition, view)| (*partition, view.borrow().clone()))
+            .collect()
     }
 }
 
@@ -250,8 +326,15 @@ pub(crate) struct ReplicasTask {
 pub(crate) fn task(parts: ReplicasParts) -> (ReplicasTask, ReplicasHandle) {
     let (to_self, inbox) = mpsc::channel(INBOX_MAX);
     // Ahead of all replicated records, which would otherwise fill the reserve of a disk that is full at the start.
-    let storage = Input::Storage { healthy: !parts.store.storage_full() };
-    assert!(to_self.try_send(ToReplicas::Input(Box::new(storage))).is_ok(), "a new inbox has space");
+    let storage = Input::Storage {
+        healthy: !parts.store.storage_full(),
+    };
+    assert!(
+        to_self
+            .try_send(ToReplicas::Input(Box::new(storage)))
+            .is_ok(),
+        "a new inbox has space"
+    );
     let (written_tx, written) = watch::channel(None);
     let views = Views::default();
     let bytes = Arc::new(Semaphore::new(INFLIGHT_BYTES_MAX));
@@ -328,10 +411,13 @@ impl ReplicasTask {
     /// others may take. Younger ones keep theirs, which bounds what waits for the store.
     fn sweep(&mut self) {
         let seen = self.swept;
-        self.publishers.retain(|ticket, (reply, _)| *ticket > seen || !reply.is_closed());
+        self.publishers
+            .retain(|ticket, (reply, _)| *ticket > seen || !reply.is_closed());
         self.confirms.retain(|_, reply| !reply.is_closed());
         self.report_keys();
-        self.signals.unresponsive.send_replace(self.parts.machine.unresponsive());
+        self.signals
+            .unresponsive
+            .send_replace(self.parts.machine.unresponsive());
         self.swept = Ticket(self.next_ticket);
         self.sweep_at = Instant::now() + SWEEP_EVERY;
     }
@@ -344,7 +430,11 @@ impl ReplicasTask {
             self.next_written += 1;
             self.step(Input::Written { id }).await?;
         }
-        while self.unwritten.pop_front_if(|(id, _)| id.0 < self.next_written).is_some() {}
+        while self
+            .unwritten
+            .pop_front_if(|(id, _)| id.0 < self.next_written)
+            .is_some()
+        {}
         Ok(())
     }
 
@@ -352,8 +442,20 @@ impl ReplicasTask {
         let mut appended = false;
         for item in arrived.drain(..) {
             match item {
-                ToReplicas::Append { partition, batch, acks, only_if, permit, reply } => {
-                    let term = || self.parts.machine.view(partition).map(|view| view.leader_epoch);
+                ToReplicas::Append {
+                    partition,
+                    batch,
+                    acks,
+                    only_if,
+                    permit,
+                    reply,
+                } => {
+                    let term = || {
+                        self.parts
+                            .machine
+                            .view(partition)
+                            .map(|view| view.leader_epoch)
+                    };
                     if only_if.leader_epoch.is_some() && only_if.leader_epoch != term() {
                         // The publisher went away.
                         let _ = reply.send(Err(AppendError::NotLeader { leader: None }));
@@ -363,7 +465,14 @@ impl ReplicasTask {
                     self.next_ticket += 1;
                     let ticket = Ticket(self.next_ticket);
                     self.publishers.insert(ticket, (reply, permit));
-                    self.step(Input::Append { ticket, partition, batch, acks, expected_offset }).await?;
+                    self.step(Input::Append {
+                        ticket,
+                        partition,
+                        batch,
+                        acks,
+                        expected_offset,
+                    })
+                    .await?;
                     appended = true;
                 }
                 ToReplicas::Restore(restore) => {
@@ -371,17 +480,30 @@ impl ReplicasTask {
                     appended = true;
                 }
                 ToReplicas::FindKey(search) => self.find_key(search),
-                ToReplicas::Confirm { partition, leader_epoch, reply } => {
+                ToReplicas::Confirm {
+                    partition,
+                    leader_epoch,
+                    reply,
+                } => {
                     self.next_ticket += 1;
                     let ticket = Ticket(self.next_ticket);
                     self.confirms.insert(ticket, reply);
-                    self.step(Input::Confirm { ticket, partition, leader_epoch }).await?;
+                    self.step(Input::Confirm {
+                        ticket,
+                        partition,
+                        leader_epoch,
+                    })
+                    .await?;
                 }
                 ToReplicas::Producers { partition, reply } => {
                     // Whoever asked went away.
                     let _ = reply.send(self.parts.machine.producers(partition));
                 }
-                ToReplicas::Request { from, request, reply } => {
+                ToReplicas::Request {
+                    from,
+                    request,
+                    reply,
+                } => {
                     self.next_ticket += 1;
                     let id = RequestId(self.next_ticket);
                     self.requests.insert(id, reply);
@@ -391,7 +513,10 @@ impl ReplicasTask {
             }
         }
         if appended {
-            self.step(Input::Flush { now_ms: crate::clock::trusted_ms() }).await?;
+            self.step(Input::Flush {
+                now_ms: crate::clock::trusted_ms(),
+            })
+            .await?;
         }
         Ok(())
     }
@@ -413,11 +538,20 @@ impl ReplicasTask {
                     counts.finish();
                     written.send_replace(Some(id));
                 };
-                self.parts.store.write(id, writes, done).await.context("hand a write to the store")?;
+                self.parts
+                    .store
+                    .write(id, writes, done)
+                    .await
+                    .context("hand a write to the store")?;
                 self.issued = Some(id);
             }
             Action::Push { to, request } => self.push(to, request),
-            Action::Load { to, partition, from, bytes_max } => self.load(to, partition, from, bytes_max),
+            Action::Load {
+                to,
+                partition,
+                from,
+                bytes_max,
+            } => self.load(to, partition, from, bytes_max),
             Action::Answer { id, reply } => {
                 if let Some(waiting) = self.requests.remove(&id) {
                     // The leader went away; it will ask again.
@@ -429,8 +563,11 @@ impl ReplicasTask {
                     // The publisher went away; its records stay.
                     let _ = reply.send(result);
                     // Who waits for nothing is answered while its records are still in memory.
-                    self.unwritten
-                        .extend(self.issued.filter(|id| id.0 >= self.next_written).map(|id| (id, permit)));
+                    self.unwritten.extend(
+                        self.issued
+                            .filter(|id| id.0 >= self.next_written)
+                            .map(|id| (id, permit)),
+                    );
                 }
             }
             Action::Confirmed { ticket, leads } => {
@@ -442,14 +579,23 @@ impl ReplicasTask {
             Action::Visible { partition, view } => self.views.set(partition, view),
             Action::AlterIsr(change) => {
                 // A full inbox loses the request; the machine asks again.
-                let _ = self.parts.control.try_send(ToControl::Input(ControlInput::AlterIsr(change)));
+                let _ = self
+                    .parts
+                    .control
+                    .try_send(ToControl::Input(ControlInput::AlterIsr(change)));
             }
             // Nobody listens once the process is exiting.
             Action::Notify { to, notice } => drop(self.signals.notices.send((to, notice))),
-            Action::RecordsLost { broker, partition, offsets } => {
-                self.report_loss(broker, partition, &offsets)
-            }
-            Action::Alarm { id, partition, detail } => {
+            Action::RecordsLost {
+                broker,
+                partition,
+                offsets,
+            } => self.report_loss(broker, partition, &offsets),
+            Action::Alarm {
+                id,
+                partition,
+                detail,
+            } => {
                 self.parts.metrics.alarm(id);
                 tracing::error!(invariant = ?id, %partition, detail, "an invariant was broken");
             }
@@ -471,7 +617,10 @@ impl ReplicasTask {
             link
         });
         if link.try_send(request).is_err() {
-            debug_assert!(false, "the machine keeps one push outstanding for each broker");
+            debug_assert!(
+                false,
+                "the machine keeps one push outstanding for each broker"
+            );
             tracing::error!(peer = %to, "a push was dropped because another one is outstanding");
         }
     }
@@ -486,7 +635,12 @@ impl ReplicasTask {
             });
             // The task ends only with the process.
             let _ = replicas
-                .send(ToReplicas::Input(Box::new(Input::Loaded { to, partition, from, batches })))
+                .send(ToReplicas::Input(Box::new(Input::Loaded {
+                    to,
+                    partition,
+                    from,
+                    batches,
+                })))
                 .await;
         });
     }

@@ -12,7 +12,10 @@ use std::ops::Range;
 pub(crate) async fn first_since(
     store: &Store,
     tp: TopicPartition,
-    Range { start: mut low, end: mut high }: Range<Offset>,
+    Range {
+        start: mut low,
+        end: mut high,
+    }: Range<Offset>,
     ms: i64,
 ) -> Result<Offset, StoreError> {
     while low < high {
@@ -27,9 +30,14 @@ pub(crate) async fn first_since(
             low = batch.end_offset().max(middle + 1);
             continue;
         }
-        let first = batch.records().find(|record| record.timestamp_ms >= ms).map(|record| record.offset);
+        let first = batch
+            .records()
+            .find(|record| record.timestamp_ms >= ms)
+            .map(|record| record.offset);
         match first {
-            Some(offset) if batch.base_offset() < offset && batch.base_offset() >= low => return Ok(offset),
+            Some(offset) if batch.base_offset() < offset && batch.base_offset() >= low => {
+                return Ok(offset);
+            }
             Some(offset) if offset < high => high = offset.max(low),
             Some(_) | None => high = middle,
         }

@@ -30,14 +30,22 @@ pub(crate) struct Watchdog {
 
 impl Watchdog {
     pub(crate) fn new(counts: WriteCounts) -> Self {
-        Self { counts, awaited: None, checks: 0 }
+        Self {
+            counts,
+            awaited: None,
+            checks: 0,
+        }
     }
 
     /// Returns at how many earlier checks the oldest unfinished write was the same one.
     pub(crate) fn check(&mut self) -> u64 {
         let finished = self.counts.finished.load(Ordering::Relaxed);
         let awaited = (self.counts.started.load(Ordering::Relaxed) > finished).then_some(finished);
-        self.checks = if awaited.is_some() && awaited == self.awaited { self.checks + 1 } else { 0 };
+        self.checks = if awaited.is_some() && awaited == self.awaited {
+            self.checks + 1
+        } else {
+            0
+        };
         self.awaited = awaited;
         self.checks
     }
@@ -55,7 +63,10 @@ mod tests {
 
         counts.start();
         counts.start();
-        assert_eq!([watchdog.check(), watchdog.check(), watchdog.check()], [0, 1, 2]);
+        assert_eq!(
+            [watchdog.check(), watchdog.check(), watchdog.check()],
+            [0, 1, 2]
+        );
 
         counts.finish();
         assert_eq!([watchdog.check(), watchdog.check()], [0, 1]);

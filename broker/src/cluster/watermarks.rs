@@ -47,9 +47,22 @@ pub(crate) struct Watermarks {
 
 impl Watermarks {
     fn of(partition: TopicPartition, seen: &ReplicaView) -> Self {
-        let ReplicaView { leader_epoch, log_start, high_watermark, acked_end, log_end, .. } = *seen;
+        let ReplicaView {
+            leader_epoch,
+            log_start,
+            high_watermark,
+            acked_end,
+            log_end,
+            ..
+        } = *seen;
         Self {
-            ends: PartitionEnds { partition, leader_epoch, log_start, high_watermark, acked_end },
+            ends: PartitionEnds {
+                partition,
+                leader_epoch,
+                log_start,
+                high_watermark,
+                acked_end,
+            },
             last_stable: Some(seen.last_stable()),
             visible_end: Some(seen.visible_end()),
             log_end: Some(log_end),
@@ -68,7 +81,10 @@ impl Watermarks {
 
     /// Returns the ends with [`ReplicaView::visible_end`] as the high watermark.
     fn visible(self) -> PartitionEnds {
-        PartitionEnds { high_watermark: self.visible_end.unwrap_or(self.ends.high_watermark), ..self.ends }
+        PartitionEnds {
+            high_watermark: self.visible_end.unwrap_or(self.ends.high_watermark),
+            ..self.ends
+        }
     }
 }
 
@@ -109,7 +125,14 @@ impl Ends {
         replicas: ReplicasHandle,
         questions: Links,
     ) -> Self {
-        Self { me, images, replicas, questions, detached: watch::Sender::default(), lines: Arc::default() }
+        Self {
+            me,
+            images,
+            replicas,
+            questions,
+            detached: watch::Sender::default(),
+            lines: Arc::default(),
+        }
     }
 
     /// Returns whether this broker is cut off, and from whom. Only the contact task writes it.
@@ -121,27 +144,45 @@ impl Ends {
     pub(crate) fn is_stale(&self, partition: TopicPartition) -> bool {
         self.detached.borrow().as_ref().is_some_and(|detached| {
             let image = self.images.borrow();
-            let entry = image.as_deref().and_then(|image| image.partition(partition));
+            let entry = image
+                .as_deref()
+                .and_then(|image| image.partition(partition));
             entry.is_some_and(|entry| detached.is_stale(entry))
         })
     }
 
     /// Answers another broker for the partitions that are led here.
     pub(crate) fn led_here(&self, partitions: &[TopicPartition]) -> Vec<Watermarks> {
-        let led = partitions.iter().filter_map(|at| self.held_here(*at, |role| role == Role::Leader));
+        let led = partitions
+            .iter()
+            .filter_map(|at| self.held_here(*at, |role| role == Role::Leader));
         led.collect()
     }
 
     /// Returns a partition's watermarks if that broker responds and leads it.
-    pub(crate) async fn at_leader(&self, leader: BrokerId, partition: TopicPartition) -> Option<Watermarks> {
+    pub(crate) async fn at_leader(
+        &self,
+        leader: BrokerId,
+        partition: TopicPartition,
+    ) -> Option<Watermarks> {
         if leader == self.me {
             return self.held_here(partition, |role| role == Role::Leader);
         }
-        self.ask(leader, &[partition], WAIT_MAX).await.ok()?.remove(&partition)
+        self.ask(leader, &[partition], WAIT_MAX)
+            .await
+            .ok()?
+            .remove(&partition)
     }
 
-    fn held_here(&self, partition: TopicPartition, fits: impl Fn(Role) -> bool) -> Option<Watermarks> {
-        let view = self.replicas.view(partition).filter(|_| !self.is_stale(partition))?;
+    fn held_here(
+        &self,
+        partition: TopicPartition,
+        fits: impl Fn(Role) -> bool,
+    ) -> Option<Watermarks> {
+        let view = self
+            .replicas
+            .view(partition)
+            .filter(|_| !self.is_stale(partition))?;
         let seen = view.borrow();
         fits(seen.role).then(|| Watermarks::of(partition, &seen))
     }
@@ -171,11 +212,21 @@ impl Ends {
         partitions: BTreeSet<TopicPartition>,
         fits: fn(Role) -> bool,
     ) -> BTreeMap<TopicPartition, PartitionEnds> {
-        let Some(image) = self.images.borrow().clone() else { return BTreeMap::new() };
-        let (mut known, mut elsewhere) = (Said::new(), BTreeMap::<BrokerId, Vec<TopicPartition>>::new());
+        let Some(image) = self.images.borrow().clone() else {
+            return BTreeMap::new();
+        };
+        let (mut known, mut elsewhere) = (
+            Said::new(),
+            BTreeMap::<BrokerId, Vec<TopicPartition>>::new(),
+        );
         for partition in partitions {
-            let Some(entry) = image.partition(partition) else { continue };
-            let here = entry.isr.contains(&self.me).then(|| self.held_here(partition, fits));
+            let Some(entry) = image.partition(partition) else {
+                continue;
+            };
+            let here = entry
+                .isr
+                .contains(&self.me)
+                .then(|| self.held_here(partition, fits));
             match (here.flatten(), entry.leader) {
                 (Some(ends), _) => drop(known.insert(partition, ends)),
                 (None, Some(leader)) if leader != self.me => {
@@ -184,11 +235,15 @@ impl Ends {
                 (None, _) => {}
             }
         }
-        let asked =
-            elsewhere.iter().flat_map(|(leader, all)| all.chunks(ASKED_MAX).map(move |some| (*leader, some)));
+        let asked = elsewhere
+            .iter()
+            .flat_map(|(leader, all)| all.chunks(ASKED_MAX).map(move |some| (*leader, some)));
         let said = join_all(asked.map(|(leader, some)| self.ask(leader, some, WAIT_MAX))).await;
         known.extend(said.into_iter().flatten().flatten());
-        known.into_iter().map(|(partition, found)| (partition, found.visible())).collect()
+        known
+            .into_iter()
+            .map(|(partition, found)| (partition, found.visible()))
+            .collect()
     }
 
     /// Waits until the replica here shows every record that was acknowledged before this call, at most 250 ms: in vain where
@@ -214,8 +269,10 @@ impl Ends {
                 Role::Follower => {}
                 Role::Offline => return None,
             }
-            let leader =
-                images.borrow_and_update().as_deref().and_then(|image| image.partition(partition)?.leader);
+            let leader = images
+                .borrow_and_update()
+                .as_deref()
+                .and_then(|image| image.partition(partition)?.leader);
             if let Some(leader) = leader.filter(|leader| *leader != self.me) {
                 match self.ask_with_others(leader, partition).await {
                     // Whoever was succeeded already may not know what its successor has acknowledged.
@@ -229,7 +286,9 @@ impl Ends {
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
         };
-        view.wait_for(|seen| seen.high_watermark >= end || seen.role == Role::Offline).await.ok()?;
+        view.wait_for(|seen| seen.high_watermark >= end || seen.role == Role::Offline)
+            .await
+            .ok()?;
         Some(())
     }
 
@@ -253,11 +312,16 @@ impl Ends {
             let mut wanted = std::mem::take(&mut *line.wanted.lock().expect(WHOLE));
             // Somebody may have taken it along and given up.
             wanted.insert(partition);
-            let answer = self.ask(leader, &Vec::from_iter(wanted), NEWEST_WITHIN).await;
+            let answer = self
+                .ask(leader, &Vec::from_iter(wanted), NEWEST_WITHIN)
+                .await;
             *last = Some((asked_at, answer));
         }
         let (_, answer) = last.as_ref().expect("it was asked");
-        answer.as_ref().map(|said| said.get(&partition).map(|found| found.ends)).map_err(|unheard| *unheard)
+        answer
+            .as_ref()
+            .map(|said| said.get(&partition).map(|found| found.ends))
+            .map_err(|unheard| *unheard)
     }
 
     /// Asks one other broker.
@@ -268,10 +332,16 @@ impl Ends {
         within: Duration,
     ) -> Result<Said, Unheard> {
         let body = Bytes::from(serde_json::to_vec(partitions).expect("plain data"));
-        let answer = self.questions.ask(leader, Kind::Ends, [body, Bytes::new()], within).await;
+        let answer = self
+            .questions
+            .ask(leader, Kind::Ends, [body, Bytes::new()], within)
+            .await;
         let answer = answer.map_err(|_| Unheard::Silent)?;
         let said: Vec<Watermarks> = serde_json::from_slice(&answer).map_err(|_| Unheard::Unable)?;
-        Ok(said.into_iter().map(|found| (found.ends.partition, found)).collect())
+        Ok(said
+            .into_iter()
+            .map(|found| (found.ends.partition, found))
+            .collect())
     }
 }
 
@@ -283,7 +353,10 @@ mod tests {
 
     #[test]
     fn watermarks_are_exchanged_with_brokers_that_know_no_transactions() {
-        let partition = TopicPartition { topic: TopicId(uuid::Uuid::from_u128(7)), partition: 3 };
+        let partition = TopicPartition {
+            topic: TopicId(uuid::Uuid::from_u128(7)),
+            partition: 3,
+        };
         let ends = PartitionEnds {
             partition,
             leader_epoch: LeaderEpoch(2),
@@ -292,8 +365,18 @@ mod tests {
             acked_end: 10,
         };
         let read: Watermarks = serde_json::from_slice(&serde_json::to_vec(&ends).unwrap()).unwrap();
-        assert_eq!((read.visible(), read.last_stable(), read.is_all_hidden()), (ends, 9, false));
-        let written = serde_json::to_vec(&Watermarks { last_stable: Some(9), ..read }).unwrap();
-        assert_eq!(serde_json::from_slice::<PartitionEnds>(&written).unwrap(), ends);
+        assert_eq!(
+            (read.visible(), read.last_stable(), read.is_all_hidden()),
+            (ends, 9, false)
+        );
+        let written = serde_json::to_vec(&Watermarks {
+            last_stable: Some(9),
+            ..read
+        })
+        .unwrap();
+        assert_eq!(
+            serde_json::from_slice::<PartitionEnds>(&written).unwrap(),
+            ends
+        );
     }
 }

@@ -44,15 +44,29 @@ pub(super) async fn ask(
     timeout: Duration,
 ) -> Result<Bytes, LinkError> {
     let plain = async |index: usize, wait_ms: u64| {
-        let FetchPartition { partition, from, .. } = fetch.partitions[index];
-        let Fetch { records_max, bytes_max, .. } = *fetch;
+        let FetchPartition {
+            partition, from, ..
+        } = fetch.partitions[index];
+        let Fetch {
+            records_max,
+            bytes_max,
+            ..
+        } = *fetch;
         // It returns a batch whenever there is one, so watermarks are asked for past the end.
-        let from = if bytes_max == 0 && wait_ms == 0 { Offset::MAX } else { from };
-        let query =
-            format!("from={from}&max_records={records_max}&max_bytes={}&wait_ms={wait_ms}", bytes_max.max(1));
+        let from = if bytes_max == 0 && wait_ms == 0 {
+            Offset::MAX
+        } else {
+            from
+        };
+        let query = format!(
+            "from={from}&max_records={records_max}&max_bytes={}&wait_ms={wait_ms}",
+            bytes_max.max(1)
+        );
         let mut head = records(image, partition, &query).ok_or(LinkError::Older)?;
-        head.headers.push(("accept".to_owned(), BATCH_MEDIA_TYPE.to_owned()));
-        head.headers.extend((!fetch.newest).then(|| (AS_IT_IS_HEADER.to_owned(), "1".to_owned())));
+        head.headers
+            .push(("accept".to_owned(), BATCH_MEDIA_TYPE.to_owned()));
+        head.headers
+            .extend((!fetch.newest).then(|| (AS_IT_IS_HEADER.to_owned(), "1".to_owned())));
         let response = send(links, to, (head, Value::Null), timeout).await?;
         plain_part(fetch, index, &response).ok_or(LinkError::NoAnswer)
     };
@@ -60,8 +74,15 @@ pub(super) async fn ask(
     let parts = match fetch {
         Fetch { exact: true, .. } => stored(links, to, fetch, timeout).await?,
         Fetch { bytes_max: 1.., .. } => vec![plain(0, 0).await?],
-        Fetch { wait_ms: wait_ms @ 1.., .. } if indices.len() <= WAITS_MAX => {
-            vec![select_all(indices.map(|index| plain(index, *wait_ms).boxed())).await.0?]
+        Fetch {
+            wait_ms: wait_ms @ 1..,
+            ..
+        } if indices.len() <= WAITS_MAX => {
+            vec![
+                select_all(indices.map(|index| plain(index, *wait_ms).boxed()))
+                    .await
+                    .0?,
+            ]
         }
         Fetch { wait_ms, .. } => {
             if *wait_ms > 0 {
@@ -70,18 +91,39 @@ pub(super) async fn ask(
             try_join_all(indices.map(|index| plain(index, 0))).await?
         }
     };
-    let (heads, bodies): (Vec<_>, Vec<_>) =
-        parts.into_iter().map(|(index, head, body)| ((index, head), body)).unzip();
-    Ok([vec![write_head(&Ok::<_, ()>(heads))], bodies].concat().concat().into())
+    let (heads, bodies): (Vec<_>, Vec<_>) = parts
+        .into_iter()
+        .map(|(index, head, body)| ((index, head), body))
+        .unzip();
+    Ok([vec![write_head(&Ok::<_, ()>(heads))], bodies]
+        .concat()
+        .concat()
+        .into())
 }
 
 fn plain_part(fetch: &Fetch, index: usize, response: &http::Response<Bytes>) -> Option<Part> {
     if !response.status().is_success() {
-        return Some((index, Err(serde_json::from_slice(response.body()).ok()?), Bytes::new()));
+        return Some((
+            index,
+            Err(serde_json::from_slice(response.body()).ok()?),
+            Bytes::new(),
+        ));
     }
-    let number = |name| response.headers().get(name)?.to_str().ok()?.parse::<u64>().ok();
+    let number = |name| {
+        response
+            .headers()
+            .get(name)?
+            .to_str()
+            .ok()?
+            .parse::<u64>()
+            .ok()
+    };
     // It sends a batch although none is wanted.
-    let body = if fetch.bytes_max == 0 { Bytes::new() } else { response.body().clone() };
+    let body = if fetch.bytes_max == 0 {
+        Bytes::new()
+    } else {
+        response.body().clone()
+    };
     let first = Batch::decode(response.body().clone()).map_or(0, |first| first.base_offset());
     let head = PageHead {
         from: first.max(fetch.partitions[index].from),
@@ -104,13 +146,26 @@ async fn stored(
     let wanted = fetch.partitions.iter().map(|wanted| {
         let offset = i64::try_from(wanted.from).unwrap_or(i64::MAX);
         let bytes_max = i32::try_from(wanted.bytes_max).unwrap_or(i32::MAX);
-        (wanted.partition, FetchFrom { leader_epoch: -1, offset, bytes_max })
+        (
+            wanted.partition,
+            FetchFrom {
+                leader_epoch: -1,
+                offset,
+                bytes_max,
+            },
+        )
     });
     // Its wait ends only with records.
     let bytes_max = fetch.bytes_max.max(usize::from(fetch.wait_ms > 0));
-    let request = KafkaRequest::Fetch { wanted: wanted.collect(), bytes_max, wait_ms: fetch.wait_ms };
+    let request = KafkaRequest::Fetch {
+        wanted: wanted.collect(),
+        bytes_max,
+        wait_ms: fetch.wait_ms,
+    };
     let body = serde_json::to_vec(&request).expect("plain data").into();
-    let response = links.ask(to, Kind::Kafka, [body, Bytes::new()], timeout).await?;
+    let response = links
+        .ask(to, Kind::Kafka, [body, Bytes::new()], timeout)
+        .await?;
     let all = read_fetched(response).filter(|all| all.len() == fetch.partitions.len());
     // It returns no records for the partitions that it did not get to.
     let read = all.ok_or(LinkError::NoAnswer)?.into_iter().enumerate();
@@ -121,24 +176,41 @@ async fn stored(
 }
 
 fn stored_part(fetch: &Fetch, index: usize, fetched: &Fetched) -> Option<Part> {
-    let FetchPartition { partition, from, .. } = fetch.partitions[index];
-    let Fetched { log_start, high_watermark, .. } = *fetched;
+    let FetchPartition {
+        partition, from, ..
+    } = fetch.partitions[index];
+    let Fetched {
+        log_start,
+        high_watermark,
+        ..
+    } = *fetched;
     let log_end = match fetched.code {
         Code::None => high_watermark.max(from),
         Code::OffsetOutOfRange => high_watermark,
         Code::CorruptMessage | Code::KafkaStorageError => {
-            let problem =
-                Problem::new(ErrorCode::Internal, "another broker could not read its log".to_owned());
+            let problem = Problem::new(
+                ErrorCode::Internal,
+                "another broker could not read its log".to_owned(),
+            );
             return Some((index, Err(Box::new(problem)), Bytes::new()));
         }
         _ => return Some((index, Err(nobody(partition.partition).0), Bytes::new())),
     };
     let mut body = Vec::new();
     for batches in fetched.batches.iter().filter(|_| fetch.bytes_max > 0) {
-        Batch::of_fetched(batches)?.iter().for_each(|batch| body.extend_from_slice(batch.bytes()));
+        Batch::of_fetched(batches)?
+            .iter()
+            .for_each(|batch| body.extend_from_slice(batch.bytes()));
     }
     let (from, bytes) = (from.max(log_start), body.len());
-    let head = PageHead { from, log_start, high_watermark, log_end, bytes, ..PageHead::default() };
+    let head = PageHead {
+        from,
+        log_start,
+        high_watermark,
+        log_end,
+        bytes,
+        ..PageHead::default()
+    };
     Some((index, Ok(head), body.into()))
 }
 
@@ -152,21 +224,41 @@ pub(crate) async fn serve(service: &Service, request: KafkaRequest) -> Vec<u8> {
     // There are no transactions while such a broker is in the cluster.
     let isolation = Isolation::ReadUncommitted;
     match request {
-        KafkaRequest::Fetch { wanted, bytes_max, wait_ms } => {
+        KafkaRequest::Fetch {
+            wanted,
+            bytes_max,
+            wait_ms,
+        } => {
             let topics: Vec<Topic> = wanted.iter().filter_map(|(at, _)| topic(*at)).collect();
             let until = Instant::now() + Duration::from_millis(wait_ms);
-            let read =
-                fetched(service, &SYSTEM, (&topics, &wanted), (1, bytes_max), until, (isolation, true));
+            let read = fetched(
+                service,
+                &SYSTEM,
+                (&topics, &wanted),
+                (1, bytes_max),
+                until,
+                (isolation, true),
+            );
             write_fetched(&read.await.0)
         }
         KafkaRequest::ListOffset(at, timestamp) => {
-            let found = topic(at).map(|topic| (topic, at)).ok_or(Code::NotLeaderOrFollower);
-            let asked = ListOffset { leader_epoch: -1, timestamp, isolation };
-            let listed = match listed(service, &SYSTEM, found, (asked, LIST_OFFSETS_VERSION), true).await {
-                // It does not know that code.
-                Listed { code: Code::OffsetNotAvailable, .. } => Listed::nothing(Code::LeaderNotAvailable),
-                listed => listed,
+            let found = topic(at)
+                .map(|topic| (topic, at))
+                .ok_or(Code::NotLeaderOrFollower);
+            let asked = ListOffset {
+                leader_epoch: -1,
+                timestamp,
+                isolation,
             };
+            let listed =
+                match listed(service, &SYSTEM, found, (asked, LIST_OFFSETS_VERSION), true).await {
+                    // It does not know that code.
+                    Listed {
+                        code: Code::OffsetNotAvailable,
+                        ..
+                    } => Listed::nothing(Code::LeaderNotAvailable),
+                    listed => listed,
+                };
             serde_json::to_vec(&listed).expect("plain data")
         }
     }

@@ -13,8 +13,9 @@ use pubsub_core::wire::link::{AnswerHead, RequestHead, read_head};
 use std::sync::Arc;
 
 /// Answers a client's request that the other broker passes on.
-pub(crate) type PassedOn =
-    Arc<dyn Fn(BrokerId, RequestHead, Bytes) -> BoxFuture<'static, (AnswerHead, Bytes)> + Send + Sync>;
+pub(crate) type PassedOn = Arc<
+    dyn Fn(BrokerId, RequestHead, Bytes) -> BoxFuture<'static, (AnswerHead, Bytes)> + Send + Sync,
+>;
 
 fn texts(headers: &HeaderMap) -> Vec<(String, String)> {
     let text = |(name, value): (&HeaderName, &HeaderValue)| {
@@ -25,7 +26,10 @@ fn texts(headers: &HeaderMap) -> Vec<(String, String)> {
 
 fn of_texts(texts: Vec<(String, String)>) -> HeaderMap {
     let header = |(name, value): (String, String)| {
-        Some((HeaderName::try_from(name).ok()?, HeaderValue::try_from(value).ok()?))
+        Some((
+            HeaderName::try_from(name).ok()?,
+            HeaderValue::try_from(value).ok()?,
+        ))
     };
     texts.into_iter().filter_map(header).collect()
 }
@@ -39,10 +43,14 @@ pub(super) fn read_answer(answer: Bytes) -> Option<http::Response<Bytes>> {
 
 /// Returns the request that another broker passes on; `None` if it is none.
 pub(crate) fn request(from: BrokerId, head: RequestHead, body: Bytes) -> Option<Request<Body>> {
-    let request = Request::builder().method(head.method.as_str()).uri(head.path);
+    let request = Request::builder()
+        .method(head.method.as_str())
+        .uri(head.path);
     let mut request = request.body(Body::from(body)).ok()?;
     *request.headers_mut() = of_texts(head.headers);
-    request.headers_mut().insert(FORWARDED_HEADER, HeaderValue::from(from.0));
+    request
+        .headers_mut()
+        .insert(FORWARDED_HEADER, HeaderValue::from(from.0));
     request.extensions_mut().insert(Tunnelled);
     Some(request)
 }
@@ -60,12 +68,26 @@ pub(crate) fn is_passed_on<B>(request: &Request<B>) -> bool {
 pub(crate) async fn written(response: Response) -> (AnswerHead, Bytes) {
     let (head, body) = response.into_parts();
     match to_bytes(body, FORWARD_ANSWER_BYTES_MAX).await {
-        Ok(body) => (AnswerHead { status: head.status.as_u16(), headers: texts(&head.headers) }, body),
+        Ok(body) => (
+            AnswerHead {
+                status: head.status.as_u16(),
+                headers: texts(&head.headers),
+            },
+            body,
+        ),
         Err(_) => {
-            let problem =
-                Problem::new(ErrorCode::Internal, "the response is too large to forward".to_owned());
+            let problem = Problem::new(
+                ErrorCode::Internal,
+                "the response is too large to forward".to_owned(),
+            );
             let body = serde_json::to_vec(&problem).expect("a problem has only string keys");
-            (AnswerHead { status: StatusCode::INTERNAL_SERVER_ERROR.as_u16(), headers: vec![] }, body.into())
+            (
+                AnswerHead {
+                    status: StatusCode::INTERNAL_SERVER_ERROR.as_u16(),
+                    headers: vec![],
+                },
+                body.into(),
+            )
         }
     }
 }
@@ -80,15 +102,37 @@ mod tests {
     #[tokio::test]
     async fn a_request_and_its_answer_come_through_a_link_as_they_were() {
         let headers = vec![("accept".to_owned(), "application/json".to_owned())];
-        let head =
-            RequestHead { method: "PATCH".to_owned(), path: "/admin/topics/a?x=1".to_owned(), headers };
+        let head = RequestHead {
+            method: "PATCH".to_owned(),
+            path: "/admin/topics/a?x=1".to_owned(),
+            headers,
+        };
         let sent = request(BrokerId(7), head, Bytes::from_static(b"{}")).unwrap();
-        assert_eq!((sent.method().as_str(), sent.uri().query()), ("PATCH", Some("x=1")));
-        assert!(sent.headers()["accept"] == "application/json" && sent.headers()[FORWARDED_HEADER] == "7");
-        let (head, body) =
-            written((StatusCode::SERVICE_UNAVAILABLE, [("retry-after", "1")], "later").into_response()).await;
+        assert_eq!(
+            (sent.method().as_str(), sent.uri().query()),
+            ("PATCH", Some("x=1"))
+        );
+        assert!(
+            sent.headers()["accept"] == "application/json"
+                && sent.headers()[FORWARDED_HEADER] == "7"
+        );
+        let (head, body) = written(
+            (
+                StatusCode::SERVICE_UNAVAILABLE,
+                [("retry-after", "1")],
+                "later",
+            )
+                .into_response(),
+        )
+        .await;
         let answer = read_answer([write_head(&head), body].concat().into()).unwrap();
-        assert_eq!((answer.status().as_u16(), answer.headers()["retry-after"].as_bytes()), (503, &b"1"[..]));
+        assert_eq!(
+            (
+                answer.status().as_u16(),
+                answer.headers()["retry-after"].as_bytes()
+            ),
+            (503, &b"1"[..])
+        );
         assert_eq!(answer.body(), "later");
     }
 }

@@ -17,16 +17,23 @@ use pubsub_core::wire::error::ErrorCode;
 fn requires(method: &Method, route: &str) -> Option<Requires> {
     Some(match (method.as_str(), route) {
         ("OPTIONS", _) => return None,
-        ("GET", "/livez" | "/readyz" | "/docs" | "/openapi.json" | "/ui" | "/ui/" | "/ui/{file}") => {
+        (
+            "GET",
+            "/livez" | "/readyz" | "/docs" | "/openapi.json" | "/ui" | "/ui/" | "/ui/{file}",
+        ) => {
             return None;
         }
-        (_, "/") | ("GET", "/login") | ("POST", "/login:start" | "/login:finish" | "/logout") => return None,
+        (_, "/") | ("GET", "/login") | ("POST", "/login:start" | "/login:finish" | "/logout") => {
+            return None;
+        }
         ("GET", "/ui/permissions") => Requires::Token,
         ("POST", "/topics/{topic}/publish") => Requires::Publish,
         ("GET", "/topics/{topic}/delayed") => Requires::Consume,
         ("DELETE", "/topics/{topic}/delayed/{id}") => Requires::Publish,
         ("DELETE", "/topics/{topic}/delayed") => Requires::ManageTopic,
-        ("GET", "/topics/{topic}/records" | "/topics/{topic}/stream" | "/poll") => Requires::Consume,
+        ("GET", "/topics/{topic}/records" | "/topics/{topic}/stream" | "/poll") => {
+            Requires::Consume
+        }
         ("GET", "/topics/{topic}/keys/{key}" | "/topics/{topic}/keys/") => Requires::Consume,
         ("GET", "/topics/{topic}/export") => Requires::Consume,
         ("POST", "/topics/{topic}/import/progress") => Requires::ImportProgress,
@@ -40,11 +47,19 @@ fn requires(method: &Method, route: &str) -> Option<Requires> {
         ("GET", "/groups/{group}/jobs") => Requires::Consume,
         ("POST", "/groups/{group}/retry") => Requires::ManageGroup,
         ("GET", "/groups/{group}" | "/groups/{group}/lag") => Requires::DescribeGroup,
-        ("DELETE" | "PATCH", "/groups/{group}") | ("POST", "/groups/{group}/reset") => Requires::ManageGroup,
-        ("GET", "/groups/{group}/dead-letters") | ("POST", "/groups/{group}/redrive") => Requires::Consume,
-        ("GET" | "POST", "/session") | ("GET", "/admin/leader" | "/admin/brokers") => Requires::Token,
+        ("DELETE" | "PATCH", "/groups/{group}") | ("POST", "/groups/{group}/reset") => {
+            Requires::ManageGroup
+        }
+        ("GET", "/groups/{group}/dead-letters") | ("POST", "/groups/{group}/redrive") => {
+            Requires::Consume
+        }
+        ("GET" | "POST", "/session") | ("GET", "/admin/leader" | "/admin/brokers") => {
+            Requires::Token
+        }
         ("GET", "/admin/rebalance") => Requires::Monitor,
-        ("GET", "/admin/overview" | "/admin/events" | "/admin/brokers/{broker}/load") => Requires::Monitor,
+        ("GET", "/admin/overview" | "/admin/events" | "/admin/brokers/{broker}/load") => {
+            Requires::Monitor
+        }
         ("GET", "/stats" | "/metrics" | "/healthz/cluster") => Requires::Monitor,
         (_, route) if route.starts_with("/admin/transactions") => Requires::Token,
         (_, route) if route.starts_with("/admin/topics/{name}") => Requires::ManageTopic,
@@ -64,14 +79,24 @@ pub(crate) fn token(headers: &HeaderMap) -> Option<&str> {
 
 /// Returns the value of a cookie.
 pub(crate) fn cookie<'a>(headers: &'a HeaderMap, wanted: &str) -> Option<&'a str> {
-    let cookies = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
-    let mut pairs = cookies.flat_map(|text| text.split(';')).filter_map(|pair| pair.trim().split_once('='));
-    pairs.find(|(name, _)| *name == wanted).map(|(_, value)| value)
+    let cookies = headers
+        .get_all(header::COOKIE)
+        .iter()
+        .filter_map(|value| value.to_str().ok());
+    let mut pairs = cookies
+        .flat_map(|text| text.split(';'))
+        .filter_map(|pair| pair.trim().split_once('='));
+    pairs
+        .find(|(name, _)| *name == wanted)
+        .map(|(_, value)| value)
 }
 
 /// Returns a named part of a path, as its route has it.
 fn segment(route: &str, path: &str, names: &[&str]) -> Option<String> {
-    let path = path.strip_prefix("/v1").filter(|rest| rest.starts_with('/')).unwrap_or(path);
+    let path = path
+        .strip_prefix("/v1")
+        .filter(|rest| rest.starts_with('/'))
+        .unwrap_or(path);
     let mut pairs = route.split('/').zip(path.split('/'));
     let (_, part) = pairs.find(|(pattern, _)| names.contains(pattern))?;
     // A plus sign means a space only in a query. The handler acts on the name with the plus sign.
@@ -81,41 +106,61 @@ fn segment(route: &str, path: &str, names: &[&str]) -> Option<String> {
 /// Returns the topic to which a request adds records.
 pub(super) fn writes_to(request: &Request, route: Option<&str>) -> Option<String> {
     let route = route.map(|route| route.strip_prefix("/v1").unwrap_or(route))?;
-    let writes = matches!(requires(request.method(), route)?, Requires::Publish | Requires::Import);
+    let writes = matches!(
+        requires(request.method(), route)?,
+        Requires::Publish | Requires::Import
+    );
     // A tenant that is over its quota may still cancel delayed records.
-    segment(route, request.uri().path(), &["{topic}"]).filter(|_| writes && request.method() == Method::POST)
+    segment(route, request.uri().path(), &["{topic}"])
+        .filter(|_| writes && request.method() == Method::POST)
 }
 
 /// Checks what a route asks for.
 ///
 /// # Errors
 /// 401 where nobody knows who asks, 403 where that one may not; nothing was done.
-pub(crate) fn check(cx: &Context, request: &Request, route: Option<&str>) -> Result<(), ServiceError> {
+pub(crate) fn check(
+    cx: &Context,
+    request: &Request,
+    route: Option<&str>,
+) -> Result<(), ServiceError> {
     let who = &cx.principal;
     let (Principal::Somebody { .. } | Principal::Undecided, Some(route)) = (who, route) else {
         return Ok(());
     };
     let route = route.strip_prefix("/v1").unwrap_or(route);
-    let method = if request.method() == Method::HEAD { &Method::GET } else { request.method() };
+    let method = if request.method() == Method::HEAD {
+        &Method::GET
+    } else {
+        request.method()
+    };
     let path = request.uri().path();
     let query = Query::parse(request.uri().query());
     let named = |segments, parameter| {
         segment(route, path, segments).or_else(|| query.text(parameter).map(str::to_owned))
     };
-    let (topic, group) = (named(&["{topic}", "{name}"], "topic"), named(&["{group}"], "group_id"));
-    let Some(requires) = requires(method, route) else { return Ok(()) };
-    cx.screen(requires, topic.as_deref(), group.as_deref()).inspect_err(|error| {
-        // Anybody can send unauthenticated requests, and they must not flood the log.
-        if is_audited(method, route) && error.code() == ErrorCode::Forbidden {
-            cx.audit(&format!("{method} {route}"), path, Some(error));
-        }
-    })
+    let (topic, group) = (
+        named(&["{topic}", "{name}"], "topic"),
+        named(&["{group}"], "group_id"),
+    );
+    let Some(requires) = requires(method, route) else {
+        return Ok(());
+    };
+    cx.screen(requires, topic.as_deref(), group.as_deref())
+        .inspect_err(|error| {
+            // Anybody can send unauthenticated requests, and they must not flood the log.
+            if is_audited(method, route) && error.code() == ErrorCode::Forbidden {
+                cx.audit(&format!("{method} {route}"), path, Some(error));
+            }
+        })
 }
 
 /// Returns whether a route changes more than records and committed offsets.
 fn is_audited(method: &Method, route: &str) -> bool {
     let reads = [Method::GET, Method::HEAD, Method::OPTIONS].contains(method);
-    let is_administrative = ["/admin/", "/groups/", "/session"].iter().any(|start| route.starts_with(start));
+    let is_administrative = ["/admin/", "/groups/", "/session"]
+        .iter()
+        .any(|start| route.starts_with(start));
     !reads && (is_administrative || route == "/topics/{topic}/delayed")
 }
 
@@ -127,8 +172,14 @@ mod tests {
 
     #[test]
     fn a_route_that_nobody_thought_of_is_for_administrators() {
-        assert_eq!(requires(&Method::GET, "/admin/something-new"), Some(Requires::Administrator));
-        assert_eq!(requires(&Method::PUT, "/livez"), Some(Requires::Administrator));
+        assert_eq!(
+            requires(&Method::GET, "/admin/something-new"),
+            Some(Requires::Administrator)
+        );
+        assert_eq!(
+            requires(&Method::PUT, "/livez"),
+            Some(Requires::Administrator)
+        );
         assert_eq!(
             requires(&Method::DELETE, "/admin/topics/{name}/replicas/{broker}"),
             Some(Requires::ManageTopic)
@@ -147,15 +198,25 @@ mod tests {
     fn names_are_taken_from_the_path_as_the_route_has_it() {
         let found = |path| segment("/topics/{topic}/publish", path, &["{topic}"]);
         assert_eq!(found("/topics/a.b/publish").unwrap(), "a.b");
-        assert_eq!(found("/v1/topics/a%2Eb/publish").unwrap(), "a.b", "as it is read later");
+        assert_eq!(
+            found("/v1/topics/a%2Eb/publish").unwrap(),
+            "a.b",
+            "as it is read later"
+        );
         assert_eq!(found("/topics/a+b%20c/publish").unwrap(), "a+b c");
     }
 
     #[test]
     fn a_token_comes_in_a_header_or_a_cookie() {
         let with = |name, value| HeaderMap::from_iter([(name, HeaderValue::from_static(value))]);
-        assert_eq!(token(&with(header::AUTHORIZATION, "bearer  abc ")), Some("abc"));
+        assert_eq!(
+            token(&with(header::AUTHORIZATION, "bearer  abc ")),
+            Some("abc")
+        );
         assert_eq!(token(&with(header::AUTHORIZATION, "Basic abc")), None);
-        assert_eq!(token(&with(header::COOKIE, "a=b; pubsub_session=abc")), Some("abc"));
+        assert_eq!(
+            token(&with(header::COOKIE, "a=b; pubsub_session=abc")),
+            Some("abc")
+        );
     }
 }

@@ -37,9 +37,15 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 fn deadline(query: &mut Query<'_>, call: &Whole) -> Instant {
-    let ms = query.number("timeout_ms", 1, REQUEST_TIMEOUT_MS_MAX).unwrap_or(PUBLISH_TIMEOUT_MS_DEFAULT);
+    let ms = query
+        .number("timeout_ms", 1, REQUEST_TIMEOUT_MS_MAX)
+        .unwrap_or(PUBLISH_TIMEOUT_MS_DEFAULT);
     // Whoever passed the request on waits as long; this broker's answer has to reach it before that.
-    let ms = if call.cx.is_forwarded() { ms - (ms / 10).min(200) } else { ms };
+    let ms = if call.cx.is_forwarded() {
+        ms - (ms / 10).min(200)
+    } else {
+        ms
+    };
     Instant::now() + Duration::from_millis(ms)
 }
 
@@ -56,18 +62,35 @@ impl FromRequest<App> for Admin {
     type Rejection = ServiceError;
 
     async fn from_request(request: Request, app: &App) -> ServiceResult<Self> {
-        Ok(Self::with(app.clone(), Whole::from_request(request, app).await?, |_| ())?.0)
+        Ok(Self::with(
+            app.clone(),
+            Whole::from_request(request, app).await?,
+            |_| (),
+        )?
+        .0)
     }
 }
 
 impl Admin {
     /// Reads the common parameters and the route's `own`, and reports their faults together.
-    fn with<T>(app: App, whole: Whole, own: impl FnOnce(&mut Query<'_>) -> T) -> ServiceResult<(Self, T)> {
+    fn with<T>(
+        app: App,
+        whole: Whole,
+        own: impl FnOnce(&mut Query<'_>) -> T,
+    ) -> ServiceResult<(Self, T)> {
         let mut query = whole.query();
         let (deadline, own) = (deadline(&mut query, &whole), own(&mut query));
         let owner_uid = query.text("owner_uid").map(str::to_owned);
         query.finish()?;
-        Ok((Self { app, whole, deadline, owner_uid }, own))
+        Ok((
+            Self {
+                app,
+                whole,
+                deadline,
+                owner_uid,
+            },
+            own,
+        ))
     }
 
     async fn change(&self, change: Change) -> ServiceResult<(Applied, Arc<Image>)> {
@@ -79,7 +102,8 @@ impl Admin {
         name: &TopicName,
         change: TopicChange,
     ) -> ServiceResult<(Applied, Arc<Image>)> {
-        self.change(Change::topic(name.clone(), self.owner_uid.clone(), change)).await
+        self.change(Change::topic(name.clone(), self.owner_uid.clone(), change))
+            .await
     }
 
     /// Changes a topic, and describes it as the change left it.
@@ -99,14 +123,22 @@ impl Admin {
     ) -> ServiceResult<(At, TopicDescription)> {
         let change = Change::topic(name.clone(), self.owner_uid.clone(), change).with(extras);
         let (applied, image) = self.change(change).await?;
-        let entry = image.topics.get(&applied.topic).ok_or_else(|| topic_not_found(name.as_str()))?;
-        Ok((applied.at, crate::service::describe::describe(&self.app, &image, applied.topic, entry)))
+        let entry = image
+            .topics
+            .get(&applied.topic)
+            .ok_or_else(|| topic_not_found(name.as_str()))?;
+        Ok((
+            applied.at,
+            crate::service::describe::describe(&self.app, &image, applied.topic, entry),
+        ))
     }
 }
 
 pub(super) fn broker_in_path(text: &str) -> ServiceResult<BrokerId> {
     let msg = "use a numeric broker id, as listed by GET /admin/brokers";
-    text.parse().map(BrokerId).map_err(|_| ServiceError::field("int_parsing", &["path", "broker"], msg))
+    text.parse()
+        .map(BrokerId)
+        .map_err(|_| ServiceError::field("int_parsing", &["path", "broker"], msg))
 }
 
 /// Changes a topic's settings, or adds partitions.
@@ -128,11 +160,23 @@ pub(crate) async fn alter(
     whole: Whole,
 ) -> ServiceResult<Response> {
     let (admin, take_ownership) = Admin::with(app, whole, |query| query.flag("take_ownership"))?;
-    let WithOptions::<AlterTopicRequest> { request: settings, options, .. } = admin.whole.json()?;
+    let WithOptions::<AlterTopicRequest> {
+        request: settings,
+        options,
+        ..
+    } = admin.whole.json()?;
     let name = changeable(name, "path")?;
     // Not the image of the last attempt: an earlier one may have made the change.
-    let before = admin.app.topic(&admin.whole.cx, name.as_str()).await.ok().map(|topic| topic.entry);
-    let change = TopicChange::Alter { settings, take_ownership };
+    let before = admin
+        .app
+        .topic(&admin.whole.cx, name.as_str())
+        .await
+        .ok()
+        .map(|topic| topic.entry);
+    let change = TopicChange::Alter {
+        settings,
+        take_ownership,
+    };
     let (at, topic) = admin.described_with(&name, change, options.into()).await?;
     Ok(answer(at, TopicAltered::new(before.as_deref(), topic)))
 }
@@ -150,7 +194,11 @@ mod tests {
     #[test]
     fn names_that_could_never_be_published_to_are_refused() {
         for name in ["", "a/b", "..", "__groups"] {
-            assert_eq!(changeable(name.to_owned(), "query").unwrap_err().0.status, 422, "{name:?}");
+            assert_eq!(
+                changeable(name.to_owned(), "query").unwrap_err().0.status,
+                422,
+                "{name:?}"
+            );
         }
     }
 }

@@ -9,7 +9,8 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::HeaderValue;
 use pubsub_core::backup::{
-    CURSOR_MAX, DelayedImport, DelayedPage, LOG_START_HEADER, NEXT_OFFSET_HEADER, Progress, ProgressPage,
+    CURSOR_MAX, DelayedImport, DelayedPage, LOG_START_HEADER, NEXT_OFFSET_HEADER, Progress,
+    ProgressPage,
 };
 use pubsub_core::ids::Offset;
 use pubsub_core::wire::client::{BATCH_MEDIA_TYPE, HIGH_WATERMARK_HEADER, LOG_END_HEADER};
@@ -42,7 +43,8 @@ pub(crate) async fn export_records(
     let partition = query.number("partition", 0, u32::MAX);
     let from = query.number("from", 0, Offset::MAX).unwrap_or(0);
     query.finish()?;
-    let (head, body, lease) = backup::records::export(&app, &call.cx, &name, partition, from).await?;
+    let (head, body, lease) =
+        backup::records::export(&app, &call.cx, &name, partition, from).await?;
     let offsets = [
         (LOG_START_HEADER, head.log_start),
         (NEXT_OFFSET_HEADER, head.next),
@@ -87,8 +89,14 @@ pub(crate) async fn import_records(
     let from = query.number("from", 0, Offset::MAX).unwrap_or(0);
     let end = query.number("end", 0, Offset::MAX);
     query.finish()?;
-    let (partition, log_end) =
-        backup::records::import(&app, &call.cx, (&name, partition), (from, end), call.body.clone()).await?;
+    let (partition, log_end) = backup::records::import(
+        &app,
+        &call.cx,
+        (&name, partition),
+        (from, end),
+        call.body.clone(),
+    )
+    .await?;
     Ok(Json(json!({"topic": name, "partition": partition, "log_end": log_end})).into_response())
 }
 
@@ -103,7 +111,9 @@ pub(crate) async fn export_progress(
     State(app): State<App>,
     call: Whole,
 ) -> ServiceResult<Json<ProgressPage>> {
-    backup::progress::export(&app, &call.cx, cursor(&call)?).await.map(Json)
+    backup::progress::export(&app, &call.cx, cursor(&call)?)
+        .await
+        .map(Json)
 }
 
 /// Imports the exported progress (committed offset and acknowledged jobs) of a group or consumer.
@@ -134,8 +144,13 @@ pub(crate) async fn import_progress(
         value from the previous response")),
     responses((status = 200, description = "One page", body = DelayedPage))
 )]
-pub(crate) async fn export_delayed(State(app): State<App>, call: Whole) -> ServiceResult<Json<DelayedPage>> {
-    backup::delayed::export(&app, &call.cx, cursor(&call)?).await.map(Json)
+pub(crate) async fn export_delayed(
+    State(app): State<App>,
+    call: Whole,
+) -> ServiceResult<Json<DelayedPage>> {
+    backup::delayed::export(&app, &call.cx, cursor(&call)?)
+        .await
+        .map(Json)
 }
 
 /// Imports delayed records. Each record keeps its original delivery time.

@@ -35,13 +35,19 @@ pub(crate) async fn list_delayed(
     call: Call,
 ) -> ServiceResult<Response> {
     let mut query = call.query();
-    let limit = query.number("limit", 0, DELAY_LIST_MAX).unwrap_or(LIMIT_DEFAULT);
-    let from = query.text("after").map_or(Ok(Cursor::START), str::parse::<Cursor>);
+    let limit = query
+        .number("limit", 0, DELAY_LIST_MAX)
+        .unwrap_or(LIMIT_DEFAULT);
+    let from = query
+        .text("after")
+        .map_or(Ok(Cursor::START), str::parse::<Cursor>);
     if let Err(error) = from {
         query.fault("value_error", "after", error.to_string());
     }
     query.finish()?;
-    let page = app.list_delayed(&call.cx, &name, from.unwrap_or(Cursor::START), limit).await?;
+    let page = app
+        .list_delayed(&call.cx, &name, from.unwrap_or(Cursor::START), limit)
+        .await?;
     let body = write_page(&name, &page);
     Ok(leased(page.lease, "application/json", body))
 }
@@ -53,7 +59,10 @@ fn write_page(topic: &str, page: &PendingPage) -> Vec<u8> {
     out.extend_from_slice(b",\"count\":");
     write_value(&mut out, page.count);
     out.extend_from_slice(b",\"records\":[");
-    let records = page.publishes.iter().flat_map(|publish| publish.records().map(move |it| (publish, it)));
+    let records = page
+        .publishes
+        .iter()
+        .flat_map(|publish| publish.records().map(move |it| (publish, it)));
     for (index, (publish, record)) in records.enumerate() {
         if index > 0 {
             out.push(b',');

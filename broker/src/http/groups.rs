@@ -24,8 +24,13 @@ use pubsub_core::wire::error::Problem;
         (status = 409, description = "GROUP_BUSY, MEMBER_FENCED", body = Problem),
     )
 )]
-pub(crate) async fn subscribe(State(app): State<App>, whole: Whole) -> ServiceResult<Json<Subscribed>> {
-    groups::subscribe(&app, &whole.cx, whole.json()?).await.map(Json)
+pub(crate) async fn subscribe(
+    State(app): State<App>,
+    whole: Whole,
+) -> ServiceResult<Json<Subscribed>> {
+    groups::subscribe(&app, &whole.cx, whole.json()?)
+        .await
+        .map(Json)
 }
 
 /// Removes a member from its group, so that its partitions are reassigned without waiting for the session timeout.
@@ -36,8 +41,13 @@ pub(crate) async fn subscribe(State(app): State<App>, whole: Whole) -> ServiceRe
         (status = 404, description = "TOPIC_NOT_FOUND", body = Problem),
     )
 )]
-pub(crate) async fn unsubscribe(State(app): State<App>, whole: Whole) -> ServiceResult<Json<Unsubscribed>> {
-    groups::unsubscribe(&app, &whole.cx, whole.json()?).await.map(Json)
+pub(crate) async fn unsubscribe(
+    State(app): State<App>,
+    whole: Whole,
+) -> ServiceResult<Json<Unsubscribed>> {
+    groups::unsubscribe(&app, &whole.cx, whole.json()?)
+        .await
+        .map(Json)
 }
 
 /// Commits the offset of the last processed record.
@@ -54,7 +64,9 @@ pub(crate) async fn unsubscribe(State(app): State<App>, whole: Whole) -> Service
     )
 )]
 pub(crate) async fn commit(State(app): State<App>, whole: Whole) -> ServiceResult<Json<Committed>> {
-    groups::commit(&app, &whole.cx, whole.json()?).await.map(Json)
+    groups::commit(&app, &whole.cx, whole.json()?)
+        .await
+        .map(Json)
 }
 
 /// Lists the groups.
@@ -73,7 +85,9 @@ pub(crate) async fn describe(
     Segments(group): Segments<String>,
     call: Call,
 ) -> ServiceResult<Json<GroupStatus>> {
-    groups::describe(&app, &call.cx, groups::group_id(group)?).await.map(Json)
+    groups::describe(&app, &call.cx, groups::group_id(group)?)
+        .await
+        .map(Json)
 }
 
 /// Deletes an inactive group and its committed offsets.
@@ -92,5 +106,8 @@ pub(crate) async fn remove(
 ) -> ServiceResult<Json<GroupDeleted>> {
     let group = groups::group_id(group)?;
     groups::delete(&app, &call.cx, &group).await?;
-    Ok(Json(GroupDeleted { status: "ok".to_owned(), group_id: group.into() }))
+    Ok(Json(GroupDeleted {
+        status: "ok".to_owned(),
+        group_id: group.into(),
+    }))
 }

@@ -30,7 +30,9 @@ struct Api;
 
 /// Returns the routes of the API, with those of its description.
 pub(super) fn all_routes() -> OpenApiRouter<App> {
-    super::routes::all().routes(routes!(document)).routes(routes!(page))
+    super::routes::all()
+        .routes(routes!(document))
+        .routes(routes!(page))
 }
 
 static DOCUMENT: LazyLock<String> = LazyLock::new(|| {
@@ -38,13 +40,21 @@ static DOCUMENT: LazyLock<String> = LazyLock::new(|| {
     answers::complete(&mut document);
     add_topic_options(&mut document);
     add_paused(&mut document);
-    document.to_pretty_json().expect("a document of strings and numbers")
+    document
+        .to_pretty_json()
+        .expect("a document of strings and numbers")
 });
 
 /// The options are members of the bodies that create and change topics, although Rust has them in a type of their own.
 fn add_topic_options(document: &mut utoipa::openapi::OpenApi) {
-    let RefOr::T(Schema::Object(options)) = TopicOptions::schema() else { return };
-    for (name, schema) in document.components.iter_mut().flat_map(|components| &mut components.schemas) {
+    let RefOr::T(Schema::Object(options)) = TopicOptions::schema() else {
+        return;
+    };
+    for (name, schema) in document
+        .components
+        .iter_mut()
+        .flat_map(|components| &mut components.schemas)
+    {
         if let ("CreateTopicRequest" | "AlterTopicRequest", RefOr::T(Schema::Object(body))) =
             (name.as_str(), schema)
         {
@@ -55,10 +65,15 @@ fn add_topic_options(document: &mut utoipa::openapi::OpenApi) {
 
 /// The response to a take has a member that its released Rust type cannot gain.
 fn add_paused(document: &mut utoipa::openapi::OpenApi) {
-    let taken = document.components.as_mut().and_then(|components| components.schemas.get_mut("Taken"));
+    let taken = document
+        .components
+        .as_mut()
+        .and_then(|components| components.schemas.get_mut("Taken"));
     if let Some(RefOr::T(Schema::Object(taken))) = taken {
         let about = "Present and true if the response has no records because the group is paused.";
-        let paused = ObjectBuilder::new().schema_type(Type::Boolean).description(Some(about));
+        let paused = ObjectBuilder::new()
+            .schema_type(Type::Boolean)
+            .description(Some(about));
         taken.properties.insert("paused".to_owned(), paused.into());
     }
 }
@@ -83,17 +98,31 @@ pub(crate) fn operations() -> Vec<Operation> {
     let names = |value: &Value| members(value).map(|(name, _)| name).collect::<Vec<_>>();
     let fields_of = |operation: &Value| {
         let schema = operation["requestBody"]["content"]["application/json"]["schema"].to_string();
-        let types = schema.split("#/components/schemas/").skip(1).filter_map(|rest| rest.split('"').next());
-        types.flat_map(|name| names(&document["components"]["schemas"][name]["properties"])).collect()
+        let types = schema
+            .split("#/components/schemas/")
+            .skip(1)
+            .filter_map(|rest| rest.split('"').next());
+        types
+            .flat_map(|name| names(&document["components"]["schemas"][name]["properties"]))
+            .collect()
     };
     let of_path = |(path, methods): (String, Value)| {
         let operations = members(&methods).filter_map(|(method, operation)| {
-            let given = operation["parameters"].as_array().cloned().unwrap_or_default();
+            let given = operation["parameters"]
+                .as_array()
+                .cloned()
+                .unwrap_or_default();
             let query = given.iter().filter(|parameter| parameter["in"] == "query");
-            let parameters =
-                query.filter_map(|parameter| Some(parameter["name"].as_str()?.to_owned())).collect();
+            let parameters = query
+                .filter_map(|parameter| Some(parameter["name"].as_str()?.to_owned()))
+                .collect();
             let method = method.to_ascii_uppercase().parse().ok()?;
-            Some(Operation { path: path.clone(), method, parameters, fields: fields_of(&operation) })
+            Some(Operation {
+                path: path.clone(),
+                method,
+                parameters,
+                fields: fields_of(&operation),
+            })
         });
         operations.collect::<Vec<_>>()
     };
@@ -103,7 +132,13 @@ pub(crate) fn operations() -> Vec<Operation> {
 /// Describes the API (OpenAPI 3.1).
 #[utoipa::path(get, path = "/openapi.json", tag = "operations", responses((status = 200, description = "This document")))]
 pub(crate) async fn document() -> Response {
-    ([(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))], DOCUMENT.as_str())
+    (
+        [(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static("application/json"),
+        )],
+        DOCUMENT.as_str(),
+    )
         .into_response()
 }
 
@@ -116,14 +151,22 @@ pub(crate) async fn page() -> Html<&'static str> {
 /// With every code at the address that problems give as their type.
 static PAGE: LazyLock<String> = LazyLock::new(|| {
     let escaped = |text: &str| text.replace('&', "&amp;").replace('<', "&lt;");
-    let released = ErrorCode::ALL.iter().map(|code| (code.as_str(), code.status(), code.about()));
-    let extended = ExtendedCode::ALL.iter().map(|code| (code.as_str(), code.status(), code.about()));
+    let released = ErrorCode::ALL
+        .iter()
+        .map(|code| (code.as_str(), code.status(), code.about()));
+    let extended = ExtendedCode::ALL
+        .iter()
+        .map(|code| (code.as_str(), code.status(), code.about()));
     let row = |(code, status, about): (&str, u16, &str)| {
         let about = escaped(about);
-        format!("<tr id=\"{code}\"><td>{status}</td><td><code>{code}</code></td><td>{about}</td></tr>\n")
+        format!(
+            "<tr id=\"{code}\"><td>{status}</td><td><code>{code}</code></td><td>{about}</td></tr>\n"
+        )
     };
-    include_str!("docs.html")
-        .replace("<!-- codes -->", &released.chain(extended).map(row).collect::<String>())
+    include_str!("docs.html").replace(
+        "<!-- codes -->",
+        &released.chain(extended).map(row).collect::<String>(),
+    )
 });
 
 #[cfg(test)]
@@ -137,7 +180,10 @@ mod tests {
         for code in ErrorCode::ALL {
             let kind = Problem::new(*code, "").kind;
             let place = format!("<tr id=\"{}\">", kind.strip_prefix("/docs#").unwrap());
-            let row = PAGE.split(&place).nth(1).unwrap_or_else(|| panic!("{kind} leads nowhere"));
+            let row = PAGE
+                .split(&place)
+                .nth(1)
+                .unwrap_or_else(|| panic!("{kind} leads nowhere"));
             assert!(
                 row.starts_with(&format!("<td>{}</td>", code.status())) && code.about().len() > 10,
                 "{kind}"
@@ -150,7 +196,10 @@ mod tests {
         let document: serde_json::Value = serde_json::from_str(&DOCUMENT).unwrap();
         assert!(document["openapi"].as_str().unwrap().starts_with("3.1"));
         assert_eq!(document["info"]["title"], "Pubsub broker");
-        assert_eq!(document["info"]["contact"]["name"], "The Pubsub maintainers");
+        assert_eq!(
+            document["info"]["contact"]["name"],
+            "The Pubsub maintainers"
+        );
     }
 
     /// Regenerated with `UPDATE_GOLDEN=1`; the difference is what changes for clients.
@@ -162,8 +211,14 @@ mod tests {
             std::fs::write(golden, &document).unwrap();
         }
         let agreed = std::fs::read_to_string(golden).unwrap();
-        let differs = agreed.lines().zip(document.lines()).position(|(agreed, now)| agreed != now);
-        assert_eq!(differs, None, "tests/golden/openapi.json differs from this line on");
+        let differs = agreed
+            .lines()
+            .zip(document.lines())
+            .position(|(agreed, now)| agreed != now);
+        assert_eq!(
+            differs, None,
+            "tests/golden/openapi.json differs from this line on"
+        );
         assert_eq!(agreed.len(), document.len(), "tests/golden/openapi.json");
     }
 
@@ -171,8 +226,10 @@ mod tests {
     fn every_reference_in_the_document_is_defined() {
         let document: serde_json::Value = serde_json::from_str(&DOCUMENT).unwrap();
         let defined = document["components"]["schemas"].as_object().unwrap();
-        let references =
-            DOCUMENT.split("#/components/schemas/").skip(1).map(|rest| rest.split('"').next().unwrap());
+        let references = DOCUMENT
+            .split("#/components/schemas/")
+            .skip(1)
+            .map(|rest| rest.split('"').next().unwrap());
         for name in references {
             assert!(defined.contains_key(name), "{name}");
         }
@@ -183,7 +240,11 @@ mod tests {
         let document: serde_json::Value = serde_json::from_str(&DOCUMENT).unwrap();
         let described = &document["components"]["schemas"]["ErrorCode"]["enum"];
         let extended = ExtendedCode::ALL.iter().map(|code| code.as_str());
-        let sent: Vec<&str> = ErrorCode::ALL.iter().map(|code| code.as_str()).chain(extended).collect();
+        let sent: Vec<&str> = ErrorCode::ALL
+            .iter()
+            .map(|code| code.as_str())
+            .chain(extended)
+            .collect();
         assert_eq!(*described, serde_json::json!(sent));
     }
 
@@ -192,17 +253,35 @@ mod tests {
         let document: serde_json::Value = serde_json::from_str(&DOCUMENT).unwrap();
         let publish = &document["paths"]["/topics/{topic}/publish"]["post"];
         let json = |holder: &serde_json::Value| {
-            let schemas = holder["content"]["application/json"]["schema"]["anyOf"].as_array().unwrap();
+            let schemas = holder["content"]["application/json"]["schema"]["anyOf"]
+                .as_array()
+                .unwrap();
             let name = |schema: &serde_json::Value| {
-                schema["$ref"].as_str().unwrap().rsplit('/').next().unwrap().to_owned()
+                schema["$ref"]
+                    .as_str()
+                    .unwrap()
+                    .rsplit('/')
+                    .next()
+                    .unwrap()
+                    .to_owned()
             };
             schemas.iter().map(name).collect::<Vec<_>>()
         };
-        assert_eq!(json(&publish["requestBody"]), ["PublishRecord", "PublishMany"]);
-        assert_eq!(json(&publish["responses"]["200"]), ["Published", "PublishedMany", "PublishedBatch"]);
+        assert_eq!(
+            json(&publish["requestBody"]),
+            ["PublishRecord", "PublishMany"]
+        );
+        assert_eq!(
+            json(&publish["responses"]["200"]),
+            ["Published", "PublishedMany", "PublishedBatch"]
+        );
         for media_type in ["application/octet-stream", "application/vnd.pubsub.batch"] {
             let bytes = &publish["requestBody"]["content"][media_type]["schema"];
-            assert_eq!(*bytes, serde_json::json!({"type": "string", "format": "binary"}), "{media_type}");
+            assert_eq!(
+                *bytes,
+                serde_json::json!({"type": "string", "format": "binary"}),
+                "{media_type}"
+            );
         }
     }
 

@@ -36,7 +36,10 @@ pub(crate) async fn readyz(State(app): State<App>) -> Response {
 /// Returns cluster health. For probes, use `/livez` and `/readyz` instead.
 #[utoipa::path(get, path = "/healthz/cluster", tag = "operations", responses((status = 200, description = "The \
     cluster's status (`ok`, `degraded` or `down`) and the reasons for it")))]
-pub(crate) async fn cluster_health(State(app): State<App>, call: Call) -> ServiceResult<Json<Value>> {
+pub(crate) async fn cluster_health(
+    State(app): State<App>,
+    call: Call,
+) -> ServiceResult<Json<Value>> {
     let monitor = app.monitor(&call.cx)?;
     let (image, status) = (app.image().await?, monitor.status());
     let health = Health::of(&image, &status, &monitor.assessment(), usize::MAX);
@@ -62,7 +65,10 @@ pub(crate) async fn stats(State(app): State<App>, call: Call) -> ServiceResult<J
     let monitor = app.monitor(&call.cx)?;
     let status = monitor.status();
     let image = app.current_image();
-    let ids: Vec<_> = image.iter().flat_map(|image| image.brokers.keys().copied()).collect();
+    let ids: Vec<_> = image
+        .iter()
+        .flat_map(|image| image.brokers.keys().copied())
+        .collect();
     let mut metrics = serde_json::to_value(status.counters).expect("plain numbers");
     metrics["coordinator_changes"] = status.counters.controller_changes.into();
     metrics["last_election_duration_ms"] = status.counters.last_election_ms.into();
@@ -75,9 +81,9 @@ pub(crate) async fn stats(State(app): State<App>, call: Call) -> ServiceResult<J
         "higher_ids": ids.iter().filter(|id| **id > app.id).collect::<Vec<_>>(),
         "metrics": metrics,
     });
-    let streams = json!({ "records": app.record_streams.taken(), "events": app.event_streams.taken() });
-    let mut body =
-        json!({ "broker_id": app.id, "timestamp": unix_seconds(), "election": election, "streams": streams });
+    let streams =
+        json!({ "records": app.record_streams.taken(), "events": app.event_streams.taken() });
+    let mut body = json!({ "broker_id": app.id, "timestamp": unix_seconds(), "election": election, "streams": streams });
     for (name, value) in monitor.stats().as_object().into_iter().flatten() {
         body[name] = value.clone();
     }
@@ -85,8 +91,9 @@ pub(crate) async fn stats(State(app): State<App>, call: Call) -> ServiceResult<J
         body["gossip"][name] = value;
     }
     if let Some(image) = image {
-        let topics: BTreeMap<_, _> =
-            visible(&image).map(|entry| (entry.name.to_string(), placement(&app, entry))).collect();
+        let topics: BTreeMap<_, _> = visible(&image)
+            .map(|entry| (entry.name.to_string(), placement(&app, entry)))
+            .collect();
         body["replication"]["topics_count"] = topics.len().into();
         body["replication"]["topics"] = json!(topics);
     }
@@ -97,7 +104,10 @@ pub(crate) async fn stats(State(app): State<App>, call: Call) -> ServiceResult<J
 fn states(gossip: &[Value]) -> BTreeMap<&'static str, usize> {
     let mut states = BTreeMap::from([("alive", 0), ("suspect", 0), ("dead", 0)]);
     for member in gossip {
-        let state = member.get("state").or_else(|| member.get("status")).and_then(Value::as_str);
+        let state = member
+            .get("state")
+            .or_else(|| member.get("status"))
+            .and_then(Value::as_str);
         if let Some(count) = state.and_then(|state| states.get_mut(state)) {
             *count += 1;
         }
@@ -107,19 +117,37 @@ fn states(gossip: &[Value]) -> BTreeMap<&'static str, usize> {
 
 /// Returns gossip's members by id, and how many there are of each state.
 fn gossip_view(gossip: &[Value]) -> BTreeMap<String, Value> {
-    let id = |member: &Value| member.get("broker_id").or_else(|| member.get("id")).map(Value::to_string);
-    let members: BTreeMap<_, _> = gossip.iter().filter_map(|member| Some((id(member)?, member))).collect();
-    let counts = states(gossip).into_iter().map(|(state, count)| (state.to_owned(), count.into()));
-    let all = [("total_members".to_owned(), gossip.len().into()), ("members".to_owned(), json!(members))];
+    let id = |member: &Value| {
+        member
+            .get("broker_id")
+            .or_else(|| member.get("id"))
+            .map(Value::to_string)
+    };
+    let members: BTreeMap<_, _> = gossip
+        .iter()
+        .filter_map(|member| Some((id(member)?, member)))
+        .collect();
+    let counts = states(gossip)
+        .into_iter()
+        .map(|(state, count)| (state.to_owned(), count.into()));
+    let all = [
+        ("total_members".to_owned(), gossip.len().into()),
+        ("members".to_owned(), json!(members)),
+    ];
     all.into_iter().chain(counts).collect()
 }
 
 fn visible(image: &Image) -> impl Iterator<Item = &Arc<TopicEntry>> {
-    image.topics.values().filter(|entry| !entry.name.is_internal())
+    image
+        .topics
+        .values()
+        .filter(|entry| !entry.name.is_internal())
 }
 
 fn placement(app: &App, entry: &TopicEntry) -> Value {
-    let Some(first) = entry.partitions.first() else { return Value::Null };
+    let Some(first) = entry.partitions.first() else {
+        return Value::Null;
+    };
     json!({
         "owner": first.leader,
         "is_owner": first.leader == Some(app.id),
@@ -131,7 +159,10 @@ fn placement(app: &App, entry: &TopicEntry) -> Value {
 }
 
 fn unix_seconds() -> f64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64()
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_secs_f64()
 }
 
 /// Returns metrics in the Prometheus text format, or as JSON on request.
@@ -164,14 +195,22 @@ pub(crate) async fn metrics(State(app): State<App>, call: Call) -> ServiceResult
     write_risks(&mut out, &monitor.status().risks);
     app.requests.write(&mut out);
     let (media, out) = negotiated(out, header_text(&call.headers, header::ACCEPT));
-    Ok(([(header::CONTENT_TYPE, HeaderValue::from_static(media))], out).into_response())
+    Ok((
+        [(header::CONTENT_TYPE, HeaderValue::from_static(media))],
+        out,
+    )
+        .into_response())
 }
 
 /// Returns how many partitions of each topic this broker leads.
 fn led(app: &App) -> BTreeMap<String, usize> {
     let mut led = BTreeMap::new();
     for entry in app.current_image().iter().flat_map(|image| visible(image)) {
-        let count = entry.partitions.iter().filter(|partition| partition.leader == Some(app.id)).count();
+        let count = entry
+            .partitions
+            .iter()
+            .filter(|partition| partition.leader == Some(app.id))
+            .count();
         if count > 0 {
             led.insert(entry.name.to_string(), count);
         }
@@ -185,25 +224,60 @@ fn write_view(
     led: &BTreeMap<String, usize>,
     gossip: &[Value],
 ) {
-    let led = led.iter().map(|(topic, count)| (format!("{{topic=\"{topic}\"}}"), *count));
-    write_gauge(out, "pubsub_partitions_led", "Partitions of a topic that this broker leads", led);
+    let led = led
+        .iter()
+        .map(|(topic, count)| (format!("{{topic=\"{topic}\"}}"), *count));
+    write_gauge(
+        out,
+        "pubsub_partitions_led",
+        "Partitions of a topic that this broker leads",
+        led,
+    );
     let help = "Topics assigned to members of consumer groups";
-    write_gauge(out, "pubsub_group_leases", help, [(String::new(), leases.len())]);
-    let states = states(gossip).into_iter().map(|(state, count)| (format!("{{state=\"{state}\"}}"), count));
-    write_gauge(out, "pubsub_gossip_members", "Brokers by state, according to gossip", states);
+    write_gauge(
+        out,
+        "pubsub_group_leases",
+        help,
+        [(String::new(), leases.len())],
+    );
+    let states = states(gossip)
+        .into_iter()
+        .map(|(state, count)| (format!("{{state=\"{state}\"}}"), count));
+    write_gauge(
+        out,
+        "pubsub_gossip_members",
+        "Brokers by state, according to gossip",
+        states,
+    );
 }
 
 fn write_risks(out: &mut String, risks: &Risks) {
     let help = "Brokers that cannot vote in controller elections because their volume changed";
-    write_gauge(out, "pubsub_brokers_without_vote", help, [(String::new(), risks.without_vote.len())]);
+    write_gauge(
+        out,
+        "pubsub_brokers_without_vote",
+        help,
+        [(String::new(), risks.without_vote.len())],
+    );
     let sharing = risks.shared_nodes.values().map(Vec::len).sum();
     let help = "Voters (brokers that elect the controller) that share a node with another voter";
-    write_gauge(out, "pubsub_voters_sharing_node", help, [(String::new(), sharing)]);
+    write_gauge(
+        out,
+        "pubsub_voters_sharing_node",
+        help,
+        [(String::new(), sharing)],
+    );
 }
 
 /// Writes a gauge. Each of its series has its labels, with their braces, and its value.
-fn write_gauge(out: &mut String, name: &str, help: &str, series: impl IntoIterator<Item = (String, usize)>) {
-    writeln!(out, "# HELP {name} {help}.\n# TYPE {name} gauge").expect("writing to memory can't fail");
+fn write_gauge(
+    out: &mut String,
+    name: &str,
+    help: &str,
+    series: impl IntoIterator<Item = (String, usize)>,
+) {
+    writeln!(out, "# HELP {name} {help}.\n# TYPE {name} gauge")
+        .expect("writing to memory can't fail");
     for (labels, value) in series {
         writeln!(out, "{name}{labels} {value}").expect("writing to memory can't fail");
     }
@@ -217,7 +291,11 @@ mod tests {
     #[test]
     fn the_view_names_topics_led_and_counts_members() {
         let mut out = String::new();
-        let gossip = [json!({"status": "alive"}), json!({"state": "dead"}), json!({})];
+        let gossip = [
+            json!({"status": "alive"}),
+            json!({"state": "dead"}),
+            json!({}),
+        ];
         write_view(
             &mut out,
             &BTreeMap::from([("a|g".into(), 1.0)]),

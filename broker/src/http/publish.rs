@@ -35,8 +35,8 @@ use pubsub_core::partition::Appended;
 use pubsub_core::quota::Rate;
 use pubsub_core::record::{Batch, BatchBuilder, COMPACTION_LEVEL, COMPRESSION_LEVEL, Producer};
 use pubsub_core::wire::client::{
-    EXPECTED_OFFSET_HEADER, LEADER_EPOCH_HEADER, PRODUCER_ID_HEADER, PRODUCER_SEQ_HEADER, Placed, Published,
-    PublishedBatch, PublishedMany,
+    EXPECTED_OFFSET_HEADER, LEADER_EPOCH_HEADER, PRODUCER_ID_HEADER, PRODUCER_SEQ_HEADER, Placed,
+    Published, PublishedBatch, PublishedMany,
 };
 use pubsub_core::wire::delayed::Scheduled;
 use pubsub_core::wire::error::Problem;
@@ -120,16 +120,25 @@ pub(crate) async fn publish(
             ))
             .partition(partition)
         };
-        topic.partition(partition).map_err(|error| if forwarded { soon() } else { error })?;
+        topic
+            .partition(partition)
+            .map_err(|error| if forwarded { soon() } else { error })?;
     }
     app.admit_publish(&bytes.cx, &name, bytes.body.len())?;
     let config = &topic.entry.config;
     let expanded = expansion(&bytes.body).map(|length| length.min(config.batch_bytes_max()));
-    let _expanded = expanded.map(|length| hold(&app.memory, length)).transpose()?;
+    let _expanded = expanded
+        .map(|length| hold(&app.memory, length))
+        .transpose()?;
     let body = read(&bytes.headers, &bytes.body, config)?;
     if let Body::Batch { plain, .. } = &body {
         // Records count without compression.
-        app.charge(&bytes.cx, &name, Rate::Publish, plain.bytes().len().saturating_sub(bytes.body.len()));
+        app.charge(
+            &bytes.cx,
+            &name,
+            Rate::Publish,
+            plain.bytes().len().saturating_sub(bytes.body.len()),
+        );
     }
     if let Some(most) = config.max_record_bytes {
         body.check_sizes(&topic.name, most)?;
@@ -137,16 +146,26 @@ pub(crate) async fn publish(
     let mut claim = None;
     if let Some(key) = key {
         dedup::check_body(&body)?;
-        let (to, describe) =
-            ((&topic, wanted.schedule.is_some()), |print: &mut _| dedup::describe(print, &wanted, &body));
+        let (to, describe) = ((&topic, wanted.schedule.is_some()), |print: &mut _| {
+            dedup::describe(print, &wanted, &body)
+        });
         claim = Some(Box::pin(app.claim(&bytes.cx, to, &key, describe, deadline)).await?);
     }
     let layout = claim.map_or_else(|| topic.layout(), |claim| claim.used.layout);
     wanted.partition = keys::checked_partition(&topic, layout, &wanted, &body)?;
     let trace = Trace::of(&bytes.headers, &body, &app.memory);
     let (claim, trace) = (claim.as_ref(), trace.as_ref());
-    let at =
-        Publish { app: &app, topic: &topic, layout, wanted, deadline, producer, claim, trace, cx: &bytes.cx };
+    let at = Publish {
+        app: &app,
+        topic: &topic,
+        layout,
+        wanted,
+        deadline,
+        producer,
+        claim,
+        trace,
+        cx: &bytes.cx,
+    };
     at.allow_kafka_form(&body).await?;
     let body = at.traced_body(body);
     if let Some(schedule) = wanted.schedule {
@@ -164,10 +183,12 @@ pub(crate) async fn publish(
             drop(plain);
             at.batch(sent).await
         }
-        Body::Batch { plain, .. } if plain.is_gap() && !app.reaches(COMPACTION_LEVEL) => Err(unavailable(
-            "the batch has no records and only skips offsets, and some brokers cannot store such batches \
+        Body::Batch { plain, .. } if plain.is_gap() && !app.reaches(COMPACTION_LEVEL) => {
+            Err(unavailable(
+                "the batch has no records and only skips offsets, and some brokers cannot store such batches \
              yet: retry when the cluster's upgrade or restart has finished",
-        )),
+            ))
+        }
         Body::Batch { plain, .. } => at.batch(plain).await,
     }
 }
@@ -196,7 +217,12 @@ impl Publish<'_> {
         let mut builder = BatchBuilder::new();
         push(&mut builder, &record);
         self.sign(&mut builder, 0)?;
-        let appended = self.append(partition, self.build(builder, [&record])?.claimed(self.claim, 0)).await?;
+        let appended = self
+            .append(
+                partition,
+                self.build(builder, [&record])?.claimed(self.claim, 0),
+            )
+            .await?;
         let epoch = appended.leader_epoch;
         let published = Published {
             topic: self.topic.name.to_string(),
@@ -207,13 +233,21 @@ impl Publish<'_> {
             isr: appended.isr,
             duplicate: appended.duplicate,
         };
-        Ok(([(LEADER_EPOCH_HEADER, HeaderValue::from(epoch.0))], axum::Json(published)).into_response())
+        Ok((
+            [(LEADER_EPOCH_HEADER, HeaderValue::from(epoch.0))],
+            axum::Json(published),
+        )
+            .into_response())
     }
 
     async fn batch(&self, batch: Batch) -> ServiceResult<Response> {
         if self.producer.is_some() {
             let msg = "a binary batch contains its own producer id: omit the Producer-Id header";
-            return Err(ServiceError::field("value_error", &["header", PRODUCER_ID_HEADER], msg));
+            return Err(ServiceError::field(
+                "value_error",
+                &["header", PRODUCER_ID_HEADER],
+                msg,
+            ));
         }
         let count = batch.count();
         self.check_place(batch.producer().is_some(), false)?;
@@ -230,22 +264,43 @@ impl Publish<'_> {
             isr: appended.isr,
             duplicate: appended.duplicate,
         };
-        Ok(([(LEADER_EPOCH_HEADER, HeaderValue::from(epoch.0))], axum::Json(published)).into_response())
+        Ok((
+            [(LEADER_EPOCH_HEADER, HeaderValue::from(epoch.0))],
+            axum::Json(published),
+        )
+            .into_response())
     }
 
     async fn many(&self, records: Vec<NewRecord<'_>>) -> ServiceResult<Response> {
         self.check_places(|holds| records.iter().all(holds))?;
-        let mut results = vec![Placed { partition: 0, offset: 0 }; records.len()];
+        let mut results = vec![
+            Placed {
+                partition: 0,
+                offset: 0
+            };
+            records.len()
+        ];
         let duplicate = self.shares(&records, 0, &mut results).await?;
         let topic = self.topic.name.to_string();
-        Ok(axum::Json(PublishedMany { topic, results, duplicate }).into_response())
+        Ok(axum::Json(PublishedMany {
+            topic,
+            results,
+            duplicate,
+        })
+        .into_response())
     }
 
     /// Lines are a stream: more than fits a batch goes out as several, in order, and is not atomic.
     async fn lines(&self, lines: Lines<'_>) -> ServiceResult<Response> {
         self.check_places(|holds| lines.all(holds))?;
         self.check_repeatable(lines.batches())?;
-        let mut results = vec![Placed { partition: 0, offset: 0 }; lines.count];
+        let mut results = vec![
+            Placed {
+                partition: 0,
+                offset: 0
+            };
+            lines.count
+        ];
         let (mut done, mut duplicate) = (0, true);
         for records in lines.into_batches() {
             let placed = self.behind(done).shares(&records, done, &mut results).await;
@@ -256,7 +311,12 @@ impl Publish<'_> {
             done += records.len();
         }
         let topic = self.topic.name.to_string();
-        Ok(axum::Json(PublishedMany { topic, results, duplicate }).into_response())
+        Ok(axum::Json(PublishedMany {
+            topic,
+            results,
+            duplicate,
+        })
+        .into_response())
     }
 
     /// Publishes records as one batch a partition and notes their places in `results`, from `first` on. Returns whether all
@@ -267,9 +327,14 @@ impl Publish<'_> {
         first: usize,
         results: &mut [Placed],
     ) -> ServiceResult<bool> {
-        let appends = self.batches(records, first)?.into_iter().map(async |(partition, batch, indices)| {
-            self.append(partition, batch).await.map(|appended| (partition, appended, indices))
-        });
+        let appends =
+            self.batches(records, first)?
+                .into_iter()
+                .map(async |(partition, batch, indices)| {
+                    self.append(partition, batch)
+                        .await
+                        .map(|appended| (partition, appended, indices))
+                });
         let mut failed = Vec::new();
         let (mut any, mut duplicate) = (false, true);
         for outcome in join_all(appends).await {
@@ -293,8 +358,14 @@ impl Publish<'_> {
     /// Returns the header that ties records to one partition, if there is one, and why it does.
     fn tie(&self, idempotent: bool) -> Option<(&'static str, &'static str)> {
         match self.wanted.expected_offset {
-            Some(_) => Some((EXPECTED_OFFSET_HEADER, "an expected offset applies to one partition")),
-            None if idempotent => Some((PRODUCER_SEQ_HEADER, "sequence numbers apply to one partition")),
+            Some(_) => Some((
+                EXPECTED_OFFSET_HEADER,
+                "an expected offset applies to one partition",
+            )),
+            None if idempotent => Some((
+                PRODUCER_SEQ_HEADER,
+                "sequence numbers apply to one partition",
+            )),
             None => None,
         }
     }
@@ -304,8 +375,11 @@ impl Publish<'_> {
         if keyed || self.wanted.partition.is_some() || self.layout.partitions() == 1 {
             return Ok(());
         }
-        let Some((header, why)) = self.tie(idempotent) else { return Ok(()) };
-        let msg = format!("{why}: specify the partition with ?partition=, or give the record a key");
+        let Some((header, why)) = self.tie(idempotent) else {
+            return Ok(());
+        };
+        let msg =
+            format!("{why}: specify the partition with ?partition=, or give the record a key");
         Err(ServiceError::field("value_error", &["header", header], msg))
     }
 
@@ -314,8 +388,13 @@ impl Publish<'_> {
         &self,
         all: impl Fn(&mut dyn FnMut(&NewRecord<'_>) -> bool) -> bool,
     ) -> ServiceResult<()> {
-        let Some((header, why)) = self.tie(self.producer.is_some()) else { return Ok(()) };
-        self.check_place(self.producer.is_some(), all(&mut |record| record.key.is_some()))?;
+        let Some((header, why)) = self.tie(self.producer.is_some()) else {
+            return Ok(());
+        };
+        self.check_place(
+            self.producer.is_some(),
+            all(&mut |record| record.key.is_some()),
+        )?;
         let mut first = None;
         let same = all(&mut |record| {
             let partition = self.choose(record.key.as_deref(), 0);
@@ -342,7 +421,11 @@ impl Publish<'_> {
              detects duplicates only among a producer's last {PRODUCER_BATCHES_MAX} batches, so a retry \
              would not be safe"
         );
-        Err(ServiceError::field("value_error", &["header", PRODUCER_SEQ_HEADER], msg))
+        Err(ServiceError::field(
+            "value_error",
+            &["header", PRODUCER_SEQ_HEADER],
+            msg,
+        ))
     }
 
     /// Returns the publish of what comes behind the first `done` records of the request.
@@ -351,25 +434,46 @@ impl Publish<'_> {
             .wanted
             .expected_offset
             .map(|offset| offset.saturating_add(done.try_into().unwrap_or(u64::MAX)));
-        Self { wanted: PublishOptions { expected_offset, ..self.wanted }, ..*self }
+        Self {
+            wanted: PublishOptions {
+                expected_offset,
+                ..self.wanted
+            },
+            ..*self
+        }
     }
 
     /// Marks a batch that starts with the request's record `index` as the producer's.
     fn sign(&self, builder: &mut BatchBuilder, index: usize) -> ServiceResult<()> {
-        let Some(producer) = self.producer else { return Ok(()) };
-        let first = u32::try_from(index).ok().and_then(|index| producer.first_sequence.checked_add(index));
+        let Some(producer) = self.producer else {
+            return Ok(());
+        };
+        let first = u32::try_from(index)
+            .ok()
+            .and_then(|index| producer.first_sequence.checked_add(index));
         let last = first.and_then(|first| first.checked_add(builder.count().saturating_sub(1)));
         let (Some(first_sequence), Some(_)) = (first, last) else {
             let msg = "this producer epoch has no sequence numbers left: use a higher Producer-Epoch, and \
                 restart Producer-Seq at 0";
-            return Err(ServiceError::field("value_error", &["header", PRODUCER_SEQ_HEADER], msg));
+            return Err(ServiceError::field(
+                "value_error",
+                &["header", PRODUCER_SEQ_HEADER],
+                msg,
+            ));
         };
-        builder.producer(Producer { first_sequence, ..producer });
+        builder.producer(Producer {
+            first_sequence,
+            ..producer
+        });
         Ok(())
     }
 
     async fn append(&self, partition: u32, batch: Batch) -> ServiceResult<Appended> {
-        let PublishOptions { acks, expected_offset, .. } = self.wanted;
+        let PublishOptions {
+            acks,
+            expected_offset,
+            ..
+        } = self.wanted;
         let append = Append {
             service: self.app,
             cx: self.cx,

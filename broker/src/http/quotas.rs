@@ -29,23 +29,43 @@ pub(super) fn screen(
     route: Option<&str>,
     writes_to: impl FnOnce() -> Option<String>,
 ) -> Result<(), Refusal> {
-    if cx.connection.as_ref().is_some_and(Connection::is_over_limit) && !route.is_some_and(is_probe) {
-        let detail =
-            "this broker has reached its limit on client connections; retry later or use another broker";
+    if cx
+        .connection
+        .as_ref()
+        .is_some_and(Connection::is_over_limit)
+        && !route.is_some_and(is_probe)
+    {
+        let detail = "this broker has reached its limit on client connections; retry later or use another broker";
         let error = ServiceError::new(ErrorCode::Overloaded, detail).retry_after_ms(1_000);
-        return Err(Refusal { error, closes: true });
+        return Err(Refusal {
+            error,
+            closes: true,
+        });
     }
 
     if !service.has_tenants() {
         return Ok(());
     }
-    service.admit_connection(cx).map_err(|error| Refusal { error, closes: true })?;
-    let Some(topic) = writes_to() else { return Ok(()) };
-    service.admit_publish(cx, &topic, 0).map_err(|error| Refusal { error, closes: false })
+    service.admit_connection(cx).map_err(|error| Refusal {
+        error,
+        closes: true,
+    })?;
+    let Some(topic) = writes_to() else {
+        return Ok(());
+    };
+    service
+        .admit_publish(cx, &topic, 0)
+        .map_err(|error| Refusal {
+            error,
+            closes: false,
+        })
 }
 
 fn is_probe(route: &str) -> bool {
-    matches!(route.trim_start_matches("/v1"), "/livez" | "/readyz" | "/metrics" | "/healthz/cluster")
+    matches!(
+        route.trim_start_matches("/v1"),
+        "/livez" | "/readyz" | "/metrics" | "/healthz/cluster"
+    )
 }
 
 impl Refusal {
@@ -56,11 +76,14 @@ impl Refusal {
         // Such a client sends its body only when it is read.
         if !head.headers.contains_key(header::EXPECT) {
             // A body that is too slow gets the same response.
-            let _ = tokio::time::timeout(Duration::from_millis(BODY_TIMEOUT_MS), discard(body)).await;
+            let _ =
+                tokio::time::timeout(Duration::from_millis(BODY_TIMEOUT_MS), discard(body)).await;
         }
         let mut response = self.error.into_response();
         if self.closes && head.version < Version::HTTP_2 {
-            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+            response
+                .headers_mut()
+                .insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
         response
     }

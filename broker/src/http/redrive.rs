@@ -43,7 +43,9 @@ pub(crate) async fn list_dead_letters(
     let request = ListRequest {
         topic: query.required("topic").to_owned(),
         include_redriven: query.flag("include_redriven"),
-        limit: query.number("limit", 1, REDRIVE_STEP_LETTERS).unwrap_or(LIMIT_DEFAULT),
+        limit: query
+            .number("limit", 1, REDRIVE_STEP_LETTERS)
+            .unwrap_or(LIMIT_DEFAULT),
         after: query.text("after").map(str::to_owned),
     };
     query.finish()?;
@@ -79,7 +81,9 @@ pub(crate) async fn redrive(
 ) -> ServiceResult<Json<Redriven>> {
     let group = group_id(group)?;
     let whole = call.body().await?;
-    crate::service::redrive::redrive(&app, &whole.cx, group, whole.json()?).await.map(Json)
+    crate::service::redrive::redrive(&app, &whole.cx, group, whole.json()?)
+        .await
+        .map(Json)
 }
 
 /// Writes a [`DeadLetterPage`].
@@ -106,7 +110,14 @@ fn write_page(group: &GroupId, listing: &Listing) -> Vec<u8> {
     out
 }
 
-fn write_entry(out: &mut Vec<u8>, Entry { partition, letter, redriven }: &Entry) {
+fn write_entry(
+    out: &mut Vec<u8>,
+    Entry {
+        partition,
+        letter,
+        redriven,
+    }: &Entry,
+) {
     out.extend_from_slice(b"{\"reason\":");
     write_value(out, &letter.reason);
     out.extend_from_slice(b",\"attempts\":");

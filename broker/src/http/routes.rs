@@ -103,5 +103,7 @@ fn with_administration(router: OpenApiRouter<App>) -> OpenApiRouter<App> {
         ops::readyz,
         ops::cluster_health,
     ];
-    router.routes(admin::found_anew::routes()).route(read::key::EMPTY_KEY_ROUTE, get(read::key::look_up))
+    router
+        .routes(admin::found_anew::routes())
+        .route(read::key::EMPTY_KEY_ROUTE, get(read::key::look_up))
 }

@@ -64,8 +64,12 @@ struct Served {
     content: &'static [u8],
 }
 
-static SERVED: LazyLock<BTreeMap<&str, Served>> =
-    LazyLock::new(|| FILES.iter().map(|(name, content)| (*name, Served::new(name, content))).collect());
+static SERVED: LazyLock<BTreeMap<&str, Served>> = LazyLock::new(|| {
+    FILES
+        .iter()
+        .map(|(name, content)| (*name, Served::new(name, content)))
+        .collect()
+});
 
 impl Served {
     fn new(name: &str, content: &'static [u8]) -> Self {
@@ -77,9 +81,17 @@ impl Served {
             _ => "application/octet-stream",
         };
         let digest = Sha256::digest(content);
-        let start = digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect::<String>();
+        let start = digest
+            .iter()
+            .take(8)
+            .map(|byte| format!("{byte:02x}"))
+            .collect::<String>();
         let etag = HeaderValue::try_from(format!("\"{start}\"")).expect("hexadecimal digits");
-        Self { media_type, etag, content }
+        Self {
+            media_type,
+            etag,
+            content,
+        }
     }
 }
 
@@ -103,11 +115,18 @@ async fn front(method: Method, uri: Uri, headers: HeaderMap) -> Response {
 }
 
 fn redirect(to: &str) -> Response {
-    (StatusCode::FOUND, [(header::LOCATION, to), (header::CACHE_CONTROL, "no-store")]).into_response()
+    (
+        StatusCode::FOUND,
+        [(header::LOCATION, to), (header::CACHE_CONTROL, "no-store")],
+    )
+        .into_response()
 }
 
 async fn page(State(app): State<App>, headers: HeaderMap) -> Response {
-    match app.api_base(app.id).and_then(|api_base| address_for(&headers, &api_base)) {
+    match app
+        .api_base(app.id)
+        .and_then(|api_base| address_for(&headers, &api_base))
+    {
         Some(address) => redirect(&address),
         None => serve(&app, "index.html", &headers),
     }
@@ -130,24 +149,43 @@ async fn file(
 /// Returns the page's place under the broker's own address if the browser came by `localhost`. Other brokers know the page by
 /// that address alone, and it is to go on through them.
 fn address_for(headers: &HeaderMap, api_base: &str) -> Option<String> {
-    let port = headers.get(header::HOST)?.to_str().ok()?.strip_prefix("localhost:")?;
+    let port = headers
+        .get(header::HOST)?
+        .to_str()
+        .ok()?
+        .strip_prefix("localhost:")?;
     let own = format!("http://127.0.0.1:{port}");
     (api_base.trim_end_matches('/') == own).then(|| format!("{own}/ui/"))
 }
 
 fn serve(app: &App, name: &str, headers: &HeaderMap) -> Response {
-    let Some(Served { media_type, etag, content }) = SERVED.get(name) else {
+    let Some(Served {
+        media_type,
+        etag,
+        content,
+    }) = SERVED.get(name)
+    else {
         return StatusCode::NOT_FOUND.into_response();
     };
-    let policy = HeaderValue::try_from(policy(app)).unwrap_or(HeaderValue::from_static("default-src 'none'"));
+    let policy = HeaderValue::try_from(policy(app))
+        .unwrap_or(HeaderValue::from_static("default-src 'none'"));
     let common = [
         (header::ETAG, etag.clone()),
         (header::CACHE_CONTROL, HeaderValue::from_static("no-cache")),
         (header::CONTENT_SECURITY_POLICY, policy),
-        (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
-        (header::REFERRER_POLICY, HeaderValue::from_static("no-referrer")),
+        (
+            header::X_CONTENT_TYPE_OPTIONS,
+            HeaderValue::from_static("nosniff"),
+        ),
+        (
+            header::REFERRER_POLICY,
+            HeaderValue::from_static("no-referrer"),
+        ),
     ];
-    if headers.get(header::IF_NONE_MATCH).is_some_and(|known| known == etag) {
+    if headers
+        .get(header::IF_NONE_MATCH)
+        .is_some_and(|known| known == etag)
+    {
         return (StatusCode::NOT_MODIFIED, common).into_response();
     }
     (common, [(header::CONTENT_TYPE, *media_type)], *content).into_response()
@@ -198,16 +236,26 @@ mod tests {
 
         let mut compressed = Vec::new();
         for (_, content) in FILES {
-            GzipEncoder::new(*content).read_to_end(&mut compressed).await.unwrap();
+            GzipEncoder::new(*content)
+                .read_to_end(&mut compressed)
+                .await
+                .unwrap();
         }
-        assert!(compressed.len() <= COMPRESSED_BYTES_MAX, "{} bytes", compressed.len());
+        assert!(
+            compressed.len() <= COMPRESSED_BYTES_MAX,
+            "{} bytes",
+            compressed.len()
+        );
     }
 
     #[test]
     fn who_came_by_localhost_goes_on_at_the_address_that_other_brokers_know() {
         let headers = |host| HeaderMap::from_iter([(header::HOST, HeaderValue::from_static(host))]);
         let own = "http://127.0.0.1:8081";
-        assert_eq!(address_for(&headers("localhost:8081"), own).unwrap(), "http://127.0.0.1:8081/ui/");
+        assert_eq!(
+            address_for(&headers("localhost:8081"), own).unwrap(),
+            "http://127.0.0.1:8081/ui/"
+        );
         for (host, api_base) in [
             ("127.0.0.1:8081", own),
             // A forwarded port.

@@ -43,7 +43,13 @@ struct Admin {
 
 impl Conversation {
     /// Begins one of this module's requests.
-    pub(super) fn admin_request(&self, api: Api, request: &mut Reader<'_>, to: Writer, v: i16) -> Begun {
+    pub(super) fn admin_request(
+        &self,
+        api: Api,
+        request: &mut Reader<'_>,
+        to: Writer,
+        v: i16,
+    ) -> Begun {
         match api {
             Api::CreatePartitions => self.create_partitions(request, to),
             Api::DeleteRecords => self.delete_records(request, to),
@@ -52,13 +58,21 @@ impl Conversation {
             Api::ListPartitionReassignments => self.list_reassignments(request, to),
             Api::DescribeCluster => self.describe_cluster(request, to, v),
             Api::DescribeAcls => self.describe_acls(request, to),
-            _ => Err(HeadError::Unknown { api: api as i16, version: v }.into()),
+            _ => Err(HeadError::Unknown {
+                api: api as i16,
+                version: v,
+            }
+            .into()),
         }
     }
 
     fn admin(&self, timeout_ms: i32) -> Admin {
         let (service, cx) = self.caller();
-        Admin { service, cx, deadline: Instant::now() + millis(timeout_ms, TIMEOUT_MAX).max(TIMEOUT_MIN) }
+        Admin {
+            service,
+            cx,
+            deadline: Instant::now() + millis(timeout_ms, TIMEOUT_MAX).max(TIMEOUT_MIN),
+        }
     }
 }
 
@@ -79,9 +93,19 @@ impl Admin {
             let changes = partitions.into_iter().map(|(index, wanted)| async move {
                 let outcome = async {
                     let topic = topic.as_ref().map_err(Clone::clone)?;
-                    let unknown =
-                        || (Code::UnknownTopicOrPartition, "the topic has no such partition".into());
-                    change(self, topic, partition(topic, index).ok_or_else(unknown)?, wanted).await
+                    let unknown = || {
+                        (
+                            Code::UnknownTopicOrPartition,
+                            "the topic has no such partition".into(),
+                        )
+                    };
+                    change(
+                        self,
+                        topic,
+                        partition(topic, index).ok_or_else(unknown)?,
+                        wanted,
+                    )
+                    .await
                 };
                 (index, outcome.await)
             });
@@ -99,7 +123,11 @@ impl Admin {
     /// Changes a topic, and returns an image that has the change.
     async fn change(&self, topic: &Topic, change: TopicChange) -> ServiceResult<Arc<Image>> {
         let change = Change::topic(topic.name.clone(), None, change);
-        Ok(self.service.change(&self.cx, change, self.deadline).await?.1)
+        Ok(self
+            .service
+            .change(&self.cx, change, self.deadline)
+            .await?
+            .1)
     }
 }
 
@@ -109,7 +137,10 @@ async fn concurrently<F: Future>(all: impl Iterator<Item = F>) -> Vec<F::Output>
 }
 
 fn partition(topic: &Topic, index: i32) -> Option<(u32, &PartitionEntry)> {
-    Some((u32::try_from(index).ok()?, topic.entry.partitions.get(usize::try_from(index).ok()?)?))
+    Some((
+        u32::try_from(index).ok()?,
+        topic.entry.partitions.get(usize::try_from(index).ok()?)?,
+    ))
 }
 
 /// Returns the partitions that the caller may see and for which `select` has a value, by topic.
@@ -119,16 +150,27 @@ fn select_partitions<T>(
     select: impl Fn(&PartitionEntry) -> Option<T>,
 ) -> Vec<OfTopic<T>> {
     let topics = cx.listed_topics(image, false).map(|(_, topic)| {
-        let selected =
-            (0..).zip(&topic.partitions).filter_map(|(index, entry)| Some((index, select(entry)?)));
+        let selected = (0..)
+            .zip(&topic.partitions)
+            .filter_map(|(index, entry)| Some((index, select(entry)?)));
         (topic.name.to_string(), selected.collect::<Vec<_>>())
     });
-    topics.filter(|(_, partitions)| !partitions.is_empty()).collect()
+    topics
+        .filter(|(_, partitions)| !partitions.is_empty())
+        .collect()
 }
 
 fn broker_ids(numbers: &[i32]) -> Result<Vec<BrokerId>, Refused> {
-    let ids: Result<_, _> = numbers.iter().map(|number| u32::try_from(*number).map(BrokerId)).collect();
-    ids.map_err(|_| (Code::InvalidReplicaAssignment, "a broker id is negative".into()))
+    let ids: Result<_, _> = numbers
+        .iter()
+        .map(|number| u32::try_from(*number).map(BrokerId))
+        .collect();
+    ids.map_err(|_| {
+        (
+            Code::InvalidReplicaAssignment,
+            "a broker id is negative".into(),
+        )
+    })
 }
 
 /// Returns the code and message for a failed change. `invalid` is the API's code for one that cannot be made as requested.

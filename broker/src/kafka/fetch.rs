@@ -25,9 +25,14 @@ use tokio::time::Instant;
 /// A partition that may be read, or why not.
 pub(crate) type ResolvedPartition = Result<(Topic, TopicPartition), Code>;
 
-pub(super) fn place_in(topic: crate::service::error::ServiceResult<Topic>, index: i32) -> ResolvedPartition {
+pub(super) fn place_in(
+    topic: crate::service::error::ServiceResult<Topic>,
+    index: i32,
+) -> ResolvedPartition {
     let topic = topic.map_err(|error| topic_code(&error))?;
-    let at = u32::try_from(index).ok().and_then(|index| topic.partition(index).ok());
+    let at = u32::try_from(index)
+        .ok()
+        .and_then(|index| topic.partition(index).ok());
     Ok((topic, at.ok_or(Code::UnknownTopicOrPartition)?))
 }
 
@@ -37,7 +42,12 @@ impl Conversation {
     }
 
     /// Returns what answers once there is enough to read, or the client's time is over.
-    pub(super) fn fetch(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Result<Reply, Ended> {
+    pub(super) fn fetch(
+        &self,
+        request: &mut Reader<'_>,
+        mut to: Writer,
+        v: i16,
+    ) -> Result<Reply, Ended> {
         let asked = requests::Fetch::read(request, v)?;
         if asked.is_incremental {
             return Ok(Either::Left(now(to, |to| {
@@ -45,11 +55,18 @@ impl Conversation {
             })));
         }
         let mut wait = millis(asked.wait_ms, Duration::from_millis(POLL_TIMEOUT_MS_MAX));
-        let bytes_max = usize::try_from(asked.bytes_max).unwrap_or(0).min(POLL_BYTES_MAX);
-        let bytes_min = usize::try_from(asked.bytes_min).unwrap_or(0).min(bytes_max.max(1));
-        let (mut topics, mut wanted, isolation) = (Vec::<Topic>::new(), Vec::new(), asked.isolation);
+        let bytes_max = usize::try_from(asked.bytes_max)
+            .unwrap_or(0)
+            .min(POLL_BYTES_MAX);
+        let bytes_min = usize::try_from(asked.bytes_min)
+            .unwrap_or(0)
+            .min(bytes_max.max(1));
+        let (mut topics, mut wanted, isolation) =
+            (Vec::<Topic>::new(), Vec::new(), asked.isolation);
         let asked = each(asked.topics, |name, index, from| {
-            let (topic, at) = self.place(name, index).inspect_err(|_| wait = Duration::ZERO)?;
+            let (topic, at) = self
+                .place(name, index)
+                .inspect_err(|_| wait = Duration::ZERO)?;
             if topics.last().is_none_or(|last| last.id != topic.id) {
                 topics.push(topic);
             }
@@ -73,12 +90,23 @@ impl Conversation {
             .await;
             let mut fetched = fetched.into_iter();
             let mut answer = |(index, found): (i32, Result<(), Code>)| {
-                (index, found.map_or_else(refused, |()| fetched.next().unwrap_or_default()))
+                (
+                    index,
+                    found.map_or_else(refused, |()| fetched.next().unwrap_or_default()),
+                )
             };
-            let all = asked.into_iter().map(|(name, of)| (name, of.into_iter().map(&mut answer).collect()));
+            let all = asked
+                .into_iter()
+                .map(|(name, of)| (name, of.into_iter().map(&mut answer).collect()));
             let names = topics.iter().map(|topic| topic.name.as_str());
             let throttle_ms = throttle.mute(service.throttle(&cx, names, Rate::Read));
-            answers::fetch(&mut to, v, throttle_ms, Code::None, &all.collect::<Vec<_>>());
+            answers::fetch(
+                &mut to,
+                v,
+                throttle_ms,
+                Code::None,
+                &all.collect::<Vec<_>>(),
+            );
             lease.send(to.finish().into())
         };
         Ok(Either::Right(reply.boxed()))
@@ -97,11 +125,18 @@ pub(crate) async fn fetched(
 ) -> (Vec<Fetched>, Lease) {
     let cursors = wanted.iter().map(|(at, from)| Cursor {
         bytes_max: usize::try_from(from.bytes_max).unwrap_or(0).max(1),
-        leader_epoch: u32::try_from(from.leader_epoch).ok().filter(|_| only_here).map(LeaderEpoch),
+        leader_epoch: u32::try_from(from.leader_epoch)
+            .ok()
+            .filter(|_| only_here)
+            .map(LeaderEpoch),
         ..Cursor::new(*at, Offset::try_from(from.offset).unwrap_or(Offset::MAX))
     });
-    let reading =
-        Reading { only_here, isolation, bytes_max: bytes_max.max(1), ..Reading::exact(service, topics, cx) };
+    let reading = Reading {
+        only_here,
+        isolation,
+        bytes_max: bytes_max.max(1),
+        ..Reading::exact(service, topics, cx)
+    };
     let cursors: Vec<_> = cursors.collect();
     if bytes_min > 1 && Instant::now() < until {
         reading.await_bytes(&cursors, bytes_min as u64, until).await;
@@ -109,11 +144,26 @@ pub(crate) async fn fetched(
     let filled = reading.each(cursors, until).await;
     let (mut left, mut results) = (filled.bytes_max, HashMap::with_capacity(wanted.len()));
     results.extend(
-        filled.pages.iter().map(|(cursor, page)| (cursor.at, converted(cursor, page, isolation, &mut left))),
+        filled
+            .pages
+            .iter()
+            .map(|(cursor, page)| (cursor.at, converted(cursor, page, isolation, &mut left))),
     );
-    results.extend(filled.failed.iter().map(|(cursor, error)| (cursor.at, refused(topic_code(error)))));
-    let result = |at| results.remove(at).unwrap_or_else(|| refused(Code::InvalidRequest));
-    (wanted.iter().map(|(at, _)| at).map(result).collect(), filled.lease)
+    results.extend(
+        filled
+            .failed
+            .iter()
+            .map(|(cursor, error)| (cursor.at, refused(topic_code(error)))),
+    );
+    let result = |at| {
+        results
+            .remove(at)
+            .unwrap_or_else(|| refused(Code::InvalidRequest))
+    };
+    (
+        wanted.iter().map(|(at, _)| at).map(result).collect(),
+        filled.lease,
+    )
 }
 
 /// Converts the batches of a page, while `left` bytes of the response last.
@@ -121,7 +171,11 @@ fn converted(cursor: &Cursor, page: &Page, isolation: Isolation, left: &mut usiz
     if let Err(code) = check_epoch(cursor.leader_epoch, page.leader_epoch) {
         return refused(code);
     }
-    let code = if cursor.is_in_log(page) { Code::None } else { Code::OffsetOutOfRange };
+    let code = if cursor.is_in_log(page) {
+        Code::None
+    } else {
+        Code::OffsetOutOfRange
+    };
     let (mut batches, mut bytes, mut end) = (Vec::new(), 0, 0);
     for batch in page.batches.iter().filter(|_| code == Code::None) {
         // Batches that were compressed for HTTP grow many times.
@@ -129,15 +183,33 @@ fn converted(cursor: &Cursor, page: &Page, isolation: Isolation, left: &mut usiz
             break;
         }
         end = batch.end_offset();
-        let Ok(batch) = batch.to_kafka() else { return refused(Code::CorruptMessage) };
+        let Ok(batch) = batch.to_kafka() else {
+            return refused(Code::CorruptMessage);
+        };
         bytes += batch.len();
         batches.push(batch);
     }
     *left = left.saturating_sub(bytes);
-    let aborted = page.aborted.iter().copied().filter(|aborted| aborted.first_offset < end);
+    let aborted = page
+        .aborted
+        .iter()
+        .copied()
+        .filter(|aborted| aborted.first_offset < end);
     let aborted = (isolation == Isolation::ReadCommitted).then(|| aborted.collect());
-    let Page { high_watermark, last_stable, log_start, .. } = *page;
-    Fetched { code, high_watermark, log_start, last_stable, aborted, batches }
+    let Page {
+        high_watermark,
+        last_stable,
+        log_start,
+        ..
+    } = *page;
+    Fetched {
+        code,
+        high_watermark,
+        log_start,
+        last_stable,
+        aborted,
+        batches,
+    }
 }
 
 /// Checks the leader epoch that a client expects, if any.
@@ -150,7 +222,10 @@ pub(super) fn check_epoch(expected: Option<LeaderEpoch>, current: LeaderEpoch) -
 }
 
 fn refused(code: Code) -> Fetched {
-    Fetched { code, ..Fetched::default() }
+    Fetched {
+        code,
+        ..Fetched::default()
+    }
 }
 
 pub(super) fn epoch_number(epoch: LeaderEpoch) -> i32 {

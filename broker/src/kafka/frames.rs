@@ -51,7 +51,13 @@ pub(super) struct Frames<R> {
 
 impl<R: AsyncRead + Unpin> Frames<R> {
     pub(super) fn new(reader: R, memory: Memory) -> Self {
-        Self { reader, memory, input: BytesMut::new(), lease: None, deadline: None }
+        Self {
+            reader,
+            memory,
+            input: BytesMut::new(),
+            lease: None,
+            deadline: None,
+        }
     }
 
     /// Returns the next request, or `None` at the end. `login_deadline` is set until the connection has authenticated.
@@ -69,9 +75,9 @@ impl<R: AsyncRead + Unpin> Frames<R> {
             None => self.read(true).await,
             // A timeout does not fire while there is always a request to read.
             Some(deadline) if deadline <= Instant::now() => Err(FrameError::LoginTimeout),
-            Some(deadline) => {
-                timeout_at(deadline, self.read(false)).await.unwrap_or(Err(FrameError::LoginTimeout))
-            }
+            Some(deadline) => timeout_at(deadline, self.read(false))
+                .await
+                .unwrap_or(Err(FrameError::LoginTimeout)),
         }
     }
 
@@ -87,7 +93,10 @@ impl<R: AsyncRead + Unpin> Frames<R> {
             return Ok(None);
         }
         self.fill(PREFIX_BYTES).await?;
-        if !matches!(usize::try_from((&self.input[..]).get_u32()), Ok(2..=BODY_BYTES_MAX)) {
+        if !matches!(
+            usize::try_from((&self.input[..]).get_u32()),
+            Ok(2..=BODY_BYTES_MAX)
+        ) {
             return Ok(Some(-1));
         }
         self.fill(PREFIX_BYTES + 2).await?;
@@ -130,14 +139,22 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         // What is left would keep the request's allocation alive.
         self.input = BytesMut::from(&self.input[..]);
         // Small fetches wait for records for a long time, and are bounded per connection.
-        Ok(Some((frame, self.lease.take().filter(|_| length > MEDIUM_REQUEST_BYTES_MAX).unwrap_or_default())))
+        Ok(Some((
+            frame,
+            self.lease
+                .take()
+                .filter(|_| length > MEDIUM_REQUEST_BYTES_MAX)
+                .unwrap_or_default(),
+        )))
     }
 
     /// Reads until the input has at least so many bytes.
     async fn fill(&mut self, bytes: usize) -> Result<(), FrameError> {
         while let Some(missing @ 1..) = bytes.checked_sub(self.input.len()) {
             let timeout = Duration::from_millis(BODY_TIMEOUT_MS);
-            let deadline = *self.deadline.get_or_insert_with(|| Instant::now() + timeout);
+            let deadline = *self
+                .deadline
+                .get_or_insert_with(|| Instant::now() + timeout);
             self.input.reserve(missing);
             let read = timeout_at(deadline, self.reader.read_buf(&mut self.input)).await;
             if read.map_err(|_| FrameError::Timeout)?? == 0 {
@@ -167,8 +184,12 @@ mod tests {
 
     #[tokio::test]
     async fn pipelined_requests_of_any_size_are_returned_whole_and_in_order() {
-        let requests = [0, 1, 59, 60, 61, 5_000, 3, 70_000, 2].map(|length| vec![length as u8; length]);
-        let sent: Vec<u8> = requests.iter().flat_map(|one| [&prefix(one.len())[..], one].concat()).collect();
+        let requests =
+            [0, 1, 59, 60, 61, 5_000, 3, 70_000, 2].map(|length| vec![length as u8; length]);
+        let sent: Vec<u8> = requests
+            .iter()
+            .flat_map(|one| [&prefix(one.len())[..], one].concat())
+            .collect();
         let (client, mut frames) = connection(&Memory::new(Default::default()), &sent).await;
         drop(client);
         for request in requests {
@@ -185,7 +206,10 @@ mod tests {
             assert!(frames.next(None).now_or_never().is_none());
             stalled.push((client, frames));
         }
-        let reserved = stalled.iter().filter(|(_, frames)| frames.input.capacity() >= BODY_BYTES_MAX).count();
+        let reserved = stalled
+            .iter()
+            .filter(|(_, frames)| frames.input.capacity() >= BODY_BYTES_MAX)
+            .count();
         assert_eq!(reserved, Share::Large.bytes() / BODY_BYTES_MAX);
         for (_client, mut frames) in stalled {
             assert!(matches!(frames.next(None).await, Err(FrameError::Timeout)));
@@ -199,6 +223,9 @@ mod tests {
         let later = Instant::now() + Duration::from_secs(3_600);
         assert!(timeout_at(later, frames.next(None)).await.is_err());
         let deadline = Instant::now() + Duration::from_secs(1);
-        assert!(matches!(frames.next(Some(deadline)).await, Err(FrameError::LoginTimeout)));
+        assert!(matches!(
+            frames.next(Some(deadline)).await,
+            Err(FrameError::LoginTimeout)
+        ));
     }
 }

@@ -65,12 +65,22 @@ fn code_of(error: &GroupError) -> Code {
 }
 
 pub(super) fn member(named: &groups::Member<'_>) -> Member {
-    Member { group: named.group.to_owned(), name: named.member.to_owned(), generation: named.generation }
+    Member {
+        group: named.group.to_owned(),
+        name: named.member.to_owned(),
+        generation: named.generation,
+    }
 }
 
 impl Conversation {
     /// Begins a request about groups.
-    pub(super) fn group_request(&self, api: Api, request: &mut Reader<'_>, to: Writer, v: i16) -> Begun {
+    pub(super) fn group_request(
+        &self,
+        api: Api,
+        request: &mut Reader<'_>,
+        to: Writer,
+        v: i16,
+    ) -> Begun {
         match api {
             Api::JoinGroup => self.join_group(request, to, v),
             Api::SyncGroup => self.sync_group(request, to, v),
@@ -81,18 +91,38 @@ impl Conversation {
             Api::OffsetFetch => self.offset_fetch(request, to, v),
             Api::OffsetDelete => self.offset_delete(request, to),
             Api::ListGroups => self.list_groups(request, to, v),
-            Api::DescribeGroups | Api::ConsumerGroupDescribe => self.describe_groups(api, request, to, v),
+            Api::DescribeGroups | Api::ConsumerGroupDescribe => {
+                self.describe_groups(api, request, to, v)
+            }
             Api::DeleteGroups => self.delete_groups(request, to),
-            _ => Err(HeadError::Unknown { api: api as i16, version: v }.into()),
+            _ => Err(HeadError::Unknown {
+                api: api as i16,
+                version: v,
+            }
+            .into()),
         }
     }
 
     fn profile(&self, id: ConsumerId, assignor: &str) -> Profile {
-        let host = self.cx.via.map(|via| format!("/{}", via.from)).unwrap_or_default();
-        Profile { id, client_id: printable(&self.client), host, assignor: assignor.to_owned() }
+        let host = self
+            .cx
+            .via
+            .map(|via| format!("/{}", via.from))
+            .unwrap_or_default();
+        Profile {
+            id,
+            client_id: printable(&self.client),
+            host,
+            assignor: assignor.to_owned(),
+        }
     }
 
-    pub(super) async fn find_coordinator(&mut self, request: &mut Reader<'_>, to: Writer, v: i16) -> Begun {
+    pub(super) async fn find_coordinator(
+        &mut self,
+        request: &mut Reader<'_>,
+        to: Writer,
+        v: i16,
+    ) -> Begun {
         const UNKNOWN: &str = "the address of the coordinator is not known yet; retry";
         let (asked, service) = (FindCoordinator::read(request, v)?, &self.kafka.service);
         let is_enabled = !asked.transactions || service.await_transactions().await;
@@ -102,10 +132,22 @@ impl Conversation {
                 .find_coordinator(&self.cx, key, asked.transactions)
                 .map_err(|refused| (member_code(&refused), refused.to_string()))?;
             // Any broker will do for a group's members, but the coordinator need not forward.
-            let any = || leader.and_then(|leader| nodes.get(&leader)).or_else(|| nodes.get(&service.id));
-            let found = self.kafka.outside.as_ref().or_else(any).filter(|_| is_enabled);
+            let any = || {
+                leader
+                    .and_then(|leader| nodes.get(&leader))
+                    .or_else(|| nodes.get(&service.id))
+            };
+            let found = self
+                .kafka
+                .outside
+                .as_ref()
+                .or_else(any)
+                .filter(|_| is_enabled);
             found.ok_or_else(|| {
-                (Code::CoordinatorNotAvailable, if is_enabled { UNKNOWN } else { NOT_ENABLED }.to_owned())
+                (
+                    Code::CoordinatorNotAvailable,
+                    if is_enabled { UNKNOWN } else { NOT_ENABLED }.to_owned(),
+                )
             })
         };
         Ok(now(to, |to| asked.answer(to, v, find)))

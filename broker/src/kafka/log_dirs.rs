@@ -10,21 +10,41 @@ impl Conversation {
     /// Returns what answers with the sizes of the replicas here.
     pub(super) fn log_dirs(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
         let wanted = admin::describe_log_dirs(request)?;
-        let wanted: Option<BTreeMap<String, Vec<i32>>> =
-            wanted.map(|all| all.into_iter().map(|(name, of)| (name.to_owned(), of)).collect());
+        let wanted: Option<BTreeMap<String, Vec<i32>>> = wanted.map(|all| {
+            all.into_iter()
+                .map(|(name, of)| (name.to_owned(), of))
+                .collect()
+        });
         let (service, cx) = self.caller();
         Ok(deferred(async move {
             let sizes = service.replica_sizes(&cx).await;
-            let code = if sizes.is_ok() { Code::None } else { Code::KafkaStorageError };
+            let code = if sizes.is_ok() {
+                Code::None
+            } else {
+                Code::KafkaStorageError
+            };
             let mut topics: BTreeMap<String, Vec<(i32, u64)>> = BTreeMap::new();
             for (name, partition, bytes) in sizes.unwrap_or_default() {
                 let (name, index) = (name.to_string(), partition.cast_signed());
-                if wanted.as_ref().is_none_or(|all| all.get(&name).is_some_and(|of| of.contains(&index))) {
+                if wanted
+                    .as_ref()
+                    .is_none_or(|all| all.get(&name).is_some_and(|of| of.contains(&index)))
+                {
                     topics.entry(name).or_default().push((index, bytes));
                 }
             }
-            let (topics, (total_bytes, free_bytes)) = (topics.into_iter().collect(), service.volume_bytes());
-            admin::log_dirs(&mut to, v, &LogDir { code, topics, total_bytes, free_bytes });
+            let (topics, (total_bytes, free_bytes)) =
+                (topics.into_iter().collect(), service.volume_bytes());
+            admin::log_dirs(
+                &mut to,
+                v,
+                &LogDir {
+                    code,
+                    topics,
+                    total_bytes,
+                    free_bytes,
+                },
+            );
             to
         }))
     }

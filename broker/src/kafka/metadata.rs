@@ -38,22 +38,35 @@ impl Conversation {
         self.kafka.know_all().await;
         let (wanted, options) = requests::metadata(request, v)?;
         // An empty response would tell the client that there are no topics. It tries another broker instead.
-        let image = self.kafka.service.image().await.map_err(|_| Ended::NotJoined)?;
+        let image = self
+            .kafka
+            .service
+            .image()
+            .await
+            .map_err(|_| Ended::NotJoined)?;
         let missing = match &wanted {
             WantedTopics::Names(names) if self.kafka.creates(options) => {
                 let creatable = names.iter().filter_map(|name| creatable(name));
-                creatable.filter(|name| image.topic_by_name(name).is_none()).collect()
+                creatable
+                    .filter(|name| image.topic_by_name(name).is_none())
+                    .collect()
             }
             WantedTopics::Names(_) | WantedTopics::Ids(_) | WantedTopics::All => Vec::new(),
         };
         if missing.is_empty() {
-            return Ok(now(to, |to| self.kafka.describe(&self.cx, &image, &wanted, options).write(to, v)));
+            return Ok(now(to, |to| {
+                self.kafka
+                    .describe(&self.cx, &image, &wanted, options)
+                    .write(to, v)
+            }));
         }
         let (kafka, cx) = (self.kafka.clone(), self.cx.clone());
         Ok(deferred(async move {
             kafka.service.auto_create_topics(&cx, missing).await;
             let image = kafka.service.current_image().unwrap_or(image);
-            kafka.describe(&cx, &image, &wanted, options).write(&mut to, v);
+            kafka
+                .describe(&cx, &image, &wanted, options)
+                .write(&mut to, v);
             to
         }))
     }
@@ -89,16 +102,35 @@ impl Kafka {
         let has_live = known.keys().copied().any(is_alive);
         let is_listed = |id| include_fenced || is_alive(id) || (!has_live && id == self.service.id);
         let node = |(id, address): (BrokerId, String)| {
-            let rack = image.as_ref().and_then(|image| image.brokers.get(&id)?.zone.clone());
-            Some((id, Node { rack, ..outside::parse_node(number(id), &address)? }))
+            let rack = image
+                .as_ref()
+                .and_then(|image| image.brokers.get(&id)?.zone.clone());
+            Some((
+                id,
+                Node {
+                    rack,
+                    ..outside::parse_node(number(id), &address)?
+                },
+            ))
         };
-        known.into_iter().filter(|(id, _)| is_listed(*id)).filter_map(node).collect()
+        known
+            .into_iter()
+            .filter(|(id, _)| is_listed(*id))
+            .filter_map(node)
+            .collect()
     }
 
     /// Returns the broker that clients are to send changes to. It must be one that they can reach, and any broker forwards them.
     pub(super) fn controller_among(&self, nodes: &Nodes) -> i32 {
-        let mut choices = self.service.controller().into_iter().chain([self.service.id]);
-        choices.find(|id| nodes.contains_key(id)).or_else(|| nodes.keys().next().copied()).map_or(-1, number)
+        let mut choices = self
+            .service
+            .controller()
+            .into_iter()
+            .chain([self.service.id]);
+        choices
+            .find(|id| nodes.contains_key(id))
+            .or_else(|| nodes.keys().next().copied())
+            .map_or(-1, number)
     }
 
     fn creates(&self, options: MetadataOptions) -> bool {
@@ -114,7 +146,9 @@ impl Kafka {
     ) -> Metadata {
         let nodes = self.nodes(false);
         let found = |id, entry: &TopicEntry| TopicMetadata {
-            operations: options.topic_operations.then(|| topic_operations(cx, entry.name.as_str())),
+            operations: options
+                .topic_operations
+                .then(|| topic_operations(cx, entry.name.as_str())),
             ..described(&self.service, image, &nodes, id, entry)
         };
         let by_name = |name: &String| match self.service.topic_to_describe(cx, name) {
@@ -140,7 +174,10 @@ impl Kafka {
             }
         };
         let topics: Vec<TopicMetadata> = match wanted {
-            WantedTopics::All => cx.listed_topics(image, false).map(|(id, entry)| found(id, entry)).collect(),
+            WantedTopics::All => cx
+                .listed_topics(image, false)
+                .map(|(id, entry)| found(id, entry))
+                .collect(),
             WantedTopics::Names(names) => names.iter().map(by_name).collect(),
             WantedTopics::Ids(ids) => ids.iter().map(by_id).collect(),
         };
@@ -148,7 +185,10 @@ impl Kafka {
         let partitions = topics.iter().flat_map(|topic| {
             (0..)
                 .zip(&topic.partitions)
-                .map(|(partition, _)| TopicPartition { topic: TopicId(topic.id), partition })
+                .map(|(partition, _)| TopicPartition {
+                    topic: TopicId(topic.id),
+                    partition,
+                })
         });
         // A client that is turned away still needs the response, which lists the other brokers.
         let _ = self.service.require_contact(cx, partitions);
@@ -170,7 +210,10 @@ impl Kafka {
     fn missing_code(&self, cx: &Context, name: &str, options: MetadataOptions) -> Code {
         if TopicName::try_from(name).is_err() {
             Code::InvalidTopic
-        } else if self.creates(options) && creatable(name).is_some() && !cx.topic_permissions(name).manage {
+        } else if self.creates(options)
+            && creatable(name).is_some()
+            && !cx.topic_permissions(name).manage
+        {
             Code::TopicAuthorizationFailed
         } else {
             Code::UnknownTopicOrPartition
@@ -179,7 +222,9 @@ impl Kafka {
 }
 
 fn creatable(name: &str) -> Option<TopicName> {
-    TopicName::try_from(name).ok().filter(|name| !name.is_internal())
+    TopicName::try_from(name)
+        .ok()
+        .filter(|name| !name.is_internal())
 }
 
 /// Returns the authorized operations on a topic that the caller may describe.
@@ -199,7 +244,14 @@ fn topic_operations(cx: &Context, name: &str) -> i32 {
 /// Returns the authorized operations on the cluster.
 pub(super) fn cluster_operations(cx: &Context) -> i32 {
     let of_managers = CREATE | ALTER | ALTER_CONFIGS | CLUSTER_ACTION;
-    DESCRIBE | DESCRIBE_CONFIGS | IDEMPOTENT_WRITE | if cx.is_cluster_manager() { of_managers } else { 0 }
+    DESCRIBE
+        | DESCRIBE_CONFIGS
+        | IDEMPOTENT_WRITE
+        | if cx.is_cluster_manager() {
+            of_managers
+        } else {
+            0
+        }
 }
 
 fn described(
@@ -211,15 +263,32 @@ fn described(
 ) -> TopicMetadata {
     let is_online = |id: &BrokerId| image.is_alive(*id) && nodes.contains_key(id);
     let partition = |(partition, entry): (u32, &PartitionEntry)| {
-        let leader =
-            service.reported_leader(TopicPartition { topic: id, partition }, entry).filter(is_online);
+        let leader = service
+            .reported_leader(
+                TopicPartition {
+                    topic: id,
+                    partition,
+                },
+                entry,
+            )
+            .filter(is_online);
         PartitionMetadata {
-            code: if leader.is_some() { Code::None } else { Code::LeaderNotAvailable },
+            code: if leader.is_some() {
+                Code::None
+            } else {
+                Code::LeaderNotAvailable
+            },
             leader: leader.map_or(-1, number),
             leader_epoch: i32::try_from(entry.leader_epoch.0).unwrap_or(i32::MAX),
             replicas: entry.replicas.iter().copied().map(number).collect(),
             isr: entry.isr.iter().copied().map(number).collect(),
-            offline: entry.replicas.iter().copied().filter(|id| !is_online(id)).map(number).collect(),
+            offline: entry
+                .replicas
+                .iter()
+                .copied()
+                .filter(|id| !is_online(id))
+                .map(number)
+                .collect(),
         }
     };
     TopicMetadata {

@@ -18,16 +18,26 @@ impl Conversation {
     /// Responds with where the records of former leaders end, by which consumers detect that theirs were replaced.
     pub(super) fn epoch_ends(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
         let wanted = requests::epoch_ends(request, v)?;
-        let wanted = each(wanted, |name, index, epochs| (self.place(name, index), epochs));
+        let wanted = each(wanted, |name, index, epochs| {
+            (self.place(name, index), epochs)
+        });
         let ((service, cx), only_here) = (self.caller(), self.kafka.outside.is_none());
         Ok(deferred(async move {
             let end = async |place: ResolvedPartition, (current, epoch): (i32, i32)| {
                 let view = leader_view(&service, &cx, place, current, only_here).await?;
-                let Ok(epoch) = u32::try_from(epoch).map(LeaderEpoch) else { return Ok(None) };
+                let Ok(epoch) = u32::try_from(epoch).map(LeaderEpoch) else {
+                    return Ok(None);
+                };
                 // Nothing fences a former leader on the external port, and its "unknown epoch" would reset the client's offset.
-                let epoch = if only_here { epoch } else { epoch.min(view.ends().leader_epoch) };
+                let epoch = if only_here {
+                    epoch
+                } else {
+                    epoch.min(view.ends().leader_epoch)
+                };
                 let found = service.epoch_end(&view, epoch).await;
-                Ok(found.map_err(|error| topic_code(&error))?.map(|(epoch, end)| (epoch_number(epoch), end)))
+                Ok(found
+                    .map_err(|error| topic_code(&error))?
+                    .map(|(epoch, end)| (epoch_number(epoch), end)))
             };
             let mut all = Vec::with_capacity(wanted.len());
             for (name, partitions) in wanted {
@@ -46,17 +56,24 @@ impl Conversation {
     pub(super) fn list_offsets(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
         let wanted = requests::list_offsets(request, v)?;
         let topic = |name: &str| self.kafka.service.topic_to_list_offsets(&self.cx, name);
-        let wanted = each(wanted, |name, index, asked| (place_in(topic(name), index), asked));
+        let wanted = each(wanted, |name, index, asked| {
+            (place_in(topic(name), index), asked)
+        });
         let ((service, cx), only_here) = (self.caller(), self.kafka.outside.is_none());
         Ok(deferred(async move {
             let (service, cx, mut all) = (&service, &cx, Vec::with_capacity(wanted.len()));
             for (name, partitions) in wanted {
-                let found = partitions.into_iter().map(|(index, (place, asked))| async move {
-                    match asked {
-                        Some(asked) => (index, listed(service, cx, place, (asked, v), only_here).await),
-                        None => (index, Listed::nothing(Code::InvalidRequest)),
-                    }
-                });
+                let found = partitions
+                    .into_iter()
+                    .map(|(index, (place, asked))| async move {
+                        match asked {
+                            Some(asked) => (
+                                index,
+                                listed(service, cx, place, (asked, v), only_here).await,
+                            ),
+                            None => (index, Listed::nothing(Code::InvalidRequest)),
+                        }
+                    });
                 all.push((name, join_all(found).await));
             }
             answers::list_offsets(&mut to, v, &all);
@@ -104,7 +121,10 @@ async fn look_up(
     let knows_end = ends.high_watermark >= ends.acked_end;
     match spec {
         OffsetSpec::Earliest if only_here => {
-            let epoch = service.first_epoch(view).await.map_err(|error| topic_code(&error))?;
+            let epoch = service
+                .first_epoch(view)
+                .await
+                .map_err(|error| topic_code(&error))?;
             Ok(Some((ends.log_start, None, epoch)))
         }
         OffsetSpec::Earliest => Ok(Some((ends.log_start, None, ends.leader_epoch))),
@@ -115,7 +135,9 @@ async fn look_up(
         OffsetSpec::Latest => Ok(Some((view.end(isolation), None, ends.leader_epoch))),
         OffsetSpec::Time(query) => match service.search_time(view, query, isolation).await {
             Ok(None) if !knows_end => Err(Code::OffsetNotAvailable),
-            Ok(found) => Ok(found.map(|found| (found.offset, Some(found.timestamp_ms), found.leader_epoch))),
+            Ok(found) => {
+                Ok(found.map(|found| (found.offset, Some(found.timestamp_ms), found.leader_epoch)))
+            }
             Err(error) => Err(topic_code(&error)),
         },
     }
@@ -130,7 +152,10 @@ async fn leader_view(
     only_here: bool,
 ) -> Result<LeaderView, Code> {
     let (topic, at) = place?;
-    let view = service.leader_view(cx, &topic, at, only_here).await.map_err(|error| topic_code(&error))?;
+    let view = service
+        .leader_view(cx, &topic, at, only_here)
+        .await
+        .map_err(|error| topic_code(&error))?;
     let expected = u32::try_from(expected_epoch).ok().filter(|_| only_here);
     check_epoch(expected.map(LeaderEpoch), view.ends().leader_epoch)?;
     Ok(view)

@@ -31,12 +31,17 @@ impl Outbox {
     ///
     /// # Cancel safety
     /// The next call continues where this one stopped.
-    pub(super) async fn write(&mut self, writer: &mut (impl AsyncWrite + Unpin)) -> std::io::Result<()> {
+    pub(super) async fn write(
+        &mut self,
+        writer: &mut (impl AsyncWrite + Unpin),
+    ) -> std::io::Result<()> {
         loop {
             writer.write_all_buf(&mut self.piece).await?;
             // Even an empty piece keeps its response, and the lease, alive.
             self.piece = Bytes::new();
-            let Some(response) = self.responses.front_mut() else { break };
+            let Some(response) = self.responses.front_mut() else {
+                break;
+            };
             match response.next() {
                 Some(piece) => self.piece = piece,
                 None => drop(self.responses.pop_front()),

@@ -28,7 +28,11 @@ pub(crate) fn node(address: &str) -> anyhow::Result<Node> {
 pub(super) fn as_only(node: &Node, described: &mut Metadata) {
     described.nodes = vec![node.clone()];
     described.controller = ID;
-    for partition in described.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+    for partition in described
+        .topics
+        .iter_mut()
+        .flat_map(|topic| &mut topic.partitions)
+    {
         *partition = PartitionMetadata {
             code: Code::None,
             leader: ID,
@@ -43,12 +47,15 @@ pub(super) fn as_only(node: &Node, described: &mut Metadata) {
 /// Returns whether a batch came before the one that failed and must be sent again first. Its leader would find a gap: some clients
 /// then begin anew, and send what was kept a second time.
 pub(super) fn is_early(failed: Option<Producer>, batch: Option<Producer>) -> bool {
-    let of_same =
-        |(failed, batch): &(Producer, Producer)| (failed.id, failed.epoch) == (batch.id, batch.epoch);
+    let of_same = |(failed, batch): &(Producer, Producer)| {
+        (failed.id, failed.epoch) == (batch.id, batch.epoch)
+    };
     failed
         .zip(batch)
         .filter(of_same)
-        .is_some_and(|(failed, batch)| batch.ahead(batch.first_sequence, failed.first_sequence.into()) > 0)
+        .is_some_and(|(failed, batch)| {
+            batch.ahead(batch.first_sequence, failed.first_sequence.into()) > 0
+        })
 }
 
 impl Conversation {
@@ -96,7 +103,13 @@ impl Conversation {
 pub(super) fn parse_node(id: i32, address: &str) -> Option<Node> {
     let (host, port) = address.rsplit_once(':')?;
     let host = host.trim_matches(['[', ']']).to_owned();
-    Some(Node { id, host, port: port.parse().ok()?, rack: None }).filter(|node| !node.host.is_empty())
+    Some(Node {
+        id,
+        host,
+        port: port.parse().ok()?,
+        rack: None,
+    })
+    .filter(|node| !node.host.is_empty())
 }
 
 #[cfg(test)]
@@ -108,22 +121,40 @@ mod tests {
 
     #[test]
     fn behind_a_batch_that_failed_nothing_of_its_producer_is_taken_until_it_comes_again() {
-        let batch = |epoch, first_sequence| Some(Producer { id: Uuid::from_u128(7), epoch, first_sequence });
+        let batch = |epoch, first_sequence| {
+            Some(Producer {
+                id: Uuid::from_u128(7),
+                epoch,
+                first_sequence,
+            })
+        };
         assert!(is_early(batch(0, 5), batch(0, 9)));
         assert!(!is_early(batch(0, 5), batch(0, 5)), "it is there");
-        assert!(!is_early(batch(0, 5), batch(0, 0)), "an earlier one is repeated first");
-        assert!(!is_early(batch(0, 5), batch(1, 0)), "the producer began anew");
+        assert!(
+            !is_early(batch(0, 5), batch(0, 0)),
+            "an earlier one is repeated first"
+        );
+        assert!(
+            !is_early(batch(0, 5), batch(1, 0)),
+            "the producer began anew"
+        );
         assert!(!is_early(None, batch(0, 9)) && !is_early(batch(0, 5), None));
     }
 
     #[test]
     fn an_address_that_clients_could_not_use_is_refused_with_its_name() {
         let node = |address| super::node(address).map(|node| (node.host, node.port));
-        assert_eq!(node("kafka.example.com:9095").unwrap(), ("kafka.example.com".to_owned(), 9095));
+        assert_eq!(
+            node("kafka.example.com:9095").unwrap(),
+            ("kafka.example.com".to_owned(), 9095)
+        );
         assert_eq!(node("[::1]:9095").unwrap(), ("::1".to_owned(), 9095));
         for address in ["kafka.example.com", ":9095", "host:port", "host:70000"] {
             let refused = node(address).unwrap_err().to_string();
-            assert!(refused.contains("PUBSUB_KAFKA_OUTSIDE_ADVERTISED"), "{refused}");
+            assert!(
+                refused.contains("PUBSUB_KAFKA_OUTSIDE_ADVERTISED"),
+                "{refused}"
+            );
         }
     }
 }

@@ -59,11 +59,18 @@ struct Pending {
 type Way = Result<Pending, Produced>;
 
 fn refused(code: Code, why: impl Into<String>) -> Produced {
-    Produced { code, why: Some(why.into()), ..Produced::default() }
+    Produced {
+        code,
+        why: Some(why.into()),
+        ..Produced::default()
+    }
 }
 
 fn unknown(name: &str, index: i32) -> Produced {
-    refused(Code::UnknownTopicOrPartition, format!("there is no partition {name}/{index}"))
+    refused(
+        Code::UnknownTopicOrPartition,
+        format!("there is no partition {name}/{index}"),
+    )
 }
 
 fn failed(error: &ServiceError) -> Produced {
@@ -72,7 +79,12 @@ fn failed(error: &ServiceError) -> Produced {
 
 impl Conversation {
     /// Hands records over in their order, and returns what waits for their acknowledgement.
-    pub(super) async fn produce(&mut self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
+    pub(super) async fn produce(
+        &mut self,
+        request: &mut Reader<'_>,
+        mut to: Writer,
+        v: i16,
+    ) -> Begun {
         let asked = requests::Produce::read(request)?;
         let acks = match asked.acks {
             -1 => Some(Acks::All),
@@ -80,30 +92,45 @@ impl Conversation {
             1 => Some(Acks::Leader),
             _ => None,
         };
-        let timeout = millis(asked.timeout_ms, Duration::from_millis(REQUEST_TIMEOUT_MS_MAX));
+        let timeout = millis(
+            asked.timeout_ms,
+            Duration::from_millis(REQUEST_TIMEOUT_MS_MAX),
+        );
         let verdict = self.verify(&asked, v).await;
         let mut ways = Vec::new();
         for (name, partitions) in asked.topics {
             let mut begun = Vec::with_capacity(partitions.len());
             for (index, records) in partitions {
                 let way = match acks {
-                    None => Err(refused(Code::InvalidRequiredAcks, "acks must be -1, 0 or 1")),
-                    Some(acks) => self.hand_over((name, index), records, &verdict, acks, timeout).await,
+                    None => Err(refused(
+                        Code::InvalidRequiredAcks,
+                        "acks must be -1, 0 or 1",
+                    )),
+                    Some(acks) => {
+                        self.hand_over((name, index), records, &verdict, acks, timeout)
+                            .await
+                    }
                 };
                 begun.push((index, way));
             }
             ways.push((name.to_owned(), begun));
         }
-        let written = ways.iter().filter(|(_, begun)| begun.iter().any(|(_, way)| way.is_ok()));
-        let exceeded =
-            self.kafka.service.throttle(&self.cx, written.map(|(name, _)| name.as_str()), Rate::Publish);
+        let written = ways
+            .iter()
+            .filter(|(_, begun)| begun.iter().any(|(_, way)| way.is_ok()));
+        let exceeded = self.kafka.service.throttle(
+            &self.cx,
+            written.map(|(name, _)| name.as_str()),
+            Rate::Publish,
+        );
         let throttle_ms = self.throttle.mute(exceeded);
         let failure = Arc::clone(&self.producing.failure);
         Ok(async move {
             let mut all = Vec::with_capacity(ways.len());
             for (name, begun) in ways {
-                let outcomes =
-                    begun.into_iter().map(|(index, way)| outcome(way).map(move |done| (index, done)));
+                let outcomes = begun
+                    .into_iter()
+                    .map(|(index, way)| outcome(way).map(move |done| (index, done)));
                 all.push((name, join_all(outcomes).await));
             }
             if acks == Some(Acks::None) {
@@ -128,23 +155,42 @@ impl Conversation {
         timeout: Duration,
     ) -> Way {
         let service = self.kafka.service.clone();
-        let topic = service.topic_to_publish(&self.cx, name).map_err(|error| match error.code() {
-            ErrorCode::TopicNotFound => unknown(name, index),
-            _ => failed(&error),
-        })?;
+        let topic =
+            service
+                .topic_to_publish(&self.cx, name)
+                .map_err(|error| match error.code() {
+                    ErrorCode::TopicNotFound => unknown(name, index),
+                    _ => failed(&error),
+                })?;
         service.charge(&self.cx, name, Rate::Publish, records.len());
-        let place = u32::try_from(index).ok().and_then(|index| topic.partition(index).ok());
+        let place = u32::try_from(index)
+            .ok()
+            .and_then(|index| topic.partition(index).ok());
         let place = place.ok_or_else(|| unknown(name, index))?;
-        let number = if producer_of(records).is_some() { number_for(verdict, place)? } else { None };
+        let number = if producer_of(records).is_some() {
+            number_for(verdict, place)?
+        } else {
+            None
+        };
         let batch = self.checked(&topic, place, records).await?;
         let batch = number.map(|number| batch.verified(number)).unwrap_or(batch);
         let (producer, to) = (batch.producer(), (&topic, place));
         let forward = self.kafka.outside.is_some();
-        let begun = service.begin_append(&self.cx, to, batch, acks, timeout, forward).await;
+        let begun = service
+            .begin_append(&self.cx, to, batch, acks, timeout, forward)
+            .await;
         let append = begun.map_err(|error| failed(&error))?;
-        let append = if forward { self.append_in_line(place, producer, append) } else { append };
+        let append = if forward {
+            self.append_in_line(place, producer, append)
+        } else {
+            append
+        };
         let uses_append_time = topic.entry.config.uses_append_time();
-        Ok(Pending { append, uses_append_time, log_start: service.log_start_here(place) })
+        Ok(Pending {
+            append,
+            uses_append_time,
+            log_start: service.log_start_here(place),
+        })
     }
 
     async fn checked(
@@ -175,13 +221,19 @@ impl Conversation {
 }
 
 fn check_timestamps(topic: &Topic, batch: &Batch) -> Result<(), Produced> {
-    let Some(allowed) = topic.entry.config.allowed_timestamps(crate::clock::trusted_ms) else {
+    let Some(allowed) = topic
+        .entry
+        .config
+        .allowed_timestamps(crate::clock::trusted_ms)
+    else {
         return Ok(());
     };
     let outside = batch
         .timestamp_outside(&allowed)
         .map_err(|error| refused(Code::CorruptMessage, error.to_string()))?;
-    let Some(timestamp_ms) = outside else { return Ok(()) };
+    let Some(timestamp_ms) = outside else {
+        return Ok(());
+    };
     let why = format!(
         "a record has the timestamp {timestamp_ms}; topic {} now accepts {} to {} (message.timestamp.before.max.ms and \
          message.timestamp.after.max.ms)",
@@ -194,28 +246,40 @@ fn check_timestamps(topic: &Topic, batch: &Batch) -> Result<(), Produced> {
 
 impl Kafka {
     /// Checks a batch, and returns it in a form that every broker of the cluster can read.
-    async fn storable(&self, cx: &Context, topic: &Topic, records: &[u8]) -> Result<Batch, Produced> {
+    async fn storable(
+        &self,
+        cx: &Context,
+        topic: &Topic,
+        records: &[u8],
+    ) -> Result<Batch, Produced> {
         let config = &topic.entry.config;
-        let (sent, sizes) =
-            Batch::of_kafka_within(records, producer_of(records).is_some(), config.batch_bytes_max())
-                .map_err(|error| {
-                    let code = match error {
-                        KafkaBatchError::Damaged => Code::CorruptMessage,
-                        KafkaBatchError::OldFormat(_) => Code::UnsupportedForMessageFormat,
-                        KafkaBatchError::Transactional => Code::InvalidRecord,
-                        KafkaBatchError::TooManyHeaders => Code::InvalidRecord,
-                        KafkaBatchError::TooLarge => Code::MessageTooLarge,
-                    };
-                    refused(code, error.to_string())
-                })?;
+        let (sent, sizes) = Batch::of_kafka_within(
+            records,
+            producer_of(records).is_some(),
+            config.batch_bytes_max(),
+        )
+        .map_err(|error| {
+            let code = match error {
+                KafkaBatchError::Damaged => Code::CorruptMessage,
+                KafkaBatchError::OldFormat(_) => Code::UnsupportedForMessageFormat,
+                KafkaBatchError::Transactional => Code::InvalidRecord,
+                KafkaBatchError::TooManyHeaders => Code::InvalidRecord,
+                KafkaBatchError::TooLarge => Code::MessageTooLarge,
+            };
+            refused(code, error.to_string())
+        })?;
         // Records count without compression.
         let saved = sizes.uncompressed_bytes.saturating_sub(records.len());
-        self.service.charge(cx, topic.name.as_str(), Rate::Publish, saved);
+        self.service
+            .charge(cx, topic.name.as_str(), Rate::Publish, saved);
         let (bytes, beside) = (sizes.record_bytes_max, sizes.key_and_headers_bytes_max);
         check_record_size(&topic.name, config.record_bytes_max(), bytes, beside)
             .map_err(|why| refused(Code::MessageTooLarge, why))?;
         if sizes.is_large
-            && !self.service.await_level(LARGE_KAFKA_LEVEL, Instant::now() + Duration::from_secs(2)).await
+            && !self
+                .service
+                .await_level(LARGE_KAFKA_LEVEL, Instant::now() + Duration::from_secs(2))
+                .await
         {
             let why = format!(
                 "the batch is too large: lower batch.size. A batch can have at most {BATCH_RECORDS_MAX} \
@@ -228,17 +292,26 @@ impl Kafka {
             return Ok(sent);
         }
         // Until every broker can read them as they came.
-        sent.plain_of_kafka(true).map_err(|error| refused(Code::CorruptMessage, error.to_string()))
+        sent.plain_of_kafka(true)
+            .map_err(|error| refused(Code::CorruptMessage, error.to_string()))
     }
 }
 
 async fn outcome(way: Way) -> Produced {
-    let Pending { append, uses_append_time, log_start } = match way {
+    let Pending {
+        append,
+        uses_append_time,
+        log_start,
+    } = match way {
         Err(produced) => return produced,
         Ok(pending) => pending,
     };
     match append.await {
-        Ok(Appended { base_offset, timestamp_ms, .. }) => Produced {
+        Ok(Appended {
+            base_offset,
+            timestamp_ms,
+            ..
+        }) => Produced {
             base_offset: Some(base_offset),
             append_time_ms: uses_append_time.then_some(timestamp_ms),
             log_start,
@@ -250,7 +323,9 @@ async fn outcome(way: Way) -> Produced {
 
 fn code_of(error: &AppendError) -> Code {
     match error {
-        AppendError::NotLeader { .. } | AppendError::UnexpectedEnd { .. } => Code::NotLeaderOrFollower,
+        AppendError::NotLeader { .. } | AppendError::UnexpectedEnd { .. } => {
+            Code::NotLeaderOrFollower
+        }
         AppendError::NotEnoughReplicas { .. } => Code::NotEnoughReplicas,
         // Clients take DUPLICATE_SEQUENCE_NUMBER for success, and a duplicate may have been overtaken instead of stored.
         AppendError::OutOfOrder { .. } | AppendError::Duplicate => Code::OutOfOrderSequenceNumber,

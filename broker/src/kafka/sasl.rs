@@ -23,8 +23,14 @@ impl Conversation {
     pub(super) fn handshake(&mut self, wanted: &str, to: Writer, v: i16) -> Answer {
         let known = [PLAIN, OAUTHBEARER].contains(&wanted);
         self.expects_raw_sasl = known && v == 0;
-        let code = if known { Code::None } else { Code::UnsupportedSaslMechanism };
-        now(to, |to| answers::sasl_handshake(to, code, &[PLAIN, OAUTHBEARER]))
+        let code = if known {
+            Code::None
+        } else {
+            Code::UnsupportedSaslMechanism
+        };
+        now(to, |to| {
+            answers::sasl_handshake(to, code, &[PLAIN, OAUTHBEARER])
+        })
     }
 
     /// Serves `SaslAuthenticate`. Clients send it again before their token expires.
@@ -33,9 +39,13 @@ impl Conversation {
     /// [`Ended::Undecided`] while the token can't be checked: SASL has no error that clients retry.
     pub(super) fn authenticate(&mut self, token: Option<&str>, to: Writer, v: i16) -> Begun {
         match self.log_in(token) {
-            Ok(()) => Ok(now(to, |to| answers::sasl_authenticate(to, v, Ok(self.cx.principal.left_ms())))),
+            Ok(()) => Ok(now(to, |to| {
+                answers::sasl_authenticate(to, v, Ok(self.cx.principal.left_ms()))
+            })),
             Err(Denied::Undecided | Denied::KeyPending(_)) => Err(Ended::Undecided),
-            Err(denied) => Ok(now(to, |to| answers::sasl_authenticate(to, v, Err(&denied.to_string())))),
+            Err(denied) => Ok(now(to, |to| {
+                answers::sasl_authenticate(to, v, Err(&denied.to_string()))
+            })),
         }
     }
 
@@ -44,15 +54,22 @@ impl Conversation {
     /// # Errors
     /// [`Ended::LoginFailed`]: closing the connection is the only way to refuse it.
     pub(super) fn authenticate_raw(&mut self, message: &[u8]) -> Begun {
-        self.log_in(requests::token_in(message)).map_err(Ended::LoginFailed)?;
+        self.log_in(requests::token_in(message))
+            .map_err(Ended::LoginFailed)?;
         Ok(now(Writer::bare(), |to| _ = to.i32(0)))
     }
 
     fn log_in(&mut self, token: Option<&str>) -> Result<(), Denied> {
         self.cx.principal = self.kafka.service.access().who(token, self.cx.via);
         let known = self.cx.principal.is_known();
-        self.cx.audit("login", "cluster", known.clone().err().map(ServiceError::from).as_ref());
-        self.login_deadline = known.is_err().then(|| self.login_deadline.unwrap_or_else(login_deadline));
+        self.cx.audit(
+            "login",
+            "cluster",
+            known.clone().err().map(ServiceError::from).as_ref(),
+        );
+        self.login_deadline = known
+            .is_err()
+            .then(|| self.login_deadline.unwrap_or_else(login_deadline));
         known
     }
 }

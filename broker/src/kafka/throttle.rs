@@ -58,9 +58,13 @@ impl Throttle {
     ) -> Result<Option<Frame>, FrameError> {
         if login_deadline.is_none() && !frames.holds_memory() && service.has_tenants() {
             // Waiting for the client first notices one that leaves, which then no longer counts as a connection.
-            let Some(api) = frames.next_api().await? else { return Ok(None) };
+            let Some(api) = frames.next_api().await? else {
+                return Ok(None);
+            };
             // Otherwise a producer could escape its throttle time by reconnecting.
-            if api == Api::Produce as i16 && !std::mem::replace(&mut self.state().has_produced, true) {
+            if api == Api::Produce as i16
+                && !std::mem::replace(&mut self.state().has_produced, true)
+            {
                 self.mute(service.throttle(cx, std::iter::empty(), Rate::Publish));
             }
             let muted = self.state().muted.clone();

@@ -25,14 +25,24 @@ use tokio::time::Instant;
 
 impl Conversation {
     /// Begins one of this module's requests.
-    pub(super) fn topic_request(&self, api: Api, request: &mut Reader<'_>, to: Writer, v: i16) -> Begun {
+    pub(super) fn topic_request(
+        &self,
+        api: Api,
+        request: &mut Reader<'_>,
+        to: Writer,
+        v: i16,
+    ) -> Begun {
         match api {
             Api::CreateTopics => self.create_topics(request, to, v),
             Api::DeleteTopics => self.delete_topics(request, to, v),
             Api::DescribeConfigs => self.describe_configs(request, to, v),
             Api::AlterConfigs => self.alter_configs(request, to, false),
             Api::IncrementalAlterConfigs => self.alter_configs(request, to, true),
-            _ => Err(HeadError::Unknown { api: api as i16, version: v }.into()),
+            _ => Err(HeadError::Unknown {
+                api: api as i16,
+                version: v,
+            }
+            .into()),
         }
     }
 
@@ -75,8 +85,14 @@ impl Conversation {
         let (resources, with_synonyms) = configs::describe_configs(request)?;
         let all = resources.into_iter().map(|((kind, name), wanted)| {
             let is_wanted = |config: &Config| wanted.is_empty() || wanted.contains(config.name);
-            let result = self.configs(kind, name).map(|all| all.into_iter().filter(is_wanted).collect());
-            OfResource { kind, name: name.to_owned(), result }
+            let result = self
+                .configs(kind, name)
+                .map(|all| all.into_iter().filter(is_wanted).collect());
+            OfResource {
+                kind,
+                name: name.to_owned(),
+                result,
+            }
         });
         let all: Vec<_> = all.collect();
         Ok(now(to, |to| configs::configs(to, v, &all, with_synonyms)))
@@ -84,11 +100,18 @@ impl Conversation {
 
     fn configs(&self, kind: i8, name: &str) -> Result<Vec<Config>, Refused> {
         let service = &self.kafka.service;
-        let own_id = self.kafka.outside.as_ref().map_or(service.id.0.cast_signed(), |node| node.id);
+        let own_id = self
+            .kafka
+            .outside
+            .as_ref()
+            .map_or(service.id.0.cast_signed(), |node| node.id);
         match kind {
             OF_TOPIC => {
-                TopicName::try_from(name).map_err(|invalid| (Code::InvalidTopic, invalid.to_string()))?;
-                let topic = service.topic_to_describe(&self.cx, name).map_err(|error| refused(&error))?;
+                TopicName::try_from(name)
+                    .map_err(|invalid| (Code::InvalidTopic, invalid.to_string()))?;
+                let topic = service
+                    .topic_to_describe(&self.cx, name)
+                    .map_err(|error| refused(&error))?;
                 Ok(Config::of_topic(&topic.entry.config))
             }
             OF_BROKER if name == own_id.to_string() => Ok(Config::of_broker(
@@ -98,9 +121,15 @@ impl Conversation {
             )),
             // The empty name stands for what was set at run time for all brokers.
             OF_BROKER if name.is_empty() => Ok(Vec::new()),
-            OF_BROKER => Err((Code::InvalidRequest, format!("broker {own_id} describes only itself"))),
+            OF_BROKER => Err((
+                Code::InvalidRequest,
+                format!("broker {own_id} describes only itself"),
+            )),
             _ if WITHOUT_SETTINGS.contains(&kind) => Ok(Vec::new()),
-            _ => Err((Code::InvalidRequest, format!("resource type {kind} is unknown"))),
+            _ => Err((
+                Code::InvalidRequest,
+                format!("resource type {kind} is unknown"),
+            )),
         }
     }
 
@@ -111,7 +140,8 @@ impl Conversation {
             let mut all = Vec::with_capacity(resources.len());
             for OfResource { kind, name, result } in resources {
                 let result =
-                    async { alter(&service, &cx, (kind, &name), result?, validate_only).await }.await;
+                    async { alter(&service, &cx, (kind, &name), result?, validate_only).await }
+                        .await;
                 all.push(OfResource { kind, name, result });
                 tokio::task::yield_now().await;
             }
@@ -128,8 +158,8 @@ async fn create(
     validate_only: bool,
 ) -> Result<(Option<TopicId>, Arc<TopicEntry>), Refused> {
     let name = request.name.clone();
-    let change =
-        creation(request, None, false, "body").map_err(|error| (Code::InvalidTopic, message(&error)))?;
+    let change = creation(request, None, false, "body")
+        .map_err(|error| (Code::InvalidTopic, message(&error)))?;
     let (is_assigned, change) = (!extras.replicas.is_empty(), change.with(extras));
     let exists = || service.topic_to_describe(cx, &name).is_ok();
     let created = if validate_only {
@@ -138,12 +168,20 @@ async fn create(
             .await
             .map(|topic| topic.filter(|_| !exists()).map(|topic| (None, topic)))
     } else {
-        service.change(cx, change, deadline()).await.map(|(applied, image)| {
-            let topic = image.topics.get(&applied.topic).filter(|_| applied.created);
-            topic.map(|topic| (Some(applied.topic), Arc::clone(topic)))
-        })
+        service
+            .change(cx, change, deadline())
+            .await
+            .map(|(applied, image)| {
+                let topic = image.topics.get(&applied.topic).filter(|_| applied.created);
+                topic.map(|topic| (Some(applied.topic), Arc::clone(topic)))
+            })
     };
-    let already = || (Code::TopicAlreadyExists, format!("topic {name} already exists"));
+    let already = || {
+        (
+            Code::TopicAlreadyExists,
+            format!("topic {name} already exists"),
+        )
+    };
     let created = created.map_err(|error| match error.code() {
         ErrorCode::TopicExists => already(),
         ErrorCode::ValidationFailed if exists() => already(),
@@ -158,24 +196,41 @@ async fn create(
 /// Deletes a topic. If it is given by id, fills in its name.
 async fn delete(service: &Service, cx: &Context, topic: &mut TopicRef) -> Result<(), Refused> {
     if topic.name.is_some() == topic.id.is_some() {
-        return Err((Code::InvalidRequest, "specify either the topic's name or its id".to_owned()));
+        return Err((
+            Code::InvalidRequest,
+            "specify either the topic's name or its id".to_owned(),
+        ));
     }
-    let unknown = if topic.id.is_some() { Code::UnknownTopicId } else { Code::UnknownTopicOrPartition };
+    let unknown = if topic.id.is_some() {
+        Code::UnknownTopicId
+    } else {
+        Code::UnknownTopicOrPartition
+    };
     let refused = |error: ServiceError| match error.code() {
         ErrorCode::TopicNotFound => (unknown, message(&error)),
         _ => refused(&error),
     };
     if let Some(id) = topic.id {
         // The error's own text would reveal the name.
-        let found = service
-            .topic_to_describe_by_id(cx, id)
-            .map_err(|error| (refused(error).0, format!("cannot delete the topic with id {id}")));
+        let found = service.topic_to_describe_by_id(cx, id).map_err(|error| {
+            (
+                refused(error).0,
+                format!("cannot delete the topic with id {id}"),
+            )
+        });
         topic.name = Some(found?.name.to_string());
     }
     let name = changeable(topic.name.as_deref().unwrap_or_default())?;
     let change = Change::topic(name, None, TopicChange::Delete { if_empty: false });
-    let change = change.with(Extras { only_id: topic.id, ..Extras::default() });
-    service.change(cx, change, deadline()).await.map(drop).map_err(refused)
+    let change = change.with(Extras {
+        only_id: topic.id,
+        ..Extras::default()
+    });
+    service
+        .change(cx, change, deadline())
+        .await
+        .map(drop)
+        .map_err(refused)
 }
 
 async fn alter(
@@ -187,11 +242,19 @@ async fn alter(
 ) -> Result<(), Refused> {
     if kind != OF_TOPIC {
         // kafka-reassign-partitions removes the brokers' throttles after every move, whether or not there are any.
-        let changes_nothing = kind == OF_BROKER && extras.edits.values().all(|edit| *edit == Edit::Delete);
+        let changes_nothing =
+            kind == OF_BROKER && extras.edits.values().all(|edit| *edit == Edit::Delete);
         let why = "only the settings of topics can be changed through Kafka's protocol";
-        return if changes_nothing { Ok(()) } else { Err((Code::InvalidRequest, why.to_owned())) };
+        return if changes_nothing {
+            Ok(())
+        } else {
+            Err((Code::InvalidRequest, why.to_owned()))
+        };
     }
-    let change = TopicChange::Alter { settings: TopicSettings::default(), take_ownership: false };
+    let change = TopicChange::Alter {
+        settings: TopicSettings::default(),
+        take_ownership: false,
+    };
     let change = Change::topic(changeable(name)?, None, change).with(extras);
     let done = if validate_only {
         service.check_change(cx, &change).await.map(drop)
@@ -203,16 +266,28 @@ async fn alter(
 
 /// Kafka clients do not see internal topics.
 fn changeable(name: &str) -> Result<TopicName, Refused> {
-    let valid = TopicName::try_from(name).ok().filter(|name| !name.is_internal());
-    valid.ok_or_else(|| (Code::UnknownTopicOrPartition, "there is no such topic".to_owned()))
+    let valid = TopicName::try_from(name)
+        .ok()
+        .filter(|name| !name.is_internal());
+    valid.ok_or_else(|| {
+        (
+            Code::UnknownTopicOrPartition,
+            "there is no such topic".to_owned(),
+        )
+    })
 }
 
 fn refused(error: &ServiceError) -> Refused {
     let code = match (error.code(), error.0.status) {
-        _ if error.is(pubsub_core::wire::error::ExtendedCode::QuotaExceeded) => Code::PolicyViolation,
+        _ if error.is(pubsub_core::wire::error::ExtendedCode::QuotaExceeded) => {
+            Code::PolicyViolation
+        }
         // The usual text advises an HTTP request.
         (ErrorCode::TopicNotFound, _) => {
-            return (Code::UnknownTopicOrPartition, "there is no such topic".to_owned());
+            return (
+                Code::UnknownTopicOrPartition,
+                "there is no such topic".to_owned(),
+            );
         }
         (ErrorCode::TooFewBrokers, _) => Code::InvalidReplicationFactor,
         // Everything but the settings was checked before.
@@ -228,9 +303,11 @@ fn refused(error: &ServiceError) -> Refused {
 /// Returns an error's text without its place in an HTTP request.
 fn message(error: &ServiceError) -> String {
     match &error.0.detail {
-        Detail::Fields(fields) => {
-            fields.iter().map(|field| field.msg.as_str()).collect::<Vec<_>>().join("; ")
-        }
+        Detail::Fields(fields) => fields
+            .iter()
+            .map(|field| field.msg.as_str())
+            .collect::<Vec<_>>()
+            .join("; "),
         detail => detail.to_string(),
     }
 }

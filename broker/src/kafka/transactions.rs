@@ -29,7 +29,12 @@ pub(super) fn code(refused: &Refused, api: Api, v: i16) -> Code {
 }
 
 fn transactor(sender: &Sender, api: Api, v: i16, forward: bool) -> Transactor<'_> {
-    Transactor { id: &sender.id, producer: sender.producer, is_version_2: is_version_2(api, v), forward }
+    Transactor {
+        id: &sender.id,
+        producer: sender.producer,
+        is_version_2: is_version_2(api, v),
+        forward,
+    }
 }
 
 impl Conversation {
@@ -51,34 +56,60 @@ impl Conversation {
             Api::DescribeTransactions => self.describe_transactions(request, to),
             Api::DescribeProducers => self.describe_producers(request, to),
             Api::WriteTxnMarkers => self.write_markers(request, to),
-            _ => Err(HeadError::Unknown { api: api as i16, version: v }.into()),
+            _ => Err(HeadError::Unknown {
+                api: api as i16,
+                version: v,
+            }
+            .into()),
         }
     }
 
     fn init_producer_id(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
-        let InitProducerId { id, timeout_ms, current } = InitProducerId::read(request, v)?;
+        let InitProducerId {
+            id,
+            timeout_ms,
+            current,
+        } = InitProducerId::read(request, v)?;
         let (service, cx) = self.caller();
         let forward = self.kafka.outside.is_some();
         Ok(deferred(async move {
             let producer = match id {
-                Some(id) => service.init_producer(&cx, &id, timeout_ms, current, forward).await,
-                None => Ok(ProducerEpoch { id: random_producer_id(), epoch: 0 }),
+                Some(id) => {
+                    service
+                        .init_producer(&cx, &id, timeout_ms, current, forward)
+                        .await
+                }
+                None => Ok(ProducerEpoch {
+                    id: random_producer_id(),
+                    epoch: 0,
+                }),
             };
-            InitProducerId::respond(&mut to, producer.map_err(|why| code(&why, Api::InitProducerId, v)));
+            InitProducerId::respond(
+                &mut to,
+                producer.map_err(|why| code(&why, Api::InitProducerId, v)),
+            );
             to
         }))
     }
 
     fn add_partitions(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
         const API: Api = Api::AddPartitionsToTxn;
-        let ((sender, places), (service, cx)) = (transactions::add_partitions(request)?, self.caller());
+        let ((sender, places), (service, cx)) =
+            (transactions::add_partitions(request)?, self.caller());
         let forward = self.kafka.outside.is_some();
         Ok(deferred(async move {
-            let all: Vec<_> = flat(&places).map(|(name, partition, ())| (name, partition)).collect();
-            let codes = match service.add_partitions(&cx, transactor(&sender, API, v, forward), &all).await {
+            let all: Vec<_> = flat(&places)
+                .map(|(name, partition, ())| (name, partition))
+                .collect();
+            let codes = match service
+                .add_partitions(&cx, transactor(&sender, API, v, forward), &all)
+                .await
+            {
                 Ok(results) if results.iter().all(Result::is_ok) => vec![Code::None; all.len()],
                 Ok(results) => {
-                    let errors = results.iter().map(|result| result.as_ref().err().map(topic_code));
+                    let errors = results
+                        .iter()
+                        .map(|result| result.as_ref().err().map(topic_code));
                     let code = |error| match error {
                         Some(Code::NotLeaderOrFollower) => Code::CoordinatorNotAvailable,
                         error => error.unwrap_or(Code::OperationNotAttempted),
@@ -97,8 +128,13 @@ impl Conversation {
         let ((sender, group), (service, cx)) = (transactions::add_offsets(request)?, self.caller());
         let forward = self.kafka.outside.is_some();
         Ok(deferred(async move {
-            let added = service.add_group(&cx, transactor(&sender, API, v, forward), &group).await;
-            transactions::offsets_added(&mut to, added.err().map_or(Code::None, |why| code(&why, API, v)));
+            let added = service
+                .add_group(&cx, transactor(&sender, API, v, forward), &group)
+                .await;
+            transactions::offsets_added(
+                &mut to,
+                added.err().map_or(Code::None, |why| code(&why, API, v)),
+            );
             to
         }))
     }
@@ -112,8 +148,9 @@ impl Conversation {
             let all: Vec<_> = flat(&places)
                 .map(|(name, partition, it)| (name, partition, it.next, &it.annotation))
                 .collect();
-            let outcome =
-                |result: Result<(), Refused>| result.err().map_or(Code::None, |why| code(&why, API, v));
+            let outcome = |result: Result<(), Refused>| {
+                result.err().map_or(Code::None, |why| code(&why, API, v))
+            };
             let codes = match service
                 .commit_in_transaction(&cx, transactor(&sender, API, v, forward), &member, &all)
                 .await
@@ -130,8 +167,9 @@ impl Conversation {
         let ((sender, commits), (service, cx)) = (transactions::end(request)?, self.caller());
         let forward = self.kafka.outside.is_some();
         Ok(deferred(async move {
-            let next =
-                service.end_transaction(&cx, transactor(&sender, Api::EndTxn, v, forward), commits).await;
+            let next = service
+                .end_transaction(&cx, transactor(&sender, Api::EndTxn, v, forward), commits)
+                .await;
             transactions::ended(&mut to, v, next.map_err(|why| code(&why, Api::EndTxn, v)));
             to
         }))

@@ -33,7 +33,8 @@ impl HealthMetrics {
     pub(super) fn register(&self, to: &mut Registry) {
         let help = "1 for each fault of a broker or link that this broker sees";
         to.register("pubsub_broker_fault", help, self.faults.clone());
-        let help = "Replicas that restarted without committed records, by the broker that lost them";
+        let help =
+            "Replicas that restarted without committed records, by the broker that lost them";
         to.register("pubsub_replica_losses", help, self.losses.clone());
         let help = "How long the latest probing write and sync of this broker's volume took";
         to.register("pubsub_disk_sync_seconds", help, self.sync_seconds.clone());
@@ -42,14 +43,24 @@ impl HealthMetrics {
     pub(crate) fn show(&self, assessment: &Assessment) {
         self.faults.clear();
         for fault in &assessment.faults {
-            let peer = fault.cause.peer().map(|peer| peer.to_string()).unwrap_or_default();
+            let peer = fault
+                .cause
+                .peer()
+                .map(|peer| peer.to_string())
+                .unwrap_or_default();
             self.faults
-                .get_or_create(&FaultLabel { broker: fault.broker.0, cause: fault.cause.name(), peer })
+                .get_or_create(&FaultLabel {
+                    broker: fault.broker.0,
+                    cause: fault.cause.name(),
+                    peer,
+                })
                 .set(1);
         }
     }
 
     pub(crate) fn count_loss(&self, broker: BrokerId) {
-        self.losses.get_or_create(&BrokerLabel { broker: broker.0 }).inc();
+        self.losses
+            .get_or_create(&BrokerLabel { broker: broker.0 })
+            .inc();
     }
 }

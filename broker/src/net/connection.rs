@@ -22,7 +22,11 @@ struct State {
 
 impl Connection {
     pub(super) fn admitted(permit: OwnedSemaphorePermit, is_over_limit: bool) -> Self {
-        Self(Arc::new(State { permit: Mutex::new(Some(permit)), is_over_limit, ..State::default() }))
+        Self(Arc::new(State {
+            permit: Mutex::new(Some(permit)),
+            is_over_limit,
+            ..State::default()
+        }))
     }
 
     /// Returns whether the broker has too many clients, and accepted this connection only to respond to a probe or to refuse it.
@@ -31,12 +35,20 @@ impl Connection {
     }
 
     pub(super) fn has_permit(&self) -> bool {
-        self.0.permit.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+        self.0
+            .permit
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .is_some()
     }
 
     /// Stops counting the connection against its listener's limit, so that no new connection replaces it.
     pub(crate) fn release_permit(&self) {
-        self.0.permit.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.0
+            .permit
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take();
     }
 
     /// Closes the connection once the requests in flight have their responses.
@@ -65,7 +77,11 @@ impl Connection {
 
     /// Keeps a clone of a token for as long as the connection exists, so that its owner can count connections.
     pub(crate) fn hold(&self, token: &Arc<()>) {
-        self.0.tokens.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::clone(token));
+        self.0
+            .tokens
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .push(Arc::clone(token));
     }
 
     pub(crate) fn holds(&self, token: &Arc<()>) -> bool {

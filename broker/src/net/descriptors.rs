@@ -13,7 +13,11 @@ use tokio::time::Instant;
 
 /// The broker uses no more descriptors than this, even if the system sets no limit.
 /// macOS reports no hard limit, but may refuse a soft limit above its `OPEN_MAX`.
-const DESCRIPTORS_MAX: u64 = if cfg!(target_os = "macos") { 10_240 } else { 1 << 20 };
+const DESCRIPTORS_MAX: u64 = if cfg!(target_os = "macos") {
+    10_240
+} else {
+    1 << 20
+};
 /// Bounds of the descriptors that clients cannot use.
 const RESERVED_MIN: usize = 512;
 const RESERVED_MAX: usize = 8_192;
@@ -21,7 +25,10 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The limit applies to the process, so all client listeners share one budget.
 static BUDGET: LazyLock<Budget> = LazyLock::new(|| {
-    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX).min(DESCRIPTORS_MAX);
+    let limit = getrlimit(Resource::Nofile)
+        .current
+        .unwrap_or(u64::MAX)
+        .min(DESCRIPTORS_MAX);
     Budget::new(usize::try_from(limit).expect("the limit is capped"))
 });
 
@@ -49,7 +56,12 @@ pub(crate) struct Admission {
 impl Admission {
     pub(crate) fn new(port: Port) -> Self {
         let reserve = Arc::new(Semaphore::new(BUDGET.reserve_of(port)));
-        Self { port, reserve, in_reserve: VecDeque::new(), warned_at: None }
+        Self {
+            port,
+            reserve,
+            in_reserve: VecDeque::new(),
+            warned_at: None,
+        }
     }
 
     /// Accounts for a new connection. Returns `None` if it must be closed.
@@ -58,7 +70,10 @@ impl Admission {
         if is_client {
             if let Ok(permit) = Arc::clone(&BUDGET.clients).try_acquire_owned() {
                 BUDGET.open.inc();
-                return Some(Admitted { connection: Connection::admitted(permit, false), is_counted: true });
+                return Some(Admitted {
+                    connection: Connection::admitted(permit, false),
+                    is_counted: true,
+                });
             }
             self.report_refusal();
         }
@@ -70,7 +85,10 @@ impl Admission {
 
         let connection = Connection::admitted(self.take_from_reserve().await, is_client);
         self.in_reserve.push_back(connection.clone());
-        Some(Admitted { connection, is_counted: false })
+        Some(Admitted {
+            connection,
+            is_counted: false,
+        })
     }
 
     async fn take_from_reserve(&mut self) -> OwnedSemaphorePermit {
@@ -80,13 +98,19 @@ impl Admission {
             oldest.close();
         }
 
-        Arc::clone(&self.reserve).acquire_owned().await.expect("the semaphore is never closed")
+        Arc::clone(&self.reserve)
+            .acquire_owned()
+            .await
+            .expect("the semaphore is never closed")
     }
 
     fn report_refusal(&mut self) {
         BUDGET.refused.inc();
 
-        if self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+        if self
+            .warned_at
+            .is_none_or(|at| at.elapsed() >= WARNING_INTERVAL)
+        {
             self.warned_at = Some(Instant::now());
             tracing::warn!(
                 limit = BUDGET.clients_max,
@@ -131,7 +155,13 @@ impl Budget {
         let clients_max = limit - reserved;
         let clients = Arc::new(Semaphore::new(clients_max));
 
-        Self { reserved, clients_max, clients, open: Gauge::default(), refused: Counter::default() }
+        Self {
+            reserved,
+            clients_max,
+            clients,
+            open: Gauge::default(),
+            refused: Counter::default(),
+        }
     }
 
     /// The listeners get a quarter of the reserved descriptors. The rest is for storage and authenticated peers.
@@ -150,7 +180,13 @@ pub(crate) fn raise_limit() {
     let wanted = maximum.unwrap_or(u64::MAX).min(DESCRIPTORS_MAX);
 
     if current.is_some_and(|current| current < wanted)
-        && let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum })
+        && let Err(error) = setrlimit(
+            Resource::Nofile,
+            Rlimit {
+                current: Some(wanted),
+                maximum,
+            },
+        )
     {
         tracing::warn!(%error, current, wanted, "the limit on open files could not be raised");
     }
@@ -165,9 +201,21 @@ pub(crate) fn register_metrics(registry: &mut Registry) {
     let limit: Gauge = Gauge::default();
     limit.set(i64::try_from(BUDGET.clients_max).expect("the limit is capped"));
 
-    registry.register("client_connections", "Open HTTP and Kafka connections", BUDGET.open.clone());
-    registry.register("client_connections_max", "Limit on HTTP and Kafka connections", limit);
-    registry.register("client_connections_refused", "Connections over that limit", BUDGET.refused.clone());
+    registry.register(
+        "client_connections",
+        "Open HTTP and Kafka connections",
+        BUDGET.open.clone(),
+    );
+    registry.register(
+        "client_connections_max",
+        "Limit on HTTP and Kafka connections",
+        limit,
+    );
+    registry.register(
+        "client_connections_refused",
+        "Connections over that limit",
+        BUDGET.refused.clone(),
+    );
 }
 
 #[cfg(test)]

@@ -54,8 +54,15 @@ where
     S::Future: Send,
 {
     let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
-    builder.http2().timer(TokioTimer::new()).max_concurrent_streams(1_024);
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEAD_TIMEOUT)
+        .max_buf_size(HEAD_BYTES_MAX);
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .max_concurrent_streams(1_024);
 
     let connections = TaskTracker::new();
     let mut admission = Admission::new(port);
@@ -89,7 +96,10 @@ where
 
     drop(listener);
     connections.close();
-    if tokio::time::timeout(DRAIN, connections.wait()).await.is_err() {
+    if tokio::time::timeout(DRAIN, connections.wait())
+        .await
+        .is_err()
+    {
         tracing::info!("some requests were still in flight at shutdown");
     }
     Ok(())
@@ -113,8 +123,11 @@ async fn serve_connection<S>(
         request
     });
     let service = TowerToHyperService::new(service);
-    let mut connection =
-        pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service).into_owned());
+    let mut connection = pin!(
+        builder
+            .serve_connection_with_upgrades(TokioIo::new(stream), service)
+            .into_owned()
+    );
 
     let served = tokio::select! {
         biased;
@@ -138,7 +151,9 @@ pub(crate) async fn accept(
     loop {
         match cancel.run_until_cancelled(listener.accept()).await? {
             Ok((stream, from)) => {
-                let Some(admitted) = admission.admit().await else { continue };
+                let Some(admitted) = admission.admit().await else {
+                    continue;
+                };
 
                 // Small answers must not wait for more bytes; a socket that refuses the option is only slower.
                 let _ = stream.set_nodelay(true);
@@ -173,14 +188,21 @@ pub(crate) async fn greet(
     let greeted = async {
         let mut first = [0];
         stream.peek(&mut first).await?;
-        if first == [TLS_FIRST_BYTE] { encryption.accept(stream).await } else { Ok(Either::Left(stream)) }
+        if first == [TLS_FIRST_BYTE] {
+            encryption.accept(stream).await
+        } else {
+            Ok(Either::Left(stream))
+        }
     };
     let stream = tokio::time::timeout(FIRST_BYTE_TIMEOUT, greeted)
         .await
         .ok()?
         .inspect_err(|error| tracing::debug!(%error, "a TLS handshake failed"))
         .ok()?;
-    let via = Via { from: from.ip().to_canonical(), encrypted: matches!(stream, Either::Right(_)) };
+    let via = Via {
+        from: from.ip().to_canonical(),
+        encrypted: matches!(stream, Either::Right(_)),
+    };
     Some((stream, via))
 }
 
@@ -192,7 +214,15 @@ fn only_encrypted() -> Response {
     );
     let status = StatusCode::from_u16(problem.status).unwrap_or(StatusCode::BAD_REQUEST);
     let body = serde_json::to_vec(&problem).expect("a problem has only string keys");
-    (status, [(header::CONTENT_TYPE, PROBLEM_JSON), (header::CONNECTION, "close")], body).into_response()
+    (
+        status,
+        [
+            (header::CONTENT_TYPE, PROBLEM_JSON),
+            (header::CONNECTION, "close"),
+        ],
+        body,
+    )
+        .into_response()
 }
 
 #[cfg(test)]
@@ -206,9 +236,17 @@ mod tests {
     /// Returns how long the server kept a connection on which a client said this.
     async fn kept(said: &[u8]) -> Duration {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap())
+            .await
+            .unwrap();
         let router = Router::new().route("/", axum::routing::get(async || "here"));
-        tokio::spawn(serve(listener, Port::Http, router, Encryption::default(), CancellationToken::new()));
+        tokio::spawn(serve(
+            listener,
+            Port::Http,
+            router,
+            Encryption::default(),
+            CancellationToken::new(),
+        ));
         client.write_all(said).await.unwrap();
         let begun = tokio::time::Instant::now();
         let mut answer = Vec::new();

@@ -49,7 +49,10 @@ impl Encryption {
             Some(config) => Ok(Either::Right(greeted.into_stream(config).await?)),
             None => {
                 greeted.io.write_all(NO_TLS).await?;
-                Err(io::Error::new(io::ErrorKind::Unsupported, "no certificate is configured"))
+                Err(io::Error::new(
+                    io::ErrorKind::Unsupported,
+                    "no certificate is configured",
+                ))
             }
         }
     }
@@ -59,7 +62,9 @@ impl Encryption {
         if hello.server_cert_types() == Some(&[CertificateType::RawPublicKey]) {
             return self.cluster.as_ref().map(PeerTls::server);
         }
-        self.certificate.as_ref().map(|current| current.borrow().clone())
+        self.certificate
+            .as_ref()
+            .map(|current| current.borrow().clone())
     }
 }
 
@@ -82,7 +87,11 @@ impl Certificate {
     pub(crate) fn open(directory: &Path) -> anyhow::Result<Self> {
         let seen = read(directory)?;
         let offered = watch::Sender::new(Arc::new(config(&seen, directory)?));
-        Ok(Self { directory: directory.to_owned(), seen, offered })
+        Ok(Self {
+            directory: directory.to_owned(),
+            seen,
+            offered,
+        })
     }
 
     /// Returns what new connections are accepted with.
@@ -107,7 +116,9 @@ impl Certificate {
         let fresh = match read(&self.directory) {
             Ok(fresh) if fresh == self.seen => return,
             Ok(fresh) => fresh,
-            Err(error) => return tracing::error!("{error:#}: the previous certificate stays in use"),
+            Err(error) => {
+                return tracing::error!("{error:#}: the previous certificate stays in use");
+            }
         };
         match config(&fresh, &self.directory) {
             Ok(config) => {
@@ -123,7 +134,8 @@ impl Certificate {
 fn read(directory: &Path) -> anyhow::Result<Files> {
     let read = |name| {
         let file = directory.join(name);
-        std::fs::read(&file).with_context(|| format!("can't read {} (PUBSUB_TLS_DIR)", file.display()))
+        std::fs::read(&file)
+            .with_context(|| format!("can't read {} (PUBSUB_TLS_DIR)", file.display()))
     };
     Ok([read("tls.crt")?, read("tls.key")?])
 }
@@ -136,7 +148,8 @@ fn config([certificate, key]: &Files, directory: &Path) -> anyhow::Result<Server
     let key = PrivateKeyDer::from_pem_slice(key)
         .with_context(|| format!("{place}/tls.key is not a PEM private key"))?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+    let builder =
+        ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
     let mut config = builder
         .with_no_client_auth()
         .with_single_cert(chain, key)

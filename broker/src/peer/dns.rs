@@ -24,7 +24,10 @@ pub(crate) struct Resolver {
 impl Names {
     /// Makes a resolver that keeps what it finds here.
     pub(super) fn resolver(&self, remembers: bool) -> Resolver {
-        Resolver { names: self.clone(), remembers }
+        Resolver {
+            names: self.clone(),
+            remembers,
+        }
     }
 
     fn settle(
@@ -57,8 +60,13 @@ impl tower::Service<Name> for Resolver {
         let resolver = self.clone();
         Box::pin(async move {
             // The connector puts the port in.
-            let found = tokio::net::lookup_host((name.as_str(), 0)).await.map(Iterator::collect);
-            resolver.names.settle(name.as_str(), found, resolver.remembers).map(Vec::into_iter)
+            let found = tokio::net::lookup_host((name.as_str(), 0))
+                .await
+                .map(Iterator::collect);
+            resolver
+                .names
+                .settle(name.as_str(), found, resolver.remembers)
+                .map(Vec::into_iter)
         })
     }
 }
@@ -73,7 +81,13 @@ mod tests {
         let (names, gone) = (Names::default(), || Err(io::Error::other("no such name")));
         assert!(names.settle("b1", gone(), true).is_err(), "never found");
         for port in [1, 2] {
-            names.settle("b1", Ok(vec![SocketAddr::from(([127, 0, 0, 1], port))]), false).unwrap();
+            names
+                .settle(
+                    "b1",
+                    Ok(vec![SocketAddr::from(([127, 0, 0, 1], port))]),
+                    false,
+                )
+                .unwrap();
         }
         assert_eq!(names.settle("b1", gone(), true).unwrap()[0].port(), 2);
         assert!(names.settle("b1", gone(), false).is_err());

@@ -43,8 +43,13 @@ struct Sources {
 
 impl Endpoints {
     pub(crate) fn new(configured: BTreeMap<BrokerId, Endpoint>) -> Self {
-        let sources = Sources { configured, ..Sources::default() };
-        Self { sources: Arc::new(RwLock::new(sources)) }
+        let sources = Sources {
+            configured,
+            ..Sources::default()
+        };
+        Self {
+            sources: Arc::new(RwLock::new(sources)),
+        }
     }
 
     pub(crate) fn learn_image(&self, image: &Image) {
@@ -52,10 +57,16 @@ impl Endpoints {
             (*id, (entry.storage_id, entry.boot, registered_at(entry)))
         };
         let mut sources = self.write();
-        let before = std::mem::replace(&mut sources.image, image.brokers.iter().map(entry).collect());
-        sources.forgotten.retain(|id, _| !image.brokers.contains_key(id));
-        for (id, (storage_id, boot, _)) in
-            before.into_iter().filter(|(id, _)| !image.brokers.contains_key(id))
+        let before = std::mem::replace(
+            &mut sources.image,
+            image.brokers.iter().map(entry).collect(),
+        );
+        sources
+            .forgotten
+            .retain(|id, _| !image.brokers.contains_key(id));
+        for (id, (storage_id, boot, _)) in before
+            .into_iter()
+            .filter(|(id, _)| !image.brokers.contains_key(id))
         {
             sources.discovered.remove(&id);
             sources.gossiped.remove(&id);
@@ -66,7 +77,10 @@ impl Endpoints {
 
     /// Takes addresses from an image that was accepted before this process was started, whether it is committed or not.
     pub(crate) fn remember(&self, image: &Image) {
-        let entries = image.brokers.iter().map(|(id, entry)| (*id, registered_at(entry)));
+        let entries = image
+            .brokers
+            .iter()
+            .map(|(id, entry)| (*id, registered_at(entry)));
         self.write().remembered = entries.collect();
     }
 
@@ -75,8 +89,16 @@ impl Endpoints {
     pub(crate) fn learn_discovery(&self, brokers: &[DiscoveryEndpoint]) {
         let mut sources = self.write();
         for entry in brokers {
-            let addresses = [Some(&entry.api_base), Some(&entry.election_host), entry.peer_base.as_ref()];
-            if addresses.into_iter().flatten().any(|text| text.len() > DISCOVERY_ADDRESS_BYTES_MAX) {
+            let addresses = [
+                Some(&entry.api_base),
+                Some(&entry.election_host),
+                entry.peer_base.as_ref(),
+            ];
+            if addresses
+                .into_iter()
+                .flatten()
+                .any(|text| text.len() > DISCOVERY_ADDRESS_BYTES_MAX)
+            {
                 continue;
             }
             let forgotten = sources.forgotten.get(&entry.broker_id);
@@ -89,8 +111,9 @@ impl Endpoints {
             if known.is_none() && sources.discovered.len() >= DISCOVERY_BROKERS_MAX {
                 continue;
             }
-            let older =
-                known.is_some_and(|known| known.storage_id == entry.storage_id && known.boot > entry.boot);
+            let older = known.is_some_and(|known| {
+                known.storage_id == entry.storage_id && known.boot > entry.boot
+            });
             if !older {
                 sources.discovered.insert(entry.broker_id, entry.clone());
             }
@@ -98,8 +121,15 @@ impl Endpoints {
     }
 
     pub(crate) fn learn_gossip(&self, peers: BTreeMap<BrokerId, (String, String)>) {
-        let peers =
-            peers.into_iter().map(|(id, (api_base, peer_base))| (id, Endpoint { api_base, peer_base }));
+        let peers = peers.into_iter().map(|(id, (api_base, peer_base))| {
+            (
+                id,
+                Endpoint {
+                    api_base,
+                    peer_base,
+                },
+            )
+        });
         self.write().gossiped.extend(peers);
     }
 
@@ -133,7 +163,10 @@ impl Endpoints {
         let told = [&sources.configured, &sources.gossiped, &sources.remembered];
         let mut all: Vec<Endpoint> = sources.best(id).into_iter().collect();
         let others = sources.discovered.get(&id).map(seen_at).into_iter();
-        for other in others.chain(told.into_iter().filter_map(|source| source.get(&id).cloned())) {
+        for other in others.chain(
+            told.into_iter()
+                .filter_map(|source| source.get(&id).cloned()),
+        ) {
             if all.iter().all(|known| known.peer_base != other.peer_base) {
                 all.push(other);
             }
@@ -170,12 +203,18 @@ impl Sources {
 }
 
 fn seen_at(entry: &DiscoveryEndpoint) -> Endpoint {
-    Endpoint { api_base: entry.api_base.clone(), peer_base: entry.peer_url() }
+    Endpoint {
+        api_base: entry.api_base.clone(),
+        peer_base: entry.peer_url(),
+    }
 }
 
 /// Returns where a broker is by its registration.
 fn registered_at(entry: &BrokerEntry) -> Endpoint {
-    Endpoint { api_base: entry.api_base.clone(), peer_base: entry.peer_base.clone() }
+    Endpoint {
+        api_base: entry.api_base.clone(),
+        peer_base: entry.peer_base.clone(),
+    }
 }
 
 #[cfg(test)]
@@ -213,10 +252,16 @@ mod tests {
         };
         endpoints.write().remembered.insert(BrokerId(1), at(70));
         assert_eq!(endpoints.get(BrokerId(1)), Some(at(70)));
-        endpoints.learn_gossip(BTreeMap::from([(BrokerId(1), (at(71).api_base, at(71).peer_base))]));
+        endpoints.learn_gossip(BTreeMap::from([(
+            BrokerId(1),
+            (at(71).api_base, at(71).peer_base),
+        )]));
         assert_eq!(endpoints.get(BrokerId(1)), Some(at(71)));
         endpoints.learn_discovery(&[seen(1, 80)]);
-        assert_eq!(endpoints.get(BrokerId(1)).map(|at| at.api_base), Some("http://h:80".to_owned()));
+        assert_eq!(
+            endpoints.get(BrokerId(1)).map(|at| at.api_base),
+            Some("http://h:80".to_owned())
+        );
     }
 
     #[test]
@@ -228,7 +273,10 @@ mod tests {
         let endpoints = Endpoints::new(BTreeMap::from([(BrokerId(1), at(71))]));
         let registered = (StorageId(Uuid::from_u128(4)), 1, at(70));
         endpoints.write().image.insert(BrokerId(1), registered);
-        endpoints.learn_gossip(BTreeMap::from([(BrokerId(1), (at(70).api_base, at(70).peer_base))]));
+        endpoints.learn_gossip(BTreeMap::from([(
+            BrokerId(1),
+            (at(70).api_base, at(70).peer_base),
+        )]));
         endpoints.learn_discovery(&[seen(1, 72)]);
         assert_eq!(endpoints.every(BrokerId(1)), [at(70), at(72), at(71)]);
         assert_eq!(endpoints.every(BrokerId(2)), []);
@@ -239,15 +287,22 @@ mod tests {
         let endpoints = Endpoints::default();
         endpoints.learn_discovery(&[seen(2, 82)]);
         endpoints.learn_discovery(&[seen(1, 81)]);
-        assert_eq!(endpoints.get(BrokerId(1)).map(|at| at.api_base), Some("http://h:82".to_owned()));
+        assert_eq!(
+            endpoints.get(BrokerId(1)).map(|at| at.api_base),
+            Some("http://h:82".to_owned())
+        );
     }
 
     #[test]
     fn a_map_without_end_does_not_fill_the_memory() {
         let endpoints = Endpoints::default();
         let count = u32::try_from(DISCOVERY_BROKERS_MAX).expect("small") + 9;
-        let mut many: Vec<_> =
-            (1..=count).map(|id| DiscoveryEndpoint { broker_id: BrokerId(id), ..seen(1, 80) }).collect();
+        let mut many: Vec<_> = (1..=count)
+            .map(|id| DiscoveryEndpoint {
+                broker_id: BrokerId(id),
+                ..seen(1, 80)
+            })
+            .collect();
         many[0].api_base = "x".repeat(DISCOVERY_ADDRESS_BYTES_MAX + 1);
         endpoints.learn_discovery(&many);
         assert_eq!(endpoints.discovered().len(), DISCOVERY_BROKERS_MAX);

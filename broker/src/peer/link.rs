@@ -62,7 +62,9 @@ pub(crate) const SIGN_ONCE_HEADER: &str = "pubsub-sign-once";
 /// The newest kind of request that this process knows; tests lower it, to see how releases work together.
 static NEWEST_KIND: LazyLock<u8> = LazyLock::new(|| {
     let lowered = std::env::var("PUBSUB_TEST_NEWEST_KIND").ok();
-    lowered.and_then(|kind| kind.parse().ok()).unwrap_or(Kind::NEWEST as u8)
+    lowered
+        .and_then(|kind| kind.parse().ok())
+        .unwrap_or(Kind::NEWEST as u8)
 });
 
 /// Returns the newest kind of request that this process knows.
@@ -109,7 +111,14 @@ impl Links {
         peers: PeerClient,
         timeout_scale: u32,
     ) -> Self {
-        Self(Arc::new(Shared { me, cluster, endpoints, peers, timeout_scale, open: Mutex::default() }))
+        Self(Arc::new(Shared {
+            me,
+            cluster,
+            endpoints,
+            peers,
+            timeout_scale,
+            open: Mutex::default(),
+        }))
     }
 
     /// Returns the client for requests to other brokers that use no link.
@@ -149,7 +158,11 @@ impl Links {
 
     /// Closes the link to a broker that does not answer: the next request gets a new one.
     pub(crate) fn hang_up(&self, to: BrokerId) {
-        self.0.open.lock().expect("no holder of this lock panics").remove(&to);
+        self.0
+            .open
+            .lock()
+            .expect("no holder of this lock panics")
+            .remove(&to);
     }
 
     fn link(&self, to: BrokerId) -> mpsc::Sender<Asked> {
@@ -187,32 +200,52 @@ async fn run(shared: Arc<Shared>, to: BrokerId, mut asked: mpsc::Receiver<Asked>
 async fn open(shared: &Shared, to: BrokerId) -> Result<Opened, LinkError> {
     let endpoint = shared.endpoints.get(to).ok_or(LinkError::NotSent)?;
     let cluster = shared.cluster.borrow().ok_or(LinkError::NotSent)?;
-    let path = format!("/internal/link?from={}&to={to}&cluster={cluster}", shared.me);
+    let path = format!(
+        "/internal/link?from={}&to={to}&cluster={cluster}",
+        shared.me
+    );
     let within = CONNECT_TIMEOUT * shared.timeout_scale;
-    let opened = tokio::time::timeout(within, upgraded(&shared.peers, &endpoint.peer_base, &path)).await;
+    let opened =
+        tokio::time::timeout(within, upgraded(&shared.peers, &endpoint.peer_base, &path)).await;
     opened.map_err(|_| LinkError::NotSent)?
 }
 
 /// Turns a connection to the peer listener at `base` into a link.
 async fn upgraded(peers: &PeerClient, base: &str, path: &str) -> Result<Opened, LinkError> {
-    let answer = peers.upgrade(base, path, PROTOCOL).await.map_err(|_| LinkError::NotSent)?;
+    let answer = peers
+        .upgrade(base, path, PROTOCOL)
+        .await
+        .map_err(|_| LinkError::NotSent)?;
     if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
         return Err(LinkError::NotSent);
     }
-    let said = |name| answer.headers().get(name).and_then(|value: &HeaderValue| value.to_str().ok());
+    let said = |name| {
+        answer
+            .headers()
+            .get(name)
+            .and_then(|value: &HeaderValue| value.to_str().ok())
+    };
     let challenge = said(CHALLENGE_HEADER).unwrap_or_default().to_owned();
     let accepts_once = said(SIGN_ONCE_HEADER).is_some();
     let newest_kind = said(NEWEST_KIND_HEADER).and_then(|kind| kind.parse().ok());
     // The release with the first links did not say it.
     let newest_kind = newest_kind.unwrap_or(Kind::Ping as u8);
-    let upgraded = hyper::upgrade::on(answer).await.map_err(|_| LinkError::NotSent)?;
-    let parts = upgraded.downcast::<Connection>().map_err(|_| LinkError::NotSent)?;
+    let upgraded = hyper::upgrade::on(answer)
+        .await
+        .map_err(|_| LinkError::NotSent)?;
+    let parts = upgraded
+        .downcast::<Connection>()
+        .map_err(|_| LinkError::NotSent)?;
     let session = match &parts.io {
         MaybeHttpsStream::Https(stream) if accepts_once => session_of(stream.inner().get_ref().1),
         _ => None,
     };
     let groups = Groups::new(peers.secret(), &challenge, session.as_deref());
-    Ok(Opened { stream: TokioIo::new(parts.io), groups, newest_kind })
+    Ok(Opened {
+        stream: TokioIo::new(parts.io),
+        groups,
+        newest_kind,
+    })
 }
 
 /// Has what arrives together read together.
@@ -230,7 +263,10 @@ pub(crate) fn make_room(input: &mut BytesMut) {
 ///
 /// # Cancel safety
 /// What was not written stays in `out`.
-pub(crate) async fn write(writer: &mut (impl AsyncWrite + Unpin), out: &mut BytesMut) -> io::Result<bool> {
+pub(crate) async fn write(
+    writer: &mut (impl AsyncWrite + Unpin),
+    out: &mut BytesMut,
+) -> io::Result<bool> {
     if out.is_empty() {
         return writer.flush().await.map(|()| false);
     }
@@ -294,13 +330,21 @@ impl Owed {
 /// Sends requests and hands out answers until the connection breaks or nobody needs it. Who still waits then learns that nobody
 /// knows.
 async fn converse(
-    Opened { stream, mut groups, newest_kind }: Opened,
+    Opened {
+        stream,
+        mut groups,
+        newest_kind,
+    }: Opened,
     first: Asked,
     asked: &mut mpsc::Receiver<Asked>,
     second: Duration,
 ) {
     let (mut reader, mut writer) = tokio::io::split(stream);
-    let mut owed = Owed { newest_kind, replies: HashMap::new(), next: 0 };
+    let mut owed = Owed {
+        newest_kind,
+        replies: HashMap::new(),
+        next: 0,
+    };
     let (mut input, mut out) = (BytesMut::new(), BytesMut::new());
     let mut arrived = vec![first];
     let mut seconds = tokio::time::interval_at(Instant::now() + second, second);

@@ -22,10 +22,16 @@ pub(crate) struct Piece {
 }
 
 /// Returns the pieces of a body, each with the path that it is sent to.
-pub(crate) fn cut(from: BrokerId, number: u64, body: &Bytes) -> impl Iterator<Item = (String, Bytes)> {
+pub(crate) fn cut(
+    from: BrokerId,
+    number: u64,
+    body: &Bytes,
+) -> impl Iterator<Item = (String, Bytes)> {
     let count = body.len().div_ceil(PIECE_BYTES);
     (0..count).map(move |index| {
-        let path = format!("/internal/messages/piece?from={from}&body={number}&index={index}&count={count}");
+        let path = format!(
+            "/internal/messages/piece?from={from}&body={number}&index={index}&count={count}"
+        );
         let start = index * PIECE_BYTES;
         (path, body.slice(start..body.len().min(start + PIECE_BYTES)))
     })
@@ -97,13 +103,33 @@ mod tests {
         let body = Bytes::from(vec![7; 2 * PIECE_BYTES + 1]);
         let pieces = Pieces::default();
         let [first, second, third] = sent(1, 1, &body).try_into().unwrap();
-        assert_eq!(pieces.take(second.0, second.1.clone()), Err(OutOfTurn), "nothing came before it");
+        assert_eq!(
+            pieces.take(second.0, second.1.clone()),
+            Err(OutOfTurn),
+            "nothing came before it"
+        );
         assert_eq!(pieces.take(first.0, first.1.clone()), Ok(None));
-        assert_eq!(pieces.take(third.0, third.1.clone()), Err(OutOfTurn), "the second one is missing");
-        assert_eq!(pieces.take(second.0, second.1.clone()), Err(OutOfTurn), "it is to begin again");
+        assert_eq!(
+            pieces.take(third.0, third.1.clone()),
+            Err(OutOfTurn),
+            "the second one is missing"
+        );
+        assert_eq!(
+            pieces.take(second.0, second.1.clone()),
+            Err(OutOfTurn),
+            "it is to begin again"
+        );
         let [again, ..] = <[_; 3]>::try_from(sent(1, 2, &body)).unwrap();
         assert_eq!(pieces.take(first.0, first.1), Ok(None));
-        assert_eq!(pieces.take(again.0, again.1), Ok(None), "another body replaces the first");
-        assert_eq!(pieces.take(second.0, second.1), Err(OutOfTurn), "it is of the first");
+        assert_eq!(
+            pieces.take(again.0, again.1),
+            Ok(None),
+            "another body replaces the first"
+        );
+        assert_eq!(
+            pieces.take(second.0, second.1),
+            Err(OutOfTurn),
+            "it is of the first"
+        );
     }
 }

@@ -62,12 +62,20 @@ pub(crate) struct PeerClient {
 impl PeerClient {
     /// Makes a client that signs with `secret` and encrypts with `tls`, if there are any, and keeps in `names` where it found its
     /// peers.
-    pub(crate) fn new(secret: Option<Arc<PeerSecret>>, tls: Option<PeerTls>, names: &Names) -> Self {
+    pub(crate) fn new(
+        secret: Option<Arc<PeerSecret>>,
+        tls: Option<PeerTls>,
+        names: &Names,
+    ) -> Self {
         Self::with(secret, tls, names.resolver(false))
     }
 
     /// The same, but it finds peers also where they were before, once their names are gone.
-    pub(crate) fn remembering(secret: Option<Arc<PeerSecret>>, tls: Option<PeerTls>, names: &Names) -> Self {
+    pub(crate) fn remembering(
+        secret: Option<Arc<PeerSecret>>,
+        tls: Option<PeerTls>,
+        names: &Names,
+    ) -> Self {
         Self::with(secret, tls, names.resolver(true))
     }
 
@@ -90,7 +98,11 @@ impl PeerClient {
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(Duration::from_secs(30))
             .build(connector);
-        Self { client, secret, tls }
+        Self {
+            client,
+            secret,
+            tls,
+        }
     }
 
     /// Posts `body` to `base` + `path` and waits for the whole answer, at most `timeout`.
@@ -110,11 +122,15 @@ impl PeerClient {
         let exchange = async {
             let answer = self.send(base, path, body, None).await?;
             let status = answer.status();
-            let body = Limited::new(answer.into_body(), BODY_BYTES_MAX).collect().await;
+            let body = Limited::new(answer.into_body(), BODY_BYTES_MAX)
+                .collect()
+                .await;
             let body = body.map_err(|_| PeerError::Broken)?.to_bytes();
             Ok(PeerAnswer { status, body })
         };
-        tokio::time::timeout(timeout, exchange).await.unwrap_or(Err(PeerError::TimedOut))
+        tokio::time::timeout(timeout, exchange)
+            .await
+            .unwrap_or(Err(PeerError::TimedOut))
     }
 
     /// Asks for a connection to `base` that goes on in another protocol.
@@ -140,7 +156,10 @@ impl PeerClient {
     ) -> Result<hyper::Response<Incoming>, PeerError> {
         let encrypted = self.tls.as_ref().and_then(|tls| tls.encrypted(base));
         let request = self.signed(encrypted.as_deref().unwrap_or(base), path, body, protocol)?;
-        self.client.request(request).await.map_err(|error| failure(&error))
+        self.client
+            .request(request)
+            .await
+            .map_err(|error| failure(&error))
     }
 
     fn signed(
@@ -150,14 +169,21 @@ impl PeerClient {
         body: Bytes,
         protocol: Option<&'static str>,
     ) -> Result<Request<Full<Bytes>>, PeerError> {
-        let signature = self.secret.as_ref().map(|secret| secret.sign("POST", path, &body));
+        let signature = self
+            .secret
+            .as_ref()
+            .map(|secret| secret.sign("POST", path, &body));
         let signature = signature.as_deref().unwrap_or(UNSIGNED);
         let request = Request::post(format!("{base}{path}")).header(PEER_AUTH_HEADER, signature);
         let request = match protocol {
-            Some(protocol) => request.header(header::CONNECTION, "upgrade").header(header::UPGRADE, protocol),
+            Some(protocol) => request
+                .header(header::CONNECTION, "upgrade")
+                .header(header::UPGRADE, protocol),
             None => request,
         };
-        request.body(Full::new(body)).map_err(|_| PeerError::BadAddress)
+        request
+            .body(Full::new(body))
+            .map_err(|_| PeerError::BadAddress)
     }
 
     /// Returns what requests are signed with.
@@ -168,9 +194,14 @@ impl PeerClient {
 
 /// A client without a secret encrypts nothing, but its connector wants to know whom it would trust.
 fn trusting_nobody() -> ClientConfig {
-    let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
-    let builder = builder.with_safe_default_protocol_versions().expect("the provider knows them");
-    builder.with_root_certificates(RootCertStore::empty()).with_no_client_auth()
+    let builder =
+        ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let builder = builder
+        .with_safe_default_protocol_versions()
+        .expect("the provider knows them");
+    builder
+        .with_root_certificates(RootCertStore::empty())
+        .with_no_client_auth()
 }
 
 fn failure(error: &hyper_util::client::legacy::Error) -> PeerError {

@@ -70,7 +70,9 @@ impl Accepted {
         groups: impl FnOnce(Option<&str>) -> Groups,
     ) {
         let Ok(upgraded) = upgrade.await else { return };
-        let Ok(parts) = downcast::<TokioIo<Socket>>(upgraded) else { return };
+        let Ok(parts) = downcast::<TokioIo<Socket>>(upgraded) else {
+            return;
+        };
         let mut stream = parts.io.into_inner();
         let groups = match &stream {
             Either::Left(_) => groups(None),
@@ -80,13 +82,21 @@ impl Accepted {
             if adopt(&mut stream).is_err() {
                 return;
             }
-            if let Err(error) = self.serve(stream, BytesMut::from(parts.read_buf), groups).await {
+            if let Err(error) = self
+                .serve(stream, BytesMut::from(parts.read_buf), groups)
+                .await
+            {
                 tracing::warn!(peer = %self.from, %error, "a link was closed");
             }
         });
     }
 
-    async fn serve(&self, stream: Socket, mut input: BytesMut, mut groups: Groups) -> anyhow::Result<()> {
+    async fn serve(
+        &self,
+        stream: Socket,
+        mut input: BytesMut,
+        mut groups: Groups,
+    ) -> anyhow::Result<()> {
         let mut ended = pin!(self.ending.ended.cancelled());
         let (mut reader, mut writer) = tokio::io::split(stream);
         let (mut out, mut at_work, mut bytes) = (BytesMut::new(), FuturesUnordered::new(), 0);
@@ -138,23 +148,35 @@ impl Accepted {
     }
 
     /// Does what a frame asks for, unless it is `refused` for what is at work already.
-    async fn answer(&self, Frame { number, kind, body }: Frame, refused: bool) -> anyhow::Result<Answer> {
+    async fn answer(
+        &self,
+        Frame { number, kind, body }: Frame,
+        refused: bool,
+    ) -> anyhow::Result<Answer> {
         let (length, broker) = (body.len(), self.service.cluster_layer());
         let answer = match kind {
             Kind::Ping => Vec::new(),
             Kind::Replicate => {
-                let reply = broker.inner.replicas.replicate(self.from, replicate::decode(body)?).await;
+                let reply = broker
+                    .inner
+                    .replicas
+                    .replicate(self.from, replicate::decode(body)?)
+                    .await;
                 serde_json::to_vec(&reply.context("this broker is stopping")?)?
             }
             Kind::Append if self.ending.closing.is_cancelled() => {
                 serde_json::to_vec(&Err::<Appended, _>(AppendError::NotLeader { leader: None }))?
             }
-            Kind::Append if refused => serde_json::to_vec(&Err::<Appended, _>(AppendError::Overloaded))?,
+            Kind::Append if refused => {
+                serde_json::to_vec(&Err::<Appended, _>(AppendError::Overloaded))?
+            }
             Kind::Append => {
                 let _at_work = self.ending.at_work.token();
                 serde_json::to_vec(&append(broker, AppendRequest::decode(body)?).await)?
             }
-            Kind::Group if refused => serde_json::to_vec(&Err::<GroupReply, _>(GroupError::Unavailable))?,
+            Kind::Group if refused => {
+                serde_json::to_vec(&Err::<GroupReply, _>(GroupError::Unavailable))?
+            }
             Kind::Group => {
                 let _at_work = self.ending.at_work.token();
                 let request: GroupRequest = serde_json::from_slice(&body)?;
@@ -167,7 +189,9 @@ impl Accepted {
             Kind::Look if refused => serde_json::to_vec(&None::<Found>)?,
             Kind::Look => {
                 let (peek, inner) = (serde_json::from_slice(&body)?, &broker.inner);
-                serde_json::to_vec(&found_here(&inner.replicas, &inner.store, broker.image(), &peek).await)?
+                serde_json::to_vec(
+                    &found_here(&inner.replicas, &inner.store, broker.image(), &peek).await,
+                )?
             }
             Kind::Delayed if refused => serde_json::to_vec(&None::<usize>)?,
             Kind::Delayed => {
@@ -177,7 +201,11 @@ impl Accepted {
             // Whoever can't read the answer looks for the leader again.
             Kind::Kafka if refused => Vec::new(),
             Kind::Kafka => {
-                Box::pin(compat::fetch::serve(&self.service, serde_json::from_slice(&body)?)).await
+                Box::pin(compat::fetch::serve(
+                    &self.service,
+                    serde_json::from_slice(&body)?,
+                ))
+                .await
             }
             Kind::Rpc => {
                 let _at_work = self.ending.at_work.token();
@@ -191,7 +219,14 @@ impl Accepted {
                 [write_head(&head), body].concat()
             }
         };
-        Ok((Frame { number, kind, body: answer.into() }, length))
+        Ok((
+            Frame {
+                number,
+                kind,
+                body: answer.into(),
+            },
+            length,
+        ))
     }
 }
 
@@ -207,19 +242,28 @@ fn adopt(stream: &mut Socket) -> std::io::Result<()> {
 }
 
 async fn append(broker: &Broker, request: AppendRequest) -> Result<Appended, AppendError> {
-    let AppendRequest { partition, acks, expected_offset, timeout_ms, batch } = request;
+    let AppendRequest {
+        partition,
+        acks,
+        expected_offset,
+        timeout_ms,
+        batch,
+    } = request;
     let begun = Instant::now();
     let deadline = begun + Duration::from_millis(timeout_ms.into());
     let mut images = broker.images();
     loop {
         images.mark_unchanged();
         let left = deadline.saturating_duration_since(Instant::now());
-        let result = broker.append(partition, batch.clone(), acks, expected_offset, left).await;
+        let result = broker
+            .append(partition, batch.clone(), acks, expected_offset, left)
+            .await;
         // A broker that is stopping will not become the leader.
         if !matches!(result, Err(AppendError::NotLeader { .. })) || broker.is_stopping() {
             return result;
         }
-        let newer = tokio::time::timeout_at(deadline.min(begun + IMAGE_WAIT), images.changed()).await;
+        let newer =
+            tokio::time::timeout_at(deadline.min(begun + IMAGE_WAIT), images.changed()).await;
         if !matches!(newer, Ok(Ok(()))) {
             return result;
         }

@@ -48,7 +48,10 @@ impl Service {
         request: CreateTopicRequest,
         deadline: Instant,
     ) -> ServiceResult<Applied> {
-        Ok(self.change(cx, creation(request, None, false, "body")?, deadline).await?.0)
+        Ok(self
+            .change(cx, creation(request, None, false, "body")?, deadline)
+            .await?
+            .0)
     }
 
     /// Makes one change, and returns an image that has it.
@@ -65,7 +68,10 @@ impl Service {
         deadline: Instant,
     ) -> ServiceResult<(Applied, Arc<Image>)> {
         let result = self.change_all(cx, &[change], deadline).await?.pop();
-        Ok((result.unwrap_or_else(|| Err(refusal(&Refusal::Unknown)))?, self.image().await?))
+        Ok((
+            result.unwrap_or_else(|| Err(refusal(&Refusal::Unknown)))?,
+            self.image().await?,
+        ))
     }
 
     /// Returns the topic as a change would leave it, judging by this broker's image, and changes nothing.
@@ -79,10 +85,12 @@ impl Service {
     ) -> ServiceResult<Option<Arc<TopicEntry>>> {
         self.permit(cx, change)?;
         if let Some(level) = self.level_for(change) {
-            self.await_level(level, Instant::now() + COMMITTED_WAIT).await;
+            self.await_level(level, Instant::now() + COMMITTED_WAIT)
+                .await;
         }
         let image = self.image().await?;
-        control::check(&image, &command(self, &image, change).await?).map_err(|refused| refusal(&refused))
+        control::check(&image, &command(self, &image, change).await?)
+            .map_err(|refused| refusal(&refused))
     }
 
     /// Returns a topic that the caller is about to change. A missing grant is audited as `action`.
@@ -95,9 +103,14 @@ impl Service {
         name: &str,
         action: &str,
     ) -> ServiceResult<Topic> {
-        cx.audit_if_forbidden(action, name, std::future::ready(cx.may_manage_topic(name))).await?;
+        cx.audit_if_forbidden(action, name, std::future::ready(cx.may_manage_topic(name)))
+            .await?;
         let topic = self.topic(cx, name).await?;
-        if topic.name.is_internal() { Err(topic_not_found(name)) } else { Ok(topic) }
+        if topic.name.is_internal() {
+            Err(topic_not_found(name))
+        } else {
+            Ok(topic)
+        }
     }
 
     /// Commits the valid, authorized changes together, and refuses the others individually.
@@ -113,21 +126,37 @@ impl Service {
         changes: &[Change],
         deadline: Instant,
     ) -> ServiceResult<Results> {
-        let checked: Vec<_> = changes.iter().map(|change| self.permit(cx, change)).collect();
-        if let Some(undecided) =
-            checked.iter().filter_map(|checked| checked.as_ref().err()).find(|error| is_transient(error))
+        let checked: Vec<_> = changes
+            .iter()
+            .map(|change| self.permit(cx, change))
+            .collect();
+        if let Some(undecided) = checked
+            .iter()
+            .filter_map(|checked| checked.as_ref().err())
+            .find(|error| is_transient(error))
         {
             return Err(undecided.clone());
         }
-        let allowed = changes.iter().zip(&checked).filter(|(_, checked)| checked.is_ok());
+        let allowed = changes
+            .iter()
+            .zip(&checked)
+            .filter(|(_, checked)| checked.is_ok());
         let allowed: Vec<_> = allowed.map(|(change, _)| change.clone()).collect();
         // A task, so that a client that disconnects cannot keep its change out of the audit log.
-        let (service, cx, audited) =
-            (self.clone(), cx.clone(), changes.iter().map(audit_entry).collect::<Vec<_>>());
+        let (service, cx, audited) = (
+            self.clone(),
+            cx.clone(),
+            changes.iter().map(audit_entry).collect::<Vec<_>>(),
+        );
         let task = tokio::spawn(async move {
             let outcome = service.route(&cx, &allowed, deadline).await;
             let mut committed = outcome.clone().unwrap_or_default().into_iter();
-            let missing = || Err(outcome.clone().err().unwrap_or_else(|| refusal(&Refusal::Unknown)));
+            let missing = || {
+                Err(outcome
+                    .clone()
+                    .err()
+                    .unwrap_or_else(|| refusal(&Refusal::Unknown)))
+            };
             let results: Results = checked
                 .into_iter()
                 .map(|checked| checked.and_then(|()| committed.next().unwrap_or_else(missing)))
@@ -137,31 +166,53 @@ impl Service {
             }
             outcome.map(|_| results)
         });
-        task.await.unwrap_or_else(|_| Err(refusal(&Refusal::Unknown)))
+        task.await
+            .unwrap_or_else(|_| Err(refusal(&Refusal::Unknown)))
     }
 
     fn permit(&self, cx: &Context, change: &Change) -> ServiceResult<()> {
-        validate(change).and_then(|()| authorize(cx, change)).and_then(|()| self.may_place(cx, change))
+        validate(change)
+            .and_then(|()| authorize(cx, change))
+            .and_then(|()| self.may_place(cx, change))
     }
 
     /// Takes changes to the controller, and retries while there is none.
-    async fn route(&self, cx: &Context, changes: &[Change], deadline: Instant) -> ServiceResult<Results> {
+    async fn route(
+        &self,
+        cx: &Context,
+        changes: &[Change],
+        deadline: Instant,
+    ) -> ServiceResult<Results> {
         if changes.is_empty() {
             return Ok(Vec::new());
         }
-        if let Some(level) = changes.iter().filter_map(|change| self.level_for(change)).max() {
+        if let Some(level) = changes
+            .iter()
+            .filter_map(|change| self.level_for(change))
+            .max()
+        {
             self.await_level(level, deadline).await;
         }
-        let retry_until =
-            if cx.is_forwarded() { deadline.min(Instant::now() + FORWARDED_WAIT) } else { deadline };
+        let retry_until = if cx.is_forwarded() {
+            deadline.min(Instant::now() + FORWARDED_WAIT)
+        } else {
+            deadline
+        };
         let mut perhaps = false;
         loop {
             if self.broker.has_lost_controller() {
-                return Err(if perhaps { unknown(self.cut_off()) } else { self.cut_off() });
+                return Err(if perhaps {
+                    unknown(self.cut_off())
+                } else {
+                    self.cut_off()
+                });
             }
 
             let status = self.broker.status();
-            let attempt = match status.controller.filter(|id| *id != self.id && !cx.is_forwarded()) {
+            let attempt = match status
+                .controller
+                .filter(|id| *id != self.id && !cx.is_forwarded())
+            {
                 _ if status.leading => self.propose(changes, deadline, &mut perhaps).await,
                 Some(controller) => self.forward(cx, controller, changes, deadline).await,
                 None => Err(unavailable(
@@ -198,13 +249,22 @@ impl Service {
             Change::SetGrant(_, grant) => return Some(grant.level()),
             Change::SetAccountKeys(_) => return Some(GRANTS_LEVEL),
             Change::StartRebalance => return Some(BALANCE_LEVEL),
-            Change::ForgetBroker(id) => return self.broker.image()?.is_drained(*id).then_some(BALANCE_LEVEL),
+            Change::ForgetBroker(id) => {
+                return self
+                    .broker
+                    .image()?
+                    .is_drained(*id)
+                    .then_some(BALANCE_LEVEL);
+            }
             Change::CancelRebalance => return None,
             Change::Drain(_) | Change::CancelDrain(_) | Change::DeleteGrant(_) => return None,
         };
-        let partitions = || u32::try_from(self.broker.image()?.topic_by_name(name)?.1.partitions.len()).ok();
+        let partitions =
+            || u32::try_from(self.broker.image()?.topic_by_name(name)?.1.partitions.len()).ok();
         match change {
-            TopicChange::Create { request, .. } if raises_record_limit(request.max_record_bytes) => {
+            TopicChange::Create { request, .. }
+                if raises_record_limit(request.max_record_bytes) =>
+            {
                 Some(LARGE_RECORD_LEVEL)
             }
             TopicChange::Alter { settings, .. }
@@ -216,14 +276,25 @@ impl Service {
             TopicChange::Reassign(_)
             | TopicChange::AddReplica(_)
             | TopicChange::RemoveReplica(_)
-            | TopicChange::Elect { broker: Some(_), unclean: false, .. } => {
-                self.broker.image()?.can_reach_balance_level().then_some(BALANCE_LEVEL)
+            | TopicChange::Elect {
+                broker: Some(_),
+                unclean: false,
+                ..
+            } => self
+                .broker
+                .image()?
+                .can_reach_balance_level()
+                .then_some(BALANCE_LEVEL),
+            TopicChange::Create { request, .. } => {
+                request.compression.map(|_| TOPIC_COMPRESSION_LEVEL)
             }
-            TopicChange::Create { request, .. } => request.compression.map(|_| TOPIC_COMPRESSION_LEVEL),
-            TopicChange::Alter { settings, .. } if settings.partitions > partitions() => Some(GROWN_LEVEL),
-            TopicChange::Alter { settings, .. } => {
-                settings.compression.flatten().map(|_| TOPIC_COMPRESSION_LEVEL)
+            TopicChange::Alter { settings, .. } if settings.partitions > partitions() => {
+                Some(GROWN_LEVEL)
             }
+            TopicChange::Alter { settings, .. } => settings
+                .compression
+                .flatten()
+                .map(|_| TOPIC_COMPRESSION_LEVEL),
             _ => None,
         }
     }
@@ -245,7 +316,10 @@ impl Service {
         };
         let results: Vec<Result<Applied, Box<Problem>>> =
             self.query_peer(controller, &request, timeout).await?;
-        Ok(results.into_iter().map(|result| result.map_err(ServiceError)).collect())
+        Ok(results
+            .into_iter()
+            .map(|result| result.map_err(ServiceError))
+            .collect())
     }
 
     /// Proposes changes as the controller. Sets `perhaps` if they may have been applied and can safely be proposed again.
@@ -268,12 +342,17 @@ impl Service {
                 .await
                 .unwrap_or_else(|_| vec![Err(Refusal::Unknown); count]),
         };
-        if can_repeat && outcomes.iter().any(|outcome| matches!(outcome, Err(Refusal::Unknown))) {
+        if can_repeat
+            && outcomes
+                .iter()
+                .any(|outcome| matches!(outcome, Err(Refusal::Unknown)))
+        {
             *perhaps = true;
             return Err(unavailable("the controller is changing"));
         }
-        if let Some(Err(deposed)) =
-            outcomes.iter().find(|outcome| matches!(outcome, Err(Refusal::NotController { .. })))
+        if let Some(Err(deposed)) = outcomes
+            .iter()
+            .find(|outcome| matches!(outcome, Err(Refusal::NotController { .. })))
         {
             *perhaps |= outcomes.iter().any(Result::is_ok);
             return Err(refusal(deposed));
@@ -295,7 +374,9 @@ impl Service {
     pub(super) async fn known_here(&self, at: At) -> ServiceResult<Arc<Image>> {
         let detail = "your change was saved, but this broker has not received the updated cluster metadata \
             yet";
-        let image = self.image_where(Instant::now() + COMMITTED_WAIT, |image| image.at >= at).await;
+        let image = self
+            .image_where(Instant::now() + COMMITTED_WAIT, |image| image.at >= at)
+            .await;
         image.ok_or_else(|| ServiceError::new(ErrorCode::OutcomeUnknown, detail))
     }
 }
@@ -314,19 +395,29 @@ pub(crate) fn creation(
     Ok(Change::topic(
         name,
         owner_uid,
-        TopicChange::Create { request, id: TopicId(uuid::Uuid::new_v4()), take_ownership },
+        TopicChange::Create {
+            request,
+            id: TopicId(uuid::Uuid::new_v4()),
+            take_ownership,
+        },
     ))
 }
 
 fn validate(change: &Change) -> ServiceResult<()> {
-    let Change::Topic { name, change, .. } = change else { return Ok(()) };
+    let Change::Topic { name, change, .. } = change else {
+        return Ok(());
+    };
     match &**change {
-        TopicChange::Create { request, .. } => {
-            check_bounds(request.partitions, request.replication_factor, request.min_isr)?
-        }
-        TopicChange::Alter { settings, .. } => {
-            check_bounds(settings.partitions, settings.replication_factor, settings.min_isr)?
-        }
+        TopicChange::Create { request, .. } => check_bounds(
+            request.partitions,
+            request.replication_factor,
+            request.min_isr,
+        )?,
+        TopicChange::Alter { settings, .. } => check_bounds(
+            settings.partitions,
+            settings.replication_factor,
+            settings.min_isr,
+        )?,
         TopicChange::Elect { .. } | TopicChange::Unpin => return Ok(()),
         _ => {}
     }
@@ -375,7 +466,10 @@ fn audit_entry(change: &Change) -> (&'static str, String) {
 /// Returns whether nothing was changed and a retry may succeed.
 fn is_transient(error: &ServiceError) -> bool {
     error.0.ambiguous == Some(false)
-        && matches!(error.code(), ErrorCode::Unavailable | ErrorCode::BrokerUnreachable)
+        && matches!(
+            error.code(),
+            ErrorCode::Unavailable | ErrorCode::BrokerUnreachable
+        )
 }
 
 /// Returns what to say once a try may have made the change, whatever became of a later one: it does not undo the former.
@@ -418,12 +512,21 @@ pub(crate) fn check_bounds(
         .into_iter()
         .filter(|(_, given, most)| given.is_some_and(|given| given < 1 || given > *most))
         .map(|(name, given, most)| FieldError {
-            kind: if given == Some(0) { "greater_than_equal" } else { "less_than_equal" }.to_owned(),
+            kind: if given == Some(0) {
+                "greater_than_equal"
+            } else {
+                "less_than_equal"
+            }
+            .to_owned(),
             loc: vec!["body".to_owned(), name.to_owned()],
             msg: format!("this field must be a whole number from 1 to {most}"),
         })
         .collect();
-    if faults.is_empty() { Ok(()) } else { Err(ServiceError::fields(faults)) }
+    if faults.is_empty() {
+        Ok(())
+    } else {
+        Err(ServiceError::fields(faults))
+    }
 }
 
 #[cfg(test)]
@@ -438,7 +541,10 @@ mod tests {
             refusal(&Refusal::Unknown),
         ] {
             let told = unknown(failed);
-            assert_eq!((told.code(), told.0.status), (ErrorCode::OutcomeUnknown, 504));
+            assert_eq!(
+                (told.code(), told.0.status),
+                (ErrorCode::OutcomeUnknown, 504)
+            );
             assert_eq!(told.0.ambiguous, Some(true), "{told}");
         }
     }

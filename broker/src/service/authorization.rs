@@ -63,7 +63,9 @@ impl Context {
     /// Requires `read` on a topic, and on the group if there is one. A request that waits calls this before each delivery.
     pub(super) fn may_consume(&self, topic: &str, group: Option<&GroupId>) -> ServiceResult<()> {
         self.require(Action::Read, What::Topic(topic))?;
-        group.map_or(Ok(()), |group| self.require(Action::Read, What::Group(group.as_str())))
+        group.map_or(Ok(()), |group| {
+            self.require(Action::Read, What::Group(group.as_str()))
+        })
     }
 
     /// Requires one permission, by the grants that this broker knows now.
@@ -89,7 +91,11 @@ impl Context {
     pub(super) fn may_use_topic(&self, topic: &str) -> ServiceResult<()> {
         self.may_describe_topic(topic)?;
         let holds = |action| self.principal.holds(action, What::Topic(topic));
-        if holds(Action::Publish) || holds(Action::Manage) { Ok(()) } else { self.may_consume(topic, None) }
+        if holds(Action::Publish) || holds(Action::Manage) {
+            Ok(())
+        } else {
+            self.may_consume(topic, None)
+        }
     }
 
     /// Requires the permission to look up a topic's offsets.
@@ -103,12 +109,14 @@ impl Context {
 
     /// Requires `manage` as well as `publish`, because imports bypass the limits of a publish.
     pub(super) fn may_import(&self, topic: &str) -> ServiceResult<()> {
-        self.may_manage_topic(topic).and_then(|()| self.may_publish(topic))
+        self.may_manage_topic(topic)
+            .and_then(|()| self.may_publish(topic))
     }
 
     /// Requires the permissions to import, and to commit offsets in the topic.
     pub(super) fn may_import_progress(&self, topic: &str) -> ServiceResult<()> {
-        self.may_import(topic).and_then(|()| self.may_consume(topic, None))
+        self.may_import(topic)
+            .and_then(|()| self.may_consume(topic, None))
     }
 
     /// Requires the permission to join a group.
@@ -141,7 +149,11 @@ impl Context {
 
     /// Requires any permission on a transactional id, or the permission to monitor.
     pub(super) fn may_describe_transaction(&self, id: &str) -> ServiceResult<()> {
-        if self.lists_transaction(id) { self.is_authenticated() } else { self.may_transact(id) }
+        if self.lists_transaction(id) {
+            self.is_authenticated()
+        } else {
+            self.may_transact(id)
+        }
     }
 
     pub(super) fn may_abort_transaction(&self, id: &str) -> ServiceResult<()> {
@@ -181,27 +193,46 @@ impl Context {
 
     /// Returns whether a transactional id belongs in the caller's lists.
     pub(super) fn lists_transaction(&self, id: &str) -> bool {
-        let holds = |permission: &Permission| self.principal.holds(*permission, What::Transaction(id));
+        let holds =
+            |permission: &Permission| self.principal.holds(*permission, What::Transaction(id));
         Permission::ALL.iter().any(holds) || self.principal.monitors()
     }
 
     fn sees_topic(&self, topic: TopicId, image: &Image) -> bool {
-        image.topics.get(&topic).is_some_and(|entry| self.lists_topic(entry.name.as_str()))
+        image
+            .topics
+            .get(&topic)
+            .is_some_and(|entry| self.lists_topic(entry.name.as_str()))
     }
 
     /// Removes the topics and groups that may not be seen from those of a transaction.
     pub(super) fn hide_unseen_participants(&self, participants: &mut Participants, image: &Image) {
-        participants.topics.retain(|topic, _| self.sees_topic(*topic, image));
-        participants.groups.retain(|group| self.lists_group(group.as_str()));
+        participants
+            .topics
+            .retain(|topic, _| self.sees_topic(*topic, image));
+        participants
+            .groups
+            .retain(|group| self.lists_group(group.as_str()));
     }
 
     /// Removes the topics that may not be seen from a group's description.
     pub(super) fn hide_unseen(&self, group: &mut GroupDescription, image: &Image) {
         let sees = |topic: &TopicId| self.sees_topic(*topic, image);
-        let is_consumer = group.summary.as_ref().is_some_and(|summary| summary.kind == CONSUMER);
+        let is_consumer = group
+            .summary
+            .as_ref()
+            .is_some_and(|summary| summary.kind == CONSUMER);
         let hides_bytes = is_consumer
-            && !group.members.iter().flat_map(|member| &member.assigned).all(|(topic, _)| sees(topic));
-        for details in group.members.iter_mut().filter_map(|member| member.details.as_mut()) {
+            && !group
+                .members
+                .iter()
+                .flat_map(|member| &member.assigned)
+                .all(|(topic, _)| sees(topic));
+        for details in group
+            .members
+            .iter_mut()
+            .filter_map(|member| member.details.as_mut())
+        {
             details.topics.retain(sees);
             details.target.retain(|(topic, _)| sees(topic));
             details.opaque.take_if(|_| hides_bytes);
@@ -211,7 +242,12 @@ impl Context {
         }
         group.pending.retain(|(topic, _)| sees(topic));
         group.committed.retain(|(topic, ..)| sees(topic));
-        group.working_on.retain(|working_on| sees(&working_on.topic));
-        group.members.iter_mut().for_each(|member| member.assigned.retain(|(topic, _)| sees(topic)));
+        group
+            .working_on
+            .retain(|working_on| sees(&working_on.topic));
+        group
+            .members
+            .iter_mut()
+            .for_each(|member| member.assigned.retain(|(topic, _)| sees(topic)));
     }
 }

@@ -46,7 +46,9 @@ async fn allow_export(service: &Service) -> ServiceResult<()> {
 async fn import_topic(service: &Service, name: &str, cx: &Context) -> ServiceResult<Topic> {
     cx.may_import(name)?;
     service.image().await?;
-    service.require_level(BACKUP_LEVEL, "restoring backups").await?;
+    service
+        .require_level(BACKUP_LEVEL, "restoring backups")
+        .await?;
     service.user_topic(cx, name).await
 }
 
@@ -63,7 +65,11 @@ fn invalid(error: &ImportError) -> ServiceError {
 /// Returns the id of an internal topic; `None` before the cluster has created it.
 async fn internal_topic(service: &Service, name: &str) -> ServiceResult<Option<TopicId>> {
     let name = TopicName::try_from(name).expect("a valid name");
-    Ok(service.image().await?.topic_by_name(&name).map(|(id, _)| id))
+    Ok(service
+        .image()
+        .await?
+        .topic_by_name(&name)
+        .map(|(id, _)| id))
 }
 
 /// Returns the broker to forward a request to; `None` if this one leads the partition.
@@ -83,7 +89,9 @@ async fn other_leader(
                     topic.name, partition.partition
                 ))
             });
-            Err(named.unwrap_or_else(no_leader).partition(partition.partition))
+            Err(named
+                .unwrap_or_else(no_leader)
+                .partition(partition.partition))
         }
     }
 }
@@ -94,7 +102,11 @@ fn no_leader() -> ServiceError {
 
 /// Reports a change of leader as any other reason to retry: these routes work on every broker.
 fn retriable(error: ServiceError) -> ServiceError {
-    if error.code() == ErrorCode::NotLeader && error.0.ambiguous == Some(false) { no_leader() } else { error }
+    if error.code() == ErrorCode::NotLeader && error.0.ambiguous == Some(false) {
+        no_leader()
+    } else {
+        error
+    }
 }
 
 /// Returns the state of this broker's replica.

@@ -30,10 +30,16 @@ pub(crate) fn permissions(
     group: Option<&str>,
 ) -> ServiceResult<Permissions> {
     cx.is_authenticated()?;
-    let (principal, what) = (&cx.principal, topic.map(What::Topic).or(group.map(What::Group)));
+    let (principal, what) = (
+        &cx.principal,
+        topic.map(What::Topic).or(group.map(What::Group)),
+    );
     let holds = |action| what.is_some_and(|what| principal.holds(action, what));
     Ok(Permissions {
-        subject: principal.rights().and_then(Result::ok).map(|_| principal.name()),
+        subject: principal
+            .rights()
+            .and_then(Result::ok)
+            .map(|_| principal.name()),
         administer: principal.holds(Action::Manage, What::Cluster),
         monitor: principal.monitors(),
         create: principal.manages_some_topic(),
@@ -57,12 +63,22 @@ impl From<LoginError> for ServiceError {
 impl Service {
     /// Returns the names of the providers at which a user can log in.
     pub(crate) fn login_providers(&self) -> Vec<String> {
-        self.access().login_providers().into_iter().map(|provider| provider.name).collect()
+        self.access()
+            .login_providers()
+            .into_iter()
+            .map(|provider| provider.name)
+            .collect()
     }
 
     fn login_provider(&self, name: &str) -> ServiceResult<LoginProvider> {
-        let found = self.access().login_providers().into_iter().find(|provider| provider.name == name);
-        found.ok_or_else(|| unavailable("this broker has no such login provider, or has not reached it yet"))
+        let found = self
+            .access()
+            .login_providers()
+            .into_iter()
+            .find(|provider| provider.name == name);
+        found.ok_or_else(|| {
+            unavailable("this broker has no such login provider, or has not reached it yet")
+        })
     }
 
     /// Returns the provider's URL for the browser, and the attempt that the browser must bring back.
@@ -74,7 +90,10 @@ impl Service {
     ) -> ServiceResult<(String, String)> {
         let provider = self.login_provider(provider)?;
         let attempt = Attempt::new(&provider.name, redirect_uri)?;
-        Ok((attempt.authorization_url(&provider, prompt)?.into(), attempt.encode()))
+        Ok((
+            attempt.authorization_url(&provider, prompt)?.into(),
+            attempt.encode(),
+        ))
     }
 
     /// Returns the context of the user who logged in.
@@ -88,12 +107,20 @@ impl Service {
         callback: &Callback<'_>,
     ) -> ServiceResult<Context> {
         let missing = "this browser has not started a login, or it took too long; sign in again";
-        let attempt = attempt.and_then(Attempt::decode).ok_or_else(|| Denied::Unknown(missing.to_owned()))?;
+        let attempt = attempt
+            .and_then(Attempt::decode)
+            .ok_or_else(|| Denied::Unknown(missing.to_owned()))?;
         let provider = self.login_provider(&attempt.provider)?;
         let token = attempt.redeem(&provider, callback).await?;
-        let principal = self.access().who_logged_in(&provider.name, &token, cx.via).await;
+        let principal = self
+            .access()
+            .who_logged_in(&provider.name, &token, cx.via)
+            .await;
         // Unlike `is_authenticated`, this also refuses while authentication only warns.
         principal.rights().transpose()?;
-        Ok(Context { principal, ..cx.clone() })
+        Ok(Context {
+            principal,
+            ..cx.clone()
+        })
     }
 }

@@ -20,7 +20,12 @@ impl Service {
 
     /// Returns whether requests to another broker are known to get no response.
     pub(crate) fn is_cut_from(&self, peer: BrokerId) -> bool {
-        self.broker.ends().detached().borrow().as_ref().is_some_and(|it| !it.reachable.contains(&peer))
+        self.broker
+            .ends()
+            .detached()
+            .borrow()
+            .as_ref()
+            .is_some_and(|it| !it.reachable.contains(&peer))
     }
 
     /// Returns whether other brokers are known to serve without this one.
@@ -39,7 +44,9 @@ impl Service {
         partition: TopicPartition,
         entry: &PartitionEntry,
     ) -> Option<BrokerId> {
-        entry.leader.filter(|leader| *leader != self.id || !self.is_stale(partition))
+        entry
+            .leader
+            .filter(|leader| *leader != self.id || !self.is_stale(partition))
     }
 
     /// Checks that a client of these partitions should stay with this broker.
@@ -51,8 +58,12 @@ impl Service {
         cx: &Context,
         partitions: impl IntoIterator<Item = TopicPartition>,
     ) -> ServiceResult<()> {
-        let Some(detached) = self.detached() else { return Ok(()) };
-        let Some(image) = self.broker.image() else { return Ok(()) };
+        let Some(detached) = self.detached() else {
+            return Ok(());
+        };
+        let Some(image) = self.broker.image() else {
+            return Ok(());
+        };
 
         let entries = partitions.into_iter().filter_map(|at| image.partition(at));
         if !detached.turns_away(entries) {
@@ -67,11 +78,18 @@ impl Service {
 
     /// Returns whether group members and workers should use another broker.
     pub(crate) fn has_lost_coordinators(&self) -> bool {
-        let Some(detached) = self.detached() else { return false };
-        let Some(image) = self.broker.image() else { return false };
+        let Some(detached) = self.detached() else {
+            return false;
+        };
+        let Some(image) = self.broker.image() else {
+            return false;
+        };
 
         let name = TopicName::try_from(GROUPS_TOPIC).expect("a valid name");
-        let partitions = image.topic_by_name(&name).into_iter().flat_map(|(_, topic)| &topic.partitions);
+        let partitions = image
+            .topic_by_name(&name)
+            .into_iter()
+            .flat_map(|(_, topic)| &topic.partitions);
         detached.turns_away(partitions)
     }
 
@@ -79,7 +97,10 @@ impl Service {
     pub(crate) async fn await_lost_coordinators(&self, is_lost: bool) {
         let mut changes = self.broker.ends().detached().subscribe();
         while self.has_lost_coordinators() != is_lost {
-            changes.changed().await.expect("the broker holds the sender");
+            changes
+                .changed()
+                .await
+                .expect("the broker holds the sender");
         }
     }
 

@@ -35,8 +35,19 @@ pub(crate) enum Routing {
 }
 
 impl Context {
-    pub(crate) const fn new(principal: Principal, protocol: &'static str, via: Option<Via>) -> Self {
-        Self { principal, protocol, via, request_id: None, routing: Routing::Anywhere, connection: None }
+    pub(crate) const fn new(
+        principal: Principal,
+        protocol: &'static str,
+        via: Option<Via>,
+    ) -> Self {
+        Self {
+            principal,
+            protocol,
+            via,
+            request_id: None,
+            routing: Routing::Anywhere,
+            connection: None,
+        }
     }
 
     pub(crate) fn is_forwarded(&self) -> bool {

@@ -17,7 +17,10 @@ use tokio::time::Instant;
 ///
 /// # Errors
 /// 400 for a group without a consumer.
-pub(crate) fn reader(group: Option<GroupId>, consumer: Option<&ConsumerId>) -> ServiceResult<Reader> {
+pub(crate) fn reader(
+    group: Option<GroupId>,
+    consumer: Option<&ConsumerId>,
+) -> ServiceResult<Reader> {
     match (group, consumer) {
         (Some(_), None) => Err(consumer_required()),
         (Some(group), Some(_)) => Ok(Reader::Group(group)),
@@ -38,10 +41,22 @@ pub(crate) struct Identity {
 
 impl Identity {
     /// Returns the request that takes or renews its membership. `held` replaces what it says of itself.
-    pub(super) fn join(&self, topic: &Topic, standby: bool, anew: bool, held: Option<Held>) -> GroupRequest {
-        let (reader, consumer, instance) =
-            (self.reader.clone(), self.consumer.clone(), self.instance.clone());
-        let held = held.or(self.member_epoch.map(|member_epoch| Held { member_epoch, owned: None }));
+    pub(super) fn join(
+        &self,
+        topic: &Topic,
+        standby: bool,
+        anew: bool,
+        held: Option<Held>,
+    ) -> GroupRequest {
+        let (reader, consumer, instance) = (
+            self.reader.clone(),
+            self.consumer.clone(),
+            self.instance.clone(),
+        );
+        let held = held.or(self.member_epoch.map(|member_epoch| Held {
+            member_epoch,
+            owned: None,
+        }));
         let (topic, partitions, session_ms, profile) = (topic.id, topic.partitions(), None, None);
         GroupRequest::Join {
             reader,
@@ -71,12 +86,19 @@ pub(crate) fn instance(text: String, place: &str) -> ServiceResult<String> {
         "set instance to a random string of 1 to {INSTANCE_BYTES_MAX} letters, digits, '.', \
         '_' or '-'"
     );
-    Err(ServiceError::field("value_error", &[place, "instance"], msg))
+    Err(ServiceError::field(
+        "value_error",
+        &[place, "instance"],
+        msg,
+    ))
 }
 
 /// The coordinator answered something else than was asked.
 pub(crate) fn unexpected_reply() -> ServiceError {
-    ServiceError::new(ErrorCode::Internal, "the group's coordinator returned an unexpected response")
+    ServiceError::new(
+        ErrorCode::Internal,
+        "the group's coordinator returned an unexpected response",
+    )
 }
 
 impl Service {
@@ -84,11 +106,19 @@ impl Service {
     ///
     /// # Errors
     /// What the coordinator says; a refusal that follows a try of unknown outcome says that it is ambiguous.
-    pub(super) async fn group(&self, mut request: GroupRequest, until: Instant) -> ServiceResult<GroupReply> {
+    pub(super) async fn group(
+        &self,
+        mut request: GroupRequest,
+        until: Instant,
+    ) -> ServiceResult<GroupReply> {
         let mut perhaps_done = false;
         loop {
             if self.has_lost_coordinators() {
-                return Err(if perhaps_done { self.cut_off().perhaps_done() } else { self.cut_off() });
+                return Err(if perhaps_done {
+                    self.cut_off().perhaps_done()
+                } else {
+                    self.cut_off()
+                });
             }
 
             let asked = tokio::select! {
@@ -101,7 +131,9 @@ impl Service {
                 Some(Ok(reply)) => return Ok(reply),
                 Some(Err(error)) => error,
                 None if !request.is_write() => {
-                    return Err(unavailable("the group's coordinator did not respond in time"));
+                    return Err(unavailable(
+                        "the group's coordinator did not respond in time",
+                    ));
                 }
                 None => GroupError::Unknown,
             };
@@ -111,7 +143,10 @@ impl Service {
             let again = matches!(
                 (&error, &request),
                 (GroupError::Unavailable, _)
-                    | (GroupError::Unknown, GroupRequest::Commit { .. } | GroupRequest::Reset { .. })
+                    | (
+                        GroupError::Unknown,
+                        GroupRequest::Commit { .. } | GroupRequest::Reset { .. }
+                    )
             );
             let pause = Duration::from_millis(100);
             if !again || Instant::now() + pause >= until {
@@ -125,7 +160,11 @@ impl Service {
 /// Returns what a caller is told of the last try, if one of them may have been done: that one does not unmake another.
 fn told(error: &GroupError, perhaps_done: bool) -> ServiceError {
     let told = group_error(error);
-    if perhaps_done { told.perhaps_done() } else { told }
+    if perhaps_done {
+        told.perhaps_done()
+    } else {
+        told
+    }
 }
 
 /// Returns the deadline of a request to a coordinator.
@@ -137,7 +176,13 @@ impl Service {
     /// Asks a group's coordinator for its state.
     pub(super) async fn describe_group(&self, group: &GroupId) -> ServiceResult<GroupDescription> {
         match self
-            .group(GroupRequest::Describe { group: group.clone(), details: false }, coordinator_deadline())
+            .group(
+                GroupRequest::Describe {
+                    group: group.clone(),
+                    details: false,
+                },
+                coordinator_deadline(),
+            )
             .await?
         {
             GroupReply::Described(description) => Ok(description),
@@ -159,7 +204,10 @@ impl Service {
             cx.audit(action, group.as_str(), reply.as_ref().err());
             reply
         });
-        match task.await.map_err(|_| group_error(&GroupError::Unknown))?? {
+        match task
+            .await
+            .map_err(|_| group_error(&GroupError::Unknown))??
+        {
             GroupReply::Done => Ok(()),
             _ => Err(unexpected_reply()),
         }
@@ -172,10 +220,17 @@ mod tests {
 
     #[test]
     fn a_commit_refused_by_the_next_coordinator_may_have_been_kept_by_the_one_before() {
-        for error in [GroupError::Fenced, GroupError::Unavailable, GroupError::Unknown] {
+        for error in [
+            GroupError::Fenced,
+            GroupError::Unavailable,
+            GroupError::Unknown,
+        ] {
             assert_eq!(told(&error, true).0.ambiguous, Some(true), "{error}");
         }
         assert_eq!(told(&GroupError::Fenced, false).0.ambiguous, None);
-        assert_eq!(told(&GroupError::Unavailable, false).0.ambiguous, Some(false));
+        assert_eq!(
+            told(&GroupError::Unavailable, false).0.ambiguous,
+            Some(false)
+        );
     }
 }

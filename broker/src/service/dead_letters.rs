@@ -24,9 +24,16 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// What was said before, for any other name.
-pub(crate) async fn expected(service: &Service, name: &str, missing: ServiceError) -> ServiceResult<Topic> {
+pub(crate) async fn expected(
+    service: &Service,
+    name: &str,
+    missing: ServiceError,
+) -> ServiceResult<Topic> {
     // Dead letters are never dead-lettered again, so nobody can expect a topic for theirs.
-    let Some(of) = name.strip_suffix(DEAD_LETTERS).filter(|of| !of.ends_with(DEAD_LETTERS)) else {
+    let Some(of) = name
+        .strip_suffix(DEAD_LETTERS)
+        .filter(|of| !of.ends_with(DEAD_LETTERS))
+    else {
         return Err(missing);
     };
     match service.topic(&SYSTEM, of).await {
@@ -39,7 +46,11 @@ pub(crate) async fn expected(service: &Service, name: &str, missing: ServiceErro
 ///
 /// # Errors
 /// When the usual name would be too long, and the group has named no other.
-pub(crate) async fn require_place(service: &Service, topic: &Topic, group: &GroupId) -> ServiceResult<()> {
+pub(crate) async fn require_place(
+    service: &Service,
+    topic: &Topic,
+    group: &GroupId,
+) -> ServiceResult<()> {
     let name = topic.name.as_str();
     // Nothing dies a second time.
     if name.len() + DEAD_LETTERS.len() <= TOPIC_NAME_BYTES_MAX || name.ends_with(DEAD_LETTERS) {
@@ -50,7 +61,10 @@ pub(crate) async fn require_place(service: &Service, topic: &Topic, group: &Grou
         Err(error) if error.code() == ErrorCode::GroupNotFound => vec![],
         Err(error) => return Err(error),
     };
-    if working_on.iter().any(|one| one.topic == topic.id && one.settings.dead_letter_topic.is_some()) {
+    if working_on
+        .iter()
+        .any(|one| one.topic == topic.id && one.settings.dead_letter_topic.is_some())
+    {
         return Ok(());
     }
     let msg = format!(
@@ -73,10 +87,14 @@ pub(crate) async fn letters(
                 name: name.clone(),
                 partitions: Some(of.partitions()),
                 replication_factor: Some(config.replication_factor),
-                max_record_bytes: config.max_record_bytes.filter(|_| config.allows_large_records()),
+                max_record_bytes: config
+                    .max_record_bytes
+                    .filter(|_| config.allows_large_records()),
                 ..CreateTopicRequest::default()
             };
-            service.create_topic(&SYSTEM, request, Instant::now() + TIMEOUT).await?;
+            service
+                .create_topic(&SYSTEM, request, Instant::now() + TIMEOUT)
+                .await?;
             service.topic(&SYSTEM, &name).await
         }
         found => found,
@@ -84,7 +102,12 @@ pub(crate) async fn letters(
 }
 
 /// Requires what copying a group's failed records to another topic amounts to: reading them, and publishing there.
-pub(super) fn may_redirect(cx: &Context, topic: &str, group: &GroupId, to: &str) -> ServiceResult<()> {
+pub(super) fn may_redirect(
+    cx: &Context,
+    topic: &str,
+    group: &GroupId,
+    to: &str,
+) -> ServiceResult<()> {
     cx.may_publish(to)?;
     cx.may_consume(topic, Some(group))
 }
@@ -102,17 +125,32 @@ pub(crate) fn authorize(
 ) -> ServiceResult<()> {
     let default = format!("{topic}{DEAD_LETTERS}");
     let to = named.map_or(default.as_str(), TopicName::as_str);
-    let is_compacted =
-        || Some(service.broker.image()?.topic_by_name(&TopicName::try_from(to).ok()?)?.1.config.compact);
+    let is_compacted = || {
+        Some(
+            service
+                .broker
+                .image()?
+                .topic_by_name(&TopicName::try_from(to).ok()?)?
+                .1
+                .config
+                .compact,
+        )
+    };
     if !service.access().requires_token() || (to == default && is_compacted() != Some(true)) {
         return Ok(());
     }
     let reason = match principal {
         Some(subject) => {
-            let cx = Context::new(service.access().on_behalf_of(subject.clone()), "internal", None);
+            let cx = Context::new(
+                service.access().on_behalf_of(subject.clone()),
+                "internal",
+                None,
+            );
             match may_redirect(&cx, topic.as_str(), group, to) {
                 Ok(()) => return Ok(()),
-                Err(undecided) if undecided.code() == ErrorCode::Unavailable => return Err(undecided),
+                Err(undecided) if undecided.code() == ErrorCode::Unavailable => {
+                    return Err(undecided);
+                }
                 Err(_) => format!(
                     "the account that chose this dead-letter topic ({subject}) is no longer allowed to \
                      publish to it, or is no longer allowed to read the queue"
@@ -138,7 +176,10 @@ pub(super) fn work_status(
     group: &GroupId,
     working_on: &WorkingOn,
 ) -> Option<WorkStatus> {
-    let (topic, settings) = (&image.topics.get(&working_on.topic)?.name, &working_on.settings);
+    let (topic, settings) = (
+        &image.topics.get(&working_on.topic)?.name,
+        &working_on.settings,
+    );
     let mut status = WorkStatus::new(topic.to_string(), working_on);
     let allowed = authorize(
         service,
@@ -164,12 +205,15 @@ fn over_quota(service: &Service, image: &Image, working_on: &WorkingOn) -> Optio
         None => TopicName::try_from(format!("{}{DEAD_LETTERS}", source.name)).ok()?,
     };
     if let Some(exceeded) = service.dead_letter_limit(to.as_str()) {
-        return Some(format!("dead letters cannot be written: {exceeded}, and stores twice that or more"));
+        return Some(format!(
+            "dead letters cannot be written: {exceeded}, and stores twice that or more"
+        ));
     }
     if image.topic_by_name(&to).is_some() {
         return None;
     }
     let refusal =
-        check_partition_quota(image, to.as_str(), source.partitions.len().try_into().ok()?).err()?;
+        check_partition_quota(image, to.as_str(), source.partitions.len().try_into().ok()?)
+            .err()?;
     Some(format!("dead letters cannot be written: {refusal}"))
 }

@@ -48,8 +48,14 @@ impl Service {
         let key = KeyHash::new(topic.id, cx.principal.tenant().as_deref(), key);
         let mut fingerprint = Fingerprint::new(key);
         describe(&mut fingerprint);
-        let own = KeyUse { fingerprint: fingerprint.finish(), layout: topic.layout() };
-        let used = self.find_key((topic, is_delayed), key, deadline).await?.unwrap_or(own);
+        let own = KeyUse {
+            fingerprint: fingerprint.finish(),
+            layout: topic.layout(),
+        };
+        let used = self
+            .find_key((topic, is_delayed), key, deadline)
+            .await?
+            .unwrap_or(own);
         if used.fingerprint != own.fingerprint {
             return Err(key_reused());
         }
@@ -58,7 +64,12 @@ impl Service {
                 "this broker has not yet received the topic's new partitions; try again",
             ));
         }
-        Ok(Claim { topic: topic.id, key, used, window_ms: topic.entry.config.dedup_window() })
+        Ok(Claim {
+            topic: topic.id,
+            key,
+            used,
+            window_ms: topic.entry.config.dedup_window(),
+        })
     }
 
     async fn find_key(
@@ -69,17 +80,26 @@ impl Service {
     ) -> ServiceResult<Option<KeyUse>> {
         loop {
             let image = self.image().await?;
-            let entry = image.topics.get(&topic.id).ok_or_else(|| topic_not_found(topic.name.as_str()))?;
-            let delays =
-                image.topic_by_name(delay_topic_name()).map_or(&[][..], |(_, it)| &it.partitions[..]);
+            let entry = image
+                .topics
+                .get(&topic.id)
+                .ok_or_else(|| topic_not_found(topic.name.as_str()))?;
+            let delays = image
+                .topic_by_name(delay_topic_name())
+                .map_or(&[][..], |(_, it)| &it.partitions[..]);
             if let ([only], false) = (&entry.partitions[..], is_delayed)
-                && only.leader.is_some_and(|leader| delays.iter().all(|other| other.isr.contains(&leader)))
+                && only
+                    .leader
+                    .is_some_and(|leader| delays.iter().all(|other| other.isr.contains(&leader)))
             {
                 // The leader sees everything that a search would.
                 return Ok(None);
             }
-            let logs =
-                if is_delayed { (delays, &entry.partitions[..]) } else { (&entry.partitions[..], delays) };
+            let logs = if is_delayed {
+                (delays, &entry.partitions[..])
+            } else {
+                (&entry.partitions[..], delays)
+            };
             let error = match self.search(&image, logs, key, deadline).await {
                 Ok(found) => return Ok(found),
                 Err(error) => error,
@@ -90,7 +110,8 @@ impl Service {
                     "the Idempotency-Key could not be checked, and nothing was written: {why}"
                 )));
             }
-            Box::pin(self.image_where(Instant::now() + RETRY_PAUSE, |newer| newer.at > image.at)).await;
+            Box::pin(self.image_where(Instant::now() + RETRY_PAUSE, |newer| newer.at > image.at))
+                .await;
         }
     }
 
@@ -104,11 +125,17 @@ impl Service {
     ) -> ServiceResult<Option<KeyUse>> {
         let mut brokers = vec![self.id];
         if add_witnesses(image, required, &mut brokers).is_some() {
-            return Err(unavailable("a partition that may hold it has no live in-sync replica"));
+            return Err(unavailable(
+                "a partition that may hold it has no live in-sync replica",
+            ));
         }
         add_witnesses(image, others, &mut brokers);
-        let reports =
-            join_all(brokers.into_iter().map(|id| self.key_report(id, key, image.at, deadline))).await;
+        let reports = join_all(
+            brokers
+                .into_iter()
+                .map(|id| self.key_report(id, key, image.at, deadline)),
+        )
+        .await;
         if let Some(found) = reports.iter().flatten().find_map(|(found, _)| *found) {
             return Ok(Some(found));
         }
@@ -131,14 +158,17 @@ impl Service {
         if of == self.id {
             return self.key_report_here(key, at).await;
         }
-        let timeout = deadline.saturating_duration_since(Instant::now()).min(RESPONSE_WAIT);
+        let timeout = deadline
+            .saturating_duration_since(Instant::now())
+            .min(RESPONSE_WAIT);
         Box::pin(self.query_peer(of, &Request::FindKey(key, at), timeout)).await
     }
 
     /// Searches the in-sync replicas of this broker, once it has the metadata `at`.
     pub(super) async fn key_report_here(&self, key: KeyHash, at: At) -> ServiceResult<KeyReport> {
         if self.broker.image().is_none_or(|image| image.at < at) {
-            Box::pin(self.image_where(Instant::now() + RESPONSE_WAIT, |image| image.at >= at)).await;
+            Box::pin(self.image_where(Instant::now() + RESPONSE_WAIT, |image| image.at >= at))
+                .await;
         }
         let report = self.broker.inner.replicas.find_key(key).await;
         report.ok_or_else(|| unavailable(format!("broker {} is starting or stopping", self.id)))

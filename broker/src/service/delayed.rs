@@ -59,7 +59,10 @@ pub(crate) struct PendingPublish {
 impl PendingPublish {
     /// Iterates over those of its records that are on the page.
     pub(crate) fn records(&self) -> impl Iterator<Item = Record<'_>> {
-        self.batch.records().take(self.on_page.end as usize).skip(self.on_page.start as usize)
+        self.batch
+            .records()
+            .take(self.on_page.end as usize)
+            .skip(self.on_page.start as usize)
     }
 }
 
@@ -78,26 +81,48 @@ impl Service {
         cx.may_consume(name, None)?;
         let topic = self.user_topic(cx, name).await?;
         refuse_older_brokers(&*self.image().await?, CANCEL_LEVEL, "list delayed records")?;
-        let quota_bytes = self.admit_read(cx, std::slice::from_ref(&topic), Instant::now()).await?;
+        let quota_bytes = self
+            .admit_read(cx, std::slice::from_ref(&topic), Instant::now())
+            .await?;
         let sources = self.delay_sources().await?;
         let summaries = sources.iter().map(|source| {
             self.query_delayed::<Summary>(*source, topic.id, from.query(source.partition, limit))
         });
-        let summaries: Vec<_> = try_join_all(summaries).await?.into_iter().map(|(it, _)| it).collect();
+        let summaries: Vec<_> = try_join_all(summaries)
+            .await?
+            .into_iter()
+            .map(|(it, _)| it)
+            .collect();
         let count = summaries.iter().map(|summary| summary.count).sum();
         if summaries.iter().all(|summary| summary.listed.is_empty()) {
-            return Ok(PendingPage { count, ..PendingPage::default() });
+            return Ok(PendingPage {
+                count,
+                ..PendingPage::default()
+            });
         }
-        let (batch_bytes, wanted) = (self.read_bytes([topic.partition(0)?]), POLL_BYTES_MAX.min(quota_bytes));
-        let reserved = self.memory.reserve(cx.connection.as_ref(), batch_bytes, wanted, Instant::now()).await;
+        let (batch_bytes, wanted) = (
+            self.read_bytes([topic.partition(0)?]),
+            POLL_BYTES_MAX.min(quota_bytes),
+        );
+        let reserved = self
+            .memory
+            .reserve(cx.connection.as_ref(), batch_bytes, wanted, Instant::now())
+            .await;
         let (lease, bytes_max) = reserved.ok_or_else(no_memory)?;
         let plan = plan(&summaries, from, limit, bytes_max);
         let publishes = self.read_planned(&sources, topic.id, &plan).await?;
         cx.may_consume(name, None)?;
         let records = publishes.iter().flat_map(PendingPublish::records);
-        let bytes = records.map(|it| it.key.map_or(0, <[u8]>::len) + it.headers.len() + it.value.len()).sum();
+        let bytes = records
+            .map(|it| it.key.map_or(0, <[u8]>::len) + it.headers.len() + it.value.len())
+            .sum();
         self.charge(cx, name, Rate::Read, bytes);
-        Ok(PendingPage { count, publishes, next: plan.next, lease })
+        Ok(PendingPage {
+            count,
+            publishes,
+            next: plan.next,
+            lease,
+        })
     }
 
     /// Reads the publishes of a page, except those that are no longer pending.
@@ -109,7 +134,10 @@ impl Service {
     ) -> ServiceResult<Vec<PendingPublish>> {
         let mut origins = BTreeMap::<_, Vec<_>>::new();
         for (at, _) in &plan.parts {
-            origins.entry(sources[at.source as usize]).or_default().push(at.origin);
+            origins
+                .entry(sources[at.source as usize])
+                .or_default()
+                .push(at.origin);
         }
         let asked: Vec<_> = origins.keys().map(|source| source.partition).collect();
         let reads = origins.into_iter().map(|(source, origins)| {
@@ -118,15 +146,21 @@ impl Service {
         let mut read = BTreeMap::new();
         for (source, (all, mut body)) in asked.into_iter().zip(try_join_all(reads).await?) {
             for found in all {
-                let batch =
-                    Batch::decode(body.clone()).map_err(|error| internal("read delayed records", &error))?;
+                let batch = Batch::decode(body.clone())
+                    .map_err(|error| internal("read delayed records", &error))?;
                 body = body.split_off(batch.bytes().len());
                 read.insert((source, found.origin), (found, batch));
             }
         }
         let publishes = plan.parts.iter().filter_map(|(at, on_page)| {
             let (Found { id, partition, .. }, batch) = read.remove(&(at.source, at.origin))?;
-            Some(PendingPublish { id, partition, due_ms: at.due_ms, batch, on_page: on_page.clone() })
+            Some(PendingPublish {
+                id,
+                partition,
+                due_ms: at.due_ms,
+                batch,
+                on_page: on_page.clone(),
+            })
         });
         Ok(publishes.collect())
     }
@@ -138,7 +172,12 @@ impl Service {
     ///
     /// # Cancel safety
     /// If the future is dropped, some of the records may be cancelled.
-    pub(crate) async fn cancel_delayed(&self, cx: &Context, name: &str, id: &str) -> ServiceResult<u64> {
+    pub(crate) async fn cancel_delayed(
+        &self,
+        cx: &Context,
+        name: &str,
+        id: &str,
+    ) -> ServiceResult<u64> {
         cx.may_publish(name)?;
         let topic = self.user_topic(cx, name).await?;
         let cancelled = match Uuid::try_parse(id) {
@@ -155,7 +194,10 @@ impl Service {
             "topic {name} has no pending record with this id: it was delivered or cancelled, its delivery has \
              begun, or the id is wrong"
         );
-        Err(ServiceError::extended(ExtendedCode::DelayedRecordNotFound, detail))
+        Err(ServiceError::extended(
+            ExtendedCode::DelayedRecordNotFound,
+            detail,
+        ))
     }
 
     /// Cancels all pending records of a topic whose delivery has not begun, and returns their number.
@@ -167,7 +209,12 @@ impl Service {
     /// # Cancel safety
     /// Dropping the future does not stop the cancellation.
     pub(crate) async fn cancel_all_delayed(&self, cx: &Context, name: &str) -> ServiceResult<u64> {
-        cx.audit_if_forbidden(CANCEL_ALL, name, std::future::ready(cx.may_manage_topic(name))).await?;
+        cx.audit_if_forbidden(
+            CANCEL_ALL,
+            name,
+            std::future::ready(cx.may_manage_topic(name)),
+        )
+        .await?;
         let Topic { name, id, .. } = self.user_topic(cx, name).await?;
         let (service, cx) = (self.clone(), cx.clone());
         // A task, so that a client that disconnects cannot keep its cancellation out of the audit log.
@@ -180,10 +227,12 @@ impl Service {
     }
 
     async fn cancel_matching(&self, topic: TopicId, id: Option<Uuid>) -> ServiceResult<u64> {
-        self.require_level(CANCEL_LEVEL, "cancelling delayed records").await?;
+        self.require_level(CANCEL_LEVEL, "cancelling delayed records")
+            .await?;
         let deadline = Instant::now() + CANCEL_WAIT;
         let sources = self.delay_sources().await?.into_iter();
-        let results = join_all(sources.map(|source| self.cancel_in(source, topic, id, deadline))).await;
+        let results =
+            join_all(sources.map(|source| self.cancel_in(source, topic, id, deadline))).await;
         let cancelled = results.iter().map(|(records, _)| records).sum();
         let errors = results.into_iter().filter_map(|(_, error)| error);
         match errors.max_by_key(|error| error.0.ambiguous == Some(true)) {
@@ -209,19 +258,39 @@ impl Service {
     ) -> (u64, Option<ServiceError>) {
         let mut cancelled = 0;
         while Instant::now() < deadline {
-            match self.query_delayed::<Cancelled>(source, topic, DelayedQuery::Cancel(id)).await {
-                Ok((Cancelled { records, more: true }, _)) => cancelled += records,
-                Ok((Cancelled { records, more: false }, _)) => return (cancelled + records, None),
+            match self
+                .query_delayed::<Cancelled>(source, topic, DelayedQuery::Cancel(id))
+                .await
+            {
+                Ok((
+                    Cancelled {
+                        records,
+                        more: true,
+                    },
+                    _,
+                )) => cancelled += records,
+                Ok((
+                    Cancelled {
+                        records,
+                        more: false,
+                    },
+                    _,
+                )) => return (cancelled + records, None),
                 Err(error) => return (cancelled, Some(error)),
             }
         }
-        (cancelled, Some(unavailable("the request timed out; repeat it")))
+        (
+            cancelled,
+            Some(unavailable("the request timed out; repeat it")),
+        )
     }
 
     /// Returns the partitions of the internal topic, in order; none if the controller confirms that it does not exist.
     async fn delay_sources(&self) -> ServiceResult<Vec<TopicPartition>> {
         match self.topic(&SYSTEM, DELAY_TOPIC).await {
-            Ok(topic) => (0..topic.partitions()).map(|partition| topic.partition(partition)).collect(),
+            Ok(topic) => (0..topic.partitions())
+                .map(|partition| topic.partition(partition))
+                .collect(),
             Err(error) if error.code() == ErrorCode::TopicNotFound => Ok(Vec::new()),
             Err(error) => Err(error),
         }
@@ -241,7 +310,10 @@ impl Service {
                 Err(error) if error.code() == ErrorCode::NotLeader => no_leader(),
                 Err(error) => error,
             };
-            let may_pass = matches!(error.code(), ErrorCode::Unavailable | ErrorCode::BrokerUnreachable);
+            let may_pass = matches!(
+                error.code(),
+                ErrorCode::Unavailable | ErrorCode::BrokerUnreachable
+            );
             if !may_pass || Instant::now() >= until {
                 return Err(error);
             }
@@ -258,7 +330,9 @@ impl Service {
         let leader = self.leader(source).ok_or_else(no_leader)?;
         if leader != self.id {
             let request = Request::Delayed(source, topic, query);
-            return self.ask_peer(leader, &request, Bytes::new(), TASK_WAIT + RETRY_WAIT).await;
+            return self
+                .ask_peer(leader, &request, Bytes::new(), TASK_WAIT + RETRY_WAIT)
+                .await;
         }
         let response = self.query_delayed_here(source, topic, query).await?;
         match read_head::<Result<T, Problem>>(response.into()) {
@@ -276,8 +350,14 @@ impl Service {
     ) -> ServiceResult<Vec<u8>> {
         let _lease = match query {
             DelayedQuery::Read(_) => {
-                let batch_bytes = self.read_bytes([TopicPartition { topic, partition: 0 }]);
-                let reserved = self.memory.reserve(None, batch_bytes, POLL_BYTES_MAX, Instant::now()).await;
+                let batch_bytes = self.read_bytes([TopicPartition {
+                    topic,
+                    partition: 0,
+                }]);
+                let reserved = self
+                    .memory
+                    .reserve(None, batch_bytes, POLL_BYTES_MAX, Instant::now())
+                    .await;
                 Some(reserved.ok_or_else(no_memory)?)
             }
             DelayedQuery::List { .. } | DelayedQuery::Cancel(_) => None,

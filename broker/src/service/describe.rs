@@ -9,7 +9,8 @@ use pubsub_core::control::image::{BrokerState, Image, PartitionEntry, TopicEntry
 use pubsub_core::ids::{BrokerId, TopicId, TopicPartition};
 use pubsub_core::partition::{ReplicaView, Role};
 use pubsub_core::wire::admin::{
-    BrokerDescription, BrokerStanding, ControllerDescription, PartitionDescription, TopicDescription,
+    BrokerDescription, BrokerStanding, ControllerDescription, PartitionDescription,
+    TopicDescription,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,7 +38,10 @@ impl Service {
     ///
     /// # Errors
     /// 401 or 403.
-    pub(crate) async fn account_keys(&self, cx: &Context) -> ServiceResult<Option<Arc<serde_json::Value>>> {
+    pub(crate) async fn account_keys(
+        &self,
+        cx: &Context,
+    ) -> ServiceResult<Option<Arc<serde_json::Value>>> {
         cx.may_administer()?;
         Ok(self.image().await?.account_keys.clone())
     }
@@ -65,7 +69,10 @@ impl Service {
     ) -> ServiceResult<TopicDescription> {
         let topic = self.visible_topic(cx, name).await?;
         let image = self.image().await?;
-        let entry = image.topics.get(&topic.id).ok_or_else(|| topic_not_found(name))?;
+        let entry = image
+            .topics
+            .get(&topic.id)
+            .ok_or_else(|| topic_not_found(name))?;
         let mut described = describe(self, &image, topic.id, entry);
         if ends {
             add_ends(self, std::slice::from_mut(&mut described)).await;
@@ -75,7 +82,12 @@ impl Service {
 }
 
 pub(crate) fn followers(entry: &PartitionEntry) -> Vec<BrokerId> {
-    entry.replicas.iter().copied().filter(|id| Some(*id) != entry.leader).collect()
+    entry
+        .replicas
+        .iter()
+        .copied()
+        .filter(|id| Some(*id) != entry.leader)
+        .collect()
 }
 
 /// Describes a topic.
@@ -96,10 +108,17 @@ pub(crate) fn describe(
         owner: leader,
         leader,
         followers: first.map(followers).unwrap_or_default(),
-        replicas: first.map(|first| first.replicas.clone()).unwrap_or_default(),
+        replicas: first
+            .map(|first| first.replicas.clone())
+            .unwrap_or_default(),
         isr: first.map(|first| first.isr.clone()).unwrap_or_default(),
         replica_count: first.map_or(0, |first| first.replicas.len()),
-        alive_brokers: image.brokers.keys().copied().filter(|id| image.is_alive(*id)).collect(),
+        alive_brokers: image
+            .brokers
+            .keys()
+            .copied()
+            .filter(|id| image.is_alive(*id))
+            .collect(),
         partition_count: entry.partitions.len(),
         replication_factor: entry.config.replication_factor,
         config: entry.config.clone(),
@@ -115,17 +134,33 @@ pub(crate) fn describe_partitions(
     let partitions = (0..).zip(&entry.partitions);
     partitions
         .map(|(id, partition)| {
-            describe_partition(service, TopicPartition { topic, partition: id }, partition)
+            describe_partition(
+                service,
+                TopicPartition {
+                    topic,
+                    partition: id,
+                },
+                partition,
+            )
         })
         .collect()
 }
 
-fn describe_partition(service: &Service, tp: TopicPartition, entry: &PartitionEntry) -> PartitionDescription {
+fn describe_partition(
+    service: &Service,
+    tp: TopicPartition,
+    entry: &PartitionEntry,
+) -> PartitionDescription {
     let view = service.broker.online_view(tp);
-    let lag = view.iter().filter(|view| view.role == Role::Leader).flat_map(|view| {
-        let end = view.log_end;
-        view.followers.iter().map(move |(id, matched)| (*id, end.saturating_sub(matched.unwrap_or(0))))
-    });
+    let lag = view
+        .iter()
+        .filter(|view| view.role == Role::Leader)
+        .flat_map(|view| {
+            let end = view.log_end;
+            view.followers
+                .iter()
+                .map(move |(id, matched)| (*id, end.saturating_sub(matched.unwrap_or(0))))
+        });
     PartitionDescription {
         id: tp.partition,
         leader: service.reported_leader(tp, entry),
@@ -136,7 +171,10 @@ fn describe_partition(service: &Service, tp: TopicPartition, entry: &PartitionEn
         removing: entry.removing.clone(),
         former_min_isr: entry.former_min_isr,
         lag: lag.collect(),
-        leads_in: view.as_ref().filter(|view| view.role == Role::Leader).map(|view| view.leader_epoch),
+        leads_in: view
+            .as_ref()
+            .filter(|view| view.role == Role::Leader)
+            .map(|view| view.leader_epoch),
         log_start: view.as_ref().map(|view| view.log_start),
         high_watermark: view.as_ref().map(ReplicaView::visible_end),
         log_end: view.as_ref().map(|view| view.log_end),
@@ -145,9 +183,15 @@ fn describe_partition(service: &Service, tp: TopicPartition, entry: &PartitionEn
 
 /// Adds where partitions begin and end of which this broker has no replica, as far as their leaders say in time.
 pub(crate) async fn add_ends(service: &Service, topics: &mut [TopicDescription]) {
-    let at = |topic, partition: &PartitionDescription| TopicPartition { topic, partition: partition.id };
+    let at = |topic, partition: &PartitionDescription| TopicPartition {
+        topic,
+        partition: partition.id,
+    };
     let unknown = topics.iter().flat_map(|topic| {
-        let missing = topic.partitions.iter().filter(|partition| partition.high_watermark.is_none());
+        let missing = topic
+            .partitions
+            .iter()
+            .filter(|partition| partition.high_watermark.is_none());
         missing.map(move |partition| at(topic.id, partition))
     });
     let said = service.broker.ends().of(unknown.collect()).await;
@@ -162,8 +206,14 @@ pub(crate) async fn add_ends(service: &Service, topics: &mut [TopicDescription])
 }
 
 /// Describes every broker, with one look at the partitions.
-pub(crate) fn describe_brokers(image: &Image, controller: Option<BrokerId>) -> Vec<BrokerDescription> {
-    let (mut leads, mut holds) = (BTreeMap::<BrokerId, usize>::new(), BTreeMap::<BrokerId, usize>::new());
+pub(crate) fn describe_brokers(
+    image: &Image,
+    controller: Option<BrokerId>,
+) -> Vec<BrokerDescription> {
+    let (mut leads, mut holds) = (
+        BTreeMap::<BrokerId, usize>::new(),
+        BTreeMap::<BrokerId, usize>::new(),
+    );
     for partition in image.topics.values().flat_map(|entry| &entry.partitions) {
         if let Some(leader) = partition.leader {
             *leads.entry(leader).or_default() += 1;
@@ -198,6 +248,12 @@ pub(crate) fn describe_brokers(image: &Image, controller: Option<BrokerId>) -> V
 }
 
 /// Describes one broker; `None` if it is not registered.
-pub(crate) fn describe_broker(service: &Service, image: &Image, id: BrokerId) -> Option<BrokerDescription> {
-    describe_brokers(image, service.controller()).into_iter().find(|broker| broker.broker_id == id)
+pub(crate) fn describe_broker(
+    service: &Service,
+    image: &Image,
+    id: BrokerId,
+) -> Option<BrokerDescription> {
+    describe_brokers(image, service.controller())
+        .into_iter()
+        .find(|broker| broker.broker_id == id)
 }

@@ -46,12 +46,19 @@ impl ServiceError {
     /// Makes a validation error of one field.
     pub(crate) fn field(kind: &str, loc: &[&str], msg: impl Into<String>) -> Self {
         let loc = loc.iter().map(|part| (*part).to_owned()).collect();
-        Self::fields(vec![FieldError { kind: kind.to_owned(), loc, msg: msg.into() }])
+        Self::fields(vec![FieldError {
+            kind: kind.to_owned(),
+            loc,
+            msg: msg.into(),
+        }])
     }
 
     /// Makes a validation error of several fields.
     pub(crate) fn fields(mut fields: Vec<FieldError>) -> Self {
-        fields.iter_mut().flat_map(|field| field.loc.iter_mut().chain([&mut field.msg])).for_each(shorten);
+        fields
+            .iter_mut()
+            .flat_map(|field| field.loc.iter_mut().chain([&mut field.msg]))
+            .for_each(shorten);
         let mut error = Self::new(ErrorCode::ValidationFailed, "");
         error.0.detail = Detail::Fields(fields);
         error
@@ -89,9 +96,12 @@ impl ServiceError {
 
     /// Whether the only fault is a field whose name begins with `_`: libraries add such ones.
     pub(crate) fn is_of_added_field(&self) -> bool {
-        let Detail::Fields(fields) = &self.0.detail else { return false };
+        let Detail::Fields(fields) = &self.0.detail else {
+            return false;
+        };
         let added = |field: &FieldError| {
-            field.kind == UNKNOWN_FIELD && field.loc.last().is_some_and(|name| name.starts_with('_'))
+            field.kind == UNKNOWN_FIELD
+                && field.loc.last().is_some_and(|name| name.starts_with('_'))
         };
         matches!(&fields[..], [only] if added(only))
     }
@@ -113,7 +123,9 @@ pub(crate) fn topic_not_found(name: &str) -> ServiceError {
     let given: String = name.chars().take(80).collect();
     ServiceError::new(
         ErrorCode::TopicNotFound,
-        format!("Topic not found: there is no topic {given:?}; create it with POST /admin/topics?name=…"),
+        format!(
+            "Topic not found: there is no topic {given:?}; create it with POST /admin/topics?name=…"
+        ),
     )
 }
 
@@ -237,9 +249,15 @@ pub(crate) fn refusal(refusal: &Refusal) -> ServiceError {
         Refusal::Unknown => ServiceError::new(ErrorCode::OutcomeUnknown, text),
         Refusal::TopicExists { name, .. } => {
             let mut error = ServiceError::new(ErrorCode::TopicExists, "");
-            let (topic, message) =
-                (name.to_string(), format!("{text}; change it with PATCH /admin/topics/{name}"));
-            error.0.detail = Detail::Topic { error: ErrorCode::TopicExists, topic, message };
+            let (topic, message) = (
+                name.to_string(),
+                format!("{text}; change it with PATCH /admin/topics/{name}"),
+            );
+            error.0.detail = Detail::Topic {
+                error: ErrorCode::TopicExists,
+                topic,
+                message,
+            };
             error
         }
         Refusal::TopicOwned { name, owner } => {
@@ -258,8 +276,9 @@ pub(crate) fn refusal(refusal: &Refusal) -> ServiceError {
         Refusal::Overloaded => ServiceError::new(ErrorCode::Overloaded, text).retry_after_ms(1_000),
         Refusal::TopicNotFound { name } => topic_not_found(name.as_str()),
         Refusal::BrokerNotFound { broker } => {
-            let detail =
-                format!("Unknown broker_id {broker}: no such broker is registered; see GET /admin/brokers");
+            let detail = format!(
+                "Unknown broker_id {broker}: no such broker is registered; see GET /admin/brokers"
+            );
             ServiceError::new(ErrorCode::UnknownBroker, detail)
         }
         Refusal::TooFewBrokers { .. } => ServiceError::new(ErrorCode::TooFewBrokers, text),
@@ -281,9 +300,13 @@ pub(crate) fn group(error: &GroupError) -> ServiceError {
             ServiceError::new(ErrorCode::GroupBusy, detail).retry_after_ms(1_000)
         }
         GroupError::Full => ServiceError::new(ErrorCode::GroupBusy, text).retry_after_ms(1_000),
-        GroupError::Fenced | GroupError::UnknownMember | GroupError::Rebalancing | GroupError::StaleEpoch => {
-            ServiceError::new(ErrorCode::MemberFenced, format!("{text}; poll or subscribe again"))
-        }
+        GroupError::Fenced
+        | GroupError::UnknownMember
+        | GroupError::Rebalancing
+        | GroupError::StaleEpoch => ServiceError::new(
+            ErrorCode::MemberFenced,
+            format!("{text}; poll or subscribe again"),
+        ),
         GroupError::TakenOver => {
             let detail = format!("{text}: stop this consumer, or use another consumer_id");
             let mut refused = ServiceError::new(ErrorCode::MemberFenced, detail);
@@ -316,7 +339,10 @@ pub(crate) fn group(error: &GroupError) -> ServiceError {
 }
 
 /// A fault of this broker. The cause goes to the log, not to the client.
-pub(crate) fn internal(what: &'static str, cause: &(dyn std::error::Error + 'static)) -> ServiceError {
+pub(crate) fn internal(
+    what: &'static str,
+    cause: &(dyn std::error::Error + 'static),
+) -> ServiceError {
     tracing::error!(what, cause, "request failed");
     ServiceError::new(
         ErrorCode::Internal,
@@ -329,7 +355,12 @@ pub(crate) fn internal(what: &'static str, cause: &(dyn std::error::Error + 'sta
 
 /// What readers are told when the log could not be read. A damaged batch is named: it is a matter for a person.
 pub(crate) fn unreadable(error: &StoreError) -> ServiceError {
-    let StoreError::Corrupt { partition, base_offset, detail } = error else {
+    let StoreError::Corrupt {
+        partition,
+        base_offset,
+        detail,
+    } = error
+    else {
         return internal("read the log", error);
     };
     tracing::error!(%partition, base_offset, detail, "a stored batch is corrupt");
@@ -374,7 +405,11 @@ pub(crate) fn unanswered_write(to: BrokerId, error: LinkError) -> ServiceError {
 
 /// Another broker did not respond to a read.
 pub(crate) fn unanswered_read(to: BrokerId, error: LinkError) -> ServiceError {
-    let what = if error == LinkError::NoAnswer { "no response from" } else { "no connection to" };
+    let what = if error == LinkError::NoAnswer {
+        "no response from"
+    } else {
+        "no connection to"
+    };
     unavailable(format!("{what} broker {to}"))
 }
 
@@ -385,12 +420,18 @@ mod tests {
     #[test]
     fn a_refused_connection_is_definite() {
         let error = unanswered_write(BrokerId(2), LinkError::NotSent);
-        assert_eq!((error.code(), error.0.ambiguous), (ErrorCode::BrokerUnreachable, Some(false)));
+        assert_eq!(
+            (error.code(), error.0.ambiguous),
+            (ErrorCode::BrokerUnreachable, Some(false))
+        );
     }
 
     #[test]
     fn a_connection_cut_after_sending_is_ambiguous() {
         let error = unanswered_write(BrokerId(2), LinkError::NoAnswer);
-        assert_eq!((error.code(), error.0.ambiguous), (ErrorCode::OutcomeUnknown, Some(true)));
+        assert_eq!(
+            (error.code(), error.0.ambiguous),
+            (ErrorCode::OutcomeUnknown, Some(true))
+        );
     }
 }

@@ -24,7 +24,9 @@ impl Service {
 
     /// Returns what an id means here.
     pub(crate) fn event_place(&self, id: &str) -> GoOn {
-        let number = id.rsplit_once('-').and_then(|(_, number)| number.parse().ok());
+        let number = id
+            .rsplit_once('-')
+            .and_then(|(_, number)| number.parse().ok());
         match number {
             _ if id == "0" => GoOn::Behind(0),
             Some(number) if id == self.event_id(number) => GoOn::Behind(number),
@@ -73,9 +75,18 @@ impl Service {
         if reset {
             (page.events, page.end) = (Vec::new(), page.newest);
         }
-        let events = page.events.into_iter().map(|stored| self.event(stored)).collect();
+        let events = page
+            .events
+            .into_iter()
+            .map(|stored| self.event(stored))
+            .collect();
         Ok((
-            EventList { broker_id: self.id, events, last_id: self.event_id(page.end), reset },
+            EventList {
+                broker_id: self.id,
+                events,
+                last_id: self.event_id(page.end),
+                reset,
+            },
             GoOn::Behind(page.end),
         ))
     }
@@ -87,11 +98,21 @@ mod tests {
 
     #[test]
     fn a_reader_has_missed_events_that_are_no_longer_kept_or_never_were() {
-        let page = EventPage { events: Vec::new(), end: 0, oldest: 11, newest: 20 };
+        let page = EventPage {
+            events: Vec::new(),
+            end: 0,
+            oldest: 11,
+            newest: 20,
+        };
         for (after, lost) in [(0, false), (9, true), (10, false), (20, false), (21, true)] {
             assert_eq!(missed(&page, after), lost, "{after}");
         }
-        let empty = EventPage { events: Vec::new(), end: 0, oldest: 1, newest: 0 };
+        let empty = EventPage {
+            events: Vec::new(),
+            end: 0,
+            oldest: 1,
+            newest: 0,
+        };
         assert!(missed(&empty, 5) && !missed(&empty, 0));
     }
 }

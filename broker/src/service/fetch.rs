@@ -13,7 +13,9 @@ use crate::service::topics::Topic;
 use bytes::Bytes;
 use pubsub_core::control::image::{Image, PartitionEntry};
 use pubsub_core::group::Reader;
-use pubsub_core::ids::{BrokerId, ConsumerId, GroupId, LeaderEpoch, Offset, TopicName, TopicPartition};
+use pubsub_core::ids::{
+    BrokerId, ConsumerId, GroupId, LeaderEpoch, Offset, TopicName, TopicPartition,
+};
 use pubsub_core::isolation::Isolation;
 use pubsub_core::memory::READ_BYTES;
 use pubsub_core::peer::{Fetch, FetchedPartition, Request};
@@ -53,7 +55,13 @@ pub(crate) struct Cursor {
 
 impl Cursor {
     pub(crate) fn new(at: TopicPartition, from: Offset) -> Self {
-        Self { at, from, committed: -1, bytes_max: usize::MAX, leader_epoch: None }
+        Self {
+            at,
+            from,
+            committed: -1,
+            bytes_max: usize::MAX,
+            leader_epoch: None,
+        }
     }
 
     /// Returns whether the log has this offset, or gets it next.
@@ -139,15 +147,26 @@ impl<'a> Reading<'a> {
     ) -> Vec<BrokerId> {
         let me = self.service.id;
         if self.exact
-            && self.service.broker.inner.store.corruption().affects(cursor.at)
-            && self.service.has_readable(cursor.at, cursor.from, self.isolation)
+            && self
+                .service
+                .broker
+                .inner
+                .store
+                .corruption()
+                .affects(cursor.at)
+            && self
+                .service
+                .has_readable(cursor.at, cursor.from, self.isolation)
         {
             // A Kafka client would only ask this broker again.
             candidates(image, entry, me, Some(me), self.sticky)
         } else if self.only_here {
             vec![me]
         } else if self.exact {
-            let here = self.service.has_readable(cursor.at, cursor.from, self.isolation).then_some(me);
+            let here = self
+                .service
+                .has_readable(cursor.at, cursor.from, self.isolation)
+                .then_some(me);
             here.into_iter().chain(entry.leader).collect()
         } else {
             candidates(
@@ -164,16 +183,30 @@ impl<'a> Reading<'a> {
 impl Service {
     /// Returns the memory to reserve for a read of these partitions: the size of their largest batch.
     pub(crate) fn read_bytes(&self, partitions: impl IntoIterator<Item = TopicPartition>) -> usize {
-        let Some(image) = self.broker.image() else { return READ_BYTES };
-        let topics = partitions.into_iter().filter_map(|at| image.topics.get(&at.topic));
-        topics.map(|topic| topic.config.batch_bytes_max()).fold(READ_BYTES, usize::max)
+        let Some(image) = self.broker.image() else {
+            return READ_BYTES;
+        };
+        let topics = partitions
+            .into_iter()
+            .filter_map(|at| image.topics.get(&at.topic));
+        topics
+            .map(|topic| topic.config.batch_bytes_max())
+            .fold(READ_BYTES, usize::max)
     }
 
     /// Returns a cached page with a record, unless this broker knows that the log has changed there.
-    pub(crate) fn current_page(&self, place: TopicPartition, offset: Offset) -> Option<Arc<Indexed>> {
+    pub(crate) fn current_page(
+        &self,
+        place: TopicPartition,
+        offset: Offset,
+    ) -> Option<Arc<Indexed>> {
         let page = self.pages.find(place, offset)?;
-        let is_same_leader = self.broker.image()?.partition(place)?.leader_epoch == page.leader_epoch;
-        let is_trimmed = self.broker.view(place).is_some_and(|view| view.borrow().log_start > offset);
+        let is_same_leader =
+            self.broker.image()?.partition(place)?.leader_epoch == page.leader_epoch;
+        let is_trimmed = self
+            .broker
+            .view(place)
+            .is_some_and(|view| view.borrow().log_start > offset);
         (is_same_leader && !is_trimmed).then_some(page)
     }
 
@@ -182,19 +215,36 @@ impl Service {
         if replica == self.id {
             return self.fetch_here(&fetch).await;
         }
-        let grace = if has_responded && fetch.bytes_max > 0 { TRANSFER_GRACE } else { NETWORK_GRACE };
+        let grace = if has_responded && fetch.bytes_max > 0 {
+            TRANSFER_GRACE
+        } else {
+            NETWORK_GRACE
+        };
         // Large batches get time in proportion to their size.
-        let read = fetch.partitions.iter().filter(|_| fetch.bytes_max > 0).map(|wanted| wanted.partition);
+        let read = fetch
+            .partitions
+            .iter()
+            .filter(|_| fetch.bytes_max > 0)
+            .map(|wanted| wanted.partition);
         let factor = u32::try_from(self.read_bytes(read) / READ_BYTES).unwrap_or(1);
         let timeout = Duration::from_millis(fetch.wait_ms) + grace * factor;
-        let partitions: Vec<u32> = fetch.partitions.iter().map(|wanted| wanted.partition.partition).collect();
-        let response = self.ask_peer(replica, &Request::Fetch(fetch), Bytes::new(), timeout).await;
+        let partitions: Vec<u32> = fetch
+            .partitions
+            .iter()
+            .map(|wanted| wanted.partition.partition)
+            .collect();
+        let response = self
+            .ask_peer(replica, &Request::Fetch(fetch), Bytes::new(), timeout)
+            .await;
         let decoded = response.and_then(|(heads, body)| {
             decode_fetched(replica, &partitions, heads, body)
                 .ok_or_else(|| unavailable(format!("broker {replica} returned a malformed page")))
         });
-        decoded
-            .unwrap_or_else(|error| (0..partitions.len()).map(|index| (index, Err(error.clone()))).collect())
+        decoded.unwrap_or_else(|error| {
+            (0..partitions.len())
+                .map(|index| (index, Err(error.clone())))
+                .collect()
+        })
     }
 }
 
@@ -211,7 +261,8 @@ fn decode_fetched(
             Ok(head) => head,
             Err(problem) => return Some((index, Err(ServiceError(problem)))),
         };
-        let batches = split_batches((head.bytes <= body.len()).then(|| body.split_to(head.bytes))?)?;
+        let batches =
+            split_batches((head.bytes <= body.len()).then(|| body.split_to(head.bytes))?)?;
         Some((index, Ok(Page::of(partition, replica, head, batches))))
     };
     heads.into_iter().map(decode).collect()
@@ -235,16 +286,24 @@ pub(crate) fn candidates(
     prefer: Option<BrokerId>,
     sticky: u32,
 ) -> Vec<BrokerId> {
-    let preferred = prefer.filter(|id| entry.replicas.contains(id) && (*id == me || image.is_alive(*id)));
+    let preferred =
+        prefer.filter(|id| entry.replicas.contains(id) && (*id == me || image.is_alive(*id)));
     // A replica that is still catching up would make its readers wait for records that others have.
     let here = entry.isr.contains(&me).then_some(me);
-    let mut others: Vec<BrokerId> =
-        entry.isr.iter().copied().filter(|id| *id != me && image.is_alive(*id)).collect();
+    let mut others: Vec<BrokerId> = entry
+        .isr
+        .iter()
+        .copied()
+        .filter(|id| *id != me && image.is_alive(*id))
+        .collect();
     if !others.is_empty() {
         let turns = usize::try_from(sticky).unwrap_or_default() % others.len();
         others.rotate_left(turns);
     }
-    let rest = here.into_iter().chain(others).filter(|id| Some(*id) != preferred);
+    let rest = here
+        .into_iter()
+        .chain(others)
+        .filter(|id| Some(*id) != preferred);
     preferred.into_iter().chain(rest).collect()
 }
 
@@ -265,9 +324,14 @@ pub(crate) fn is_beyond(offset: Offset, log_end: Offset) -> bool {
 }
 
 /// Says that an offset is far past the end, and that a time was meant if it looks like one.
-pub(crate) fn beyond(topic: &TopicName, partition: u32, offset: Offset, log_end: Offset) -> ServiceError {
-    let meant =
-        time_meant(i128::from(offset)).map(|(_, ms)| format!("; to start at a time, use timestamp:{ms}"));
+pub(crate) fn beyond(
+    topic: &TopicName,
+    partition: u32,
+    offset: Offset,
+    log_end: Offset,
+) -> ServiceError {
+    let meant = time_meant(i128::from(offset))
+        .map(|(_, ms)| format!("; to start at a time, use timestamp:{ms}"));
     let detail = format!(
         "offset {offset} is beyond the end of partition {topic}/{partition}, which ends at offset \
          {log_end}{}",
@@ -315,7 +379,10 @@ mod tests {
             hash: ImageHash::default(),
             feature_level: 1,
             voters: BTreeMap::new(),
-            brokers: states.iter().map(|(id, state)| (BrokerId(*id), broker(*state))).collect(),
+            brokers: states
+                .iter()
+                .map(|(id, state)| (BrokerId(*id), broker(*state)))
+                .collect(),
             topics: Topics::default(),
             tombstones: BTreeMap::new(),
             grants: std::sync::Arc::default(),
@@ -350,7 +417,10 @@ mod tests {
         assert_eq!(candidates(&image, &entry, B(1), None, 0), [B(1), B(2)]);
         assert_eq!(candidates(&image, &entry, B(3), None, 0), [B(1), B(2)]);
         assert_eq!(candidates(&image, &entry, B(3), None, 1), [B(2), B(1)]);
-        assert_eq!(candidates(&image, &entry, B(1), Some(B(2)), 0), [B(2), B(1)]);
+        assert_eq!(
+            candidates(&image, &entry, B(1), Some(B(2)), 0),
+            [B(2), B(1)]
+        );
         assert_eq!(
             candidates(&image, &entry, B(1), Some(B(4)), 0),
             [B(1), B(2)],
@@ -372,9 +442,15 @@ mod tests {
         };
         let row = [batch(4).bytes().as_ref(), batch(5).bytes().as_ref()].concat();
         let split = split_batches(Bytes::from(row.clone())).unwrap();
-        assert_eq!(split.iter().map(Batch::base_offset).collect::<Vec<_>>(), [4, 5]);
+        assert_eq!(
+            split.iter().map(Batch::base_offset).collect::<Vec<_>>(),
+            [4, 5]
+        );
         assert_eq!(split_batches(Bytes::new()), Some(vec![]));
-        assert_eq!(split_batches(Bytes::from(row[..row.len() - 1].to_vec())), None);
+        assert_eq!(
+            split_batches(Bytes::from(row[..row.len() - 1].to_vec())),
+            None
+        );
         let mut damaged = row;
         *damaged.last_mut().unwrap() ^= 1;
         assert_eq!(split_batches(Bytes::from(damaged)), None);

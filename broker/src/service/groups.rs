@@ -5,7 +5,9 @@ pub(crate) mod reset;
 
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::coordinator::{Identity, coordinator_deadline, instance, reader, unexpected_reply};
+use crate::service::coordinator::{
+    Identity, coordinator_deadline, instance, reader, unexpected_reply,
+};
 use crate::service::dead_letters::work_status;
 use crate::service::error::{ServiceError, ServiceResult, group as group_error, past_the_end};
 use crate::service::topics::Topic;
@@ -27,16 +29,34 @@ pub(crate) async fn subscribe(
     cx: &Context,
     request: SubscribeRequest,
 ) -> ServiceResult<Subscribed> {
-    let instance = request.instance.map(|text| instance(text, "body")).transpose()?;
+    let instance = request
+        .instance
+        .map(|text| instance(text, "body"))
+        .transpose()?;
     cx.may_consume(&request.topic, request.group_id.as_ref())?;
     let reader = reader(request.group_id, request.consumer_id.as_ref())?;
     let topic = service.topic(cx, &request.topic).await?;
     let anew = instance.is_some() && request.member_epoch.is_none();
-    let held = request.member_epoch.map(|member_epoch| Held { member_epoch, owned: request.owned });
-    let who = Identity { reader, consumer: request.consumer_id, instance, member_epoch: None };
+    let held = request.member_epoch.map(|member_epoch| Held {
+        member_epoch,
+        owned: request.owned,
+    });
+    let who = Identity {
+        reader,
+        consumer: request.consumer_id,
+        instance,
+        member_epoch: None,
+    };
     let join = who.join(&topic, request.standby, anew, held);
-    let GroupReply::Joined { member_epoch, partitions, positioned, session_timeout_ms, .. } =
-        cx.with_own_offsets(join, |join| service.group(join, coordinator_deadline())).await?
+    let GroupReply::Joined {
+        member_epoch,
+        partitions,
+        positioned,
+        session_timeout_ms,
+        ..
+    } = cx
+        .with_own_offsets(join, |join| service.group(join, coordinator_deadline()))
+        .await?
     else {
         return Err(unexpected_reply());
     };
@@ -50,13 +70,18 @@ pub(crate) async fn subscribe(
             committed,
             // A coordinator of the version before does not name them.
             has_position: committed >= 0 || positioned.contains(&partition),
-            leader: usize::try_from(partition).ok().and_then(|no| leaders.partitions.get(no)?.leader),
+            leader: usize::try_from(partition)
+                .ok()
+                .and_then(|no| leaders.partitions.get(no)?.leader),
         })
         .collect();
     let brokers = image
         .brokers
         .iter()
-        .map(|(id, entry)| BrokerAddress { broker_id: *id, api_base: entry.api_base.clone() })
+        .map(|(id, entry)| BrokerAddress {
+            broker_id: *id,
+            api_base: entry.api_base.clone(),
+        })
         .collect();
     let first = partitions.first();
     Ok(Subscribed {
@@ -90,7 +115,11 @@ pub(crate) async fn unsubscribe(
         return Err(unexpected_reply());
     };
     let topic = topic.name.to_string();
-    Ok(Unsubscribed { topic, group_id: request.group_id.into(), replica_id: service.id })
+    Ok(Unsubscribed {
+        topic,
+        group_id: request.group_id.into(),
+        replica_id: service.id,
+    })
 }
 
 /// Commits an offset.
@@ -101,7 +130,10 @@ pub(crate) async fn commit(
 ) -> ServiceResult<Committed> {
     cx.may_consume(&request.topic, request.group_id.as_ref())?;
     let offset = finished(&request)?;
-    let instance = request.instance.map(|text| instance(text, "body")).transpose()?;
+    let instance = request
+        .instance
+        .map(|text| instance(text, "body"))
+        .transpose()?;
     if offset < -1 {
         let detail = "invalid offset: use the offset of the last processed record, or -1 for none";
         return Err(ServiceError::new(ErrorCode::InvalidOffset, detail));
@@ -129,13 +161,22 @@ pub(crate) async fn commit(
         annotation: None,
         transaction: None,
     };
-    let GroupReply::Committed { offset: committed } =
-        cx.with_own_offsets(commit, |commit| service.group(commit, coordinator_deadline())).await?
+    let GroupReply::Committed { offset: committed } = cx
+        .with_own_offsets(commit, |commit| {
+            service.group(commit, coordinator_deadline())
+        })
+        .await?
     else {
         return Err(unexpected_reply());
     };
     let (topic, next_offset) = (topic.name.to_string(), behind(committed));
-    Ok(Committed { topic, partition, committed, next_offset, replica_id: service.id })
+    Ok(Committed {
+        topic,
+        partition,
+        committed,
+        next_offset,
+        replica_id: service.id,
+    })
 }
 
 /// Returns the offset that is read after a committed one.
@@ -145,17 +186,27 @@ pub(super) fn behind(committed: i64) -> Offset {
 
 /// Returns the offset of the last record that is finished, however the request says it.
 fn finished(request: &CommitRequest) -> ServiceResult<i64> {
-    let before = request.next_offset.map(|next| i64::try_from(next).unwrap_or(i64::MAX) - 1);
+    let before = request
+        .next_offset
+        .map(|next| i64::try_from(next).unwrap_or(i64::MAX) - 1);
     match (request.offset, before) {
         (Some(one), Some(other)) if one != other => {
             let msg = format!(
                 "the fields offset ({one}) and next_offset disagree, because next_offset must equal \
                     offset + 1: set only one of the two fields"
             );
-            Err(ServiceError::field("value_error", &["body", "next_offset"], msg))
+            Err(ServiceError::field(
+                "value_error",
+                &["body", "next_offset"],
+                msg,
+            ))
         }
         (Some(offset), _) | (None, Some(offset)) => Ok(offset),
-        (None, None) => Err(ServiceError::field("missing", &["body", "offset"], "this field is required")),
+        (None, None) => Err(ServiceError::field(
+            "missing",
+            &["body", "offset"],
+            "this field is required",
+        )),
     }
 }
 
@@ -169,7 +220,11 @@ async fn check_end(
     if let Some(view) = service.broker.view(tp) {
         let seen = view.borrow();
         // A new leader may know less of the high watermark than readers were told, but never less of the log.
-        let known = if seen.role == Role::Leader { seen.log_end } else { seen.high_watermark };
+        let known = if seen.role == Role::Leader {
+            seen.log_end
+        } else {
+            seen.high_watermark
+        };
         if seen.role != Role::Offline && offset < known {
             return Ok(());
         }
@@ -194,20 +249,30 @@ pub(crate) fn group_id(text: String) -> ServiceResult<GroupId> {
 
 /// Lists the groups that the caller may describe.
 pub(crate) async fn list(service: &Service, cx: &Context) -> ServiceResult<GroupList> {
-    let GroupReply::Listed { mut groups, .. } =
-        service.group(GroupRequest::List, coordinator_deadline()).await?
+    let GroupReply::Listed { mut groups, .. } = service
+        .group(GroupRequest::List, coordinator_deadline())
+        .await?
     else {
         return Err(unexpected_reply());
     };
     groups.retain(|group| cx.lists_group(group.as_str()));
     groups.sort_unstable();
     groups.dedup();
-    let groups = groups.into_iter().map(|group| GroupSummary { group_id: group.into() }).collect();
+    let groups = groups
+        .into_iter()
+        .map(|group| GroupSummary {
+            group_id: group.into(),
+        })
+        .collect();
     Ok(GroupList { groups })
 }
 
 /// Describes a group, without the topics that the caller may not see.
-pub(crate) async fn describe(service: &Service, cx: &Context, group: GroupId) -> ServiceResult<GroupStatus> {
+pub(crate) async fn describe(
+    service: &Service,
+    cx: &Context,
+    group: GroupId,
+) -> ServiceResult<GroupStatus> {
     cx.may_describe_group(group.as_str())?;
     let mut description = service.describe_group(&group).await?;
     let image = service.image().await?;
@@ -222,20 +287,32 @@ pub(crate) async fn describe(service: &Service, cx: &Context, group: GroupId) ->
                 .assigned
                 .iter()
                 .filter_map(|(id, partition)| {
-                    Some(AssignedPartition { topic: name_of(id)?, partition: *partition })
+                    Some(AssignedPartition {
+                        topic: name_of(id)?,
+                        partition: *partition,
+                    })
                 })
                 .collect(),
             expires_in_ms: member.expires_in_ms,
         })
         .collect();
     let places = description.places(&image);
-    let ends = service.broker.ends().of(places.keys().copied().collect()).await;
+    let ends = service
+        .broker
+        .ends()
+        .of(places.keys().copied().collect())
+        .await;
     let partitions = places.into_iter().filter_map(|(tp, standing)| {
         let (ends, committed) = (ends.get(&tp), standing.committed);
         let lag = ends.map(|ends| standing.lag(ends));
-        let reads =
-            description.members.iter().find(|member| member.assigned.contains(&(tp.topic, tp.partition)));
-        let works = description.working_on.iter().any(|on| on.topic == tp.topic && on.is_at_work());
+        let reads = description
+            .members
+            .iter()
+            .find(|member| member.assigned.contains(&(tp.topic, tp.partition)));
+        let works = description
+            .working_on
+            .iter()
+            .any(|on| on.topic == tp.topic && on.is_at_work());
         Some(GroupPartition {
             topic: image.topics.get(&tp.topic)?.name.to_string(),
             partition: tp.partition,
@@ -252,7 +329,13 @@ pub(crate) async fn describe(service: &Service, cx: &Context, group: GroupId) ->
         .iter()
         .filter_map(|working_on| work_status(service, &image, &group, working_on))
         .collect();
-    let mut status = GroupStatus::new(group.into(), description.epoch, members, partitions.collect(), work);
+    let mut status = GroupStatus::new(
+        group.into(),
+        description.epoch,
+        members,
+        partitions.collect(),
+        work,
+    );
     status.assignment = description.summary.map(Into::into);
     Ok(status)
 }
@@ -266,7 +349,12 @@ pub(crate) async fn delete(service: &Service, cx: &Context, group: &GroupId) -> 
             Ok(description) => {
                 let image = service.image().await?;
                 let read = description.committed.iter().map(|(topic, ..)| topic);
-                let topics = read.chain(description.working_on.iter().map(|working_on| &working_on.topic));
+                let topics = read.chain(
+                    description
+                        .working_on
+                        .iter()
+                        .map(|working_on| &working_on.topic),
+                );
                 for entry in topics.filter_map(|topic| image.topics.get(topic)) {
                     cx.principal.may_reset(entry.name.as_str())?;
                 }
@@ -274,7 +362,17 @@ pub(crate) async fn delete(service: &Service, cx: &Context, group: &GroupId) -> 
             Err(error) if error.code() == ErrorCode::GroupNotFound => {}
             Err(error) => return Err(error),
         }
-        service.change_group(cx, "group.delete", group, GroupRequest::Delete { group: group.clone() }).await
+        service
+            .change_group(
+                cx,
+                "group.delete",
+                group,
+                GroupRequest::Delete {
+                    group: group.clone(),
+                },
+            )
+            .await
     };
-    cx.audit_if_forbidden("group.delete", group.as_str(), deletion).await
+    cx.audit_if_forbidden("group.delete", group.as_str(), deletion)
+        .await
 }

@@ -16,8 +16,9 @@ impl Service {
     /// Requests a feature level and waits a moment for it; a new cluster reaches it at once. Returns whether it is reached.
     pub(crate) async fn await_level(&self, level: u16, deadline: Instant) -> bool {
         if !self.reaches(level) {
-            let is_decided =
-                |image: &Image| image.feature_level >= level || older_broker(image, level).is_some();
+            let is_decided = |image: &Image| {
+                image.feature_level >= level || older_broker(image, level).is_some()
+            };
             // Boxed, because publishes contain this future and almost never wait.
             Box::pin(self.image_where(deadline.min(Instant::now() + LEVEL_WAIT), is_decided)).await;
         }
@@ -44,7 +45,8 @@ impl Service {
     /// # Errors
     /// As [`Service::require_level`].
     pub(crate) async fn allow_queues(&self) -> ServiceResult<()> {
-        self.require_level(QUEUES_LEVEL, "work queues and delays").await
+        self.require_level(QUEUES_LEVEL, "work queues and delays")
+            .await
     }
 }
 
@@ -53,13 +55,18 @@ impl Service {
 /// # Errors
 /// `UNSUPPORTED` while an older broker runs.
 pub(super) fn refuse_older_brokers(image: &Image, level: u16, action: &str) -> ServiceResult<()> {
-    let Some(id) = older_broker(image, level) else { return Ok(()) };
+    let Some(id) = older_broker(image, level) else {
+        return Ok(());
+    };
     let detail = format!("broker {id} is too old to {action}: upgrade it to 0.3.0 or later");
     Err(ServiceError::new(ErrorCode::Unsupported, detail))
 }
 
 /// Returns a running broker that does not support a feature level.
 fn older_broker(image: &Image, level: u16) -> Option<BrokerId> {
-    let older = image.brokers.iter().find(|(id, entry)| image.is_alive(**id) && entry.versions.1 < level);
+    let older = image
+        .brokers
+        .iter()
+        .find(|(id, entry)| image.is_alive(**id) && entry.versions.1 < level);
     older.map(|(id, _)| *id)
 }

@@ -48,16 +48,23 @@ impl Service {
     ///
     /// # Cancel safety
     /// Safe: nothing is changed.
-    pub(crate) async fn look_up(&self, cx: &Context, name: &str, key: &[u8]) -> ServiceResult<Found> {
+    pub(crate) async fn look_up(
+        &self,
+        cx: &Context,
+        name: &str,
+        key: &[u8],
+    ) -> ServiceResult<Found> {
         cx.may_consume(name, None)?;
         check_key(key).map_err(|msg| ServiceError::field("value_error", &["path", "key"], msg))?;
         let mut topic = self.compacted_topic(cx, name).await?;
         self.require_level(LOOKUP_LEVEL, "key lookups").await?;
-        self.admit_read(cx, std::slice::from_ref(&topic), Instant::now()).await?;
+        self.admit_read(cx, std::slice::from_ref(&topic), Instant::now())
+            .await?;
         let (key, until) = (Arc::<[u8]>::from(key), Instant::now() + RETRY_FOR);
         let found = loop {
             match self.newest_record(cx, &topic, &key).await {
-                Err(error) if is_transient(&error) && Instant::now() < until && !self.is_stopping() => {}
+                Err(error)
+                    if is_transient(&error) && Instant::now() < until && !self.is_stopping() => {}
                 result => break result?,
             }
             tokio::time::sleep(RETRY_PAUSE).await;
@@ -65,11 +72,13 @@ impl Service {
         };
         cx.may_consume(name, None)?;
         // A miss counts like a record without a value, so that misses are limited too.
-        let bytes =
-            found.as_ref().map_or(FRAME_BYTES + key.len(), |found| found.batch.bytes().len() - HEADER_BYTES);
+        let bytes = found.as_ref().map_or(FRAME_BYTES + key.len(), |found| {
+            found.batch.bytes().len() - HEADER_BYTES
+        });
         self.charge(cx, name, Rate::Read, bytes);
         found.ok_or_else(|| {
-            let detail = format!("topic {name} has no record with this key, or the key was deleted");
+            let detail =
+                format!("topic {name} has no record with this key, or the key was deleted");
             ServiceError::extended(ExtendedCode::KeyNotFound, detail)
         })
     }
@@ -94,28 +103,43 @@ impl Service {
     ) -> ServiceResult<Option<Found>> {
         let mut led = BTreeMap::<BrokerId, Vec<u32>>::new();
         for (partition, entry) in (0..).zip(&topic.entry.partitions) {
-            led.entry(entry.leader.ok_or_else(|| no_leader(partition))?).or_default().push(partition);
+            led.entry(entry.leader.ok_or_else(|| no_leader(partition))?)
+                .or_default()
+                .push(partition);
         }
-        let searches =
-            led.into_iter().map(|(leader, partitions)| self.look_up_at(leader, topic, partitions, key));
+        let searches = led
+            .into_iter()
+            .map(|(leader, partitions)| self.look_up_at(leader, topic, partitions, key));
         let newest = try_join_all(searches).await?.into_iter().flatten().max();
         let Some((located, leader)) = newest.filter(|(located, _)| !located.is_tombstone) else {
             return Ok(None);
         };
         let (at, offset) = (topic.partition(located.partition)?, located.offset);
-        let reserved = self.memory.reserve(cx.connection.as_ref(), self.read_bytes([at]), 1, Instant::now());
+        let reserved = self.memory.reserve(
+            cx.connection.as_ref(),
+            self.read_bytes([at]),
+            1,
+            Instant::now(),
+        );
         let (lease, _) = reserved.await.ok_or_else(no_memory)?;
         let batch = if leader == self.id {
             self.read_record_here(at, offset).await?
         } else {
             let request = Request::ReadRecord(at, offset);
-            let ((), body) = self.ask_peer(leader, &request, Bytes::new(), PEER_TIMEOUT).await?;
-            Batch::decode(body).map_err(|error| internal("decode another broker's record", &error))?
+            let ((), body) = self
+                .ask_peer(leader, &request, Bytes::new(), PEER_TIMEOUT)
+                .await?;
+            Batch::decode(body)
+                .map_err(|error| internal("decode another broker's record", &error))?
         };
         if batch.records().next().and_then(|record| record.key) != Some(&key[..]) {
             return Err(replaced(at));
         }
-        Ok(Some(Found { partition: at.partition, batch, lease }))
+        Ok(Some(Found {
+            partition: at.partition,
+            batch,
+            lease,
+        }))
     }
 
     async fn look_up_at(
@@ -127,10 +151,17 @@ impl Service {
     ) -> ServiceResult<Option<(Located, BrokerId)>> {
         let partition_count = topic.partitions();
         let found = if leader == self.id {
-            self.look_up_here(topic.id, partition_count, &partitions, key).await?
+            self.look_up_here(topic.id, partition_count, &partitions, key)
+                .await?
         } else {
-            let request = Request::LookUp { topic: topic.id, partition_count, partitions };
-            self.ask_peer(leader, &request, Bytes::copy_from_slice(key), PEER_TIMEOUT).await?.0
+            let request = Request::LookUp {
+                topic: topic.id,
+                partition_count,
+                partitions,
+            };
+            self.ask_peer(leader, &request, Bytes::copy_from_slice(key), PEER_TIMEOUT)
+                .await?
+                .0
         };
         Ok(found.map(|located| (located, leader)))
     }
@@ -145,13 +176,24 @@ impl Service {
     ) -> ServiceResult<Option<Located>> {
         // A caller that does not know all partitions would miss the key's newest record.
         let known = Topic::of(&*self.image().await?, topic);
-        if !known.is_some_and(|known| known.entry.config.compact && known.partitions() <= partition_count) {
-            return Err(unavailable("a change to the topic has not reached every broker yet; try again"));
+        if !known.is_some_and(|known| {
+            known.entry.config.compact && known.partitions() <= partition_count
+        }) {
+            return Err(unavailable(
+                "a change to the topic has not reached every broker yet; try again",
+            ));
         }
         let until = Instant::now() + LEADER_TIMEOUT;
-        let searches = partitions
-            .iter()
-            .map(|partition| self.look_up_in(TopicPartition { topic, partition: *partition }, key, until));
+        let searches = partitions.iter().map(|partition| {
+            self.look_up_in(
+                TopicPartition {
+                    topic,
+                    partition: *partition,
+                },
+                key,
+                until,
+            )
+        });
         Ok(try_join_all(searches).await?.into_iter().flatten().max())
     }
 
@@ -161,46 +203,77 @@ impl Service {
         key: &Arc<[u8]>,
         until: Instant,
     ) -> ServiceResult<Option<Located>> {
-        let mut views = self.broker.view(at).ok_or_else(|| no_leader(at.partition))?;
+        let mut views = self
+            .broker
+            .view(at)
+            .ok_or_else(|| no_leader(at.partition))?;
         let (epoch, acked_end) = {
             let view = views.borrow();
             (view.leader_epoch, view.acked_end)
         };
         // The high watermark of a replaced leader, and at first that of a new one, is below what was acknowledged.
         let is_complete = |view: &ReplicaView| {
-            view.role == Role::Leader && view.leader_epoch == epoch && view.high_watermark >= acked_end
+            view.role == Role::Leader
+                && view.leader_epoch == epoch
+                && view.high_watermark >= acked_end
         };
-        let is_current = self.broker.inner.replicas.confirm(at, epoch, LEADER_TIMEOUT).await
-            && matches!(tokio::time::timeout_at(until, views.wait_for(is_complete)).await, Ok(Ok(_)));
+        let is_current = self
+            .broker
+            .inner
+            .replicas
+            .confirm(at, epoch, LEADER_TIMEOUT)
+            .await
+            && matches!(
+                tokio::time::timeout_at(until, views.wait_for(is_complete)).await,
+                Ok(Ok(_))
+            );
         if !is_current {
             return Err(no_leader(at.partition));
         }
         let store = &self.broker.inner.store;
-        store.find_key(at, &views, key, until).await.map_err(|error| {
-            if let IndexError::Log(error) = &error {
-                return unreadable(error);
-            }
-            let advice = if store.storage_full() { "free disk space on that broker" } else { "try again" };
-            let (partition, broker) = (at.partition, self.id);
-            unavailable(format!(
-                "the key index of partition {partition} on broker {broker} {error}; {advice}"
-            ))
-            .partition(partition)
-        })
+        store
+            .find_key(at, &views, key, until)
+            .await
+            .map_err(|error| {
+                if let IndexError::Log(error) = &error {
+                    return unreadable(error);
+                }
+                let advice = if store.storage_full() {
+                    "free disk space on that broker"
+                } else {
+                    "try again"
+                };
+                let (partition, broker) = (at.partition, self.id);
+                unavailable(format!(
+                    "the key index of partition {partition} on broker {broker} {error}; {advice}"
+                ))
+                .partition(partition)
+            })
     }
 
     /// Returns a record that [`Service::look_up_here`] found, as a plain batch. The caller has reserved its memory.
-    pub(super) async fn read_record_here(&self, at: TopicPartition, offset: Offset) -> ServiceResult<Batch> {
+    pub(super) async fn read_record_here(
+        &self,
+        at: TopicPartition,
+        offset: Offset,
+    ) -> ServiceResult<Batch> {
         let view = self.broker.online_view(at);
         if !view.is_some_and(|view| (view.log_start..view.high_watermark).contains(&offset)) {
             return Err(replaced(at));
         }
-        let batches = self.broker.read(at, offset, offset + 1, 1).await.map_err(|error| match error {
-            StoreError::UnknownPartition { .. } | StoreError::Closed => replaced(at),
-            other => unreadable(&other),
-        })?;
+        let batches =
+            self.broker
+                .read(at, offset, offset + 1, 1)
+                .await
+                .map_err(|error| match error {
+                    StoreError::UnknownPartition { .. } | StoreError::Closed => replaced(at),
+                    other => unreadable(&other),
+                })?;
         let batch = batches.first().ok_or_else(|| replaced(at))?;
-        let record = batch.records().find(|record| record.offset == offset).ok_or_else(|| replaced(at))?;
+        let record = batch
+            .records()
+            .find(|record| record.offset == offset)
+            .ok_or_else(|| replaced(at))?;
         self.broker.count_read(1);
         if batch.count() == 1 {
             return Ok(batch.clone());

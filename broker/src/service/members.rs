@@ -14,10 +14,13 @@ use crate::service::context::Context;
 use crate::service::coordinator::coordinator_deadline;
 use crate::service::error::ServiceError;
 use crate::service::topics::Topic;
-use pubsub_core::group::classic::{Assignment, MemberError, MemberId, Options, Reply, Request, Subscribed};
+use pubsub_core::group::classic::{
+    Assignment, MemberError, MemberId, Options, Reply, Request, Subscribed,
+};
 use pubsub_core::group::coordinator::partition_of;
 use pubsub_core::group::kafka::{
-    Annotation, Join, KAFKA_GROUPS_LEVEL, OFFSET_METADATA_BYTES_MAX, Operation, Outcome, Subscriptions,
+    Annotation, Join, KAFKA_GROUPS_LEVEL, OFFSET_METADATA_BYTES_MAX, Operation, Outcome,
+    Subscriptions,
 };
 use pubsub_core::group::transactions::InTransaction;
 use pubsub_core::group::{GroupError, GroupReply, GroupRequest, Reader};
@@ -83,9 +86,11 @@ pub(crate) struct Member {
 
 impl Member {
     fn authorized(&self, cx: &Context) -> Result<MemberId, Refused> {
-        cx.may_use_group(&self.group).map_err(|_| Refused::Forbidden)?;
-        let id =
-            GroupId::try_from(self.group.as_str()).ok().zip(ConsumerId::try_from(self.name.as_str()).ok());
+        cx.may_use_group(&self.group)
+            .map_err(|_| Refused::Forbidden)?;
+        let id = GroupId::try_from(self.group.as_str())
+            .ok()
+            .zip(ConsumerId::try_from(self.name.as_str()).ok());
         id.ok_or(MemberError::Unknown.into())
     }
 }
@@ -105,10 +110,12 @@ impl Service {
     ) -> Result<Option<BrokerId>, Refused> {
         let id = GroupId::try_from(name);
         if is_transaction {
-            cx.may_describe_transaction(name).map_err(forbidden_as(Refused::ForbiddenTransaction))?;
+            cx.may_describe_transaction(name)
+                .map_err(forbidden_as(Refused::ForbiddenTransaction))?;
             return Ok(self.coordinator_of(id.map_err(|_| Refused::InvalidTransactionalId)?));
         }
-        cx.may_find_group(name).map_err(forbidden_as(Refused::Forbidden))?;
+        cx.may_find_group(name)
+            .map_err(forbidden_as(Refused::Forbidden))?;
         // The group's own requests report an invalid name.
         Ok(id.ok().and_then(|group| self.coordinator_of(group)))
     }
@@ -120,16 +127,28 @@ impl Service {
 
     /// As [`Service::has_kafka_groups`], and waits a moment in a new cluster.
     pub(crate) async fn await_kafka_groups(&self) -> bool {
-        self.await_level(KAFKA_GROUPS_LEVEL, coordinator_deadline()).await
+        self.await_level(KAFKA_GROUPS_LEVEL, coordinator_deadline())
+            .await
     }
 
     /// Sends an operation that needs the permission to use the group.
-    async fn coordinate(&self, cx: &Context, group: &str, operation: Operation) -> Result<Outcome, Refused> {
-        Ok(self.send_operation(authorized_group(cx, group)?, operation).await?)
+    async fn coordinate(
+        &self,
+        cx: &Context,
+        group: &str,
+        operation: Operation,
+    ) -> Result<Outcome, Refused> {
+        Ok(self
+            .send_operation(authorized_group(cx, group)?, operation)
+            .await?)
     }
 
     /// During an upgrade this fails as if the coordinator were away, so that clients retry until it is over.
-    async fn send_operation(&self, group: GroupId, operation: Operation) -> Result<Outcome, GroupError> {
+    async fn send_operation(
+        &self,
+        group: GroupId,
+        operation: Operation,
+    ) -> Result<Outcome, GroupError> {
         if !self.await_kafka_groups().await {
             return Err(GroupError::Unavailable);
         }
@@ -144,7 +163,9 @@ impl Service {
         match self.topic_to_read(cx, name) {
             Ok(topic) => Ok(Some(topic)),
             Err(error) if error.code() == ErrorCode::TopicNotFound => Ok(None),
-            Err(error) if error.code() == ErrorCode::Unavailable => Err(GroupError::Unavailable.into()),
+            Err(error) if error.code() == ErrorCode::Unavailable => {
+                Err(GroupError::Unavailable.into())
+            }
             Err(error) => Err(Refused::Topic(error)),
         }
     }
@@ -161,17 +182,31 @@ impl Service {
         let (mut subscribed, mut missing) = (Vec::new(), Vec::new());
         for (name, owned) in topics {
             match self.subscribed_topic(cx, &name)? {
-                Some(topic) => subscribed.push(Subscribed { name: topic.name, topic: topic.id, owned }),
+                Some(topic) => subscribed.push(Subscribed {
+                    name: topic.name,
+                    topic: topic.id,
+                    owned,
+                }),
                 None => missing.extend(TopicName::try_from(name)),
             }
         }
         let profile = self.has_kafka_groups().then(|| join.profile.clone());
-        let options =
-            Options { is_new: join.is_new, rebalance_ms: Some(join.rebalance_ms), missing, profile };
+        let options = Options {
+            is_new: join.is_new,
+            rebalance_ms: Some(join.rebalance_ms),
+            missing,
+            profile,
+        };
         let (protocol, session_ms) = (join.profile.assignor.clone(), join.session_ms);
         match self
             .members
-            .request(Request::Join { member, protocol, topics: subscribed, session_ms, options })
+            .request(Request::Join {
+                member,
+                protocol,
+                topics: subscribed,
+                session_ms,
+                options,
+            })
             .await?
         {
             Reply::Joined(generation) => Ok(generation),
@@ -180,8 +215,15 @@ impl Service {
     }
 
     /// Returns a member's topics and partitions.
-    pub(crate) async fn assignment(&self, cx: &Context, member: &Member) -> Result<Assignment, Refused> {
-        let assignment = self.members.assignment(member.authorized(cx)?, member.generation).await?;
+    pub(crate) async fn assignment(
+        &self,
+        cx: &Context,
+        member: &Member,
+    ) -> Result<Assignment, Refused> {
+        let assignment = self
+            .members
+            .assignment(member.authorized(cx)?, member.generation)
+            .await?;
         may_keep(cx, &assignment).map(|()| assignment)
     }
 
@@ -190,26 +232,43 @@ impl Service {
         let missing = match self.members.assignment(id.clone(), generation).await {
             Ok(assignment) => may_keep(cx, &assignment).map(|()| assignment.missing)?,
             Err(MemberError::Unknown) if self.has_kafka_groups() => {
-                let outcome =
-                    self.coordinate(cx, &member.group, Operation::Heartbeat(id.1, generation)).await;
+                let outcome = self
+                    .coordinate(cx, &member.group, Operation::Heartbeat(id.1, generation))
+                    .await;
                 return outcome.map(drop).map_err(Refused::rejoin_if_assigned_to);
             }
             Err(_) => Vec::new(),
         };
-        self.members.request(Request::Heartbeat { member: id, generation }).await?;
+        self.members
+            .request(Request::Heartbeat {
+                member: id,
+                generation,
+            })
+            .await?;
         // No member leads the group, so none would notice a new topic.
-        let has_appeared = missing.iter().any(|name| self.topic_to_read(cx, name.as_str()).is_ok());
-        if has_appeared { Err(MemberError::Rejoin.into()) } else { Ok(()) }
+        let has_appeared = missing
+            .iter()
+            .any(|name| self.topic_to_read(cx, name.as_str()).is_ok());
+        if has_appeared {
+            Err(MemberError::Rejoin.into())
+        } else {
+            Ok(())
+        }
     }
 
     /// Removes a member of any kind. Its name is its id or its instance id.
     pub(crate) async fn leave(&self, cx: &Context, member: &Member) -> Result<(), Refused> {
         let id = member.authorized(cx)?;
         if self.has_kafka_groups() {
-            let is_known_here = self.members.assignment(id.clone(), 0).await != Err(MemberError::Unknown);
-            match self.coordinate(cx, &member.group, Operation::Leave(id.1.clone())).await {
+            let is_known_here =
+                self.members.assignment(id.clone(), 0).await != Err(MemberError::Unknown);
+            match self
+                .coordinate(cx, &member.group, Operation::Leave(id.1.clone()))
+                .await
+            {
                 // The coordinator does not know a member whose topics are all missing.
-                Ok(_) | Err(Refused::Member(MemberError::Coordinator(GroupError::UnknownMember)))
+                Ok(_)
+                | Err(Refused::Member(MemberError::Coordinator(GroupError::UnknownMember)))
                     if is_known_here => {}
                 outcome => return outcome.map(drop),
             }
@@ -241,7 +300,9 @@ impl Service {
         let (mut results, mut allowed, mut annotations) = (Vec::new(), Vec::new(), Vec::new());
         let is_annotated = self.has_kafka_groups();
         for (name, partition, next, annotation) in offsets {
-            let at = self.topic_to_read(cx, name).and_then(|topic| topic.partition(*partition));
+            let at = self
+                .topic_to_read(cx, name)
+                .and_then(|topic| topic.partition(*partition));
             results.push(match at {
                 Err(error) => Err(Refused::Topic(error)),
                 Ok(_) if annotation.metadata.len() > OFFSET_METADATA_BYTES_MAX => {
@@ -254,14 +315,27 @@ impl Service {
                 }
             });
         }
-        let (consumer, generation) = (ConsumerId::try_from(member.name.as_str()).ok(), member.generation);
-        let commit =
-            Request::Commit { group, consumer, generation, offsets: allowed, annotations, transaction };
+        let (consumer, generation) = (
+            ConsumerId::try_from(member.name.as_str()).ok(),
+            member.generation,
+        );
+        let commit = Request::Commit {
+            group,
+            consumer,
+            generation,
+            offsets: allowed,
+            annotations,
+            transaction,
+        };
         let committed = match self.members.request_with(commit, forward).await {
             Ok(Reply::Committed(committed)) => committed,
             _ => vec![Err(GroupError::Unknown); results.len()],
         };
-        for (result, committed) in results.iter_mut().filter(|result| result.is_ok()).zip(committed) {
+        for (result, committed) in results
+            .iter_mut()
+            .filter(|result| result.is_ok())
+            .zip(committed)
+        {
             *result = committed.map_err(Refused::from);
         }
         Ok(results)
@@ -270,11 +344,18 @@ impl Service {
 
 /// Returns a function that maps the error of a grant check. Clients give up after a refusal, so one that is undecided is none.
 pub(super) fn forbidden_as(refusal: Refused) -> impl FnOnce(ServiceError) -> Refused {
-    |error| if error.code() == ErrorCode::Unavailable { GroupError::Unavailable.into() } else { refusal }
+    |error| {
+        if error.code() == ErrorCode::Unavailable {
+            GroupError::Unavailable.into()
+        } else {
+            refusal
+        }
+    }
 }
 
 pub(super) fn authorized_group(cx: &Context, group: &str) -> Result<GroupId, Refused> {
-    cx.may_use_group(group).map_err(forbidden_as(Refused::Forbidden))?;
+    cx.may_use_group(group)
+        .map_err(forbidden_as(Refused::Forbidden))?;
     GroupId::try_from(group).map_err(|_| Refused::InvalidGroup)
 }
 

@@ -7,7 +7,9 @@ use prometheus_client::metrics::counter::Counter;
 use pubsub_core::Mono;
 use pubsub_core::control::image::TopicConfig;
 use pubsub_core::limits::LARGE_BATCH_BYTES_MAX;
-use pubsub_core::memory::{LeaseId, PIECE_BYTES, PROMPT_MS, Priority, READ_WAIT_MS, Responses, Share};
+use pubsub_core::memory::{
+    LeaseId, PIECE_BYTES, PROMPT_MS, Priority, READ_WAIT_MS, Responses, Share,
+};
 use pubsub_core::wire::error::ErrorCode;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -61,7 +63,10 @@ impl Memory {
 
     /// Returns the bytes that requests hold.
     pub(crate) fn request_bytes(&self) -> usize {
-        Share::ALL.into_iter().map(|share| share.bytes() - self.share(share).available_permits()).sum()
+        Share::ALL
+            .into_iter()
+            .map(|share| share.bytes() - self.share(share).available_permits())
+            .sum()
     }
 
     /// Returns the bytes that responses hold.
@@ -74,14 +79,18 @@ impl Memory {
     /// # Cancel safety
     /// Safe, but the place in the queue is lost.
     pub(crate) async fn admit(&self, share: Share, length: u32) -> RequestLease {
-        let permit = Arc::clone(self.share(share)).acquire_many_owned(length).await;
+        let permit = Arc::clone(self.share(share))
+            .acquire_many_owned(length)
+            .await;
         RequestLease(permit.ok().map(|permit| (share, permit)))
     }
 
     /// Grows the lease of a request to `length` without waiting, and returns whether there was memory for it.
     pub(crate) fn try_grow(&self, lease: &mut RequestLease, length: usize) -> bool {
         let acquire = |share, bytes| {
-            Arc::clone(self.share(share)).try_acquire_many_owned(u32::try_from(bytes).ok()?).ok()
+            Arc::clone(self.share(share))
+                .try_acquire_many_owned(u32::try_from(bytes).ok()?)
+                .ok()
         };
         let own = Share::of(length);
         if let Some((share, held)) = &mut lease.0
@@ -91,7 +100,9 @@ impl Memory {
             held.merge(more);
             return true;
         }
-        let found = [own, Share::Large].into_iter().find_map(|share| Some((share, acquire(share, length)?)));
+        let found = [own, Share::Large]
+            .into_iter()
+            .find_map(|share| Some((share, acquire(share, length)?)));
         found.map(|found| lease.0 = Some(found)).is_some()
     }
 
@@ -124,7 +135,10 @@ impl Memory {
             let mut state = self.state();
             let (id, is_granted) = state.responses.reserve(self.now(), priority, batch_bytes);
             if is_granted {
-                return Some((self.lease(id, connection), state.responses.grant(priority, wanted)));
+                return Some((
+                    self.lease(id, connection),
+                    state.responses.grant(priority, wanted),
+                ));
             }
             let (grant, granted) = oneshot::channel();
             state.waiters.insert(id, grant);
@@ -154,7 +168,12 @@ impl Memory {
     }
 
     fn lease(&self, id: LeaseId, connection: Option<&Connection>) -> Lease {
-        Lease(Some(Held { memory: self.clone(), id, connection: connection.cloned(), sent_at: None }))
+        Lease(Some(Held {
+            memory: self.clone(),
+            id,
+            connection: connection.cloned(),
+            sent_at: None,
+        }))
     }
 
     fn start_sweeping(&self, state: &mut State) {
@@ -214,8 +233,7 @@ fn priority(connection: Option<&Connection>) -> Priority {
 
 /// Returns the error for a response that got no memory.
 pub(crate) fn no_memory() -> ServiceError {
-    let detail =
-        "this broker's memory for responses is used up by other readers; retry later or use another broker";
+    let detail = "this broker's memory for responses is used up by other readers; retry later or use another broker";
     ServiceError::new(ErrorCode::Overloaded, detail).retry_after_ms(1_000)
 }
 
@@ -234,7 +252,8 @@ impl Lease {
     /// Sets the lease to the size of what was read.
     pub(crate) fn resize(&self, bytes: usize) {
         if let Some(held) = &self.0 {
-            held.memory.update(|state, _| state.responses.resize(held.id, bytes));
+            held.memory
+                .update(|state, _| state.responses.resize(held.id, bytes));
         }
     }
 
@@ -252,7 +271,10 @@ impl Lease {
         self.begin_sending(response.capacity());
         let lease = Arc::new(self);
         Pieces {
-            rest: Bytes::from_owner(Leased { response, _lease: Arc::clone(&lease) }),
+            rest: Bytes::from_owner(Leased {
+                response,
+                _lease: Arc::clone(&lease),
+            }),
             lease: Some(lease),
         }
     }
@@ -263,7 +285,11 @@ impl Lease {
         held.memory.update(|state, now| {
             state.responses.resize(held.id, bytes);
             state.responses.send(now, held.id);
-            state.receivers.extend(held.connection.clone().map(|connection| (held.id, connection)));
+            state.receivers.extend(
+                held.connection
+                    .clone()
+                    .map(|connection| (held.id, connection)),
+            );
         });
     }
 }
@@ -308,7 +334,10 @@ impl Pieces {
 impl From<Vec<u8>> for Pieces {
     /// Returns a response that is too small to need a lease.
     fn from(response: Vec<u8>) -> Self {
-        Self { rest: response.into(), lease: None }
+        Self {
+            rest: response.into(),
+            lease: None,
+        }
     }
 }
 
@@ -321,7 +350,10 @@ impl Iterator for Pieces {
             return Some(std::mem::take(&mut self.rest)).filter(|last| !last.is_empty());
         }
         if let Some(Lease(Some(held))) = self.lease.as_deref() {
-            held.memory.state().responses.progress(held.memory.now(), held.id);
+            held.memory
+                .state()
+                .responses
+                .progress(held.memory.now(), held.id);
         }
         Some(self.rest.split_to(PIECE_BYTES))
     }
@@ -337,7 +369,12 @@ pub(crate) struct Backlog {
 
 impl Backlog {
     pub(crate) fn new(memory: Memory, connection: Connection) -> Self {
-        Self { memory, connection, lease: Lease::default(), bytes: 0 }
+        Self {
+            memory,
+            connection,
+            lease: Lease::default(),
+            bytes: 0,
+        }
     }
 
     /// Notes how many bytes are unwritten. A link that writes any is not stalled, however long its backlog lasts.
@@ -364,7 +401,9 @@ mod tests {
     use pubsub_core::memory::READ_BYTES;
 
     async fn respond(memory: &Memory, connection: &Connection) -> Option<Pieces> {
-        let (lease, _) = memory.reserve(Some(connection), READ_BYTES, READ_BYTES, Instant::now()).await?;
+        let (lease, _) = memory
+            .reserve(Some(connection), READ_BYTES, READ_BYTES, Instant::now())
+            .await?;
         Some(lease.send(vec![7; READ_BYTES]))
     }
 
@@ -375,7 +414,10 @@ mod tests {
         assert_eq!(pieces.concat(), vec![7; READ_BYTES]);
         let last = pieces.pop();
         drop(pieces);
-        assert_eq!((memory.response_bytes(), connection.is_prompt()), (READ_BYTES, false));
+        assert_eq!(
+            (memory.response_bytes(), connection.is_prompt()),
+            (READ_BYTES, false)
+        );
         drop(last);
         assert_eq!((memory.response_bytes(), connection.is_prompt()), (0, true));
     }
@@ -400,8 +442,13 @@ mod tests {
     fn the_backlog_of_a_link_is_charged_while_it_lasts() {
         let memory = Memory::new(Counter::default());
         let mut backlog = Backlog::new(memory.clone(), Connection::default());
-        for (bytes, charged) in [(10, 0), (1 << 20, 1 << 20), (3 << 20, 3 << 20), (2 << 20, 2 << 20), (10, 0)]
-        {
+        for (bytes, charged) in [
+            (10, 0),
+            (1 << 20, 1 << 20),
+            (3 << 20, 3 << 20),
+            (2 << 20, 2 << 20),
+            (10, 0),
+        ] {
             backlog.set(bytes);
             assert_eq!(memory.response_bytes(), charged);
         }

@@ -72,7 +72,9 @@ pub(super) fn own_load(service: &Service) -> Load {
     let store = inner.store.stats();
     let coordinated = inner.groups.coordinated();
     let lags = inner.lags.lock().expect("no holder of this lock panics");
-    let shown = lags.iter().filter(|lag| lag.records > 0 && coordinated.contains(&lag.coordinated_in));
+    let shown = lags
+        .iter()
+        .filter(|lag| lag.records > 0 && coordinated.contains(&lag.coordinated_in));
     let lags = shown.take(LAGS_SHOWN_MAX).map(|lag| GroupLag {
         group_id: lag.group.to_string(),
         topic: lag.topic.to_string(),
@@ -105,19 +107,25 @@ impl Service {
     ///
     /// # Errors
     /// 503 while this broker has no metadata.
-    pub(crate) async fn replica_sizes(&self, cx: &Context) -> ServiceResult<Vec<(TopicName, u32, u64)>> {
+    pub(crate) async fn replica_sizes(
+        &self,
+        cx: &Context,
+    ) -> ServiceResult<Vec<(TopicName, u32, u64)>> {
         let sizes = self.broker.inner.store.sizes();
         let image = self.image().await?;
         let listed: BTreeMap<_, _> = cx.listed_topics(&image, false).collect();
-        let named = sizes
-            .into_iter()
-            .filter_map(|(at, bytes)| Some((listed.get(&at.topic)?.name.clone(), at.partition, bytes)));
+        let named = sizes.into_iter().filter_map(|(at, bytes)| {
+            Some((listed.get(&at.topic)?.name.clone(), at.partition, bytes))
+        });
         Ok(named.collect())
     }
 
     /// Returns the size of this broker's volume, and its free bytes.
     pub(crate) fn volume_bytes(&self) -> (u64, u64) {
-        (self.broker.inner.store.volume_bytes(), self.broker.inner.store.free_bytes())
+        (
+            self.broker.inner.store.volume_bytes(),
+            self.broker.inner.store.free_bytes(),
+        )
     }
 }
 
@@ -141,7 +149,10 @@ impl Monitor<'_> {
     pub(crate) fn stats(&self) -> Value {
         let inner = &self.0.broker.inner;
         let views = inner.replicas.views();
-        let led = views.values().filter(|view| view.role == Role::Leader).count();
+        let led = views
+            .values()
+            .filter(|view| view.role == Role::Leader)
+            .count();
         let metrics = &inner.metrics;
         serde_json::json!({
             "uptime_ms": u64::try_from(inner.started.elapsed().as_millis()).unwrap_or(u64::MAX),
@@ -184,31 +195,57 @@ impl Monitor<'_> {
         show_state(broker);
         self.0.show_tenants();
         let metrics = &broker.inner.metrics;
-        metrics.memory_request_bytes.set(gauge(memory.request_bytes()));
-        metrics.memory_response_bytes.set(gauge(memory.response_bytes()));
+        metrics
+            .memory_request_bytes
+            .set(gauge(memory.request_bytes()));
+        metrics
+            .memory_response_bytes
+            .set(gauge(memory.response_bytes()));
         metrics.text()
     }
 
     /// Returns when each group's hold of a topic ends, seconds since 1970, by `topic|group`; what is known in time.
     pub(crate) async fn leases(&self) -> BTreeMap<String, f64> {
         let until = Instant::now() + GROUPS_WAIT;
-        let (mut leases, now) =
-            (BTreeMap::new(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64());
-        let Ok(GroupReply::Listed { groups, .. }) = self.0.broker.group(GroupRequest::List, until).await
+        let (mut leases, now) = (
+            BTreeMap::new(),
+            SystemTime::now()
+                .duration_since(UNIX_EPOCH)
+                .unwrap_or_default()
+                .as_secs_f64(),
+        );
+        let Ok(GroupReply::Listed { groups, .. }) =
+            self.0.broker.group(GroupRequest::List, until).await
         else {
             return leases;
         };
-        let Some(image) = self.0.broker.image() else { return leases };
-        let queries = groups.into_iter().take(GROUPS_SHOWN_MAX).map(async |group: GroupId| {
-            let request = GroupRequest::Describe { group: group.clone(), details: false };
-            (group, self.0.broker.group(request, until).await)
-        });
+        let Some(image) = self.0.broker.image() else {
+            return leases;
+        };
+        let queries = groups
+            .into_iter()
+            .take(GROUPS_SHOWN_MAX)
+            .map(async |group: GroupId| {
+                let request = GroupRequest::Describe {
+                    group: group.clone(),
+                    details: false,
+                };
+                (group, self.0.broker.group(request, until).await)
+            });
         for (group, outcome) in futures::future::join_all(queries).await {
-            let Ok(GroupReply::Described(description)) = outcome else { continue };
+            let Ok(GroupReply::Described(description)) = outcome else {
+                continue;
+            };
             for member in &description.members {
                 let ends = now + Duration::from_millis(member.expires_in_ms).as_secs_f64();
-                for entry in member.assigned.iter().filter_map(|(topic, _)| image.topics.get(topic)) {
-                    let lease: &mut f64 = leases.entry(format!("{}|{group}", entry.name)).or_insert(ends);
+                for entry in member
+                    .assigned
+                    .iter()
+                    .filter_map(|(topic, _)| image.topics.get(topic))
+                {
+                    let lease: &mut f64 = leases
+                        .entry(format!("{}|{group}", entry.name))
+                        .or_insert(ends);
                     *lease = lease.max(ends);
                 }
             }
@@ -233,31 +270,83 @@ fn show_lags(broker: &Broker) {
         family.clear();
     }
     metrics.group_redeliveries.clear();
-    let lags = broker.inner.lags.lock().expect("no holder of this lock panics");
-    for lag in lags.iter().filter(|lag| coordinated.contains(&lag.coordinated_in)) {
+    let lags = broker
+        .inner
+        .lags
+        .lock()
+        .expect("no holder of this lock panics");
+    for lag in lags
+        .iter()
+        .filter(|lag| coordinated.contains(&lag.coordinated_in))
+    {
         let (group, topic, open) = (lag.group.to_string(), lag.topic.to_string(), lag.open);
-        let label = GroupLabel { group: group.clone(), topic: topic.clone() };
+        let label = GroupLabel {
+            group: group.clone(),
+            topic: topic.clone(),
+        };
         if lag.complete {
-            metrics.group_lag.get_or_create(&label).set(gauge(lag.records));
+            metrics
+                .group_lag
+                .get_or_create(&label)
+                .set(gauge(lag.records));
         }
         let Some(open) = open else { continue };
-        metrics.group_paused.get_or_create(&label).set(i64::from(lag.paused));
+        metrics
+            .group_paused
+            .get_or_create(&label)
+            .set(i64::from(lag.paused));
         if let Some(seconds) = lag.oldest_seconds {
-            metrics.group_oldest.get_or_create(&label).set(gauge(seconds));
+            metrics
+                .group_oldest
+                .get_or_create(&label)
+                .set(gauge(seconds));
         }
-        let with = |state| StateLabel { group: group.clone(), topic: topic.clone(), state };
-        for (state, count) in [("out", open.out), ("waiting", open.waiting), ("dying", open.dying)] {
-            metrics.group_open.get_or_create(&with(state)).set(gauge(count));
+        let with = |state| StateLabel {
+            group: group.clone(),
+            topic: topic.clone(),
+            state,
+        };
+        for (state, count) in [
+            ("out", open.out),
+            ("waiting", open.waiting),
+            ("dying", open.dying),
+        ] {
+            metrics
+                .group_open
+                .get_or_create(&with(state))
+                .set(gauge(count));
         }
         for (cause, count) in [("failed", open.failed), ("silent", open.silent)] {
-            let label = CauseLabel { group: group.clone(), topic: topic.clone(), cause };
-            metrics.group_redeliveries.get_or_create(&label).inner().store(count, Ordering::Relaxed);
+            let label = CauseLabel {
+                group: group.clone(),
+                topic: topic.clone(),
+                cause,
+            };
+            metrics
+                .group_redeliveries
+                .get_or_create(&label)
+                .inner()
+                .store(count, Ordering::Relaxed);
         }
-        metrics.group_dead_letters.get_or_create(&label).inner().store(open.dead, Ordering::Relaxed);
-        metrics.group_expired.get_or_create(&label).inner().store(open.expired, Ordering::Relaxed);
-        metrics.group_filtered.get_or_create(&label).inner().store(open.filtered, Ordering::Relaxed);
+        metrics
+            .group_dead_letters
+            .get_or_create(&label)
+            .inner()
+            .store(open.dead, Ordering::Relaxed);
+        metrics
+            .group_expired
+            .get_or_create(&label)
+            .inner()
+            .store(open.expired, Ordering::Relaxed);
+        metrics
+            .group_filtered
+            .get_or_create(&label)
+            .inner()
+            .store(open.filtered, Ordering::Relaxed);
         let skipped = metrics.group_skipped_dead_letters.get_or_create(&label);
-        skipped.inner().store(open.skipped_dead_letters, Ordering::Relaxed);
+        skipped
+            .inner()
+            .store(open.skipped_dead_letters, Ordering::Relaxed);
     }
 }
 
@@ -265,7 +354,9 @@ fn show_lags(broker: &Broker) {
 fn show_state(broker: &Broker) {
     let (metrics, status) = (&broker.inner.metrics, broker.status());
     metrics.controller_epoch.set(gauge(status.epoch.0));
-    metrics.delayed_waiting.set(gauge(broker.inner.delayed.waiting()));
+    metrics
+        .delayed_waiting
+        .set(gauge(broker.inner.delayed.waiting()));
     metrics.is_controller.set(i64::from(status.leading));
     metrics.registered.set(i64::from(status.registered));
     let views = broker.inner.replicas.views();
@@ -274,18 +365,28 @@ fn show_state(broker: &Broker) {
     show_replicas(broker, &image, &views);
     show_unstable(broker, &image, &views);
     let partitions = image.topics.values().flat_map(|topic| &topic.partitions);
-    metrics.partitions_without_leader.set(gauge(partitions.filter(|entry| entry.leader.is_none()).count()));
-    metrics.last_backup.set(image.last_backup_ms.unwrap_or(0) / 1_000);
+    metrics.partitions_without_leader.set(gauge(
+        partitions.filter(|entry| entry.leader.is_none()).count(),
+    ));
+    metrics
+        .last_backup
+        .set(image.last_backup_ms.unwrap_or(0) / 1_000);
     let running = image.balancing.is_running();
-    let left = image.partitions().filter(|(_, _, entry)| entry.placement.planned().is_some());
+    let left = image
+        .partitions()
+        .filter(|(_, _, entry)| entry.placement.planned().is_some());
     let is_unhealthy = || obstacle(&image).is_some() || !status.risks.disk_full.is_empty();
     metrics.rebalance_running.set(i64::from(running));
-    metrics.rebalance_waiting.set(i64::from(running && is_unhealthy()));
+    metrics
+        .rebalance_waiting
+        .set(i64::from(running && is_unhealthy()));
     metrics.rebalance_moves_left.set(gauge(left.count()));
     metrics.brokers_down.set(gauge(image.missed().count()));
     let store = broker.inner.store.stats();
     metrics.store_free_bytes.set(gauge(store.free_bytes));
-    metrics.store_free_bytes_min.set(gauge(store.free_bytes_min));
+    metrics
+        .store_free_bytes_min
+        .set(gauge(store.free_bytes_min));
     metrics.store_wal_bytes.set(gauge(store.wal_bytes));
     metrics.store_commits.set(gauge(store.commits));
 }
@@ -294,14 +395,24 @@ fn show_replicas(broker: &Broker, image: &Image, views: &BTreeMap<TopicPartition
     let metrics = &broker.inner.metrics;
     let (mut below, mut replicas) = (0, Vec::new());
     for (at, view) in views {
-        let Some(topic) = image.topics.get(&at.topic) else { continue };
+        let Some(topic) = image.topics.get(&at.topic) else {
+            continue;
+        };
         let entry = image.partition(*at);
         // An ISR at its minimum keeps a member that is gone, and writes wait for it.
         let in_sync = entry.map(|entry| (entry, image.count_alive(&entry.isr)));
         let is_healthy = in_sync.is_some_and(|(entry, in_sync)| in_sync >= entry.replicas.len());
         let led = in_sync.filter(|_| view.role == Role::Leader);
-        below += i64::from(led.is_some_and(|(entry, in_sync)| in_sync < entry.floor(&topic.config) as usize));
-        replicas.push((is_healthy, &topic.name, at.partition, view, led.map(|(_, in_sync)| in_sync)));
+        below += i64::from(
+            led.is_some_and(|(entry, in_sync)| in_sync < entry.floor(&topic.config) as usize),
+        );
+        replicas.push((
+            is_healthy,
+            &topic.name,
+            at.partition,
+            view,
+            led.map(|(_, in_sync)| in_sync),
+        ));
     }
     metrics.partitions_below_min_isr.set(below);
     for family in [&metrics.high_watermark, &metrics.log_end, &metrics.isr_size] {
@@ -311,9 +422,18 @@ fn show_replicas(broker: &Broker, image: &Image, views: &BTreeMap<TopicPartition
         (*is_healthy, topic.is_internal(), *topic, *partition)
     });
     for (_, topic, partition, view, in_sync) in replicas.into_iter().take(metrics.partitions_max) {
-        let label = PartitionLabel { topic: topic.to_string(), partition };
-        metrics.high_watermark.get_or_create(&label).set(gauge(view.high_watermark));
-        metrics.log_end.get_or_create(&label).set(gauge(view.log_end));
+        let label = PartitionLabel {
+            topic: topic.to_string(),
+            partition,
+        };
+        metrics
+            .high_watermark
+            .get_or_create(&label)
+            .set(gauge(view.high_watermark));
+        metrics
+            .log_end
+            .get_or_create(&label)
+            .set(gauge(view.log_end));
         if let Some(in_sync) = in_sync {
             metrics.isr_size.get_or_create(&label).set(gauge(in_sync));
         }
@@ -324,16 +444,32 @@ fn show_replicas(broker: &Broker, image: &Image, views: &BTreeMap<TopicPartition
 fn show_unstable(broker: &Broker, image: &Image, views: &BTreeMap<TopicPartition, ReplicaView>) {
     let metrics = &broker.inner.metrics;
     let lag = |view: &ReplicaView| view.high_watermark - view.last_stable();
-    let mut unstable: Vec<_> =
-        views.iter().filter(|(_, view)| view.role == Role::Leader && lag(view) > 0).collect();
+    let mut unstable: Vec<_> = views
+        .iter()
+        .filter(|(_, view)| view.role == Role::Leader && lag(view) > 0)
+        .collect();
     unstable.sort_by_key(|(_, view)| std::cmp::Reverse(lag(view)));
     metrics.last_stable_offset.clear();
     metrics.last_stable_offset_lag.clear();
-    for (at, view) in unstable.into_iter().take(metrics.partitions_max.min(UNSTABLE_SHOWN_MAX)) {
-        let Some(topic) = image.topics.get(&at.topic) else { continue };
-        let label = PartitionLabel { topic: topic.name.to_string(), partition: at.partition };
-        metrics.last_stable_offset.get_or_create(&label).set(gauge(view.last_stable()));
-        metrics.last_stable_offset_lag.get_or_create(&label).set(gauge(lag(view)));
+    for (at, view) in unstable
+        .into_iter()
+        .take(metrics.partitions_max.min(UNSTABLE_SHOWN_MAX))
+    {
+        let Some(topic) = image.topics.get(&at.topic) else {
+            continue;
+        };
+        let label = PartitionLabel {
+            topic: topic.name.to_string(),
+            partition: at.partition,
+        };
+        metrics
+            .last_stable_offset
+            .get_or_create(&label)
+            .set(gauge(view.last_stable()));
+        metrics
+            .last_stable_offset_lag
+            .get_or_create(&label)
+            .set(gauge(lag(view)));
     }
 }
 

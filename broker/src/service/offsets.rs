@@ -71,9 +71,13 @@ pub(crate) fn parse_start(text: &str) -> Result<Start, String> {
         return Ok(Start::Offset(offset));
     }
     // In a query the plus of a time zone is a blank, unless it was written as %2B.
-    let blank = || text.rsplit_once(' ').and_then(|(time, zone)| format!("{time}+{zone}").parse().ok());
+    let blank = || {
+        text.rsplit_once(' ')
+            .and_then(|(time, zone)| format!("{time}+{zone}").parse().ok())
+    };
     let time: Option<jiff::Timestamp> = text.parse().ok().or_else(blank);
-    time.map(|time| Start::Timestamp(time.as_millisecond())).ok_or_else(|| STARTS.to_owned())
+    time.map(|time| Start::Timestamp(time.as_millisecond()))
+        .ok_or_else(|| STARTS.to_owned())
 }
 
 impl Service {
@@ -81,8 +85,15 @@ impl Service {
     ///
     /// # Errors
     /// 503 if it has none that serves, 500 if it can't be read.
-    pub(crate) async fn offset_here(&self, tp: TopicPartition, start: Start) -> ServiceResult<Offset> {
-        let view = self.broker.online_view(tp).ok_or_else(|| nobody(tp.partition))?;
+    pub(crate) async fn offset_here(
+        &self,
+        tp: TopicPartition,
+        start: Start,
+    ) -> ServiceResult<Offset> {
+        let view = self
+            .broker
+            .online_view(tp)
+            .ok_or_else(|| nobody(tp.partition))?;
         let (log_start, end) = (view.log_start, view.visible_end());
         match start {
             Start::Offset(offset) => Ok(offset),
@@ -99,7 +110,12 @@ impl Service {
     ///
     /// # Errors
     /// 503 if none says, after a moment of trying; 404 if the topic is gone.
-    pub(super) async fn find_offset(&self, topic: &Topic, at: u32, start: Start) -> ServiceResult<Offset> {
+    pub(super) async fn find_offset(
+        &self,
+        topic: &Topic,
+        at: u32,
+        start: Start,
+    ) -> ServiceResult<Offset> {
         self.resolve(topic, at, start, true).await
     }
 
@@ -114,7 +130,10 @@ impl Service {
         if let Start::Offset(offset) = start {
             return Ok(offset);
         }
-        let tp = TopicPartition { topic: topic.id, partition };
+        let tp = TopicPartition {
+            topic: topic.id,
+            partition,
+        };
         let give_up = Instant::now() + WAIT_MAX;
         loop {
             if start != Start::Earliest && self.is_stale(tp) {
@@ -122,10 +141,17 @@ impl Service {
             }
 
             let image = self.image().await?;
-            let entry = image.partition(tp).ok_or_else(|| topic_not_found(topic.name.as_str()))?;
+            let entry = image
+                .partition(tp)
+                .ok_or_else(|| topic_not_found(topic.name.as_str()))?;
             let mut refused = nobody(partition);
-            for replica in candidates(&image, entry, self.id, entry.leader.filter(|_| by_leader), self.turn())
-            {
+            for replica in candidates(
+                &image,
+                entry,
+                self.id,
+                entry.leader.filter(|_| by_leader),
+                self.turn(),
+            ) {
                 match self.offset_at(replica, tp, start).await {
                     Ok(offset) => return Ok(offset),
                     Err(error) => refused = error,
@@ -135,7 +161,8 @@ impl Service {
             if now + RETRY_PAUSE >= give_up {
                 return Err(refused);
             }
-            self.image_where(now + RETRY_PAUSE, |found| found.at > image.at).await;
+            self.image_where(now + RETRY_PAUSE, |found| found.at > image.at)
+                .await;
         }
     }
 
@@ -144,11 +171,23 @@ impl Service {
     /// # Errors
     /// As [`Service::find_offset`].
     pub(crate) async fn end_of(&self, topic: &Topic, tp: TopicPartition) -> ServiceResult<Offset> {
-        let leader = self.image().await?.partition(tp).and_then(|entry| entry.leader);
-        let reading = Reading { prefer: leader, newest: false, ..Reading::of(self, topic, &SYSTEM) };
+        let leader = self
+            .image()
+            .await?
+            .partition(tp)
+            .and_then(|entry| entry.leader);
+        let reading = Reading {
+            prefer: leader,
+            newest: false,
+            ..Reading::of(self, topic, &SYSTEM)
+        };
         let cursor = Cursor::new(tp, Offset::MAX);
         let page = reading.page(cursor, Instant::now()).await?;
-        Ok(if Some(page.replica) == leader { page.log_end } else { page.high_watermark })
+        Ok(if Some(page.replica) == leader {
+            page.log_end
+        } else {
+            page.high_watermark
+        })
     }
 
     /// Returns where this broker's replica of a partition begins, if it has one.
@@ -173,8 +212,17 @@ impl Service {
         }
 
         let leader = self.leader(at).filter(|_| !only_here).unwrap_or(self.id);
-        let found = self.broker.ends().at_leader(leader, at).await.ok_or_else(|| nobody(at.partition))?;
-        Ok(LeaderView { leader, ends: found.ends, last_stable: found.last_stable() })
+        let found = self
+            .broker
+            .ends()
+            .at_leader(leader, at)
+            .await
+            .ok_or_else(|| nobody(at.partition))?;
+        Ok(LeaderView {
+            leader,
+            ends: found.ends,
+            last_stable: found.last_stable(),
+        })
     }
 
     /// Searches by the timestamps that Kafka clients see. As in Kafka, it may find a marker or an aborted record.
@@ -187,21 +235,38 @@ impl Service {
         query: TimeQuery,
         isolation: Isolation,
     ) -> ServiceResult<Option<Timestamped>> {
-        let (at, offsets) = (view.ends.partition, view.ends.log_start..view.end(isolation));
+        let (at, offsets) = (
+            view.ends.partition,
+            view.ends.log_start..view.end(isolation),
+        );
         if offsets.is_empty() {
             return Ok(None);
         }
-        let is_here = self.broker.online_view(at).is_some_and(|here| here.high_watermark >= offsets.end);
+        let is_here = self
+            .broker
+            .online_view(at)
+            .is_some_and(|here| here.high_watermark >= offsets.end);
         if is_here || view.leader == self.id {
             return self.search_time_here(at, offsets, query).await;
         }
-        let found =
-            self.query_peer(view.leader, &Request::SearchTime(at, offsets, query), SEARCH_WITHIN).await;
+        let found = self
+            .query_peer(
+                view.leader,
+                &Request::SearchTime(at, offsets, query),
+                SEARCH_WITHIN,
+            )
+            .await;
         match (found, query) {
             // A leader that runs 0.2.0 can only search by the time of the append.
             (Err(_), TimeQuery::AtOrAfter(timestamp_ms)) if !self.reaches(LARGE_KAFKA_LEVEL) => {
-                let offset = self.offset_at(view.leader, at, Start::Timestamp(timestamp_ms)).await?;
-                let found = Timestamped { offset, timestamp_ms, leader_epoch: view.ends.leader_epoch };
+                let offset = self
+                    .offset_at(view.leader, at, Start::Timestamp(timestamp_ms))
+                    .await?;
+                let found = Timestamped {
+                    offset,
+                    timestamp_ms,
+                    leader_epoch: view.ends.leader_epoch,
+                };
                 Ok((offset < view.ends.high_watermark).then_some(found))
             }
             (found, _) => found,
@@ -215,9 +280,17 @@ impl Service {
         offsets: Range<Offset>,
         query: TimeQuery,
     ) -> ServiceResult<Option<Timestamped>> {
-        let here = self.broker.online_view(at).filter(|here| here.high_watermark >= offsets.end);
+        let here = self
+            .broker
+            .online_view(at)
+            .filter(|here| here.high_watermark >= offsets.end);
         here.ok_or_else(|| nobody(at.partition))?;
-        self.broker.inner.store.search_time(at, offsets, query).await.map_err(|error| unreadable(&error))
+        self.broker
+            .inner
+            .store
+            .search_time(at, offsets, query)
+            .await
+            .map_err(|error| unreadable(&error))
     }
 
     /// Returns the leader epoch of a partition's first record, or the current one if it is empty.
@@ -225,11 +298,20 @@ impl Service {
     /// # Errors
     /// As [`Service::search_time`].
     pub(crate) async fn first_epoch(&self, view: &LeaderView) -> ServiceResult<LeaderEpoch> {
-        let PartitionEnds { leader_epoch, log_start, acked_end, .. } = view.ends;
+        let PartitionEnds {
+            leader_epoch,
+            log_start,
+            acked_end,
+            ..
+        } = view.ends;
         if log_start >= acked_end {
             return Ok(leader_epoch);
         }
-        let first = self.epoch_starts(view).await?.into_iter().rfind(|(_, start)| *start <= log_start);
+        let first = self
+            .epoch_starts(view)
+            .await?
+            .into_iter()
+            .rfind(|(_, start)| *start <= log_start);
         Ok(first.map_or(leader_epoch, |(epoch, _)| epoch))
     }
 
@@ -245,30 +327,62 @@ impl Service {
         epoch: LeaderEpoch,
     ) -> ServiceResult<Option<(LeaderEpoch, Offset)>> {
         // A new leader's high watermark may be below what its predecessor delivered, which would look like a truncation.
-        let PartitionEnds { leader_epoch, log_start, acked_end, .. } = view.ends;
+        let PartitionEnds {
+            leader_epoch,
+            log_start,
+            acked_end,
+            ..
+        } = view.ends;
         if epoch >= leader_epoch {
             return Ok((epoch == leader_epoch).then_some((epoch, acked_end)));
         }
         let epochs = Epochs::new(self.epoch_starts(view).await?);
-        Ok(Some(epochs.newest_up_to(epoch, acked_end).unwrap_or((epoch, log_start))))
+        Ok(Some(
+            epochs
+                .newest_up_to(epoch, acked_end)
+                .unwrap_or((epoch, log_start)),
+        ))
     }
 
     async fn epoch_starts(&self, view: &LeaderView) -> ServiceResult<Vec<(LeaderEpoch, Offset)>> {
         match view.leader == self.id {
             true => self.epochs_here(view.ends.partition).await,
-            false => self.query_peer(view.leader, &Request::ListEpochs(view.ends.partition), WITHIN).await,
+            false => {
+                self.query_peer(
+                    view.leader,
+                    &Request::ListEpochs(view.ends.partition),
+                    WITHIN,
+                )
+                .await
+            }
         }
     }
 
     /// Returns where each leader epoch begins in this broker's replica.
-    pub(super) async fn epochs_here(&self, at: TopicPartition) -> ServiceResult<Vec<(LeaderEpoch, Offset)>> {
-        self.broker.inner.store.epochs(at).await.map_err(|error| unreadable(&error))
+    pub(super) async fn epochs_here(
+        &self,
+        at: TopicPartition,
+    ) -> ServiceResult<Vec<(LeaderEpoch, Offset)>> {
+        self.broker
+            .inner
+            .store
+            .epochs(at)
+            .await
+            .map_err(|error| unreadable(&error))
     }
 
-    async fn offset_at(&self, replica: BrokerId, at: TopicPartition, start: Start) -> ServiceResult<Offset> {
+    async fn offset_at(
+        &self,
+        replica: BrokerId,
+        at: TopicPartition,
+        start: Start,
+    ) -> ServiceResult<Offset> {
         match replica == self.id {
             true => self.offset_here(at, start).await,
-            false => self.query_peer(replica, &Request::ListOffset(at, start), WITHIN).await,
+            false => {
+                self.query_peer(replica, &Request::ListOffset(at, start), WITHIN)
+                    .await
+            }
         }
     }
 }
@@ -286,14 +400,26 @@ mod tests {
         assert_eq!(parse_start("latest"), Ok(Start::Latest));
         assert_eq!(parse_start("17"), Ok(Start::Offset(17)));
         assert_eq!(parse_start("timestamp:1500"), Ok(Start::Timestamp(1_500)));
-        assert_eq!(parse_start("1970-01-01T00:00:01.5Z"), Ok(Start::Timestamp(1_500)));
-        assert_eq!(parse_start("1970-01-01T02:00:01.5+02:00"), Ok(Start::Timestamp(1_500)));
+        assert_eq!(
+            parse_start("1970-01-01T00:00:01.5Z"),
+            Ok(Start::Timestamp(1_500))
+        );
+        assert_eq!(
+            parse_start("1970-01-01T02:00:01.5+02:00"),
+            Ok(Start::Timestamp(1_500))
+        );
         assert_eq!(
             parse_start("1970-01-01T02:00:01.5 02:00"),
             Ok(Start::Timestamp(1_500)),
             "as a query has it"
         );
-        for text in ["2026-05-01T09:00:00", "-1", "soon", "timestamp:", "99999999999999999999"] {
+        for text in [
+            "2026-05-01T09:00:00",
+            "-1",
+            "soon",
+            "timestamp:",
+            "99999999999999999999",
+        ] {
             assert!(parse_start(text).is_err(), "{text}");
         }
     }
@@ -306,21 +432,37 @@ mod tests {
             ("1797646553000000000", "nanoseconds"),
         ] {
             let said = parse_start(&format!("timestamp:{number}")).unwrap_err();
-            assert!(said.contains(unit) && said.ends_with("timestamp:1797646553000"), "{said}");
+            assert!(
+                said.contains(unit) && said.ends_with("timestamp:1797646553000"),
+                "{said}"
+            );
         }
-        assert_eq!(parse_start("timestamp:1797646553000"), Ok(Start::Timestamp(1_797_646_553_000)));
+        assert_eq!(
+            parse_start("timestamp:1797646553000"),
+            Ok(Start::Timestamp(1_797_646_553_000))
+        );
     }
 
     #[test]
     fn an_offset_that_is_a_time_is_named_as_such() {
-        assert!(!is_beyond(1_000, 0) && is_beyond(1_797_646_553, 12) && !is_beyond(u64::MAX, u64::MAX));
+        assert!(
+            !is_beyond(1_000, 0) && is_beyond(1_797_646_553, 12) && !is_beyond(u64::MAX, u64::MAX)
+        );
         let said = beyond(&TopicName::try_from("t").unwrap(), 0, 1_797_646_553_000, 12).to_string();
-        assert!(said.contains("ends at offset 12") && said.contains("timestamp:1797646553000"), "{said}");
+        assert!(
+            said.contains("ends at offset 12") && said.contains("timestamp:1797646553000"),
+            "{said}"
+        );
     }
 
     #[test]
     fn a_start_is_passed_on_as_it_was_meant() {
-        for start in [Start::Offset(3), Start::Earliest, Start::Latest, Start::Timestamp(-7)] {
+        for start in [
+            Start::Offset(3),
+            Start::Earliest,
+            Start::Latest,
+            Start::Timestamp(-7),
+        ] {
             assert_eq!(parse_start(&start.to_string()), Ok(start));
         }
     }

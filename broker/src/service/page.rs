@@ -50,8 +50,21 @@ pub(crate) struct Page {
 
 impl Page {
     /// Returns a page that a replica has described by this head.
-    pub(crate) fn of(partition: u32, replica: BrokerId, head: PageHead, batches: Vec<Batch>) -> Self {
-        let PageHead { from, log_start, high_watermark, log_end, leader_epoch, aborted, .. } = head;
+    pub(crate) fn of(
+        partition: u32,
+        replica: BrokerId,
+        head: PageHead,
+        batches: Vec<Batch>,
+    ) -> Self {
+        let PageHead {
+            from,
+            log_start,
+            high_watermark,
+            log_end,
+            leader_epoch,
+            aborted,
+            ..
+        } = head;
         Self {
             partition,
             from,
@@ -69,7 +82,14 @@ impl Page {
 
     /// Describes the page for another broker.
     pub(crate) fn head(&self) -> PageHead {
-        let Self { from, log_start, high_watermark, log_end, leader_epoch, .. } = *self;
+        let Self {
+            from,
+            log_start,
+            high_watermark,
+            log_end,
+            leader_epoch,
+            ..
+        } = *self;
         let if_lower = |end| (end < high_watermark).then_some(end);
         PageHead {
             from,
@@ -87,22 +107,33 @@ impl Page {
     /// Iterates over the committed records from `from` on.
     pub(crate) fn records(&self) -> impl Iterator<Item = Record<'_>> {
         let wanted = self.from..self.readable_end;
-        self.batches.iter().flat_map(Batch::records).filter(move |record| wanted.contains(&record.offset))
+        self.batches
+            .iter()
+            .flat_map(Batch::records)
+            .filter(move |record| wanted.contains(&record.offset))
     }
 
     /// Returns up to where the page reaches.
     pub(crate) fn end(&self) -> Offset {
-        self.batches.last().map_or(self.from, Batch::end_offset).min(self.readable_end)
+        self.batches
+            .last()
+            .map_or(self.from, Batch::end_offset)
+            .min(self.readable_end)
     }
 
     /// Returns the number of records, and about their bytes.
     pub(crate) fn size(&self) -> (u64, usize) {
         self.batches.iter().fold((0, 0), |(records, bytes), batch| {
-            let wanted =
-                batch.end_offset().min(self.readable_end).saturating_sub(batch.base_offset().max(self.from));
-            let share =
-                u64::try_from(batch.bytes().len()).unwrap_or_default() * wanted / u64::from(batch.count());
-            (records + wanted, bytes + usize::try_from(share).unwrap_or_default())
+            let wanted = batch
+                .end_offset()
+                .min(self.readable_end)
+                .saturating_sub(batch.base_offset().max(self.from));
+            let share = u64::try_from(batch.bytes().len()).unwrap_or_default() * wanted
+                / u64::from(batch.count());
+            (
+                records + wanted,
+                bytes + usize::try_from(share).unwrap_or_default(),
+            )
         })
     }
 
@@ -116,7 +147,11 @@ impl Page {
     /// # Errors
     /// The batch is corrupt.
     pub(crate) fn cut_at_log_start(&mut self) -> Result<(), BatchError> {
-        if let Some(first) = self.batches.first().filter(|first| first.base_offset() < self.log_start) {
+        if let Some(first) = self
+            .batches
+            .first()
+            .filter(|first| first.base_offset() < self.log_start)
+        {
             let rest = first.suffix(self.log_start)?;
             self.batches.splice(..1, rest);
         }
@@ -145,7 +180,9 @@ impl From<Page> for Indexed {
     fn from(page: Page) -> Self {
         let (reach, mut starts) = (page.from..page.end(), Vec::new());
         for (index, batch) in page.batches.iter().enumerate() {
-            let all = batch.starts().map(|start| (batch.record_at(start).offset, index, start));
+            let all = batch
+                .starts()
+                .map(|start| (batch.record_at(start).offset, index, start));
             starts.extend(all.filter(|(offset, ..)| reach.contains(offset)));
         }
         Self {
@@ -161,22 +198,34 @@ impl From<Page> for Indexed {
 impl Indexed {
     /// Returns the record with this offset.
     pub(crate) fn record(&self, offset: Offset) -> Option<Record<'_>> {
-        let found = self.starts.binary_search_by_key(&offset, |(offset, ..)| *offset).ok()?;
+        let found = self
+            .starts
+            .binary_search_by_key(&offset, |(offset, ..)| *offset)
+            .ok()?;
         let (_, index, start) = self.starts[found];
         Some(self.batches[index].record_at(start))
     }
 
     /// Returns an empty page filled with the batch that has its first record, if this page has it and is still valid.
     pub(crate) fn continuing(&self, empty: &Page) -> Option<Page> {
-        let is_valid = self.leader_epoch == empty.leader_epoch && self.reach.end <= empty.readable_end;
-        let batch = self.batches.iter().find(|batch| batch.end_offset() > empty.from)?;
-        is_valid.then(|| Page { batches: vec![batch.clone()], ..empty.clone() })
+        let is_valid =
+            self.leader_epoch == empty.leader_epoch && self.reach.end <= empty.readable_end;
+        let batch = self
+            .batches
+            .iter()
+            .find(|batch| batch.end_offset() > empty.from)?;
+        is_valid.then(|| Page {
+            batches: vec![batch.clone()],
+            ..empty.clone()
+        })
     }
 
     /// Returns the memory that it takes.
     pub(crate) fn bytes(&self) -> usize {
         let batches: usize = self.batches.iter().map(|batch| batch.bytes().len()).sum();
-        CACHE_ENTRY_BYTES + batches + self.starts.capacity() * size_of::<(Offset, usize, RecordStart)>()
+        CACHE_ENTRY_BYTES
+            + batches
+            + self.starts.capacity() * size_of::<(Offset, usize, RecordStart)>()
     }
 }
 
@@ -222,21 +271,32 @@ impl Pages {
     /// Removes all pages of a partition.
     pub(crate) fn drop_partition(&self, place: TopicPartition) {
         let mut cache = self.0.lock().expect("no holder of this lock panics");
-        let keys: Vec<_> =
-            cache.pages.range((place, 0)..=(place, Offset::MAX)).map(|(key, _)| *key).collect();
+        let keys: Vec<_> = cache
+            .pages
+            .range((place, 0)..=(place, Offset::MAX))
+            .map(|(key, _)| *key)
+            .collect();
         keys.into_iter().for_each(|key| cache.remove(key));
     }
 
     /// Remembers the last batch of a page, unless reading it again costs next to nothing.
     pub(crate) fn keep_last_batch(&self, place: TopicPartition, page: &Page) {
-        let Some(last) = page.batches.last() else { return };
+        let Some(last) = page.batches.last() else {
+            return;
+        };
         if last.count() == 1 || last.bytes().len() < CACHED_BATCH_BYTES_MIN {
             return;
         }
         // A batch from another broker shares its allocation with the whole response.
-        let Ok(copy) = Batch::decode(Bytes::copy_from_slice(last.bytes())) else { return };
-        let rest =
-            Page { from: page.from.max(last.base_offset()), batches: vec![copy], aborted: vec![], ..*page };
+        let Ok(copy) = Batch::decode(Bytes::copy_from_slice(last.bytes())) else {
+            return;
+        };
+        let rest = Page {
+            from: page.from.max(last.base_offset()),
+            batches: vec![copy],
+            aborted: vec![],
+            ..*page
+        };
         self.keep(place, &Arc::new(Indexed::from(rest)));
     }
 }
@@ -260,7 +320,8 @@ impl Cache {
 
     fn trim(&mut self) {
         while let Some((_, &oldest)) = self.order.first_key_value()
-            && (self.bytes > CACHE_BYTES_MAX || self.pages[&oldest].1.read_at.elapsed() > CACHED_FOR)
+            && (self.bytes > CACHE_BYTES_MAX
+                || self.pages[&oldest].1.read_at.elapsed() > CACHED_FOR)
         {
             self.remove(oldest);
         }
@@ -274,7 +335,10 @@ mod tests {
     use pubsub_core::ids::TopicId;
     use pubsub_core::record::{BatchBuilder, ValueKind};
 
-    const PLACE: TopicPartition = TopicPartition { topic: TopicId(uuid::Uuid::nil()), partition: 0 };
+    const PLACE: TopicPartition = TopicPartition {
+        topic: TopicId(uuid::Uuid::nil()),
+        partition: 0,
+    };
 
     /// Returns a page with one batch of ten records and about 1 MiB.
     fn page(from: Offset) -> Page {
@@ -284,8 +348,13 @@ mod tests {
         }
         let (leader_epoch, replica) = (LeaderEpoch(1), BrokerId(1));
         let batches = vec![builder.build(from, leader_epoch, 0).unwrap()];
-        let head =
-            PageHead { from, high_watermark: 9_000, log_end: 9_000, leader_epoch, ..PageHead::default() };
+        let head = PageHead {
+            from,
+            high_watermark: 9_000,
+            log_end: 9_000,
+            leader_epoch,
+            ..PageHead::default()
+        };
         Page::of(0, replica, head, batches)
     }
 
@@ -293,7 +362,11 @@ mod tests {
     fn the_rest_of_a_batch_is_served_until_its_end_and_under_the_same_leader_only() {
         let pages = Pages::default();
         pages.keep_last_batch(PLACE, &page(10));
-        let mut empty = Page { from: 16, batches: vec![], ..page(0) };
+        let mut empty = Page {
+            from: 16,
+            batches: vec![],
+            ..page(0)
+        };
         let cached = pages.find(PLACE, 16).unwrap();
         assert_eq!(cached.continuing(&empty).unwrap().size().0, 4);
         empty.leader_epoch = LeaderEpoch(2);

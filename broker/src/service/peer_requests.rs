@@ -35,16 +35,30 @@ impl Service {
                 | Request::ReadRecord(..)
                 | Request::Delayed(_, _, DelayedQuery::Read(_))
         );
-        let links = if has_records { &self.broker.inner.reads } else { &self.broker.inner.questions };
-        let response = match links.ask(to, Kind::Rpc, [write_head(request), body], timeout).await {
+        let links = if has_records {
+            &self.broker.inner.reads
+        } else {
+            &self.broker.inner.questions
+        };
+        let response = match links
+            .ask(to, Kind::Rpc, [write_head(request), body], timeout)
+            .await
+        {
             Err(LinkError::Older) => {
-                Box::pin(compat::ask(links, to, request, &*self.image().await?, timeout)).await
+                Box::pin(compat::ask(
+                    links,
+                    to,
+                    request,
+                    &*self.image().await?,
+                    timeout,
+                ))
+                .await
             }
             response => response,
         };
-        match response
-            .and_then(|response| read_head::<Result<T, Problem>>(response).ok_or(LinkError::NoAnswer))
-        {
+        match response.and_then(|response| {
+            read_head::<Result<T, Problem>>(response).ok_or(LinkError::NoAnswer)
+        }) {
             Ok((Ok(head), body)) => Ok((head, body)),
             Ok((Err(problem), _)) => Err(ServiceError(Box::new(problem))),
             Err(error) if request.is_write() => Err(unanswered_write(to, error)),

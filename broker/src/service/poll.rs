@@ -37,13 +37,19 @@ impl From {
     /// Reads `12` (every partition) or `0:12,3:7`.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         if let Ok(all) = text.parse() {
-            return Some(Self { all: Some(all), each: BTreeMap::new() });
+            return Some(Self {
+                all: Some(all),
+                each: BTreeMap::new(),
+            });
         }
         let pairs = text.split(',').map(|pair| {
             let (partition, offset) = pair.split_once(':')?;
             Some((partition.parse().ok()?, offset.parse().ok()?))
         });
-        Some(Self { all: None, each: pairs.collect::<Option<_>>()? })
+        Some(Self {
+            all: None,
+            each: pairs.collect::<Option<_>>()?,
+        })
     }
 
     fn of(&self, partition: u32) -> Option<Offset> {
@@ -79,7 +85,11 @@ pub(crate) async fn run(
             "the topic has {count} partitions, each with its own offsets: specify a partition, or use \
              partition:offset pairs"
         );
-        return Err(ServiceError::field("value_error", &["query", "from_offset"], msg));
+        return Err(ServiceError::field(
+            "value_error",
+            &["query", "from_offset"],
+            msg,
+        ));
     }
     let reading = Reading {
         group: wanted.who.reader.group(),
@@ -90,7 +100,14 @@ pub(crate) async fn run(
         bytes_max: wanted.bytes_max,
         ..Reading::of(service, &topic, cx)
     };
-    let filled = Poll { service, topic: &topic, wanted, reading }.run().await?;
+    let filled = Poll {
+        service,
+        topic: &topic,
+        wanted,
+        reading,
+    }
+    .run()
+    .await?;
     Ok((topic, filled))
 }
 
@@ -108,10 +125,14 @@ impl Poll<'_> {
         let group = matches!(self.wanted.who.reader, Reader::Group(_));
         loop {
             // A standby reads nothing, but must not stay in a group that it may no longer use.
-            self.reading.cx.may_consume(self.topic.name.as_str(), self.reading.group)?;
+            self.reading
+                .cx
+                .may_consume(self.topic.name.as_str(), self.reading.group)?;
             let cursors = match self.cursors(deadline).await {
                 // Its reader goes on at another broker, as one that waits for records does.
-                Err(ServiceError(problem)) if problem.status == 503 && self.service.is_stopping() => {
+                Err(ServiceError(problem))
+                    if problem.status == 503 && self.service.is_stopping() =>
+                {
                     vec![]
                 }
                 found => found?,
@@ -129,8 +150,16 @@ impl Poll<'_> {
             }
             let filled = self.reading.pages(cursors, until).await?;
             let pages = &filled.pages;
-            if let Some((_, page)) = pages.iter().find(|(_, page)| is_beyond(page.from, page.log_end)) {
-                return Err(beyond(&self.topic.name, page.partition, page.from, page.log_end));
+            if let Some((_, page)) = pages
+                .iter()
+                .find(|(_, page)| is_beyond(page.from, page.log_end))
+            {
+                return Err(beyond(
+                    &self.topic.name,
+                    page.partition,
+                    page.from,
+                    page.log_end,
+                ));
             }
             let over = Instant::now() >= deadline || self.service.is_stopping();
             if over || pages.iter().any(|(_, page)| !page.is_empty()) {
@@ -143,40 +172,67 @@ impl Poll<'_> {
     async fn cursors(&self, deadline: Instant) -> ServiceResult<Vec<Cursor>> {
         let join = self.wanted.who.join(self.topic, false, false, None);
         let retry_until = deadline.max(Instant::now() + COORDINATOR_WAIT);
-        let given = self.wanted.from.all.is_some() && !matches!(self.wanted.who.reader, Reader::Group(_));
-        let reply = if self.wanted.who.reader == Reader::Anonymous && self.service.has_lost_coordinators() {
+        let given =
+            self.wanted.from.all.is_some() && !matches!(self.wanted.who.reader, Reader::Group(_));
+        let reply = if self.wanted.who.reader == Reader::Anonymous
+            && self.service.has_lost_coordinators()
+        {
             // It has no committed offsets to look up.
             None
         } else if given {
             // Its position is only shown: without a coordinator it can be read all the same.
             let until = Instant::now() + POSITION_WAIT;
-            let ask = |join| self.service.broker.group(join, until).map_err(|error| group_error(&error));
+            let ask = |join| {
+                self.service
+                    .broker
+                    .group(join, until)
+                    .map_err(|error| group_error(&error))
+            };
             match self.reading.cx.with_own_offsets(join, ask).await {
-                Err(error) if matches!(error.code(), ErrorCode::Unavailable | ErrorCode::OutcomeUnknown) => {
+                Err(error)
+                    if matches!(
+                        error.code(),
+                        ErrorCode::Unavailable | ErrorCode::OutcomeUnknown
+                    ) =>
+                {
                     None
                 }
                 reply => Some(reply?),
             }
         } else {
-            Some(self.reading.cx.with_own_offsets(join, |join| self.service.group(join, retry_until)).await?)
+            Some(
+                self.reading
+                    .cx
+                    .with_own_offsets(join, |join| self.service.group(join, retry_until))
+                    .await?,
+            )
         };
         let partitions = match reply {
             Some(GroupReply::Joined { partitions, .. }) => partitions,
             Some(_) => return Err(unexpected_reply()),
-            None => (0..self.topic.partitions()).map(|partition| (partition, -1)).collect(),
+            None => (0..self.topic.partitions())
+                .map(|partition| (partition, -1))
+                .collect(),
         };
         if let Some(wanted) = self.wanted.partition
             && !partitions.iter().any(|(partition, _)| *partition == wanted)
         {
             return Err(group_error(&GroupError::Fenced).partition(wanted));
         }
-        let chosen =
-            partitions.into_iter().filter(|(no, _)| self.wanted.partition.is_none_or(|wanted| wanted == *no));
+        let chosen = partitions
+            .into_iter()
+            .filter(|(no, _)| self.wanted.partition.is_none_or(|wanted| wanted == *no));
         let cursor = |(partition, committed): (u32, i64)| {
-            let at = TopicPartition { topic: self.topic.id, partition };
+            let at = TopicPartition {
+                topic: self.topic.id,
+                partition,
+            };
             Cursor {
                 committed,
-                ..Cursor::new(at, self.wanted.from.of(partition).unwrap_or(behind(committed)))
+                ..Cursor::new(
+                    at,
+                    self.wanted.from.of(partition).unwrap_or(behind(committed)),
+                )
             }
         };
         Ok(chosen.map(cursor).collect())
@@ -192,7 +248,10 @@ mod tests {
     fn a_start_is_one_offset_or_one_for_each_partition() {
         assert_eq!(From::parse("12").unwrap().of(5), Some(12));
         let each = From::parse("0:12,3:7").unwrap();
-        assert_eq!((each.of(0), each.of(3), each.of(1)), (Some(12), Some(7), None));
+        assert_eq!(
+            (each.of(0), each.of(3), each.of(1)),
+            (Some(12), Some(7), None)
+        );
         for text in ["-1", "x", "0:", "1:2,", "1180591620717411303424"] {
             assert_eq!(From::parse(text), None, "{text}");
         }

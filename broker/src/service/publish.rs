@@ -5,7 +5,8 @@ use crate::peer::link::LinkError;
 use crate::service::Service;
 use crate::service::context::{Context, SYSTEM};
 use crate::service::error::{
-    ServiceError, ServiceResult, append as append_error, topic_not_found, unanswered_write, unavailable,
+    ServiceError, ServiceResult, append as append_error, topic_not_found, unanswered_write,
+    unavailable,
 };
 use crate::service::topics::Topic;
 use futures::FutureExt;
@@ -68,9 +69,16 @@ impl Service {
         timeout: Duration,
     ) -> ServiceResult<Appended> {
         let deadline = Instant::now() + timeout;
-        Append { service: self, cx: &SYSTEM, topic, acks: Acks::All, expected_offset: None, deadline }
-            .run(partition, batch)
-            .await
+        Append {
+            service: self,
+            cx: &SYSTEM,
+            topic,
+            acks: Acks::All,
+            expected_offset: None,
+            deadline,
+        }
+        .run(partition, batch)
+        .await
     }
 }
 
@@ -80,8 +88,12 @@ impl Append<'_> {
     pub(crate) async fn run(&self, partition: u32, batch: Batch) -> ServiceResult<Appended> {
         self.cx.may_publish(self.topic.name.as_str())?;
         let tp = self.topic.partition(partition)?;
-        let how =
-            self.topic.entry.config.compression.filter(|_| batch.bytes().len() >= COMPRESSED_HERE_BYTES);
+        let how = self
+            .topic
+            .entry
+            .config
+            .compression
+            .filter(|_| batch.bytes().len() >= COMPRESSED_HERE_BYTES);
         let batch = batch.keeping_receipts(|batch| {
             let batch = how.and_then(|how| batch.compressed(how)).unwrap_or(batch);
             with_timestamp_type(self.topic, self.cx.own_batch(batch))
@@ -94,15 +106,27 @@ impl Append<'_> {
             let is_cut_off = self.service.is_excluded() && self.service.is_stale(tp);
             let outcome = match leader {
                 _ if is_cut_off => Err(self.service.cut_off().partition(partition)),
-                None => Err(append_error(&AppendError::NotLeader { leader: None }, partition)),
-                Some(leader) if leader == self.service.id => self.append_here(tp, batch.clone()).await,
+                None => Err(append_error(
+                    &AppendError::NotLeader { leader: None },
+                    partition,
+                )),
+                Some(leader) if leader == self.service.id => {
+                    self.append_here(tp, batch.clone()).await
+                }
                 Some(leader) if self.cx.is_forwarded() => {
-                    let refused = append_error(&AppendError::NotLeader { leader: Some(leader) }, partition);
+                    let refused = append_error(
+                        &AppendError::NotLeader {
+                            leader: Some(leader),
+                        },
+                        partition,
+                    );
                     Err(refused.leader(Some(leader), self.service.api_base(leader)))
                 }
                 Some(leader) => Box::pin(self.append_there(leader, tp, &batch)).await,
             };
-            let Err(refused) = outcome else { return outcome };
+            let Err(refused) = outcome else {
+                return outcome;
+            };
             // What one try may have stored, the refusal of a later one does not undo.
             let code = refused.code();
             let unsure = refused.0.ambiguous == Some(true);
@@ -119,15 +143,25 @@ impl Append<'_> {
                 (_, false) => Duration::MAX,
             };
             let left = self.deadline.saturating_duration_since(Instant::now());
-            let again = worth_retrying(&refused, is_repeatable(&batch, started.elapsed() + RETRY_PAUSE))
-                || (code == ErrorCode::StorageFull && self.has_follower_with_space(&image, tp));
-            if !again || is_cut_off || left <= RETRY_PAUSE || started.elapsed() + RETRY_PAUSE > retry_for {
+            let again = worth_retrying(
+                &refused,
+                is_repeatable(&batch, started.elapsed() + RETRY_PAUSE),
+            ) || (code == ErrorCode::StorageFull
+                && self.has_follower_with_space(&image, tp));
+            if !again
+                || is_cut_off
+                || left <= RETRY_PAUSE
+                || started.elapsed() + RETRY_PAUSE > retry_for
+            {
                 return Err(refused);
             }
             let newer = Instant::now() + RETRY_PAUSE;
             Box::pin(self.service.image_where(newer, |found| found.at > image.at)).await;
-            if let Some(image) =
-                self.service.broker.image().filter(|found| !found.topics.contains_key(&tp.topic))
+            if let Some(image) = self
+                .service
+                .broker
+                .image()
+                .filter(|found| !found.topics.contains_key(&tp.topic))
             {
                 return Err(gone(&image, &self.topic.name));
             }
@@ -136,14 +170,21 @@ impl Append<'_> {
 
     fn has_follower_with_space(&self, image: &Image, tp: TopicPartition) -> bool {
         let full = self.service.broker.status().risks.disk_full;
-        image
-            .partition(tp)
-            .is_some_and(|entry| entry.isr.iter().any(|id| Some(*id) != entry.leader && !full.contains(id)))
+        image.partition(tp).is_some_and(|entry| {
+            entry
+                .isr
+                .iter()
+                .any(|id| Some(*id) != entry.leader && !full.contains(id))
+        })
     }
 
     async fn append_here(&self, tp: TopicPartition, batch: Batch) -> ServiceResult<Appended> {
         let left = self.deadline.saturating_duration_since(Instant::now());
-        let appended = self.service.broker.append(tp, batch, self.acks, self.expected_offset, left).await;
+        let appended = self
+            .service
+            .broker
+            .append(tp, batch, self.acks, self.expected_offset, left)
+            .await;
         appended.map_err(|error| append_error(&error, tp.partition))
     }
 
@@ -158,9 +199,18 @@ impl Append<'_> {
         // The leader gives up a little earlier, so that its own, more exact answer still arrives.
         let theirs = left.saturating_sub((left / 10).min(Duration::from_millis(100)));
         let timeout_ms = u32::try_from(theirs.as_millis()).unwrap_or(u32::MAX).max(1);
-        let Self { acks, expected_offset, .. } = *self;
-        let request =
-            AppendRequest { partition: tp, acks, expected_offset, timeout_ms, batch: batch.clone() };
+        let Self {
+            acks,
+            expected_offset,
+            ..
+        } = *self;
+        let request = AppendRequest {
+            partition: tp,
+            acks,
+            expected_offset,
+            timeout_ms,
+            batch: batch.clone(),
+        };
         tokio::select! {
             biased;
             answer = self.service.broker.append_at(leader, request, left) => {
@@ -178,23 +228,43 @@ impl Append<'_> {
     /// # Cancel safety
     /// Safe.
     async fn replaced(&self, tp: TopicPartition, leader: BrokerId) {
-        let moved = |image: &Image| image.partition(tp).is_none_or(|entry| entry.leader != Some(leader));
-        if self.service.image_where(self.deadline, moved).await.is_none() {
+        let moved = |image: &Image| {
+            image
+                .partition(tp)
+                .is_none_or(|entry| entry.leader != Some(leader))
+        };
+        if self
+            .service
+            .image_where(self.deadline, moved)
+            .await
+            .is_none()
+        {
             std::future::pending::<()>().await;
         }
-        self.service.image_where(Instant::now() + HANDED_OVER_GRACE, |image| !image.is_alive(leader)).await;
+        self.service
+            .image_where(Instant::now() + HANDED_OVER_GRACE, |image| {
+                !image.is_alive(leader)
+            })
+            .await;
         tokio::time::sleep(REPLACED_GRACE).await;
     }
 }
 
 /// Returns whether a leader recognizes a batch that is sent again this long after its first attempt.
 fn is_repeatable(batch: &Batch, after: Duration) -> bool {
-    let window = batch.receipts().first().map(|claim| Duration::from_millis(claim.left_ms.into()));
+    let window = batch
+        .receipts()
+        .first()
+        .map(|claim| Duration::from_millis(claim.left_ms.into()));
     batch.producer().is_some() || window.is_some_and(|window| after < window)
 }
 
 fn with_timestamp_type(topic: &Topic, batch: Batch) -> Batch {
-    if topic.entry.config.uses_append_time() { batch.with_append_time() } else { batch }
+    if topic.entry.config.uses_append_time() {
+        batch.with_append_time()
+    } else {
+        batch
+    }
 }
 
 /// Says that a topic is no more: what a publish may have stored in it went with it.
@@ -285,7 +355,11 @@ impl Service {
 
         let batch = with_timestamp_type(topic, cx.own_batch(batch));
         if !forward {
-            return Ok(self.broker.begin_append(at, batch, acks, OnlyIf::default(), timeout).await.boxed());
+            return Ok(self
+                .broker
+                .begin_append(at, batch, acks, OnlyIf::default(), timeout)
+                .await
+                .boxed());
         }
         let service = self.clone();
         Ok(Box::pin(async move {
@@ -293,11 +367,23 @@ impl Service {
                 return service.broker.append(at, batch, acks, None, timeout).await;
             };
             let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
-            let request = AppendRequest { partition: at, acks, expected_offset: None, timeout_ms, batch };
-            match service.broker.append_at(leader, request, timeout + Duration::from_secs(1)).await {
+            let request = AppendRequest {
+                partition: at,
+                acks,
+                expected_offset: None,
+                timeout_ms,
+                batch,
+            };
+            match service
+                .broker
+                .append_at(leader, request, timeout + Duration::from_secs(1))
+                .await
+            {
                 Ok(appended) => appended,
                 Err(LinkError::NoAnswer) => Err(AppendError::Unknown),
-                Err(LinkError::NotSent | LinkError::Older) => Err(AppendError::NotLeader { leader: None }),
+                Err(LinkError::NotSent | LinkError::Older) => {
+                    Err(AppendError::NotLeader { leader: None })
+                }
             }
         }))
     }
@@ -319,7 +405,8 @@ impl Service {
         timeout: Duration,
     ) -> ServiceResult<Appended> {
         cx.may_publish(topic.name.as_str())?;
-        self.append_internal(delays, partition, waiting, timeout).await
+        self.append_internal(delays, partition, waiting, timeout)
+            .await
     }
 }
 
@@ -334,23 +421,60 @@ mod tests {
         let refused = || append_error(&AppendError::NotLeader { leader: None }, 0);
         assert_eq!(refused().0.ambiguous, Some(false));
         let told = partly(refused(), "the first 3 lines were published");
-        assert_eq!((told.0.status, told.0.ambiguous), (504, Some(true)), "{told}");
-        let full = partly(append_error(&AppendError::StorageFull, 0), "the first 3 lines were published");
-        assert_eq!((full.code(), full.0.ambiguous), (ErrorCode::StorageFull, Some(true)), "{full}");
-        let late = partly(append_error(&AppendError::TimedOut, 0), "the first 3 lines were published");
-        assert_eq!((late.code(), late.0.ambiguous), (ErrorCode::CommitTimeout, Some(true)), "{late}");
+        assert_eq!(
+            (told.0.status, told.0.ambiguous),
+            (504, Some(true)),
+            "{told}"
+        );
+        let full = partly(
+            append_error(&AppendError::StorageFull, 0),
+            "the first 3 lines were published",
+        );
+        assert_eq!(
+            (full.code(), full.0.ambiguous),
+            (ErrorCode::StorageFull, Some(true)),
+            "{full}"
+        );
+        let late = partly(
+            append_error(&AppendError::TimedOut, 0),
+            "the first 3 lines were published",
+        );
+        assert_eq!(
+            (late.code(), late.0.ambiguous),
+            (ErrorCode::CommitTimeout, Some(true)),
+            "{late}"
+        );
         for told in [told, full, late] {
-            assert!(told.0.detail.to_string().starts_with("the first 3 lines were published; "), "{told}");
+            assert!(
+                told.0
+                    .detail
+                    .to_string()
+                    .starts_with("the first 3 lines were published; "),
+                "{told}"
+            );
         }
     }
 
     #[test]
-    fn one_partition_that_may_have_its_records_makes_the_whole_publish_one_that_may_have_been_done() {
-        let refused = || append_error(&AppendError::NotEnoughReplicas { alive: 1, min_isr: 2 }, 0);
+    fn one_partition_that_may_have_its_records_makes_the_whole_publish_one_that_may_have_been_done()
+    {
+        let refused = || {
+            append_error(
+                &AppendError::NotEnoughReplicas {
+                    alive: 1,
+                    min_isr: 2,
+                },
+                0,
+            )
+        };
         let unknown = || append_error(&AppendError::TimedOut, 1);
-        let told = |failed, any| together(failed, any).map(|error| (error.0.status, error.0.ambiguous));
+        let told =
+            |failed, any| together(failed, any).map(|error| (error.0.status, error.0.ambiguous));
         assert_eq!(told(vec![], true), None);
-        assert_eq!(told(vec![refused(), refused()], false), Some((503, Some(false))));
+        assert_eq!(
+            told(vec![refused(), refused()], false),
+            Some((503, Some(false)))
+        );
         for (failed, any) in [
             (vec![refused(), unknown()], false),
             (vec![unknown(), refused()], false),
@@ -364,16 +488,25 @@ mod tests {
     fn only_what_failed_for_certain_or_is_idempotent_is_tried_again() {
         let ask = |error: AppendError| worth_retrying(&append_error(&error, 0), false);
         assert!(ask(AppendError::NotLeader { leader: None }));
-        assert!(ask(AppendError::NotEnoughReplicas { alive: 1, min_isr: 2 }));
-        for error in
-            [AppendError::Unknown, AppendError::TimedOut, AppendError::StorageFull, AppendError::Overloaded]
-        {
+        assert!(ask(AppendError::NotEnoughReplicas {
+            alive: 1,
+            min_isr: 2
+        }));
+        for error in [
+            AppendError::Unknown,
+            AppendError::TimedOut,
+            AppendError::StorageFull,
+            AppendError::Overloaded,
+        ] {
             assert!(!ask(error));
         }
         let cut = unanswered_write(BrokerId(1), LinkError::NoAnswer);
         assert!(!worth_retrying(&cut, false));
         assert!(worth_retrying(&cut, true));
-        assert!(!worth_retrying(&append_error(&AppendError::OutOfOrder { expected: 1 }, 0), true));
+        assert!(!worth_retrying(
+            &append_error(&AppendError::OutOfOrder { expected: 1 }, 0),
+            true
+        ));
         let never_sent = unanswered_write(BrokerId(1), LinkError::NotSent);
         assert!(worth_retrying(&never_sent, false));
     }

@@ -68,14 +68,25 @@ impl Service {
         let topic = self.topic_to_manage(cx, name, ACTION).await?;
         let planned = async {
             if let Some(uid) = owner_uid {
-                check_owner(&*self.image().await?, &topic.name, uid).map_err(|refused| refusal(&refused))?;
+                check_owner(&*self.image().await?, &topic.name, uid)
+                    .map_err(|refused| refusal(&refused))?;
             }
             // As for other changes under `/admin`, an upgrade is a temporary condition.
-            self.allow_purge().await.map_err(|error| unavailable(error.0.detail.to_string()))?;
+            self.allow_purge()
+                .await
+                .map_err(|error| unavailable(error.0.detail.to_string()))?;
             self.purge_bounds(&topic, request).await
         };
-        let bounds = planned.await.inspect_err(|error| cx.audit(ACTION, name, Some(error)))?;
-        let (id, partitions) = (topic.id, bounds.iter().map(|(partition, _)| *partition).collect::<Vec<_>>());
+        let bounds = planned
+            .await
+            .inspect_err(|error| cx.audit(ACTION, name, Some(error)))?;
+        let (id, partitions) = (
+            topic.id,
+            bounds
+                .iter()
+                .map(|(partition, _)| *partition)
+                .collect::<Vec<_>>(),
+        );
         let (mut log_starts, mut errors) = (Vec::new(), Vec::new());
         let results = self.purge_partitions(cx, topic, bounds, deadline).await?;
         for (partition, result) in partitions.into_iter().zip(results) {
@@ -87,10 +98,20 @@ impl Service {
         let purged = Purged::new(name, &log_starts);
         if !log_starts.is_empty() {
             // An error is ignored: the queues of a coordinator that does not respond notice the deletion when they next scan.
-            let _ =
-                self.group(GroupRequest::Purged { topic: id, log_starts }, Instant::now() + PEER_WAIT).await;
+            let _ = self
+                .group(
+                    GroupRequest::Purged {
+                        topic: id,
+                        log_starts,
+                    },
+                    Instant::now() + PEER_WAIT,
+                )
+                .await;
         }
-        match errors.iter().max_by_key(|error| error.0.ambiguous == Some(true)) {
+        match errors
+            .iter()
+            .max_by_key(|error| error.0.ambiguous == Some(true))
+        {
             None => Ok(purged),
             Some(error) if purged.partitions.is_empty() => Err(error.clone()),
             Some(error) => Err(partly_purged(purged.partitions.len(), errors.len(), error)),
@@ -106,22 +127,32 @@ impl Service {
         let fault = |msg: String| ServiceError::field("value_error", &["body", "before_ms"], msg);
         let partitions = match request.partition {
             None if request.before_offset.is_none() => 0..topic.partitions(),
-            named => topic.partition_or_only(named, "body").map(|at| at.partition..at.partition + 1)?,
+            named => topic
+                .partition_or_only(named, "body")
+                .map(|at| at.partition..at.partition + 1)?,
         };
         let Some(ms) = request.before_ms else {
-            return Ok(partitions.map(|partition| (partition, request.before_offset)).collect());
+            return Ok(partitions
+                .map(|partition| (partition, request.before_offset))
+                .collect());
         };
         if request.before_offset.is_some() {
-            return Err(fault("before_ms cannot be combined with before_offset".to_owned()));
+            return Err(fault(
+                "before_ms cannot be combined with before_offset".to_owned(),
+            ));
         }
-        if let Some((unit, meant)) = time_meant(ms.into()).filter(|(unit, _)| *unit != Unit::Milliseconds) {
+        if let Some((unit, meant)) =
+            time_meant(ms.into()).filter(|(unit, _)| *unit != Unit::Milliseconds)
+        {
             let msg = format!(
                 "the time appears to be in {unit:?}, but it must be in milliseconds since 1970: use {meant}"
             );
             return Err(fault(msg.to_lowercase()));
         }
         let searches = futures::stream::iter(partitions).map(|partition| async move {
-            let found = self.find_offset(topic, partition, Start::Timestamp(ms)).await;
+            let found = self
+                .find_offset(topic, partition, Start::Timestamp(ms))
+                .await;
             found.map(|offset| (partition, Some(offset)))
         });
         searches.buffered(PARTITIONS_AT_ONCE).try_collect().await
@@ -139,7 +170,9 @@ impl Service {
         let task = tokio::spawn(async move {
             let (service, topic) = (&service, &topic);
             let purges = futures::stream::iter(partitions).map(|(partition, before)| async move {
-                service.purge_at_leader(topic.partition(partition)?, before, deadline).await
+                service
+                    .purge_at_leader(topic.partition(partition)?, before, deadline)
+                    .await
             });
             let results: Vec<_> = purges.buffered(PARTITIONS_AT_ONCE).collect().await;
             // One line for the partitions that were purged, and one for the others.
@@ -156,7 +189,8 @@ impl Service {
     }
 
     async fn allow_purge(&self) -> ServiceResult<()> {
-        self.require_level(PURGE_LEVEL, "deleting records on request").await
+        self.require_level(PURGE_LEVEL, "deleting records on request")
+            .await
     }
 
     async fn purge_at_leader(
@@ -171,7 +205,16 @@ impl Service {
         }
         let timeout = deadline.saturating_duration_since(Instant::now());
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
-        self.query_peer(leader, &Request::Purge { partition, before, timeout_ms }, timeout + PEER_WAIT).await
+        self.query_peer(
+            leader,
+            &Request::Purge {
+                partition,
+                before,
+                timeout_ms,
+            },
+            timeout + PEER_WAIT,
+        )
+        .await
     }
 
     /// Serves an authorized purge of a partition that is led here.
@@ -181,27 +224,54 @@ impl Service {
         before: Option<Offset>,
         deadline: Instant,
     ) -> ServiceResult<Offset> {
-        let led = self.broker.online_view(partition).filter(|view| view.role == Role::Leader);
-        let ReplicaView { leader_epoch: epoch, acked_end, .. } = led.ok_or_else(|| no_leader(partition))?;
+        let led = self
+            .broker
+            .online_view(partition)
+            .filter(|view| view.role == Role::Leader);
+        let ReplicaView {
+            leader_epoch: epoch,
+            acked_end,
+            ..
+        } = led.ok_or_else(|| no_leader(partition))?;
         // The high watermark of a replaced leader, and at first that of a new one, is below what was acknowledged.
         let timeout = deadline.saturating_duration_since(Instant::now());
-        if !self.broker.inner.replicas.confirm(partition, epoch, timeout).await {
+        if !self
+            .broker
+            .inner
+            .replicas
+            .confirm(partition, epoch, timeout)
+            .await
+        {
             return Err(no_leader(partition));
         }
         let needed = before.map_or(acked_end, |before| before.min(acked_end));
-        let view =
-            self.await_as_leader(partition, epoch, deadline, |view| view.high_watermark >= needed).await;
-        let ReplicaView { log_start, high_watermark, log_end, .. } =
-            view.ok_or_else(|| no_leader(partition))?;
+        let view = self
+            .await_as_leader(partition, epoch, deadline, |view| {
+                view.high_watermark >= needed
+            })
+            .await;
+        let ReplicaView {
+            log_start,
+            high_watermark,
+            log_end,
+            ..
+        } = view.ok_or_else(|| no_leader(partition))?;
         let start = before.unwrap_or(high_watermark).max(log_start);
         if start > high_watermark {
-            let detail =
-                format!("offset {start} is above the high watermark {high_watermark}; nothing was deleted");
+            let detail = format!(
+                "offset {start} is above the high watermark {high_watermark}; nothing was deleted"
+            );
             return Err(past_the_end(detail, partition.partition, log_end));
         }
         self.broker.trim(partition, epoch, start).await;
-        let view = self.await_as_leader(partition, epoch, deadline, |view| view.low_watermark >= start).await;
-        let start = view.ok_or_else(|| unconfirmed().partition(partition.partition))?.low_watermark;
+        let view = self
+            .await_as_leader(partition, epoch, deadline, |view| {
+                view.low_watermark >= start
+            })
+            .await;
+        let start = view
+            .ok_or_else(|| unconfirmed().partition(partition.partition))?
+            .low_watermark;
         self.drop_cached(partition).await;
         Ok(start)
     }
@@ -217,16 +287,23 @@ impl Service {
         let leads = |view: &ReplicaView| view.role == Role::Leader && view.leader_epoch == epoch;
         let mut views = self.broker.view(partition)?;
         let found =
-            tokio::time::timeout_at(deadline, views.wait_for(|view| !leads(view) || fits(view))).await;
+            tokio::time::timeout_at(deadline, views.wait_for(|view| !leads(view) || fits(view)))
+                .await;
         Some(found.ok()?.ok()?.clone()).filter(leads)
     }
 
     /// Keeps brokers without a replica, which do not learn where the log starts, from delivering deleted jobs from their caches.
     async fn drop_cached(&self, partition: TopicPartition) {
-        let Some(image) = self.broker.image() else { return };
-        let Some(entry) = image.partition(partition) else { return };
+        let Some(image) = self.broker.image() else {
+            return;
+        };
+        let Some(entry) = image.partition(partition) else {
+            return;
+        };
         let request = Request::DropCached(partition);
-        let others = image.live_brokers().filter(|id| !entry.replicas.contains(id));
+        let others = image
+            .live_brokers()
+            .filter(|id| !entry.replicas.contains(id));
         // Errors are ignored: the cache of a broker that does not respond expires soon.
         join_all(others.map(|id| self.query_peer::<()>(id, &request, PEER_WAIT))).await;
     }
@@ -241,8 +318,11 @@ fn only_compacted(topic: &Topic) -> ServiceError {
 }
 
 fn partly_purged(purged: usize, failed: usize, error: &ServiceError) -> ServiceError {
-    let partition =
-        error.0.partition.map(|partition| format!(" of partition {partition}")).unwrap_or_default();
+    let partition = error
+        .0
+        .partition
+        .map(|partition| format!(" of partition {partition}"))
+        .unwrap_or_default();
     let detail = format!(
         "{purged} of {} partitions were purged; repeat the request for the others. The error{partition}: {}",
         purged + failed,
@@ -252,13 +332,11 @@ fn partly_purged(purged: usize, failed: usize, error: &ServiceError) -> ServiceE
 }
 
 fn no_leader(partition: TopicPartition) -> ServiceError {
-    let detail =
-        "the partition has no leader that can reach its in-sync replicas, so nothing was deleted; try again";
+    let detail = "the partition has no leader that can reach its in-sync replicas, so nothing was deleted; try again";
     unavailable(detail).partition(partition.partition)
 }
 
 fn unconfirmed() -> ServiceError {
-    let detail =
-        "not all replicas confirmed the deletion in time, and it may or may not last; repeat the request";
+    let detail = "not all replicas confirmed the deletion in time, and it may or may not last; repeat the request";
     ServiceError::new(ErrorCode::OutcomeUnknown, detail)
 }

@@ -47,12 +47,28 @@ pub(crate) struct Delivery {
 }
 
 /// Applies acknowledgements, then waits for jobs.
-pub(crate) async fn take(service: &Service, cx: &Context, request: TakeRequest) -> ServiceResult<Delivery> {
+pub(crate) async fn take(
+    service: &Service,
+    cx: &Context,
+    request: TakeRequest,
+) -> ServiceResult<Delivery> {
     cx.may_consume(&request.topic, Some(&request.group_id))?;
-    let TakeRequest { done, retry, dead, renew, back, reason, delay_ms, .. } = request;
+    let TakeRequest {
+        done,
+        retry,
+        dead,
+        renew,
+        back,
+        reason,
+        delay_ms,
+        ..
+    } = request;
     let verdicts = verdicts([done, retry, dead, renew, back], reason, delay_ms)?;
-    let records_max =
-        within("max_records", request.max_records.map(u64::from), (1, POLL_RECORDS_MAX.into()))?;
+    let records_max = within(
+        "max_records",
+        request.max_records.map(u64::from),
+        (1, POLL_RECORDS_MAX.into()),
+    )?;
     let timeout_ms = within("timeout_ms", request.timeout_ms, (0, POLL_TIMEOUT_MS_MAX))?;
     let topic = match service.user_topic(cx, &request.topic).await {
         Err(error) if error.code() == ErrorCode::TopicNotFound => {
@@ -62,17 +78,36 @@ pub(crate) async fn take(service: &Service, cx: &Context, request: TakeRequest) 
     };
     service.allow_queues().await?;
     require_place(service, &topic, &request.group_id).await?;
-    let wait = Duration::from_millis(timeout_ms.unwrap_or(TIMEOUT_MS_DEFAULT).min(POLL_WAIT_MS_MAX));
+    let wait = Duration::from_millis(
+        timeout_ms
+            .unwrap_or(TIMEOUT_MS_DEFAULT)
+            .min(POLL_WAIT_MS_MAX),
+    );
     let deadline = Instant::now() + wait;
     // Acknowledgements must not wait for the read rate, or their records would be redelivered.
     if verdicts.count() > 0
-        && service.throttle(cx, std::iter::once(topic.name.as_str()), Rate::Read).is_some()
+        && service
+            .throttle(cx, std::iter::once(topic.name.as_str()), Rate::Read)
+            .is_some()
     {
-        let worked = service.work(&topic, &request.group_id, verdicts, None).await.map_err(unsure)?;
-        let worked = Worked { waiting_for: Some(WaitingFor::Unknown), ..worked };
-        return Ok(Delivery { topic: topic.name, jobs: vec![], worked, lease: Lease::default() });
+        let worked = service
+            .work(&topic, &request.group_id, verdicts, None)
+            .await
+            .map_err(unsure)?;
+        let worked = Worked {
+            waiting_for: Some(WaitingFor::Unknown),
+            ..worked
+        };
+        return Ok(Delivery {
+            topic: topic.name,
+            jobs: vec![],
+            worked,
+            lease: Lease::default(),
+        });
     }
-    service.admit_read(cx, std::slice::from_ref(&topic), deadline).await?;
+    service
+        .admit_read(cx, std::slice::from_ref(&topic), deadline)
+        .await?;
     let taking = Taking {
         service: service.clone(),
         topic,
@@ -89,9 +124,22 @@ pub(crate) async fn take(service: &Service, cx: &Context, request: TakeRequest) 
 }
 
 /// Applies acknowledgements.
-pub(crate) async fn ack(service: &Service, cx: &Context, request: AckRequest) -> ServiceResult<Acked> {
+pub(crate) async fn ack(
+    service: &Service,
+    cx: &Context,
+    request: AckRequest,
+) -> ServiceResult<Acked> {
     cx.may_consume(&request.topic, Some(&request.group_id))?;
-    let AckRequest { done, retry, dead, renew, back, reason, delay_ms, .. } = request;
+    let AckRequest {
+        done,
+        retry,
+        dead,
+        renew,
+        back,
+        reason,
+        delay_ms,
+        ..
+    } = request;
     let verdicts = verdicts([done, retry, dead, renew, back], reason, delay_ms)?;
     if verdicts.count() == 0 {
         let msg = "the request has no receipts: each record that you take comes with a receipt; put that \
@@ -101,7 +149,10 @@ pub(crate) async fn ack(service: &Service, cx: &Context, request: AckRequest) ->
     let topic = service.user_topic(cx, &request.topic).await?;
     service.allow_queues().await?;
     let said = verdicts.count();
-    let worked = service.work(&topic, &request.group_id, verdicts, None).await.map_err(unsure)?;
+    let worked = service
+        .work(&topic, &request.group_id, verdicts, None)
+        .await
+        .map_err(unsure)?;
     let acked = said - worked.refused.len();
     if !worked.refused.is_empty() {
         let count = worked.refused.len();
@@ -115,15 +166,28 @@ pub(crate) async fn ack(service: &Service, cx: &Context, request: AckRequest) ->
         return Err(error);
     }
     let (topic, group_id) = (topic.name.to_string(), request.group_id.to_string());
-    Ok(Acked { topic, group_id, acked, replica_id: service.id })
+    Ok(Acked {
+        topic,
+        group_id,
+        acked,
+        replica_id: service.id,
+    })
 }
 
 /// A coordinator that fell silent may have kept what it was told of records: only saying it again is harmless.
 fn unsure(error: ServiceError) -> ServiceError {
-    if error.0.status == 503 { error.perhaps_done() } else { error }
+    if error.0.status == 503 {
+        error.perhaps_done()
+    } else {
+        error
+    }
 }
 
-fn within(name: &str, number: Option<u64>, (least, most): (u64, u64)) -> ServiceResult<Option<u64>> {
+fn within(
+    name: &str,
+    number: Option<u64>,
+    (least, most): (u64, u64),
+) -> ServiceResult<Option<u64>> {
     if number.is_some_and(|number| !(least..=most).contains(&number)) {
         let msg = format!("use a number from {least} to {most}");
         return Err(ServiceError::field("value_error", &["body", name], msg));
@@ -132,7 +196,11 @@ fn within(name: &str, number: Option<u64>, (least, most): (u64, u64)) -> Service
 }
 
 /// Reads receipts of `done`, `retry`, `dead`, `renew` and `back`, with what belongs to them.
-fn verdicts(all: [Vec<String>; 5], reason: Option<String>, delay_ms: Option<u64>) -> ServiceResult<Verdicts> {
+fn verdicts(
+    all: [Vec<String>; 5],
+    reason: Option<String>,
+    delay_ms: Option<u64>,
+) -> ServiceResult<Verdicts> {
     let [done, retry, dead, renew, back] = all;
     Ok(Verdicts {
         done: receipts("done", &done)?,
@@ -141,7 +209,8 @@ fn verdicts(all: [Vec<String>; 5], reason: Option<String>, delay_ms: Option<u64>
         renew: receipts("renew", &renew)?,
         back: receipts("back", &back)?,
         gone: vec![],
-        reason: reason.map(|text| text[..text.floor_char_boundary(WORK_REASON_BYTES_MAX)].to_owned()),
+        reason: reason
+            .map(|text| text[..text.floor_char_boundary(WORK_REASON_BYTES_MAX)].to_owned()),
         delay_ms: within("delay_ms", delay_ms, (0, WORK_DELAY_MS_MAX))?,
     })
 }
@@ -153,7 +222,11 @@ fn receipts(field: &str, texts: &[String]) -> ServiceResult<Vec<Receipt>> {
     }
     let parsed = texts.iter().enumerate().map(|(index, text)| {
         text.parse::<Receipt>().map_err(|error| {
-            ServiceError::field("value_error", &["body", field, &index.to_string()], error.to_string())
+            ServiceError::field(
+                "value_error",
+                &["body", field, &index.to_string()],
+                error.to_string(),
+            )
         })
     });
     parsed.collect()
@@ -203,11 +276,27 @@ impl Taking {
             // Who went away needs no answer.
             Err(error) => return drop(answer.send(Err(if said { unsure(error) } else { error }))),
         };
-        let receipts = worked.taken.iter().map(|(receipt, _)| *receipt).collect::<Vec<_>>();
+        let receipts = worked
+            .taken
+            .iter()
+            .map(|(receipt, _)| *receipt)
+            .collect::<Vec<_>>();
         let consumer = self.consumer.as_ref().map(ConsumerId::as_str);
         tracing::debug!(group = %self.group, topic = %self.topic.name, consumer, ?receipts, "records were taken");
-        if answer.send(Ok(Delivery { topic: self.topic.name.clone(), jobs: given, worked, lease })).is_err() {
-            self.say(Verdicts { back: receipts, ..Verdicts::default() }).await;
+        if answer
+            .send(Ok(Delivery {
+                topic: self.topic.name.clone(),
+                jobs: given,
+                worked,
+                lease,
+            }))
+            .is_err()
+        {
+            self.say(Verdicts {
+                back: receipts,
+                ..Verdicts::default()
+            })
+            .await;
         }
     }
 
@@ -220,17 +309,39 @@ impl Taking {
         let mut refused = Vec::new();
         loop {
             let left = self.deadline.saturating_duration_since(Instant::now());
-            let longest =
-                if self.cx.principal.identity().is_some() { REAUTHORIZE_MS } else { WORK_WAIT_MS_MAX };
-            let wait_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX).min(longest);
-            let take = Some(Take { records_max: self.records_max, wait_ms });
-            let mut worked =
-                self.service.work(&self.topic, &self.group, std::mem::take(&mut verdicts), take).await?;
+            let longest = if self.cx.principal.identity().is_some() {
+                REAUTHORIZE_MS
+            } else {
+                WORK_WAIT_MS_MAX
+            };
+            let wait_ms = u64::try_from(left.as_millis())
+                .unwrap_or(u64::MAX)
+                .min(longest);
+            let take = Some(Take {
+                records_max: self.records_max,
+                wait_ms,
+            });
+            let mut worked = self
+                .service
+                .work(
+                    &self.topic,
+                    &self.group,
+                    std::mem::take(&mut verdicts),
+                    take,
+                )
+                .await?;
             refused.append(&mut worked.refused);
             let (given, others, lease) = jobs::read(self, &worked.taken).await;
-            if let Err(revoked) = self.cx.may_consume(self.topic.name.as_str(), Some(&self.group)) {
+            if let Err(revoked) = self
+                .cx
+                .may_consume(self.topic.name.as_str(), Some(&self.group))
+            {
                 let back = worked.taken.iter().map(|(receipt, _)| *receipt).collect();
-                self.say(Verdicts { back, ..Verdicts::default() }).await;
+                self.say(Verdicts {
+                    back,
+                    ..Verdicts::default()
+                })
+                .await;
                 return Err(revoked);
             }
             let unread = !others.back.is_empty();
@@ -238,9 +349,21 @@ impl Taking {
             if !given.is_empty() {
                 return Ok((Worked { refused, ..worked }, given, lease));
             }
-            if Instant::now() >= self.deadline || self.service.broker.is_stopping() || answer.is_closed() {
+            if Instant::now() >= self.deadline
+                || self.service.broker.is_stopping()
+                || answer.is_closed()
+            {
                 let waiting_for = worked.waiting_for.or(Some(WaitingFor::Unknown));
-                return Ok((Worked { taken: vec![], refused, waiting_for, ..worked }, given, lease));
+                return Ok((
+                    Worked {
+                        taken: vec![],
+                        refused,
+                        waiting_for,
+                        ..worked
+                    },
+                    given,
+                    lease,
+                ));
             }
             if unread {
                 tokio::time::sleep(UNREAD_PAUSE).await;
@@ -251,7 +374,10 @@ impl Taking {
     /// Tells the coordinator what happened to records on their way. If that fails, they come again when their time is up.
     async fn say(&self, verdicts: Verdicts) {
         if verdicts.count() > 0
-            && let Err(error) = self.service.work(&self.topic, &self.group, verdicts, None).await
+            && let Err(error) = self
+                .service
+                .work(&self.topic, &self.group, verdicts, None)
+                .await
         {
             tracing::debug!(group = %self.group, topic = %self.topic.name, %error, "records could not be \
                 returned to the queue; they will be redelivered after their timeout");

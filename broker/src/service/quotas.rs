@@ -54,7 +54,10 @@ impl Payer {
     fn of(cx: &Context) -> Self {
         match cx.principal.is_administrator() {
             true => Self::Nobody,
-            false => cx.principal.tenant().map_or(Self::TenantOfTopic, Self::Tenant),
+            false => cx
+                .principal
+                .tenant()
+                .map_or(Self::TenantOfTopic, Self::Tenant),
         }
     }
 
@@ -75,20 +78,31 @@ impl Accounts<'_> {
         topics: impl Iterator<Item = &'t str>,
         rate: Rate,
     ) -> Option<Exceeded> {
-        let names = topics.map(Some).chain([None]).filter_map(|topic| payer.name(self.image, topic));
+        let names = topics
+            .map(Some)
+            .chain([None])
+            .filter_map(|topic| payer.name(self.image, topic));
         let exceeded = names.filter_map(|name| self.ledger.check_rate(self.now, name, rate).err());
         exceeded.max_by_key(|exceeded| exceeded.wait_ms)
     }
 
     fn charge(&mut self, payer: &Payer, topic: &str, rate: Rate, bytes: usize) {
         if let Some(name) = payer.name(self.image, Some(topic)) {
-            self.ledger.charge(self.now, name, rate, u64::try_from(bytes).unwrap_or(u64::MAX));
+            self.ledger.charge(
+                self.now,
+                name,
+                rate,
+                u64::try_from(bytes).unwrap_or(u64::MAX),
+            );
         }
     }
 
     fn check_storage(&self, cx: &Context, topic: &str) -> Result<(), Exceeded> {
         // Delayed records that are due, dead letters and markers were admitted earlier, and must not get stuck.
-        let tenant = self.image.tenant_of(topic).filter(|_| !matches!(cx.principal, Principal::System));
+        let tenant = self
+            .image
+            .tenant_of(topic)
+            .filter(|_| !matches!(cx.principal, Principal::System));
         tenant.map_or(Ok(()), |(name, _)| self.ledger.check_storage(name))
     }
 
@@ -99,11 +113,16 @@ impl Accounts<'_> {
                 .retry_after_ms(ms)
         };
         match exceeded.quota {
-            Quota::Rate(Rate::Publish) => limited("nothing was written; slow down", exceeded.wait_ms),
-            Quota::Rate(Rate::Read) => limited("slow down", exceeded.wait_ms.min(READ_RETRY_MS_MAX)),
+            Quota::Rate(Rate::Publish) => {
+                limited("nothing was written; slow down", exceeded.wait_ms)
+            }
+            Quota::Rate(Rate::Read) => {
+                limited("slow down", exceeded.wait_ms.min(READ_RETRY_MS_MAX))
+            }
             Quota::Connections => limited("close some of its connections", EXCHANGE_MS),
             Quota::StoredBytes | Quota::Partitions => {
-                let advice = "delete records or topics, shorten their retention, or have the quota raised";
+                let advice =
+                    "delete records or topics, shorten their retention, or have the quota raised";
                 let detail = format!("{exceeded}; nothing was written; {advice}");
                 ServiceError::extended(ExtendedCode::QuotaExceeded, detail)
             }
@@ -113,22 +132,41 @@ impl Accounts<'_> {
 
 impl Service {
     pub(crate) fn has_tenants(&self) -> bool {
-        self.broker.inner.control.images.borrow().as_ref().is_some_and(|image| !image.tenants.is_empty())
+        self.broker
+            .inner
+            .control
+            .images
+            .borrow()
+            .as_ref()
+            .is_some_and(|image| !image.tenants.is_empty())
     }
 
     /// Runs `act` on the accounts of the newest image; `None` until there is one.
     fn with_accounts<T>(&self, act: impl FnOnce(&mut Accounts<'_>) -> T) -> Option<T> {
         let mut state = self.quotas.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let State { ledger, connections } = &mut *state;
+        let State {
+            ledger,
+            connections,
+        } = &mut *state;
         // Read under the lock, so that neither goes backwards.
         let image = self.broker.image()?;
-        let now = u64::try_from(self.broker.inner.started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let now =
+            u64::try_from(self.broker.inner.started.elapsed().as_millis()).unwrap_or(u64::MAX);
         ledger.configure(now, &image.tenants);
-        Some(act(&mut Accounts { ledger, connections, image: &image, now }))
+        Some(act(&mut Accounts {
+            ledger,
+            connections,
+            image: &image,
+            now,
+        }))
     }
 
     /// As [`Service::with_accounts`], for a caller; `None` while there are no tenants.
-    fn with_payer<T>(&self, cx: &Context, act: impl FnOnce(&mut Accounts<'_>, &Payer) -> T) -> Option<T> {
+    fn with_payer<T>(
+        &self,
+        cx: &Context,
+        act: impl FnOnce(&mut Accounts<'_>, &Payer) -> T,
+    ) -> Option<T> {
         let payer = self.has_tenants().then(|| Payer::of(cx))?;
         self.with_accounts(|accounts| act(accounts, &payer))
     }
@@ -137,7 +175,12 @@ impl Service {
     ///
     /// # Errors
     /// 507 over the quota for stored bytes, 429 over the publish rate, 401 or 403. Nothing is counted.
-    pub(crate) fn admit_publish(&self, cx: &Context, topic: &str, bytes: usize) -> ServiceResult<()> {
+    pub(crate) fn admit_publish(
+        &self,
+        cx: &Context,
+        topic: &str,
+        bytes: usize,
+    ) -> ServiceResult<()> {
         if self.has_tenants() {
             // Or anybody could use up a tenant's rate.
             cx.may_publish(topic)?;
@@ -161,7 +204,9 @@ impl Service {
     /// 507 over the quota for stored bytes.
     pub(super) fn admit_storage(&self, cx: &Context, topic: &Topic) -> ServiceResult<()> {
         let admitted = self.with_payer(cx, |accounts, _| {
-            accounts.check_storage(cx, topic.name.as_str()).map_err(|exceeded| accounts.refuse(&exceeded))
+            accounts
+                .check_storage(cx, topic.name.as_str())
+                .map_err(|exceeded| accounts.refuse(&exceeded))
         });
         admitted.unwrap_or(Ok(()))
     }
@@ -169,14 +214,19 @@ impl Service {
     /// Returns the quota that keeps dead letters out of a topic, if one does.
     pub(crate) fn dead_letter_limit(&self, topic: &str) -> Option<Exceeded> {
         self.with_accounts(|accounts| {
-            accounts.ledger.check_dead_letter(accounts.image.tenant_of(topic)?.0).err()
+            accounts
+                .ledger
+                .check_dead_letter(accounts.image.tenant_of(topic)?.0)
+                .err()
         })?
     }
 
     /// Counts bytes that an authorized caller has published to a topic or read from it.
     pub(crate) fn charge(&self, cx: &Context, topic: &str, rate: Rate, bytes: usize) {
         if bytes > 0 {
-            self.with_payer(cx, |accounts, payer| accounts.charge(payer, topic, rate, bytes));
+            self.with_payer(cx, |accounts, payer| {
+                accounts.charge(payer, topic, rate, bytes)
+            });
         }
     }
 
@@ -199,15 +249,22 @@ impl Service {
     /// # Cancel safety
     /// Safe.
     pub(crate) async fn wait_out(&self, exceeded: &Exceeded, until: Instant) {
-        let Quota::Rate(rate) = exceeded.quota else { return };
+        let Quota::Rate(rate) = exceeded.quota else {
+            return;
+        };
         let is_exceeded = || {
             self.with_accounts(|accounts| {
-                accounts.ledger.check_rate(accounts.now, &exceeded.tenant, rate).is_err()
+                accounts
+                    .ledger
+                    .check_rate(accounts.now, &exceeded.tenant, rate)
+                    .is_err()
             })
         };
         while Instant::now() < until && !self.is_stopping() && is_exceeded() == Some(true) {
-            tokio::time::sleep_until(until.min(Instant::now() + Duration::from_millis(EXCHANGE_MS / 2)))
-                .await;
+            tokio::time::sleep_until(
+                until.min(Instant::now() + Duration::from_millis(EXCHANGE_MS / 2)),
+            )
+            .await;
         }
     }
 
@@ -228,21 +285,27 @@ impl Service {
         let names = || topics.iter().map(|topic| topic.name.as_str());
         let admitted = self.with_payer(cx, |accounts, payer| {
             let tenants = names().filter_map(|topic| payer.name(accounts.image, Some(topic)));
-            let limit = tenants.filter_map(|name| accounts.ledger.limit(name, Quota::Rate(Rate::Read))).min();
+            let limit = tenants
+                .filter_map(|name| accounts.ledger.limit(name, Quota::Rate(Rate::Read)))
+                .min();
             let left = until.saturating_duration_since(Instant::now());
             match accounts.longest_wait(payer, names(), Rate::Read) {
                 Some(exceeded) if Duration::from_millis(exceeded.wait_ms) > left => {
                     Err(accounts.refuse(&exceeded))
                 }
-                exceeded => {
-                    Ok((limit, exceeded.inspect(|exceeded| accounts.ledger.count_throttled(exceeded))))
-                }
+                exceeded => Ok((
+                    limit,
+                    exceeded.inspect(|exceeded| accounts.ledger.count_throttled(exceeded)),
+                )),
             }
         });
         let (limit, exceeded) = admitted.unwrap_or(Ok((None, None)))?;
         if let Some(exceeded) = exceeded {
-            Box::pin(self.wait_out(&exceeded, Instant::now() + Duration::from_millis(exceeded.wait_ms)))
-                .await;
+            Box::pin(self.wait_out(
+                &exceeded,
+                Instant::now() + Duration::from_millis(exceeded.wait_ms),
+            ))
+            .await;
         }
         Ok(limit
             .and_then(|limit| usize::try_from(limit.div_ceil(RESPONSES_PER_SECOND)).ok())
@@ -255,13 +318,18 @@ impl Service {
     /// 429 if it is not counted yet, and the tenant has all the connections that it may have.
     pub(crate) fn admit_connection(&self, cx: &Context) -> ServiceResult<()> {
         let admitted = self.with_payer(cx, |accounts, payer| {
-            let (Payer::Tenant(name), Some(connection)) = (payer, &cx.connection) else { return Ok(()) };
+            let (Payer::Tenant(name), Some(connection)) = (payer, &cx.connection) else {
+                return Ok(());
+            };
             let token = accounts.connections.get(&**name);
             if token.is_some_and(|token| connection.holds(token)) {
                 return Ok(());
             }
             let open = token.map_or(0, holders);
-            accounts.ledger.check_connection(name, open).map_err(|exceeded| accounts.refuse(&exceeded))?;
+            accounts
+                .ledger
+                .check_connection(name, open)
+                .map_err(|exceeded| accounts.refuse(&exceeded))?;
             connection.hold(accounts.connections.entry(name.to_string()).or_default());
             Ok(())
         });

@@ -31,12 +31,17 @@ impl Service {
         let image = self.image().await?;
         let sizes = self.partition_sizes(&image).await;
         let automatic = self.broker.inner.control.balance.is_automatic(&image);
-        let permit = PLANS.acquire().await.expect("the semaphore is never closed");
+        let permit = PLANS
+            .acquire()
+            .await
+            .expect("the semaphore is never closed");
         let report = tokio::task::spawn_blocking(move || {
             let _permit = permit;
             rebalance::report(&image, &sizes, &risks, automatic)
         });
-        report.await.map_err(|_| unavailable("the plan could not be computed"))
+        report
+            .await
+            .map_err(|_| unavailable("the plan could not be computed"))
     }
 
     /// Returns the size of each partition's largest replica. Brokers that do not respond are left out.
@@ -46,8 +51,9 @@ impl Service {
             **id != self.id && image.is_alive(**id) && entry.versions.1 >= BALANCE_LEVEL
         });
         let request = Request::ReplicaSizes;
-        let asked =
-            others.map(|(id, _)| self.query_peer::<Vec<(TopicPartition, u64)>>(*id, &request, SIZES_TIMEOUT));
+        let asked = others.map(|(id, _)| {
+            self.query_peer::<Vec<(TopicPartition, u64)>>(*id, &request, SIZES_TIMEOUT)
+        });
         let reported = join_all(asked).await.into_iter().flatten().flatten();
         let mut sizes = Sizes::new();
         for (partition, bytes) in reported.chain(self.sizes_here()) {
@@ -59,10 +65,18 @@ impl Service {
 
     /// Returns the sizes of the replicas that are placed on this broker.
     pub(super) fn sizes_here(&self) -> Vec<(TopicPartition, u64)> {
-        let Some(image) = self.broker.image() else { return Vec::new() };
-        let is_here = |at| image.partition(at).is_some_and(|entry| entry.replicas.contains(&self.id));
+        let Some(image) = self.broker.image() else {
+            return Vec::new();
+        };
+        let is_here = |at| {
+            image
+                .partition(at)
+                .is_some_and(|entry| entry.replicas.contains(&self.id))
+        };
         let sizes = self.broker.inner.store.sizes().into_iter();
-        let mut sizes: Vec<_> = sizes.filter(|(at, bytes)| *bytes > 0 && is_here(*at)).collect();
+        let mut sizes: Vec<_> = sizes
+            .filter(|(at, bytes)| *bytes > 0 && is_here(*at))
+            .collect();
         sizes.sort_unstable_by_key(|(_, bytes)| Reverse(*bytes));
         sizes.truncate(SIZES_MAX);
         sizes

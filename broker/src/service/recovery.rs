@@ -24,18 +24,24 @@ impl Service {
             );
             return Err(refusal(&Refusal::Conflict { detail }));
         };
-        let partitions = image.partitions().map(|(at, topic, entry)| RemainsOfPartition {
-            topic: topic.name.to_string(),
-            partition: at.partition,
-            isr: entry.isr.clone(),
-            log_end: self.broker.last_end(at),
-        });
+        let partitions = image
+            .partitions()
+            .map(|(at, topic, entry)| RemainsOfPartition {
+                topic: topic.name.to_string(),
+                partition: at.partition,
+                isr: entry.isr.clone(),
+                log_end: self.broker.last_end(at),
+            });
         Ok(Remains {
             broker_id,
             controller_epoch: image.at.epoch,
             version: image.at.version,
             voters: image.voters.keys().copied().collect(),
-            addresses: image.brokers.values().map(|entry| entry.api_base.clone()).collect(),
+            addresses: image
+                .brokers
+                .values()
+                .map(|entry| entry.api_base.clone())
+                .collect(),
             partitions: partitions.collect(),
         })
     }
@@ -53,12 +59,22 @@ impl Service {
     ) -> ServiceResult<(At, BrokerDescription)> {
         self.authorize_recovery(cx, broker)?;
         tracing::warn!(?lost, "cluster recovery requested");
-        let founded = tokio::time::timeout_at(deadline, self.broker.inner.control.found_anew(lost)).await;
-        let outcome = founded.unwrap_or(Err(Refusal::Unknown)).map_err(|refused| refusal(&refused));
-        cx.audit("cluster.recover", &broker.to_string(), outcome.as_ref().err());
+        let founded =
+            tokio::time::timeout_at(deadline, self.broker.inner.control.found_anew(lost)).await;
+        let outcome = founded
+            .unwrap_or(Err(Refusal::Unknown))
+            .map_err(|refused| refusal(&refused));
+        cx.audit(
+            "cluster.recover",
+            &broker.to_string(),
+            outcome.as_ref().err(),
+        );
         let at = outcome?.at;
         let described = describe_broker(self, &*self.known_here(at).await?, broker);
-        Ok((at, described.ok_or_else(|| refusal(&Refusal::BrokerNotFound { broker }))?))
+        Ok((
+            at,
+            described.ok_or_else(|| refusal(&Refusal::BrokerNotFound { broker }))?,
+        ))
     }
 
     /// Another broker than the one that was meant may respond at the same address.

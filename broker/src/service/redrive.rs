@@ -47,7 +47,10 @@ pub(crate) async fn redrive(
         result
     });
     task.await.unwrap_or_else(|_| {
-        Err(ServiceError::new(ErrorCode::OutcomeUnknown, "the redrive was interrupted; repeat the request"))
+        Err(ServiceError::new(
+            ErrorCode::OutcomeUnknown,
+            "the redrive was interrupted; repeat the request",
+        ))
     })
 }
 
@@ -58,7 +61,11 @@ async fn run(
     request: &RedriveRequest,
 ) -> ServiceResult<Redriven> {
     cx.may_publish(&request.topic)?;
-    let Located { topic, dead_letters, .. } = locate(service, cx, group, &request.topic).await?;
+    let Located {
+        topic,
+        dead_letters,
+        ..
+    } = locate(service, cx, group, &request.topic).await?;
     let selection = selection(request)?;
     let after = Position::parse(request.after.as_deref(), dead_letters.as_ref(), "body")?;
     check(service, &topic).await?;
@@ -67,9 +74,19 @@ async fn run(
         totals.skipped = beyond(selection.as_ref(), &[]);
         return Ok(totals);
     };
-    let source = Source { service, cx, group, topic, dead_letters };
+    let source = Source {
+        service,
+        cx,
+        group,
+        topic,
+        dead_letters,
+    };
     // A replica that lags, as after a failover, must not make a redrive end before the newest dead letters.
-    let acknowledged = if after.is_none() { source.acknowledged_ends().await? } else { vec![] };
+    let acknowledged = if after.is_none() {
+        source.acknowledged_ends().await?
+    } else {
+        vec![]
+    };
     let bounds = source.bounds(&acknowledged).await?;
     let position = match after {
         Some(position) if position.ends.is_empty() => return Err(cursor::invalid("body")),
@@ -78,18 +95,39 @@ async fn run(
             // A job that fails again must not be redriven by the same command, which might never end.
             let ends: Vec<Offset> = bounds.iter().map(|bounds| bounds.end).collect();
             totals.skipped = beyond(selection.as_ref(), &ends);
-            Position { ends, ..Position::start(&source.dead_letters) }
+            Position {
+                ends,
+                ..Position::start(&source.dead_letters)
+            }
         }
     };
-    let marks = source.marks(bounds.iter().map(|bounds| bounds.start).collect()).await?;
-    Redrive { source, bounds, marks, selection, position, totals }.run().await
+    let marks = source
+        .marks(bounds.iter().map(|bounds| bounds.start).collect())
+        .await?;
+    Redrive {
+        source,
+        bounds,
+        marks,
+        selection,
+        position,
+        totals,
+    }
+    .run()
+    .await
 }
 
 fn selection(request: &RedriveRequest) -> ServiceResult<Option<Selection>> {
-    let Some(ids) = &request.dead_letters else { return Ok(None) };
+    let Some(ids) = &request.dead_letters else {
+        return Ok(None);
+    };
     if ids.len() > REDRIVE_STEP_LETTERS {
-        let msg = format!("at most {REDRIVE_STEP_LETTERS} dead letters can be selected per request");
-        return Err(ServiceError::field("too_long", &["body", "dead_letters"], msg));
+        let msg =
+            format!("at most {REDRIVE_STEP_LETTERS} dead letters can be selected per request");
+        return Err(ServiceError::field(
+            "too_long",
+            &["body", "dead_letters"],
+            msg,
+        ));
     }
     let mut selection = Selection::new();
     for id in ids {
@@ -107,7 +145,9 @@ async fn check(service: &Service, topic: &Topic) -> ServiceResult<()> {
         );
         return Err(ServiceError::new(ErrorCode::Conflict, detail));
     }
-    service.require_level(REDRIVE_LEVEL, "redriving dead letters").await
+    service
+        .require_level(REDRIVE_LEVEL, "redriving dead letters")
+        .await
 }
 
 /// Reports the selected offsets that the dead-letter topic does not have yet.
@@ -116,7 +156,9 @@ fn beyond(selection: Option<&Selection>, ends: &[Offset]) -> Vec<SkippedDeadLett
     for (partition, offsets) in selection.into_iter().flatten() {
         let end = ends.get(*partition as usize).copied().unwrap_or_default();
         let missing = offsets.range(end..);
-        skipped.extend(missing.map(|offset| SkippedDeadLetter::new(*partition, *offset, NOT_A_DEAD_LETTER)));
+        skipped.extend(
+            missing.map(|offset| SkippedDeadLetter::new(*partition, *offset, NOT_A_DEAD_LETTER)),
+        );
     }
     skipped
 }
@@ -145,7 +187,12 @@ struct Redrive<'a> {
 impl Redrive<'_> {
     async fn run(mut self) -> ServiceResult<Redriven> {
         let mut budget = Budget::new();
-        while let Some(end) = self.position.ends.get(self.position.partition as usize).copied() {
+        while let Some(end) = self
+            .position
+            .ends
+            .get(self.position.partition as usize)
+            .copied()
+        {
             let partition = self.position.partition;
             // The position never rests in a marked range, of whose dead letters only the total is known.
             self.position.offset = self.next_offset(partition, self.position.offset..end);
@@ -157,7 +204,10 @@ impl Redrive<'_> {
                 self.totals.next = Some(self.position.to_string());
                 break;
             }
-            match self.step(partition, self.position.offset..end, &mut budget).await {
+            match self
+                .step(partition, self.position.offset..end, &mut budget)
+                .await
+            {
                 Ok(next) => self.position.offset = next,
                 Err(error) if self.totals.redriven == 0 && !budget.is_used() => return Err(error),
                 // The counts must reach the caller. Its next request meets the error again, if that lasts.
@@ -179,20 +229,33 @@ impl Redrive<'_> {
 
     /// Returns whether this redrive has yet to pass a dead letter.
     fn is_ahead(&self, partition: u32, offset: Offset) -> bool {
-        let is_selected = |all: &Selection| all.get(&partition).is_some_and(|it| it.contains(&offset));
+        let is_selected =
+            |all: &Selection| all.get(&partition).is_some_and(|it| it.contains(&offset));
         (partition, offset) >= (self.position.partition, self.position.offset)
-            && self.position.ends.get(partition as usize).is_some_and(|end| offset < *end)
+            && self
+                .position
+                .ends
+                .get(partition as usize)
+                .is_some_and(|end| offset < *end)
             && self.selection.as_ref().is_none_or(is_selected)
     }
 
     /// Returns the first of these offsets that must be read, or their end. Counts the redriven dead letters that it passes.
     fn next_offset(&mut self, partition: u32, offsets: Range<Offset>) -> Offset {
         if let Some(selection) = &self.selection {
-            let next = selection.get(&partition).and_then(|selected| selected.range(offsets.start..).next());
+            let next = selection
+                .get(&partition)
+                .and_then(|selected| selected.range(offsets.start..).next());
             return next.map_or(offsets.end, |offset| offsets.end.min(*offset));
         }
-        let from = offsets.start.max(self.bounds.get(partition as usize).map_or(0, |bounds| bounds.start));
-        let Some(marks) = self.marks.get(&partition) else { return from };
+        let from = offsets.start.max(
+            self.bounds
+                .get(partition as usize)
+                .map_or(0, |bounds| bounds.start),
+        );
+        let Some(marks) = self.marks.get(&partition) else {
+            return from;
+        };
         let next = marks.skip(from);
         self.count_passed(marks.count(from..next.min(offsets.end)));
         next
@@ -207,38 +270,75 @@ impl Redrive<'_> {
     ) -> ServiceResult<Offset> {
         let (source, from) = (&self.source, offsets.start);
         let marks = self.marks.get(&partition).cloned().unwrap_or_default();
-        let selected = self.selection.as_ref().and_then(|selection| selection.get(&partition));
-        let wants =
-            |offset: Offset| selected.map_or_else(|| !marks.contains(offset), |it| it.contains(&offset));
-        let _admitted = source.service.memory.admit_copy(&source.dead_letters.entry.config).await;
-        let mut page = source.read(partition, offsets.clone(), REDRIVE_STEP_LETTERS, &wants).await?;
+        let selected = self
+            .selection
+            .as_ref()
+            .and_then(|selection| selection.get(&partition));
+        let wants = |offset: Offset| {
+            selected.map_or_else(|| !marks.contains(offset), |it| it.contains(&offset))
+        };
+        let _admitted = source
+            .service
+            .memory
+            .admit_copy(&source.dead_letters.entry.config)
+            .await;
+        let mut page = source
+            .read(partition, offsets.clone(), REDRIVE_STEP_LETTERS, &wants)
+            .await?;
         source.add_kafka_forms(partition, &mut page).await?;
-        let next = if selected.is_some() { page.next } else { marks.skip(page.next).min(offsets.end) };
+        let next = if selected.is_some() {
+            page.next
+        } else {
+            marks.skip(page.next).min(offsets.end)
+        };
 
         let (mut candidates, mut skipped) = (Vec::new(), Vec::new());
         for letter in &page.letters {
             match letter.candidate(&source.topic.entry) {
                 Ok(candidate) => candidates.push(candidate),
-                Err(reason) => skipped.push(SkippedDeadLetter::new(partition, letter.offset(), reason)),
+                Err(reason) => {
+                    skipped.push(SkippedDeadLetter::new(partition, letter.offset(), reason))
+                }
             }
         }
-        let ranges = match selected {
-            Some(selected) => {
-                let is_missing =
-                    |offset: &&Offset| page.letters.binary_search_by_key(*offset, Letter::offset).is_err();
-                let missing = selected.range(from..next).filter(is_missing);
-                skipped.extend(
-                    missing.map(|offset| SkippedDeadLetter::new(partition, *offset, NOT_A_DEAD_LETTER)),
-                );
-                candidates.iter().map(|one| (one.offset, one.offset + 1)).collect()
-            }
-            None => {
-                let starts = [from].into_iter().chain(skipped.iter().map(|one| one.offset + 1));
-                starts.zip(skipped.iter().map(|one| one.offset).chain([next])).collect()
-            }
+        let ranges =
+            match selected {
+                Some(selected) => {
+                    let is_missing = |offset: &&Offset| {
+                        page.letters
+                            .binary_search_by_key(*offset, Letter::offset)
+                            .is_err()
+                    };
+                    let missing = selected.range(from..next).filter(is_missing);
+                    skipped.extend(missing.map(|offset| {
+                        SkippedDeadLetter::new(partition, *offset, NOT_A_DEAD_LETTER)
+                    }));
+                    candidates
+                        .iter()
+                        .map(|one| (one.offset, one.offset + 1))
+                        .collect()
+                }
+                None => {
+                    let starts = [from]
+                        .into_iter()
+                        .chain(skipped.iter().map(|one| one.offset + 1));
+                    starts
+                        .zip(skipped.iter().map(|one| one.offset).chain([next]))
+                        .collect()
+                }
+            };
+        let earlier = if selected.is_some() {
+            0
+        } else {
+            marks.count(from..next)
         };
-        let earlier = if selected.is_some() { 0 } else { marks.count(from..next) };
-        let plan = Plan { id: Uuid::new_v4(), topic: source.topic.id, partition, ranges, candidates };
+        let plan = Plan {
+            id: Uuid::new_v4(),
+            topic: source.topic.id,
+            partition,
+            ranges,
+            candidates,
+        };
         self.execute(plan, &page.letters).await?;
         self.count_passed(earlier);
         self.totals.skipped.append(&mut skipped);
@@ -248,7 +348,9 @@ impl Redrive<'_> {
 
     /// Has a plan's dead letters published and marked, after completing any intent that is open.
     async fn execute(&mut self, plan: Plan, letters: &[Letter]) -> ServiceResult<()> {
-        let Source { service, cx, topic, .. } = &self.source;
+        let Source {
+            service, cx, topic, ..
+        } = &self.source;
         if !plan.candidates.is_empty() {
             let bytes = plan.candidates.iter().map(|one| one.bytes).sum();
             service.admit_publish(cx, topic.name.as_str(), bytes)?;
@@ -264,9 +366,15 @@ impl Redrive<'_> {
                 Outcome::Marks(_) | Outcome::Finished => return Err(unexpected_reply()),
             };
             let is_here = intent.partition == plan.partition;
-            let closed = self.source.complete(&intent, if is_here { letters } else { &[] }).await?;
+            let closed = self
+                .source
+                .complete(&intent, if is_here { letters } else { &[] })
+                .await?;
             self.totals.redriven += closed.len() as u64;
-            let ahead = closed.iter().filter(|offset| self.is_ahead(intent.partition, **offset)).count();
+            let ahead = closed
+                .iter()
+                .filter(|offset| self.is_ahead(intent.partition, **offset))
+                .count();
             self.position.counted_ahead = self.position.counted_ahead.saturating_add(ahead as u64);
             if intent.id == plan.id {
                 break;

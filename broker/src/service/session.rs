@@ -32,27 +32,47 @@ pub(crate) struct Session {
 
 /// Parses the name of a permission.
 pub(crate) fn action(name: &str) -> Option<Permission> {
-    Permission::ALL.iter().copied().find(|action| action.to_string() == name)
+    Permission::ALL
+        .iter()
+        .copied()
+        .find(|action| action.to_string() == name)
 }
 
 /// Returns the caller's identity and grants, and whether it has a permission on a topic.
-pub(crate) fn describe(cx: &Context, topic: Option<String>, permission: &str) -> ServiceResult<Session> {
+pub(crate) fn describe(
+    cx: &Context,
+    topic: Option<String>,
+    permission: &str,
+) -> ServiceResult<Session> {
     let action = action(permission).unwrap_or(Permission::Read);
     let Some(rights) = cx.principal.rights() else {
-        return Ok(Session { administrator: true, allowed: topic.map(|_| true), ..Session::default() });
+        return Ok(Session {
+            administrator: true,
+            allowed: topic.map(|_| true),
+            ..Session::default()
+        });
     };
     let (subject, rights) = rights.map_err(ServiceError::from)?;
-    let granted = topic.as_deref().map(|topic| rights.allow(action, What::Topic(topic)));
-    let because = granted.as_ref().zip(topic.as_deref()).map(|(granted, topic)| match granted {
-        Some(grant) => grant.to_string(),
-        None => Principal::missing_grant(&subject, action, What::Topic(topic)),
-    });
+    let granted = topic
+        .as_deref()
+        .map(|topic| rights.allow(action, What::Topic(topic)));
+    let because = granted
+        .as_ref()
+        .zip(topic.as_deref())
+        .map(|(granted, topic)| match granted {
+            Some(grant) => grant.to_string(),
+            None => Principal::missing_grant(&subject, action, What::Topic(topic)),
+        });
     Ok(Session {
         subject: Some(subject.to_string()),
         administrator: rights.is_administrator(),
         grants: rights.names(),
         tenants: rights.tenants().map(ToString::to_string).collect(),
-        user_groups: if let Identity::User(user) = &subject { user.groups.clone() } else { vec![] },
+        user_groups: if let Identity::User(user) = &subject {
+            user.groups.clone()
+        } else {
+            vec![]
+        },
         allowed: granted.map(|granted| granted.is_some()),
         because,
     })

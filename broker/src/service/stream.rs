@@ -86,10 +86,14 @@ impl Follower {
         cx: Context,
     ) -> ServiceResult<(Self, Rebalanced)> {
         cx.may_consume(topic.name.as_str(), wanted.who.reader.group())?;
-        if let (Start::Offset(offset), Commits::Never, None) = (wanted.start, wanted.commits, &wanted.resumed)
+        if let (Start::Offset(offset), Commits::Never, None) =
+            (wanted.start, wanted.commits, &wanted.resumed)
         {
             let partition = wanted.only.unwrap_or_default();
-            let tp = TopicPartition { topic: topic.id, partition };
+            let tp = TopicPartition {
+                topic: topic.id,
+                partition,
+            };
             // Asked for only where it may be so.
             if is_beyond(offset, 0) {
                 let end = service.end_of(&topic, tp).await?;
@@ -101,11 +105,16 @@ impl Follower {
         let now = Instant::now();
         let id = wanted.resumed.take();
         let counted = id.as_ref().and_then(|id| id.partitions_of(topic.id));
-        let mut resumed = id.map(|id| id.places_in(topic.id, topic.partitions())).unwrap_or_default();
+        let mut resumed = id
+            .map(|id| id.places_in(topic.id, topic.partitions()))
+            .unwrap_or_default();
         resumed.retain(|partition, _| wanted.only.is_none_or(|only| only == *partition));
         // Who reads all partitions has had an event id of each that there was.
         let alone = !matches!(wanted.who.reader, Reader::Group(_)) && wanted.only.is_none();
-        let known = resumed.last_key_value().filter(|_| alone).map(|(highest, _)| highest.saturating_add(1));
+        let known = resumed
+            .last_key_value()
+            .filter(|_| alone)
+            .map(|(highest, _)| highest.saturating_add(1));
         let partitions = counted.or(known).unwrap_or(topic.partitions());
         let stream = Stream::new(topic.id, partitions, wanted.commits, resumed);
         let mut follower = Self {
@@ -136,7 +145,8 @@ impl Follower {
 
     /// Counts the bytes of delivered records against the reader's quota.
     pub(crate) fn charge(&self, bytes: usize) {
-        self.service.charge(&self.cx, self.topic.name.as_str(), Rate::Read, bytes);
+        self.service
+            .charge(&self.cx, self.topic.name.as_str(), Rate::Read, bytes);
     }
 
     /// Returns the next event; `None` when the broker stops.
@@ -147,7 +157,8 @@ impl Follower {
         if self.service.is_stopping() {
             return Ok(None);
         }
-        self.cx.may_consume(self.topic.name.as_str(), self.wanted.who.reader.group())?;
+        self.cx
+            .may_consume(self.topic.name.as_str(), self.wanted.who.reader.group())?;
         if Instant::now() >= self.renew_at || self.stream.is_giving_up() {
             let kept = self.commit().await?;
             self.note(kept);
@@ -171,51 +182,86 @@ impl Follower {
             self.require_contact()?;
         }
         if let Some((_, page)) = filled.pages.first()
-            && filled.pages.iter().all(|(_, page)| is_beyond(page.from, page.log_end))
+            && filled
+                .pages
+                .iter()
+                .all(|(_, page)| is_beyond(page.from, page.log_end))
         {
-            return Err(beyond(&self.topic.name, page.partition, page.from, page.log_end));
+            return Err(beyond(
+                &self.topic.name,
+                page.partition,
+                page.from,
+                page.log_end,
+            ));
         }
-        self.high_watermarks.extend(filled.pages.iter().map(|(_, page)| (page.partition, page.readable_end)));
+        self.high_watermarks.extend(
+            filled
+                .pages
+                .iter()
+                .map(|(_, page)| (page.partition, page.readable_end)),
+        );
         Ok(Some(Event::Records(filled)))
     }
 
     /// Ends a stream that would otherwise stay silent and report no lag, because this broker is cut off.
     fn require_contact(&self) -> ServiceResult<()> {
-        let placed = self.stream.cursors().into_iter().map(|(partition, ..)| partition);
+        let placed = self
+            .stream
+            .cursors()
+            .into_iter()
+            .map(|(partition, ..)| partition);
         let mut partitions: Vec<u32> = placed.chain(self.stream.unplaced()).collect();
         if partitions.is_empty() {
-            partitions =
-                self.wanted.only.map_or_else(|| (0..self.topic.partitions()).collect(), |only| vec![only]);
+            partitions = self
+                .wanted
+                .only
+                .map_or_else(|| (0..self.topic.partitions()).collect(), |only| vec![only]);
         }
 
         let topic = self.topic.id;
         self.service.require_contact(
             &self.cx,
-            partitions.into_iter().map(|partition| TopicPartition { topic, partition }),
+            partitions
+                .into_iter()
+                .map(|partition| TopicPartition { topic, partition }),
         )
     }
 
     fn tell_at(&self) -> Instant {
         let regular = self.told_at + CONTROL_EVERY;
-        if self.stream.is_waiting_to_finish() { regular.min(self.written_at + CONTROL_SOON) } else { regular }
+        if self.stream.is_waiting_to_finish() {
+            regular.min(self.written_at + CONTROL_SOON)
+        } else {
+            regular
+        }
     }
 
     fn note(&mut self, kept: Vec<(u32, i64)>) {
-        kept.into_iter().for_each(|(partition, offset)| self.stream.committed(partition, offset));
+        kept.into_iter()
+            .for_each(|(partition, offset)| self.stream.committed(partition, offset));
     }
 
     /// Takes or renews the membership, on the topic as it is now.
     async fn join(&mut self) -> ServiceResult<Rebalanced> {
         let asked = Instant::now();
         let image = self.service.image().await?;
-        self.topic =
-            Topic::of(&image, self.topic.id).ok_or_else(|| topic_not_found(self.topic.name.as_str()))?;
+        self.topic = Topic::of(&image, self.topic.id)
+            .ok_or_else(|| topic_not_found(self.topic.name.as_str()))?;
         let held = self.stream.held();
         // One that comes late asks too: only the coordinator knows whether the membership ended.
         let until = self.session_ends.max(asked + COORDINATOR_WAIT);
         let (member_epoch, mut standings) = self.ask(held, until).await?;
-        standings.retain(|standing| self.wanted.only.is_none_or(|only| only == standing.partition));
-        self.renew_at = asked + if standings.is_empty() { STANDBY_PAUSE } else { RENEW_EVERY };
+        standings.retain(|standing| {
+            self.wanted
+                .only
+                .is_none_or(|only| only == standing.partition)
+        });
+        self.renew_at = asked
+            + if standings.is_empty() {
+                STANDBY_PAUSE
+            } else {
+                RENEW_EVERY
+            };
         self.session_ends = asked + SESSION;
         Ok(self.stream.joined(member_epoch, &standings))
     }
@@ -224,12 +270,22 @@ impl Follower {
     async fn begin(&mut self) {
         let (service, topic, stream) = (&self.service, &self.topic, &self.stream);
         let found = join_all(stream.unplaced().into_iter().map(async |partition| {
-            let start = if stream.is_newer(partition) { Start::Earliest } else { self.wanted.start };
+            let start = if stream.is_newer(partition) {
+                Start::Earliest
+            } else {
+                self.wanted.start
+            };
             let found = match start {
                 Start::Earliest => Ok(0),
                 // Behind the end, a position would make its reader miss what comes.
                 Start::Offset(offset) if self.wanted.commits != Commits::Never => service
-                    .end_of(topic, TopicPartition { topic: topic.id, partition })
+                    .end_of(
+                        topic,
+                        TopicPartition {
+                            topic: topic.id,
+                            partition,
+                        },
+                    )
                     .await
                     .map(|end| end.min(offset)),
                 Start::Latest | Start::Offset(_) | Start::Timestamp(_) => {
@@ -241,8 +297,10 @@ impl Follower {
         for (partition, found, keep) in found.await {
             match found {
                 Ok(from) => self.stream.begin(partition, from, keep),
-                Err(error) => tracing::debug!(%error, "could not look up the offset at which a client's \
-                    record stream starts"),
+                Err(error) => {
+                    tracing::debug!(%error, "could not look up the offset at which a client's \
+                    record stream starts")
+                }
             }
         }
     }
@@ -255,7 +313,13 @@ impl Follower {
         }
         let cursor = |(partition, from, committed)| Cursor {
             committed,
-            ..Cursor::new(TopicPartition { topic: self.topic.id, partition }, from)
+            ..Cursor::new(
+                TopicPartition {
+                    topic: self.topic.id,
+                    partition,
+                },
+                from,
+            )
         };
         let cursors: Vec<Cursor> = self.stream.cursors().into_iter().map(cursor).collect();
         if cursors.is_empty() {
@@ -292,6 +356,11 @@ impl Follower {
 
 /// Whether a stream goes on in spite of an error: a partition gets another leader, a broker comes back, memory is freed.
 fn passes(error: &ServiceError) -> bool {
-    [ErrorCode::Unavailable, ErrorCode::BrokerUnreachable, ErrorCode::NotLeader, ErrorCode::Overloaded]
-        .contains(&error.code())
+    [
+        ErrorCode::Unavailable,
+        ErrorCode::BrokerUnreachable,
+        ErrorCode::NotLeader,
+        ErrorCode::Overloaded,
+    ]
+    .contains(&error.code())
 }

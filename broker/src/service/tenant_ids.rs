@@ -8,8 +8,8 @@ use pubsub_core::group::{GroupReply, GroupRequest, Reader};
 use pubsub_core::ids::ConsumerId;
 use pubsub_core::record::Batch;
 use pubsub_core::tenancy::{
-    RESERVED_CONSUMERS, inherit_offsets, is_publish_of, lacks_offsets, scoped_batch, scoped_consumer,
-    tagged_publish, tenant_of_reader,
+    RESERVED_CONSUMERS, inherit_offsets, is_publish_of, lacks_offsets, scoped_batch,
+    scoped_consumer, tagged_publish, tenant_of_reader,
 };
 use pubsub_core::wire::error::ErrorCode;
 use uuid::Uuid;
@@ -25,12 +25,17 @@ impl Context {
 
     /// Returns the id for a delayed publish, which other tenants can list but not use.
     pub(crate) fn own_publish(&self, id: Uuid) -> Uuid {
-        self.principal.tenant().map_or(id, |tenant| tagged_publish(&tenant, id))
+        self.principal
+            .tenant()
+            .map_or(id, |tenant| tagged_publish(&tenant, id))
     }
 
     /// Checks that a member of a tenant cancels only what its tenant has published, unless it manages the topic.
     pub(super) fn may_cancel(&self, topic: &str, id: Uuid) -> ServiceResult<()> {
-        if self.principal.tenant().is_none_or(|tenant| is_publish_of(&tenant, id))
+        if self
+            .principal
+            .tenant()
+            .is_none_or(|tenant| is_publish_of(&tenant, id))
             || self.principal.holds(Action::Manage, What::Topic(topic))
         {
             return Ok(());
@@ -56,10 +61,16 @@ impl Context {
             }
             _ => None,
         };
-        let Some(id) = id else { return ask(request).await };
+        let Some(id) = id else {
+            return ask(request).await;
+        };
         let unscoped = request.clone();
-        if let GroupRequest::Join { reader, consumer, .. } | GroupRequest::Commit { reader, consumer, .. } =
-            &mut request
+        if let GroupRequest::Join {
+            reader, consumer, ..
+        }
+        | GroupRequest::Commit {
+            reader, consumer, ..
+        } = &mut request
         {
             (*reader, *consumer) = (Reader::Consumer(id.clone()), Some(id));
         }
@@ -73,8 +84,9 @@ impl Context {
     /// Returns the id under which the caller's tenant keeps a reader's offsets; `None` for a group, or without a tenant.
     fn own_consumer(&self, reader: &Reader) -> ServiceResult<Option<ConsumerId>> {
         if tenant_of_reader(reader).is_some() {
-            let detail =
-                format!("consumer ids that start with {RESERVED_CONSUMERS} are reserved: choose another one");
+            let detail = format!(
+                "consumer ids that start with {RESERVED_CONSUMERS} are reserved: choose another one"
+            );
             return Err(ServiceError::field("value_error", &["consumer_id"], detail));
         }
         let consumer = match reader {
@@ -82,7 +94,10 @@ impl Context {
             Reader::Consumer(consumer) => Some(consumer),
             Reader::Anonymous => None,
         };
-        Ok(self.principal.tenant().map(|tenant| scoped_consumer(&tenant, consumer)))
+        Ok(self
+            .principal
+            .tenant()
+            .map(|tenant| scoped_consumer(&tenant, consumer)))
     }
 
     /// Returns whether exported offsets belong to no tenant, or to one that the caller may see.
@@ -103,7 +118,8 @@ impl Context {
         match tenant_of_reader(&reader) {
             Some(tenant) if self.principal.is_member(tenant) => {}
             Some(_) => {
-                let detail = "importing the consumer offsets of another tenant needs `manage` on all topics";
+                let detail =
+                    "importing the consumer offsets of another tenant needs `manage` on all topics";
                 return Err(ServiceError::new(ErrorCode::Forbidden, detail));
             }
             None => progress.consumer_id = self.own_consumer(&reader)?.or(progress.consumer_id),

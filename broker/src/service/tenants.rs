@@ -16,18 +16,34 @@ impl Service {
     pub(crate) async fn tenants(&self, cx: &Context) -> ServiceResult<Vec<TenantDescription>> {
         cx.is_authenticated()?;
         let (image, monitors) = (self.image().await?, cx.principal.monitors());
-        let listed = image.tenants.iter().filter(|(name, _)| monitors || cx.principal.is_member(name));
-        Ok(listed.map(|(name, tenant)| self.describe_tenant(cx, name, tenant)).collect())
+        let listed = image
+            .tenants
+            .iter()
+            .filter(|(name, _)| monitors || cx.principal.is_member(name));
+        Ok(listed
+            .map(|(name, tenant)| self.describe_tenant(cx, name, tenant))
+            .collect())
     }
 
     /// Returns one tenant to its members, and to callers that may monitor.
     ///
     /// # Errors
     /// 401; 403, whether or not it exists; 404; 503.
-    pub(crate) async fn tenant(&self, cx: &Context, name: &str) -> ServiceResult<TenantDescription> {
-        if cx.principal.is_member(name) { cx.is_authenticated() } else { cx.may_monitor() }?;
+    pub(crate) async fn tenant(
+        &self,
+        cx: &Context,
+        name: &str,
+    ) -> ServiceResult<TenantDescription> {
+        if cx.principal.is_member(name) {
+            cx.is_authenticated()
+        } else {
+            cx.may_monitor()
+        }?;
         let image = self.image().await?;
-        let tenant = image.tenants.get(name).ok_or_else(|| tenant_not_found(name))?;
+        let tenant = image
+            .tenants
+            .get(name)
+            .ok_or_else(|| tenant_not_found(name))?;
         Ok(self.describe_tenant(cx, name, tenant))
     }
 
@@ -42,9 +58,19 @@ impl Service {
 
     /// Refuses a team that chooses brokers for its own topic. It could crowd one broker, keep replicas moving, or hold up a drain.
     pub(super) fn may_place(&self, cx: &Context, change: &Change) -> ServiceResult<()> {
-        let Change::Topic { name, change, extras, .. } = change else { return Ok(()) };
+        let Change::Topic {
+            name,
+            change,
+            extras,
+            ..
+        } = change
+        else {
+            return Ok(());
+        };
         let chooses_brokers = match &**change {
-            TopicChange::Create { request, .. } => request.owner_id.is_some() || !extras.replicas.is_empty(),
+            TopicChange::Create { request, .. } => {
+                request.owner_id.is_some() || !extras.replicas.is_empty()
+            }
             TopicChange::Alter { .. } => !extras.replicas.is_empty(),
             TopicChange::Elect { broker, .. } => broker.is_some(),
             TopicChange::Delete { .. } => false,
@@ -54,8 +80,13 @@ impl Service {
             | TopicChange::CancelMoves
             | TopicChange::Unpin => true,
         };
-        let has_tenant = || self.broker.image().is_some_and(|image| image.tenant_of(name.as_str()).is_some());
-        if !chooses_brokers || !has_tenant() || cx.principal.holds(Action::Manage, What::AllTopics) {
+        let has_tenant = || {
+            self.broker
+                .image()
+                .is_some_and(|image| image.tenant_of(name.as_str()).is_some())
+        };
+        if !chooses_brokers || !has_tenant() || cx.principal.holds(Action::Manage, What::AllTopics)
+        {
             return Ok(());
         }
         let detail = format!(
@@ -67,5 +98,8 @@ impl Service {
 }
 
 pub(super) fn tenant_not_found(name: &str) -> ServiceError {
-    ServiceError::extended(ExtendedCode::TenantNotFound, format!("there is no tenant {:?}", quoted(name)))
+    ServiceError::extended(
+        ExtendedCode::TenantNotFound,
+        format!("there is no tenant {:?}", quoted(name)),
+    )
 }

@@ -5,7 +5,9 @@ mod auto_create;
 use crate::cluster::delayed::delay_topic_name;
 use crate::service::Service;
 use crate::service::context::{Context, Routing};
-use crate::service::error::{ServiceError, ServiceResult, partition_not_found, topic_not_found, unavailable};
+use crate::service::error::{
+    ServiceError, ServiceResult, partition_not_found, topic_not_found, unavailable,
+};
 use pubsub_core::access::{Action, DEAD_LETTERS, What};
 use pubsub_core::control::image::{Image, TopicEntry};
 use pubsub_core::dedup::Layout;
@@ -37,13 +39,21 @@ impl Topic {
     /// Finds a topic in an image by its name.
     fn named(image: &Image, name: &TopicName) -> Option<Self> {
         let (id, entry) = image.topic_by_name(name)?;
-        Some(Self { name: name.clone(), id, entry: Arc::clone(entry) })
+        Some(Self {
+            name: name.clone(),
+            id,
+            entry: Arc::clone(entry),
+        })
     }
 
     /// Returns a topic of an image.
     pub(crate) fn of(image: &Image, id: TopicId) -> Option<Self> {
         let entry = Arc::clone(image.topics.get(&id)?);
-        Some(Self { name: entry.name.clone(), id, entry })
+        Some(Self {
+            name: entry.name.clone(),
+            id,
+            entry,
+        })
     }
 
     /// Returns the number of partitions.
@@ -62,16 +72,27 @@ impl Topic {
     /// 404 if there is no such partition.
     pub(crate) fn partition(&self, partition: u32) -> ServiceResult<TopicPartition> {
         if partition < self.partitions() {
-            return Ok(TopicPartition { topic: self.id, partition });
+            return Ok(TopicPartition {
+                topic: self.id,
+                partition,
+            });
         }
-        Err(partition_not_found(self.name.as_str(), partition, self.entry.partitions.len()))
+        Err(partition_not_found(
+            self.name.as_str(),
+            partition,
+            self.entry.partitions.len(),
+        ))
     }
 
     /// Returns the partition that the request names at `place`, or the only one.
     ///
     /// # Errors
     /// 404 if there is no such partition; 422 if there are several and none is named.
-    pub(crate) fn partition_or_only(&self, named: Option<u32>, place: &str) -> ServiceResult<TopicPartition> {
+    pub(crate) fn partition_or_only(
+        &self,
+        named: Option<u32>,
+        place: &str,
+    ) -> ServiceResult<TopicPartition> {
         if named.is_none() && self.partitions() != 1 {
             let msg = format!(
                 "the topic has {} partitions: specify one with the partition \
@@ -117,11 +138,14 @@ impl Service {
     /// 404 if there is none; 503 if that can't be confirmed now.
     pub(crate) async fn topic(&self, cx: &Context, name: &str) -> ServiceResult<Topic> {
         if let Routing::Forwarded(Some(id)) = cx.routing {
-            let knows = |image: &Image| image.topics.contains_key(&id) || image.tombstones.contains_key(&id);
+            let knows = |image: &Image| {
+                image.topics.contains_key(&id) || image.tombstones.contains_key(&id)
+            };
             let known = Box::pin(self.image_where(Instant::now() + IMAGE_WAIT, knows)).await;
             // Grants were checked for the name, and any client can claim to forward.
-            let topic =
-                known.and_then(|image| Topic::of(&image, id)).filter(|topic| topic.name.as_str() == name);
+            let topic = known
+                .and_then(|image| Topic::of(&image, id))
+                .filter(|topic| topic.name.as_str() == name);
             return topic.ok_or_else(|| {
                 unavailable(format!(
                     "topic {name} was deleted or recreated, and the change has not reached every broker yet; \
@@ -129,7 +153,9 @@ impl Service {
                 ))
             });
         }
-        let Ok(name) = TopicName::try_from(name) else { return Err(topic_not_found(name)) };
+        let Ok(name) = TopicName::try_from(name) else {
+            return Err(topic_not_found(name));
+        };
         let image = self.image().await?;
         match Topic::named(&image, &name) {
             Some(topic) => Ok(topic),
@@ -144,8 +170,9 @@ impl Service {
     pub(crate) async fn user_topic(&self, cx: &Context, name: &str) -> ServiceResult<Topic> {
         let topic = self.topic(cx, name).await?;
         if topic.name.is_internal() {
-            let detail =
-                format!("topic {name} is internal, and this request is not supported for internal topics");
+            let detail = format!(
+                "topic {name} is internal, and this request is not supported for internal topics"
+            );
             return Err(ServiceError::new(ErrorCode::Unsupported, detail));
         }
         Ok(topic)
@@ -153,7 +180,9 @@ impl Service {
 
     /// If a name is that of an existing topic's dead letters, waits for their topic: it is made a moment after the first record died.
     pub(crate) async fn await_dead_letters(&self, name: &str, until: Instant) {
-        let Some(of) = name.strip_suffix(DEAD_LETTERS) else { return };
+        let Some(of) = name.strip_suffix(DEAD_LETTERS) else {
+            return;
+        };
         let has = |image: &Image, name: &str| {
             TopicName::try_from(name).is_ok_and(|name| image.topic_by_name(&name).is_some())
         };
@@ -170,13 +199,16 @@ impl Service {
             return Err(topic_not_found(name.as_str()));
         }
         if let Some(to) = status.controller.filter(|id| *id != self.id && !forwarded) {
-            let described =
-                self.query_peer::<IgnoredAny>(to, &Request::Describe(name.clone()), IMAGE_WAIT).await;
+            let described = self
+                .query_peer::<IgnoredAny>(to, &Request::Describe(name.clone()), IMAGE_WAIT)
+                .await;
             if described.is_err_and(|error| error.code() == ErrorCode::TopicNotFound) {
                 return Err(topic_not_found(name.as_str()));
             }
         }
-        let known = self.image_where(until, |image| image.topic_by_name(&name).is_some()).await;
+        let known = self
+            .image_where(until, |image| image.topic_by_name(&name).is_some())
+            .await;
         known.and_then(|image| Topic::named(&image, &name)).ok_or_else(|| {
             unavailable(format!(
                 "topic {name} is not known to this broker, and the controller cannot confirm right now \
@@ -190,8 +222,13 @@ impl Service {
     /// # Errors
     /// 503 if the cluster has not created it in time.
     pub(crate) async fn delay_topic(&self, until: Instant) -> ServiceResult<(Topic, At)> {
-        let image = self.image_where(until, |image| image.topic_by_name(delay_topic_name()).is_some()).await;
-        let found = image.and_then(|image| Some((Topic::named(&image, delay_topic_name())?, image.at)));
+        let image = self
+            .image_where(until, |image| {
+                image.topic_by_name(delay_topic_name()).is_some()
+            })
+            .await;
+        let found =
+            image.and_then(|image| Some((Topic::named(&image, delay_topic_name())?, image.at)));
         found.ok_or_else(|| {
             unavailable(
                 "the cluster has not yet created its internal topic for delayed \
@@ -207,7 +244,9 @@ impl Service {
         {
             return Some(entry.api_base.clone());
         }
-        self.broker.endpoint(broker).map(|endpoint| endpoint.api_base)
+        self.broker
+            .endpoint(broker)
+            .map(|endpoint| endpoint.api_base)
     }
 }
 
@@ -215,11 +254,13 @@ impl Service {
 /// nobody learns which other topics exist.
 impl Service {
     pub(crate) fn topic_to_read(&self, cx: &Context, name: &str) -> ServiceResult<Topic> {
-        cx.may_consume(name, None).and_then(|()| self.known_topic(name))
+        cx.may_consume(name, None)
+            .and_then(|()| self.known_topic(name))
     }
 
     pub(crate) fn topic_to_list_offsets(&self, cx: &Context, name: &str) -> ServiceResult<Topic> {
-        cx.may_list_offsets(name).and_then(|()| self.known_topic(name))
+        cx.may_list_offsets(name)
+            .and_then(|()| self.known_topic(name))
     }
 
     pub(crate) fn topic_to_publish(&self, cx: &Context, name: &str) -> ServiceResult<Topic> {
@@ -227,11 +268,16 @@ impl Service {
     }
 
     pub(crate) fn topic_to_describe(&self, cx: &Context, name: &str) -> ServiceResult<Topic> {
-        cx.may_describe_topic(name).and_then(|()| self.known_topic(name))
+        cx.may_describe_topic(name)
+            .and_then(|()| self.known_topic(name))
     }
 
     /// Ids cannot be guessed, so it is no secret whether one exists. The error of a refusal must not be shown: it has the name.
-    pub(crate) fn topic_to_describe_by_id(&self, cx: &Context, id: TopicId) -> ServiceResult<Topic> {
+    pub(crate) fn topic_to_describe_by_id(
+        &self,
+        cx: &Context,
+        id: TopicId,
+    ) -> ServiceResult<Topic> {
         let image = self.broker.image().ok_or_else(not_joined)?;
         let topic = Topic::of(&image, id).filter(|topic| !topic.name.is_internal());
         let topic = topic.ok_or_else(|| topic_not_found(&id.0.to_string()))?;
@@ -240,8 +286,12 @@ impl Service {
 
     fn known_topic(&self, name: &str) -> ServiceResult<Topic> {
         let image = self.broker.image().ok_or_else(not_joined)?;
-        let valid = TopicName::try_from(name).ok().filter(|name| !name.is_internal());
-        valid.and_then(|name| Topic::named(&image, &name)).ok_or_else(|| topic_not_found(name))
+        let valid = TopicName::try_from(name)
+            .ok()
+            .filter(|name| !name.is_internal());
+        valid
+            .and_then(|name| Topic::named(&image, &name))
+            .ok_or_else(|| topic_not_found(name))
     }
 }
 

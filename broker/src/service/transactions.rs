@@ -12,7 +12,8 @@ use crate::service::error::ServiceResult;
 use crate::service::members::{Member, Refused, authorized_group, forbidden_as};
 use pubsub_core::group::kafka::Annotation;
 use pubsub_core::group::transactions::{
-    InTransaction, Operation, Outcome, Participants, TRANSACTIONS_LEVEL, TransactionError, TransactionalId,
+    InTransaction, Operation, Outcome, Participants, TRANSACTIONS_LEVEL, TransactionError,
+    TransactionalId,
 };
 use pubsub_core::group::{GroupError, GroupReply, GroupRequest};
 use pubsub_core::ids::TopicPartition;
@@ -54,10 +55,14 @@ impl Service {
     /// As [`Service::has_transactions`], and waits a moment in a new cluster.
     pub(crate) async fn await_transactions(&self) -> bool {
         static LOGGED: Once = Once::new();
-        let is_enabled = self.await_level(TRANSACTIONS_LEVEL, coordinator_deadline()).await;
+        let is_enabled = self
+            .await_level(TRANSACTIONS_LEVEL, coordinator_deadline())
+            .await;
         if !is_enabled {
             // Clients retry without showing the cause.
-            LOGGED.call_once(|| tracing::warn!(needs_feature_level = TRANSACTIONS_LEVEL, "{NOT_ENABLED}"));
+            LOGGED.call_once(|| {
+                tracing::warn!(needs_feature_level = TRANSACTIONS_LEVEL, "{NOT_ENABLED}")
+            });
         }
         is_enabled
     }
@@ -71,7 +76,11 @@ impl Service {
         current: Option<ProducerEpoch>,
         forward: bool,
     ) -> Result<ProducerEpoch, Refused> {
-        let init = Operation::Init { timeout_ms, current, random_id: random_producer_id() };
+        let init = Operation::Init {
+            timeout_ms,
+            current,
+            random_id: random_producer_id(),
+        };
         next_producer(self.request(authorized_id(cx, id)?, init, forward).await?)
     }
 
@@ -83,11 +92,13 @@ impl Service {
         partitions: &[(&str, u32)],
     ) -> Result<Vec<ServiceResult<TopicPartition>>, Refused> {
         let id = authorized_id(cx, by.id)?;
-        let place = |(name, index): &(&str, u32)| self.topic_to_publish(cx, name)?.partition(*index);
+        let place =
+            |(name, index): &(&str, u32)| self.topic_to_publish(cx, name)?.partition(*index);
         let places: Vec<_> = partitions.iter().map(place).collect();
         if places.iter().all(Result::is_ok) {
             let participants = Participants::of_partitions(places.iter().flatten().copied());
-            self.request(id, Operation::Add(by.producer, participants), by.forward).await?;
+            self.request(id, Operation::Add(by.producer, participants), by.forward)
+                .await?;
         }
         Ok(places)
     }
@@ -100,7 +111,12 @@ impl Service {
         group: &str,
     ) -> Result<(), Refused> {
         let (id, group) = (authorized_id(cx, by.id)?, authorized_group(cx, group)?);
-        self.request(id, Operation::Add(by.producer, Participants::of_group(group)), by.forward).await?;
+        self.request(
+            id,
+            Operation::Add(by.producer, Participants::of_group(group)),
+            by.forward,
+        )
+        .await?;
         Ok(())
     }
 
@@ -118,8 +134,11 @@ impl Service {
     ) -> Result<Verified, Refused> {
         let id = authorized_id(cx, by.id)?;
         let claimed = Some((id.clone(), by.producer.id));
-        let is_trusted =
-            confirmed.0 == claimed || self.broker.image().is_some_and(|image| image.tenants.is_empty());
+        let is_trusted = confirmed.0 == claimed
+            || self
+                .broker
+                .image()
+                .is_some_and(|image| image.tenants.is_empty());
         let is_open_here = |at: &TopicPartition| {
             self.broker.view(*at).is_some_and(|view| {
                 let view = view.borrow();
@@ -129,7 +148,9 @@ impl Service {
         let (open, new): (Vec<_>, Vec<_>) = partitions.iter().copied().partition(is_open_here);
         let mut verified: Verified = open.into_iter().map(|at| (at, None)).collect();
         if !new.is_empty() {
-            let number = self.verify(id, by, Participants::of_partitions(new.iter().copied())).await?;
+            let number = self
+                .verify(id, by, Participants::of_partitions(new.iter().copied()))
+                .await?;
             verified.extend(new.into_iter().map(|at| (at, Some(number))));
             confirmed.0 = claimed;
         }
@@ -144,11 +165,18 @@ impl Service {
         member: &Member,
         offsets: &[(&str, u32, i64, &Annotation)],
     ) -> Result<Vec<Result<(), Refused>>, Refused> {
-        let (id, group) = (authorized_id(cx, by.id)?, authorized_group(cx, &member.group)?);
+        let (id, group) = (
+            authorized_id(cx, by.id)?,
+            authorized_group(cx, &member.group)?,
+        );
         self.require_coordinator(&group, by.forward)?;
         let number = self.verify(id, by, Participants::of_group(group)).await?;
-        let transaction = InTransaction { producer_id: by.producer.id, number };
-        self.commit_with(cx, member, offsets, Some(transaction), by.forward).await
+        let transaction = InTransaction {
+            producer_id: by.producer.id,
+            number,
+        };
+        self.commit_with(cx, member, offsets, Some(transaction), by.forward)
+            .await
     }
 
     /// Commits or aborts, and returns the producer id and epoch of the next transaction.
@@ -158,8 +186,15 @@ impl Service {
         by: Transactor<'_>,
         commits: bool,
     ) -> Result<ProducerEpoch, Refused> {
-        let end = Operation::End { producer: by.producer, commits, raises_epoch: by.is_version_2 };
-        next_producer(self.request(authorized_id(cx, by.id)?, end, by.forward).await?)
+        let end = Operation::End {
+            producer: by.producer,
+            commits,
+            raises_epoch: by.is_version_2,
+        };
+        next_producer(
+            self.request(authorized_id(cx, by.id)?, end, by.forward)
+                .await?,
+        )
     }
 
     async fn verify(
@@ -168,17 +203,30 @@ impl Service {
         by: Transactor<'_>,
         participants: Participants,
     ) -> Result<TransactionNumber, GroupError> {
-        let operation = if by.is_version_2 { Operation::Add } else { Operation::Verify };
-        match self.transact(id, operation(by.producer, participants), true).await? {
+        let operation = if by.is_version_2 {
+            Operation::Add
+        } else {
+            Operation::Verify
+        };
+        match self
+            .transact(id, operation(by.producer, participants), true)
+            .await?
+        {
             Outcome::Member(number) => Ok(number),
             _ => Err(GroupError::Unavailable),
         }
     }
 
     fn require_coordinator(&self, id: &TransactionalId, forward: bool) -> Result<(), Refused> {
-        let is_elsewhere =
-            || self.coordinator_of(id.clone()).is_some_and(|coordinator| coordinator != self.id);
-        if !forward && is_elsewhere() { Err(Refused::NotCoordinator) } else { Ok(()) }
+        let is_elsewhere = || {
+            self.coordinator_of(id.clone())
+                .is_some_and(|coordinator| coordinator != self.id)
+        };
+        if !forward && is_elsewhere() {
+            Err(Refused::NotCoordinator)
+        } else {
+            Ok(())
+        }
     }
 
     /// Serves a request that a producer has addressed to its coordinator.
@@ -202,7 +250,16 @@ impl Service {
         if !self.await_transactions().await {
             return Err(GroupError::Unavailable);
         }
-        match ask_with(&self.broker, GroupRequest::Transaction { id: id.clone(), operation }, forward).await {
+        match ask_with(
+            &self.broker,
+            GroupRequest::Transaction {
+                id: id.clone(),
+                operation,
+            },
+            forward,
+        )
+        .await
+        {
             Ok(GroupReply::Transaction { outcome }) => Ok(outcome),
             Ok(_) => Err(GroupError::Unavailable),
             Err(error) => {
@@ -226,7 +283,8 @@ pub(crate) fn random_producer_id() -> u64 {
 
 /// Returns a transactional id that the caller may write with.
 fn authorized_id(cx: &Context, id: &str) -> Result<TransactionalId, Refused> {
-    cx.may_transact(id).map_err(forbidden_as(Refused::ForbiddenTransaction))?;
+    cx.may_transact(id)
+        .map_err(forbidden_as(Refused::ForbiddenTransaction))?;
     TransactionalId::try_from(id).map_err(|_| Refused::InvalidTransactionalId)
 }
 

@@ -50,15 +50,20 @@ impl Appender {
         mut register: impl FnMut() -> Result<i64, StoreError>,
     ) -> Result<(), StoreError> {
         let bytes_max = shared.tuning.segment_bytes;
-        self.open.retain(|_, segment| segment.usage.bytes < bytes_max);
+        self.open
+            .retain(|_, segment| segment.usage.bytes < bytes_max);
         for (topic, _) in topics.iter().filter(|(_, is_busy)| **is_busy) {
             if !self.open.contains_key(&Some(*topic)) && self.make_space(topics, bytes_max) {
-                self.open.insert(Some(*topic), OpenSegment::create(shared, register()?)?);
+                self.open
+                    .insert(Some(*topic), OpenSegment::create(shared, register()?)?);
             }
         }
-        let needs_shared = topics.keys().any(|topic| !self.open.contains_key(&Some(*topic)));
+        let needs_shared = topics
+            .keys()
+            .any(|topic| !self.open.contains_key(&Some(*topic)));
         if needs_shared && !self.open.contains_key(&None) {
-            self.open.insert(None, OpenSegment::create(shared, register()?)?);
+            self.open
+                .insert(None, OpenSegment::create(shared, register()?)?);
         }
         Ok(())
     }
@@ -73,7 +78,9 @@ impl Appender {
             owner.is_some_and(|topic| !needed.contains_key(&topic))
                 && (segment.usage.bytes >= bytes_max / 8 || segment.used.elapsed() >= IDLE)
         });
-        let oldest = closable.min_by_key(|(_, segment)| segment.used).map(|(owner, _)| *owner);
+        let oldest = closable
+            .min_by_key(|(_, segment)| segment.used)
+            .map(|(owner, _)| *owner);
         oldest.is_some_and(|owner| self.open.remove(&owner).is_some())
     }
 
@@ -88,11 +95,19 @@ impl Appender {
         runs: &[Run<'_>],
     ) -> Result<Appended, StoreError> {
         let mut by_owner = BTreeMap::<_, Vec<usize>>::new();
-        for (index, run) in runs.iter().enumerate().filter(|(_, run)| !run.rows.is_empty()) {
-            let owner = Some(run.partition.topic).filter(|topic| self.open.contains_key(&Some(*topic)));
+        for (index, run) in runs
+            .iter()
+            .enumerate()
+            .filter(|(_, run)| !run.rows.is_empty())
+        {
+            let owner =
+                Some(run.partition.topic).filter(|topic| self.open.contains_key(&Some(*topic)));
             by_owner.entry(owner).or_default().push(index);
         }
-        let mut appended = Appended { extents: vec![Vec::new(); runs.len()], usage: Vec::new() };
+        let mut appended = Appended {
+            extents: vec![Vec::new(); runs.len()],
+            usage: Vec::new(),
+        };
         for (owner, indices) in by_owner {
             let mut segment = self.open.remove(&owner).expect("the topics were prepared");
             let id = segment.usage.segment;
@@ -103,7 +118,9 @@ impl Appender {
                     appended.extents[index] =
                         segment.insert(sql, &runs[index], shared.tuning.extent_bytes())?;
                 }
-                let pages = sql.prepare_cached("PRAGMA page_count")?.query_row([], |row| unsigned(row, 0))?;
+                let pages = sql
+                    .prepare_cached("PRAGMA page_count")?
+                    .query_row([], |row| unsigned(row, 0))?;
                 segment.usage.file_bytes = pages * schema::SEGMENT_PAGE_BYTES;
                 transaction.commit()
             });
@@ -133,7 +150,11 @@ impl Appender {
     pub(super) fn release_memory(&self) {
         for segment in self.open.values() {
             // A failure only keeps the memory.
-            let _ = segment.file.lock().as_ref().map(|sql| sql.execute_batch("PRAGMA shrink_memory"));
+            let _ = segment
+                .file
+                .lock()
+                .as_ref()
+                .map(|sql| sql.execute_batch("PRAGMA shrink_memory"));
         }
     }
 }
@@ -150,16 +171,31 @@ struct OpenSegment {
 impl OpenSegment {
     fn create(shared: &Shared, id: i64) -> Result<Self, StoreError> {
         let segments = &shared.segments;
-        let connection = schema::create_segment(&segments.paths.segment(id), id, segments.storage_id)?;
+        let connection =
+            schema::create_segment(&segments.paths.segment(id), id, segments.storage_id)?;
         segments.create_journal(id)?;
         let file = segments.file(id);
         *file.lock() = Some(connection);
-        let usage = Usage { segment: id, ..Usage::default() };
-        Ok(Self { file, usage, next_row: 0, parts: HashSet::new(), used: Instant::now() })
+        let usage = Usage {
+            segment: id,
+            ..Usage::default()
+        };
+        Ok(Self {
+            file,
+            usage,
+            next_row: 0,
+            parts: HashSet::new(),
+            used: Instant::now(),
+        })
     }
 
     /// Names a replica for the segment's views.
-    fn introduce(&mut self, sql: &Connection, names: &Connection, run: &Run<'_>) -> rusqlite::Result<()> {
+    fn introduce(
+        &mut self,
+        sql: &Connection,
+        names: &Connection,
+        run: &Run<'_>,
+    ) -> rusqlite::Result<()> {
         if self.parts.insert(run.part) {
             let topic = run.partition.topic.0;
             let name: Option<String> = names
@@ -168,12 +204,13 @@ impl OpenSegment {
                 .optional()?
                 .flatten();
             let name = name.unwrap_or_else(|| topic.to_string());
-            sql.prepare_cached("INSERT INTO part VALUES (?, ?, ?, ?)")?.execute(params![
-                run.part,
-                topic.as_bytes(),
-                run.partition.partition,
-                name
-            ])?;
+            sql.prepare_cached("INSERT INTO part VALUES (?, ?, ?, ?)")?
+                .execute(params![
+                    run.part,
+                    topic.as_bytes(),
+                    run.partition.partition,
+                    name
+                ])?;
         }
         Ok(())
     }
@@ -184,9 +221,18 @@ impl OpenSegment {
         run: &Run<'_>,
         extent_bytes: u64,
     ) -> rusqlite::Result<Vec<Extent>> {
-        let mut insert = sql.prepare_cached("INSERT INTO batch VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)")?;
+        let mut insert =
+            sql.prepare_cached("INSERT INTO batch VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)")?;
         let mut extents = Vec::<Extent>::new();
-        for &Row { header, producer_ts, flags, seal, bytes, ref data } in run.rows.iter().copied() {
+        for &Row {
+            header,
+            producer_ts,
+            flags,
+            seal,
+            bytes,
+            ref data,
+        } in run.rows.iter().copied()
+        {
             insert.execute(params![
                 self.next_row,
                 run.part,
@@ -221,9 +267,12 @@ impl OpenSegment {
             self.next_row += i64::from(header.count);
             self.usage.bytes += bytes;
         }
-        self.usage
-            .seals
-            .extend(run.rows.iter().map(|row| row.seal.unwrap_or(PLAINTEXT)).collect::<BTreeSet<_>>());
+        self.usage.seals.extend(
+            run.rows
+                .iter()
+                .map(|row| row.seal.unwrap_or(PLAINTEXT))
+                .collect::<BTreeSet<_>>(),
+        );
         Ok(extents)
     }
 }

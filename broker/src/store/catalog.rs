@@ -64,15 +64,21 @@ impl Extent {
 
     /// As [`Extent::narrowed`], if the part's batches cannot be measured.
     pub(super) fn estimated(&self, to: Range<Offset>) -> Self {
-        let share =
-            u128::from(self.bytes) * u128::from(to.end - to.start) / u128::from(self.end - self.start);
+        let share = u128::from(self.bytes) * u128::from(to.end - to.start)
+            / u128::from(self.end - self.start);
         // An extent without bytes would let its segment pass for empty.
         self.narrowed(to, u64::try_from(share).unwrap_or(self.bytes).max(1))
     }
 
     /// Returns a part of the extent, whose bounds lie between batches.
     pub(super) fn narrowed(&self, to: Range<Offset>, bytes: u64) -> Self {
-        Self { start: to.start, end: to.end, first_row: self.row_of(to.start), bytes, ..*self }
+        Self {
+            start: to.start,
+            end: to.end,
+            first_row: self.row_of(to.start),
+            bytes,
+            ..*self
+        }
     }
 }
 
@@ -107,10 +113,13 @@ pub(super) fn walk(
     wanted: Range<Offset>,
     mut visit: impl FnMut(Extent) -> rusqlite::Result<bool>,
 ) -> rusqlite::Result<()> {
-    let mut statement =
-        sql.prepare_cached("SELECT * FROM extent WHERE part = ?1 AND end_offset > ?2 ORDER BY end_offset")?;
+    let mut statement = sql.prepare_cached(
+        "SELECT * FROM extent WHERE part = ?1 AND end_offset > ?2 ORDER BY end_offset",
+    )?;
     let mut end = wanted.start;
-    for extent in statement.query_map([part, i64::try_from(end).unwrap_or(i64::MAX)], Extent::read)? {
+    for extent in
+        statement.query_map([part, i64::try_from(end).unwrap_or(i64::MAX)], Extent::read)?
+    {
         let extent = extent?;
         // SQLite trusts the order of its pages, so a misplaced one yields intact rows that were not asked for.
         if extent.part != part || extent.end <= end {
@@ -125,7 +134,11 @@ pub(super) fn walk(
 }
 
 /// Returns the first extent of a replica that ends after `offset`.
-pub(super) fn extent_at(sql: &Connection, part: i64, offset: Offset) -> rusqlite::Result<Option<Extent>> {
+pub(super) fn extent_at(
+    sql: &Connection,
+    part: i64,
+    offset: Offset,
+) -> rusqlite::Result<Option<Extent>> {
     Ok(extents(sql, part, offset..Offset::MAX, 1)?.pop())
 }
 
@@ -148,7 +161,11 @@ pub(super) fn extents_in(
         let extent = Extent::read(row)?;
         Ok(parts::saved(sql, extent.part)?.map(|(partition, _)| (partition, extent)))
     };
-    statement.query_map([segment], with_partition)?.filter_map(Result::transpose).take(limit).collect()
+    statement
+        .query_map([segment], with_partition)?
+        .filter_map(Result::transpose)
+        .take(limit)
+        .collect()
 }
 
 pub(super) fn insert(sql: &Connection, extent: &Extent) -> rusqlite::Result<()> {
@@ -212,14 +229,19 @@ pub(super) fn verify_live_bytes(sql: &Connection, segment: i64) -> rusqlite::Res
              AND (part IN (SELECT id FROM part) OR part IN (SELECT part FROM dropped))) FROM segment WHERE id = ?1",
     )?;
     if !statement.query_row([segment], |row| row.get(0))? {
-        return Err(corrupt(format!("the extents of segment {segment} do not add up to its size")));
+        return Err(corrupt(format!(
+            "the extents of segment {segment} do not add up to its size"
+        )));
     }
     Ok(())
 }
 
 pub(super) fn unregister(sql: &Connection, segment: i64) -> rusqlite::Result<()> {
-    sql.prepare_cached("DELETE FROM segment WHERE id = ?1")?.execute([segment])?;
-    sql.prepare_cached("DELETE FROM segment_seal WHERE segment = ?1")?.execute([segment]).map(drop)
+    sql.prepare_cached("DELETE FROM segment WHERE id = ?1")?
+        .execute([segment])?;
+    sql.prepare_cached("DELETE FROM segment_seal WHERE segment = ?1")?
+        .execute([segment])
+        .map(drop)
 }
 
 /// A row of the table `segment`.

@@ -39,12 +39,24 @@ pub(super) struct LogKeeper {
 impl LogKeeper {
     /// Of `pubsub.sqlite`: 8 and 16 MiB, to which one transaction may come.
     pub(super) const fn of_records() -> Self {
-        Self { move_at: 1_000, reset_at: 2_000, waits_until: 0, added: 0, checkpointed: None }
+        Self {
+            move_at: 1_000,
+            reset_at: 2_000,
+            waits_until: 0,
+            added: 0,
+            checkpointed: None,
+        }
     }
 
     /// Of `meta.sqlite`. It grows early, while there is room: on a full disk its log can then be begun anew.
     pub(super) const fn of_promises() -> Self {
-        Self { move_at: 100, reset_at: 400, waits_until: 0, added: 0, checkpointed: None }
+        Self {
+            move_at: 100,
+            reset_at: 400,
+            waits_until: 0,
+            added: 0,
+            checkpointed: None,
+        }
     }
 
     /// Counts bytes of records that a commit has added.
@@ -53,7 +65,10 @@ impl LogKeeper {
     }
 
     fn is_due_early(&self, now: Instant) -> bool {
-        self.added >= EARLY_BYTES && self.checkpointed.is_none_or(|then| now >= then + EARLY_PAUSE)
+        self.added >= EARLY_BYTES
+            && self
+                .checkpointed
+                .is_none_or(|then| now >= then + EARLY_PAUSE)
     }
 
     /// To be called after every commit.
@@ -106,7 +121,9 @@ pub(super) fn finish(connection: &Connection) -> rusqlite::Result<bool> {
 /// Says whether SQLite leaves the log alone when the connection is closed. Otherwise it brings it in then, also after a failed
 /// sync, and deletes it.
 pub(super) fn keep_log_on_close(connection: &Connection, keep: bool) -> rusqlite::Result<()> {
-    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, keep).map(drop)
+    connection
+        .set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, keep)
+        .map(drop)
 }
 
 fn whole(connection: &Connection, mode: &str) -> rusqlite::Result<bool> {
@@ -124,12 +141,21 @@ struct Log {
 
 fn checkpoint(connection: &Connection, mode: &str) -> rusqlite::Result<Log> {
     let mut statement = connection.prepare_cached(&format!("PRAGMA wal_checkpoint({mode})"))?;
-    let found =
-        statement.query_row([], |row| Ok(Log { pages: row.get(1)?, done: row.get::<_, i64>(0)? == 0 }));
+    let found = statement.query_row([], |row| {
+        Ok(Log {
+            pages: row.get(1)?,
+            done: row.get::<_, i64>(0)? == 0,
+        })
+    });
     match found {
         // Room is looked for before anything is synced, and what the log holds is not given up.
-        Err(error) if is_full(&error) || error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy) => {
-            Ok(Log { pages: 0, done: false })
+        Err(error)
+            if is_full(&error) || error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy) =>
+        {
+            Ok(Log {
+                pages: 0,
+                done: false,
+            })
         }
         other => other,
     }
@@ -145,17 +171,30 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file.sqlite");
         let connection = Connection::open(&path).unwrap();
-        connection.execute_batch("PRAGMA journal_mode=WAL; CREATE TABLE t (b)").unwrap();
+        connection
+            .execute_batch("PRAGMA journal_mode=WAL; CREATE TABLE t (b)")
+            .unwrap();
         let mut keeper = LogKeeper::of_records();
         for is_checkpointed in [false, true] {
-            connection.execute(&format!("INSERT INTO t VALUES (zeroblob({}))", EARLY_BYTES / 2), []).unwrap();
+            connection
+                .execute(
+                    &format!("INSERT INTO t VALUES (zeroblob({}))", EARLY_BYTES / 2),
+                    [],
+                )
+                .unwrap();
             keeper.count(EARLY_BYTES / 2);
             keeper.after_commit(&connection).unwrap();
-            assert_eq!(path.metadata().unwrap().len() > EARLY_BYTES / 2, is_checkpointed);
+            assert_eq!(
+                path.metadata().unwrap().len() > EARLY_BYTES / 2,
+                is_checkpointed
+            );
         }
         let then = keeper.checkpointed.unwrap();
         assert!(!keeper.is_due_early(then + EARLY_PAUSE));
         keeper.count(EARLY_BYTES);
-        assert_eq!([then, then + EARLY_PAUSE].map(|now| keeper.is_due_early(now)), [false, true]);
+        assert_eq!(
+            [then, then + EARLY_PAUSE].map(|now| keeper.is_due_early(now)),
+            [false, true]
+        );
     }
 }

@@ -44,8 +44,20 @@ pub(super) struct Committer {
 }
 
 impl Committer {
-    pub(super) fn new(connection: Connection, shared: Arc<Shared>, space: Arc<Space>, found: Found) -> Self {
-        let Found { head, next_part, dead, unsaved, trimmed, .. } = found;
+    pub(super) fn new(
+        connection: Connection,
+        shared: Arc<Shared>,
+        space: Arc<Space>,
+        found: Found,
+    ) -> Self {
+        let Found {
+            head,
+            next_part,
+            dead,
+            unsaved,
+            trimmed,
+            ..
+        } = found;
         Self {
             direct: Appender::default(),
             connection,
@@ -71,16 +83,25 @@ impl Committer {
         let shared = Arc::clone(&self.shared);
         shared.corruption.check_catalog()?;
         let changes_before = self.connection.total_changes();
-        let sql = self.connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
+        let sql = self
+            .connection
+            .transaction_with_behavior(TransactionBehavior::Immediate)?;
         let logs = shared.logs();
         let mut transaction = Transaction::new(&sql, &shared, &logs, self.head, self.next_part);
         let result = work(&mut transaction, &mut self.direct)?;
         let changes = transaction.finish(sql.total_changes() != changes_before)?;
-        let Transaction { head, next_part, truncates, .. } = transaction;
+        let Transaction {
+            head,
+            next_part,
+            truncates,
+            ..
+        } = transaction;
         drop(transaction);
         drop(logs);
         let (began, is_synced) = (Instant::now(), sql.total_changes() != changes_before);
-        shared.truncations.fetch_add(truncates.into(), Ordering::SeqCst);
+        shared
+            .truncations
+            .fetch_add(truncates.into(), Ordering::SeqCst);
         let committed = sql.commit();
         if committed.is_ok() {
             if is_synced {
@@ -90,11 +111,18 @@ impl Committer {
             if self.head.has_frozen() && !head.has_frozen() {
                 self.dead.retain(|row| table_of(row.id) == head.active);
             }
-            self.keeper.count(head.bytes.iter().sum::<u64>().saturating_sub(self.head.bytes.iter().sum()));
+            self.keeper.count(
+                head.bytes
+                    .iter()
+                    .sum::<u64>()
+                    .saturating_sub(self.head.bytes.iter().sum()),
+            );
             (self.head, self.next_part) = (head, next_part);
             self.settle(changes);
         }
-        shared.truncations.fetch_add(truncates.into(), Ordering::SeqCst);
+        shared
+            .truncations
+            .fetch_add(truncates.into(), Ordering::SeqCst);
         committed?;
         Ok(result)
     }
@@ -108,12 +136,21 @@ impl Committer {
                 self.dead.extend(old.rows.iter().map(dead));
                 logs.remove(&partition);
             }
-            let Some(Change { part, skip, added }) = change else { continue };
+            let Some(Change { part, skip, added }) = change else {
+                continue;
+            };
             let log: &mut Log = logs.entry(partition).or_default();
-            log.head_bytes -= log.rows.drain(..skip).map(|stored| stored.row.bytes).sum::<u64>();
+            log.head_bytes -= log
+                .rows
+                .drain(..skip)
+                .map(|stored| stored.row.bytes)
+                .sum::<u64>();
             log.head_bytes += added.iter().map(|stored| stored.row.bytes).sum::<u64>();
             log.rows.extend(added);
-            while let Some(first) = log.rows.pop_front_if(|first| first.row.header.end() <= part.log_start) {
+            while let Some(first) = log
+                .rows
+                .pop_front_if(|first| first.row.header.end() <= part.log_start)
+            {
                 log.head_bytes -= first.row.bytes;
                 self.dead.push(dead(&first));
             }
@@ -135,12 +172,19 @@ impl Committer {
     pub(super) fn after_commit(&mut self) -> Result<(), StoreError> {
         self.keeper.after_commit(&self.connection)?;
         self.commits += 1;
-        if self.commits % REUSABLE_EVERY == 1 { self.measure_reusable() } else { Ok(()) }
+        if self.commits % REUSABLE_EVERY == 1 {
+            self.measure_reusable()
+        } else {
+            Ok(())
+        }
     }
 
     pub(super) fn measure_reusable(&self) -> Result<(), StoreError> {
         let sql = "SELECT freelist_count * page_size FROM pragma_freelist_count, pragma_page_size";
-        let bytes: i64 = self.connection.prepare_cached(sql)?.query_row([], |row| row.get(0))?;
+        let bytes: i64 = self
+            .connection
+            .prepare_cached(sql)?
+            .query_row([], |row| row.get(0))?;
         self.space.set_reusable(u64::try_from(bytes).unwrap_or(0));
         Ok(())
     }
@@ -167,7 +211,12 @@ impl Turns {
     pub(super) fn new(committer: Committer) -> Self {
         let head_bytes = AtomicU64::new(committer.head.bytes.iter().sum());
         let (is_flush_blocked, is_stopping) = Default::default();
-        Self { committer: Mutex::new(Some(committer)), head_bytes, is_flush_blocked, is_stopping }
+        Self {
+            committer: Mutex::new(Some(committer)),
+            head_bytes,
+            is_flush_blocked,
+            is_stopping,
+        }
     }
 
     /// Runs `work` with the committer. Blocks.
@@ -183,7 +232,8 @@ impl Turns {
         let mut committer = slot.take().ok_or(StoreError::Closed)?;
         let result = work(&mut committer);
         if result.as_ref().err().is_none_or(StoreError::is_passing) {
-            self.head_bytes.store(committer.head.bytes.iter().sum(), Ordering::Relaxed);
+            self.head_bytes
+                .store(committer.head.bytes.iter().sum(), Ordering::Relaxed);
             *slot = Some(committer);
         }
         result

@@ -35,27 +35,40 @@ pub(crate) struct Change {
 }
 
 pub(super) fn save(connection: &Connection, part: i64, clean: &Clean) -> rusqlite::Result<()> {
-    connection.prepare_cached("INSERT OR REPLACE INTO compaction VALUES (?1, ?2, ?3, ?4, ?5)")?.execute(
-        params![
+    connection
+        .prepare_cached("INSERT OR REPLACE INTO compaction VALUES (?1, ?2, ?3, ?4, ?5)")?
+        .execute(params![
             part,
             integer(clean.end),
             integer(clean.records),
             clean.settling.map(|settling| integer(settling.end)),
             clean.settling.map(|settling| settling.since_ms),
-        ],
-    )?;
+        ])?;
     Ok(())
 }
 
 /// Reads how far a log is, and where its batches begin that are remembered for idempotent producers.
-pub(super) fn clean(connection: &Connection, part: i64) -> rusqlite::Result<(Clean, BTreeSet<Offset>)> {
+pub(super) fn clean(
+    connection: &Connection,
+    part: i64,
+) -> rusqlite::Result<(Clean, BTreeSet<Offset>)> {
     let mut clean = rows_of(connection, "compaction", part, |row| {
         let settling = match row.get(4)? {
-            Some(since_ms) => Some(Settling { end: unsigned(row, 3)?, since_ms }),
+            Some(since_ms) => Some(Settling {
+                end: unsigned(row, 3)?,
+                since_ms,
+            }),
             None => None,
         };
-        Ok(Clean { end: unsigned(row, 1)?, records: unsigned(row, 2)?, settling })
+        Ok(Clean {
+            end: unsigned(row, 1)?,
+            records: unsigned(row, 2)?,
+            settling,
+        })
     })?;
     let remembered = rows_of(connection, "producer_batch", part, |row| unsigned(row, 2))?;
-    Ok((clean.pop().unwrap_or_default(), remembered.into_iter().collect()))
+    Ok((
+        clean.pop().unwrap_or_default(),
+        remembered.into_iter().collect(),
+    ))
 }

@@ -44,8 +44,14 @@ impl Corruption {
     /// Remembers the corruption that an error shows, if any. SQLite's own errors must be those of `pubsub.sqlite`.
     pub(super) fn note(&self, error: &StoreError) {
         match error {
-            StoreError::Corrupt { partition, base_offset, .. } => self.add(*partition, *base_offset),
-            StoreError::Sqlite(source) if is_corruption(source) => drop(self.catalog.set(source.to_string())),
+            StoreError::Corrupt {
+                partition,
+                base_offset,
+                ..
+            } => self.add(*partition, *base_offset),
+            StoreError::Sqlite(source) if is_corruption(source) => {
+                drop(self.catalog.set(source.to_string()))
+            }
             StoreError::CorruptCatalog { detail } => drop(self.catalog.set(detail.clone())),
             _ => {}
         }
@@ -61,14 +67,21 @@ impl Corruption {
 
     pub(super) fn remove(&self, partition: TopicPartition, offset: Offset) {
         let mut all = self.lock();
-        if all.get_mut(&partition).is_some_and(|offsets| offsets.remove(&offset) && offsets.is_empty()) {
+        if all
+            .get_mut(&partition)
+            .is_some_and(|offsets| offsets.remove(&offset) && offsets.is_empty())
+        {
             all.remove(&partition);
         }
     }
 
     /// Fails if `pubsub.sqlite` is known to be corrupt.
     pub(super) fn check_catalog(&self) -> Result<(), StoreError> {
-        self.catalog.get().map_or(Ok(()), |detail| Err(StoreError::CorruptCatalog { detail: detail.clone() }))
+        self.catalog.get().map_or(Ok(()), |detail| {
+            Err(StoreError::CorruptCatalog {
+                detail: detail.clone(),
+            })
+        })
     }
 
     fn lock(&self) -> MutexGuard<'_, Offsets> {

@@ -33,11 +33,13 @@ pub(super) fn hash<'a>(values: impl IntoIterator<Item = ValueRef<'a>>) -> i64 {
 }
 
 fn mix_bytes(state: u64, bytes: &[u8]) -> u64 {
-    bytes.chunks(8).fold(mix(state, bytes.len() as u64), |state, chunk| {
-        let mut word = [0; 8];
-        word[..chunk.len()].copy_from_slice(chunk);
-        mix(state, u64::from_le_bytes(word))
-    })
+    bytes
+        .chunks(8)
+        .fold(mix(state, bytes.len() as u64), |state, chunk| {
+            let mut word = [0; 8];
+            word[..chunk.len()].copy_from_slice(chunk);
+            mix(state, u64::from_le_bytes(word))
+        })
 }
 
 /// Every step is reversible, so a change within one word always changes the hash.
@@ -69,7 +71,9 @@ pub(super) fn verify_row(table: &str, row: &Row<'_>) -> rusqlite::Result<()> {
     let last = row.as_ref().column_count() - 1;
     let expected = checksum((0..last).map(|index| row.get_ref_unwrap(index)));
     if row.get_ref(last)? != ValueRef::Integer(expected) {
-        return Err(corrupt(format!("a row of the table {table} does not match its checksum")));
+        return Err(corrupt(format!(
+            "a row of the table {table} does not match its checksum"
+        )));
     }
     Ok(())
 }
@@ -91,13 +95,19 @@ pub(super) fn compute(sql: &Connection, tables: &Tables) -> rusqlite::Result<i64
 }
 
 fn of_definition(sql: &Connection, table: &str) -> rusqlite::Result<i64> {
-    sql.query_row("SELECT sql FROM sqlite_schema WHERE name = ?1", [table], |row| Ok(hash([row.get_ref(0)?])))
+    sql.query_row(
+        "SELECT sql FROM sqlite_schema WHERE name = ?1",
+        [table],
+        |row| Ok(hash([row.get_ref(0)?])),
+    )
 }
 
 /// Compares a computed digest with the stored one.
 pub(super) fn verify(computed: i64, stored: i64) -> rusqlite::Result<()> {
     if computed != stored {
-        return Err(corrupt("its rows do not match the digest of its last commit"));
+        return Err(corrupt(
+            "its rows do not match the digest of its last commit",
+        ));
     }
     Ok(())
 }
@@ -119,7 +129,10 @@ pub(super) fn track(sql: &Connection, tables: &Tables, digest: i64) -> rusqlite:
 
     for (table, columns) in tables {
         let toggle = |digest: &str, row: &str| {
-            format!("toggle({digest}, '{table}', {row}.{})", columns.replace(", ", &format!(", {row}.")))
+            format!(
+                "toggle({digest}, '{table}', {row}.{})",
+                columns.replace(", ", &format!(", {row}."))
+            )
         };
         let events = [
             ("INSERT", toggle("digest", "new")),
@@ -138,14 +151,14 @@ pub(super) fn track(sql: &Connection, tables: &Tables, digest: i64) -> rusqlite:
 
 /// Returns the digest of the tracked tables, including the changes of the current transaction.
 pub(super) fn tracked(sql: &Connection) -> rusqlite::Result<i64> {
-    sql.prepare_cached("SELECT digest FROM tracked")?.query_row([], |row| row.get(0))
+    sql.prepare_cached("SELECT digest FROM tracked")?
+        .query_row([], |row| row.get(0))
 }
 
 /// Makes a connection keep a digest of each replica's rows, for [`rows_of`]. The tables must be verified, and never get an `UPDATE`.
 pub(super) fn track_replicas(sql: &Connection, tables: &Tables) -> rusqlite::Result<()> {
     // SQL has no XOR.
-    const MERGE: &str =
-        "ON CONFLICT DO UPDATE SET digest = (digest | excluded.digest) & ~(digest & excluded.digest)";
+    const MERGE: &str = "ON CONFLICT DO UPDATE SET digest = (digest | excluded.digest) & ~(digest & excluded.digest)";
     sql.execute_batch(
         "CREATE TEMP TABLE tracked_replica(part, name, digest, PRIMARY KEY(part, name)) WITHOUT ROWID",
     )?;
@@ -172,8 +185,9 @@ pub(super) fn rows_of<T>(
     part: i64,
     read: impl Fn(&Row<'_>) -> rusqlite::Result<T>,
 ) -> rusqlite::Result<Vec<T>> {
-    let mut statement =
-        sql.prepare_cached(&format!("SELECT * FROM {table} WHERE part = ?1 ORDER BY 1, 2"))?;
+    let mut statement = sql.prepare_cached(&format!(
+        "SELECT * FROM {table} WHERE part = ?1 ORDER BY 1, 2"
+    ))?;
     let (count, mut digest) = (statement.column_count(), 0);
     let rows = statement.query_map([part], |row| {
         digest ^= hash((0..count).map(|index| row.get_ref_unwrap(index)));
@@ -181,8 +195,13 @@ pub(super) fn rows_of<T>(
     })?;
     let rows = rows.collect::<rusqlite::Result<_>>()?;
 
-    let tracked = "SELECT coalesce((SELECT digest FROM tracked_replica WHERE part = ?1 AND name = ?2), 0)";
-    verify(digest, sql.prepare_cached(tracked)?.query_row((part, table), |row| row.get(0))?)?;
+    let tracked =
+        "SELECT coalesce((SELECT digest FROM tracked_replica WHERE part = ?1 AND name = ?2), 0)";
+    verify(
+        digest,
+        sql.prepare_cached(tracked)?
+            .query_row((part, table), |row| row.get(0))?,
+    )?;
     Ok(rows)
 }
 
@@ -192,8 +211,12 @@ mod tests {
 
     #[test]
     fn the_hash_is_that_of_the_stored_format() {
-        let row =
-            [ValueRef::Null, ValueRef::Integer(-7), ValueRef::Text(b"part"), ValueRef::Blob(b"123456789")];
+        let row = [
+            ValueRef::Null,
+            ValueRef::Integer(-7),
+            ValueRef::Text(b"part"),
+            ValueRef::Blob(b"123456789"),
+        ];
         assert_eq!(hash(row), 8_179_327_574_271_622_156);
     }
 }

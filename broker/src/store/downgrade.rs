@@ -62,7 +62,9 @@ fn open_segmented(paths: &Paths, is_forced: bool) -> Result<Option<Connection>, 
     super::migrate::resume(paths)?;
     std::fs::metadata(&paths.records).map_err(io("read", &paths.records))?;
     let current = schema::open_writer(&paths.records, &schema::RECORDS)?;
-    if schema::is_unsegmented(&current).map_err(|source| OpenError::sqlite(&paths.records, source))? {
+    if schema::is_unsegmented(&current)
+        .map_err(|source| OpenError::sqlite(&paths.records, source))?
+    {
         return Ok(None);
     }
     if !is_forced {
@@ -73,7 +75,9 @@ fn open_segmented(paths: &Paths, is_forced: bool) -> Result<Option<Connection>, 
 }
 
 fn remove_checksums(paths: &Paths, is_forced: bool) -> Result<(), OpenError> {
-    let Some(current) = open_segmented(paths, is_forced)? else { return Ok(()) };
+    let Some(current) = open_segmented(paths, is_forced)? else {
+        return Ok(());
+    };
     let convert = || {
         let transaction = current.unchecked_transaction()?;
         drop_columns(&transaction, &ADDED_COLUMNS)?;
@@ -93,7 +97,9 @@ fn remove_segments(paths: &Paths, is_forced: bool) -> Result<(), OpenError> {
     let sync = || sync_directory(dir).map_err(io("sync", dir));
     // Renaming the current file is the commit point.
     if !(retired.exists() && copy.exists()) {
-        let Some(current) = open_segmented(paths, is_forced)? else { return remove(&retired, &[""]) };
+        let Some(current) = open_segmented(paths, is_forced)? else {
+            return remove(&retired, &[""]);
+        };
         let failed = |source| OpenError::sqlite(&paths.records, source);
         remove(&copy, &["", "-wal", "-shm", "-journal"])?;
         if let Err(error) = write_copy(paths, &current, &copy) {
@@ -124,7 +130,10 @@ fn write_copy(paths: &Paths, current: &Connection, path: &Path) -> Result<(), Op
         let mut added = ADDED_COLUMNS.to_vec();
         added.retain(|(table, _)| *table == "part");
         add_columns(&copy, &added)?;
-        copy.execute("ATTACH CAST(?1 AS TEXT) AS current", [paths.records.as_os_str().as_bytes()])?;
+        copy.execute(
+            "ATTACH CAST(?1 AS TEXT) AS current",
+            [paths.records.as_os_str().as_bytes()],
+        )?;
         copy.execute_batch(&format!("{COPY} BEGIN;"))?;
         copy_logs(&shared, current, &copy)?;
         drop_columns(&copy, &added)?;
@@ -135,9 +144,14 @@ fn write_copy(paths: &Paths, current: &Connection, path: &Path) -> Result<(), Op
 }
 
 fn copy_logs(shared: &Shared, current: &Connection, copy: &Connection) -> Result<(), StoreError> {
-    let mut insert =
-        copy.prepare("INSERT INTO batch VALUES (?1 << 40 | ?2, ?3, ?4, ?5, ?6, NULL, ?7, ?8, ?9, ?10)")?;
-    let partitions: Vec<_> = shared.logs().iter().map(|(partition, log)| (*partition, log.part)).collect();
+    let mut insert = copy.prepare(
+        "INSERT INTO batch VALUES (?1 << 40 | ?2, ?3, ?4, ?5, ?6, NULL, ?7, ?8, ?9, ?10)",
+    )?;
+    let partitions: Vec<_> = shared
+        .logs()
+        .iter()
+        .map(|(partition, log)| (*partition, log.part))
+        .collect();
     for (partition, mut part) in partitions {
         let mut scan = Scan::new(shared, current, partition, part.log_start..part.log_end);
         part.bytes = 0;
@@ -159,7 +173,9 @@ fn copy_logs(shared: &Shared, current: &Connection, copy: &Connection) -> Result
                 part.bytes += row.bytes;
             }
         }
-        shared.logs()[&partition].unsaved_producers().write(copy, part.id)?;
+        shared.logs()[&partition]
+            .unsaved_producers()
+            .write(copy, part.id)?;
         parts::save(copy, partition, &mut part)?;
     }
     Ok(())

@@ -94,7 +94,10 @@ impl StoreError {
     /// The same of SQLite's own errors, for reads.
     pub(crate) fn is_damage_of_file(error: &rusqlite::Error) -> bool {
         let code = error.sqlite_error_code();
-        matches!(code, Some(ErrorCode::DatabaseCorrupt | ErrorCode::SystemIoFailure))
+        matches!(
+            code,
+            Some(ErrorCode::DatabaseCorrupt | ErrorCode::SystemIoFailure)
+        )
     }
 }
 
@@ -234,9 +237,15 @@ pub enum OpenError {
 impl OpenError {
     pub(crate) fn sqlite(path: &Path, source: rusqlite::Error) -> Self {
         if is_corruption(&source) {
-            return Self::Meta { path: path.to_owned(), detail: source.to_string() };
+            return Self::Meta {
+                path: path.to_owned(),
+                detail: source.to_string(),
+            };
         }
-        Self::Sqlite { path: path.to_owned(), source }
+        Self::Sqlite {
+            path: path.to_owned(),
+            source,
+        }
     }
 
     /// Returns whether a file is corrupt, missing or outdated, provided that the directory is known to be a broker's volume.
@@ -254,10 +263,15 @@ impl OpenError {
     pub(super) fn of_store(path: &Path, error: StoreError) -> Self {
         match error {
             StoreError::Sqlite(source) => Self::sqlite(path, source),
-            StoreError::Misfit { partition, detail } => {
-                Self::Damaged { path: path.to_owned(), partition, detail }
-            }
-            other => Self::Meta { path: path.to_owned(), detail: other.to_string() },
+            StoreError::Misfit { partition, detail } => Self::Damaged {
+                path: path.to_owned(),
+                partition,
+                detail,
+            },
+            other => Self::Meta {
+                path: path.to_owned(),
+                detail: other.to_string(),
+            },
         }
     }
 }
@@ -267,7 +281,10 @@ impl OpenError {
 pub(super) fn is_passing(error: &rusqlite::Error) -> bool {
     let code = error.sqlite_error_code();
     is_full(error)
-        || matches!(code, Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked | ErrorCode::CannotOpen))
+        || matches!(
+            code,
+            Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked | ErrorCode::CannotOpen)
+        )
 }
 
 /// Returns an error of the operating system as SQLite would report it.
@@ -301,11 +318,13 @@ pub(super) fn is_corruption(error: &rusqlite::Error) -> bool {
     use rusqlite::{Error, ffi};
     match error {
         Error::SqliteFailure(failure, _) => {
-            matches!(failure.code, ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase | ErrorCode::TooBig)
-                || matches!(
-                    failure.extended_code,
-                    ffi::SQLITE_ERROR | ffi::SQLITE_IOERR_SHORT_READ | ffi::SQLITE_READONLY_DBMOVED
-                )
+            matches!(
+                failure.code,
+                ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase | ErrorCode::TooBig
+            ) || matches!(
+                failure.extended_code,
+                ffi::SQLITE_ERROR | ffi::SQLITE_IOERR_SHORT_READ | ffi::SQLITE_READONLY_DBMOVED
+            )
         }
         Error::SqlInputError { .. }
         | Error::InvalidColumnType(..)

@@ -43,13 +43,18 @@ pub struct EventLog {
 
 impl std::fmt::Debug for EventLog {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("EventLog").field("volume", &self.volume).finish_non_exhaustive()
+        f.debug_struct("EventLog")
+            .field("volume", &self.volume)
+            .finish_non_exhaustive()
     }
 }
 
 impl EventLog {
     pub(super) fn open(path: &Path, volume: StorageId) -> Result<Self, OpenError> {
-        Ok(Self { connection: Arc::new(Mutex::new(open_reader(path)?)), volume })
+        Ok(Self {
+            connection: Arc::new(Mutex::new(open_reader(path)?)),
+            volume,
+        })
     }
 
     /// Returns the volume that numbers the events.
@@ -70,7 +75,8 @@ impl EventLog {
     /// # Errors
     /// SQLite's own.
     pub async fn newest(&self, limit: u32) -> Result<EventPage, StoreError> {
-        self.read(move |newest| newest.saturating_sub(u64::from(limit)), limit).await
+        self.read(move |newest| newest.saturating_sub(u64::from(limit)), limit)
+            .await
     }
 
     async fn read(
@@ -97,12 +103,21 @@ fn page(
             "SELECT coalesce((SELECT seq FROM sqlite_sequence WHERE name = 'event'), 0),
                  (SELECT min(id) FROM event)",
         )?
-        .query_row([], |row| Ok((unsigned(row, 0)?, row.get::<_, Option<i64>>(1)?)))?;
-    let oldest = oldest.and_then(|oldest| u64::try_from(oldest).ok()).unwrap_or(newest + 1);
+        .query_row([], |row| {
+            Ok((unsigned(row, 0)?, row.get::<_, Option<i64>>(1)?))
+        })?;
+    let oldest = oldest
+        .and_then(|oldest| u64::try_from(oldest).ok())
+        .unwrap_or(newest + 1);
     let after = after(newest);
-    let mut page = EventPage { events: Vec::new(), end: after, oldest, newest };
-    let mut statement =
-        connection.prepare_cached("SELECT id, at_ms, event FROM event WHERE id > ?1 ORDER BY id LIMIT ?2")?;
+    let mut page = EventPage {
+        events: Vec::new(),
+        end: after,
+        oldest,
+        newest,
+    };
+    let mut statement = connection
+        .prepare_cached("SELECT id, at_ms, event FROM event WHERE id > ?1 ORDER BY id LIMIT ?2")?;
     let mut rows = statement.query(params![i64::try_from(after).unwrap_or(i64::MAX), limit])?;
     while let Some(row) = rows.next()? {
         page.end = unsigned(row, 0)?;
@@ -110,17 +125,26 @@ fn page(
         page.newest = page.newest.max(page.end);
         // An event of another version may have another shape; it is only ever shown, so it may be left out.
         if let Ok(event) = serde_json::from_str(row.get_ref(2)?.as_str().unwrap_or_default()) {
-            page.events.push(StoredEvent { id: page.end, at_ms: row.get(1)?, event });
+            page.events.push(StoredEvent {
+                id: page.end,
+                at_ms: row.get(1)?,
+                event,
+            });
         }
     }
     Ok(page)
 }
 
 /// Keeps events in one transaction and drops the oldest past [`EVENTS_MAX`]; returns the newest one's number.
-pub(super) fn keep(connection: &mut Connection, at_ms: i64, texts: &[String]) -> rusqlite::Result<u64> {
+pub(super) fn keep(
+    connection: &mut Connection,
+    at_ms: i64,
+    texts: &[String],
+) -> rusqlite::Result<u64> {
     let transaction = connection.transaction()?;
     {
-        let mut insert = transaction.prepare_cached("INSERT INTO event(at_ms, event) VALUES (?1, ?2)")?;
+        let mut insert =
+            transaction.prepare_cached("INSERT INTO event(at_ms, event) VALUES (?1, ?2)")?;
         for text in texts {
             insert.execute(params![at_ms, text])?;
         }

@@ -52,13 +52,25 @@ impl HeadRow {
             row.flags.into(),
             integer(row.bytes),
         ];
-        let others = [row.seal.map_or(ValueRef::Null, ValueRef::Integer), ValueRef::Blob(&producers)];
+        let others = [
+            row.seal.map_or(ValueRef::Null, ValueRef::Integer),
+            ValueRef::Blob(&producers),
+        ];
         let hash = digest::hash(numbers.map(ValueRef::Integer).into_iter().chain(others));
-        Self { id, row, producers, hash }
+        Self {
+            id,
+            row,
+            producers,
+            hash,
+        }
     }
 
     pub(super) fn dead(&self) -> DeadRow {
-        DeadRow { id: self.id, weight: self.weight(), hash: self.hash }
+        DeadRow {
+            id: self.id,
+            weight: self.weight(),
+            hash: self.hash,
+        }
     }
 
     pub(super) fn table(&self) -> usize {
@@ -94,8 +106,13 @@ impl Head {
         mut found: impl FnMut(i64, HeadRow),
     ) -> rusqlite::Result<(Self, i64)> {
         let volume = "SELECT head, coalesce(next_head_id, 0), coalesce(digest, 0) FROM volume";
-        let (active, next_id, saved): (i64, i64, i64) = sql.query_row(volume, [], |row| row.try_into())?;
-        let mut head = Self { active: table_of(active), next_id, ..Self::default() };
+        let (active, next_id, saved): (i64, i64, i64) =
+            sql.query_row(volume, [], |row| row.try_into())?;
+        let mut head = Self {
+            active: table_of(active),
+            next_id,
+            ..Self::default()
+        };
         let mut newest_digest = saved ^ next_id;
 
         for table in 0..2 {
@@ -107,7 +124,9 @@ impl Head {
             while let Some(stored) = rows.next()? {
                 let (id, part) = (stored.get(10)?, stored.get(11)?);
                 if table_of(id) != table {
-                    return Err(corrupt(format!("row {id} does not belong in the table head_{table}")));
+                    return Err(corrupt(format!(
+                        "row {id} does not belong in the table head_{table}"
+                    )));
                 }
                 if id >= head.next_id {
                     head.next_id = (id | 1).saturating_add(1);
@@ -172,9 +191,20 @@ impl Head {
             "INSERT INTO head_1 VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
         ];
         self.digests[new.table()] ^= new.hash;
-        let digest = if is_last { Some(digest::tracked(sql)? ^ self.digest()) } else { None };
+        let digest = if is_last {
+            Some(digest::tracked(sql)? ^ self.digest())
+        } else {
+            None
+        };
 
-        let Row { header, producer_ts, flags, seal, data, .. } = &new.row;
+        let Row {
+            header,
+            producer_ts,
+            flags,
+            seal,
+            data,
+            ..
+        } = &new.row;
         sql.prepare_cached(INSERTS[new.table()])?.execute(params![
             new.id,
             part,
@@ -201,7 +231,10 @@ impl Head {
         sql: &Connection,
         DeadRow { id, weight, hash }: DeadRow,
     ) -> rusqlite::Result<()> {
-        const DELETES: [&str; 2] = ["DELETE FROM head_0 WHERE id = ?1", "DELETE FROM head_1 WHERE id = ?1"];
+        const DELETES: [&str; 2] = [
+            "DELETE FROM head_0 WHERE id = ?1",
+            "DELETE FROM head_1 WHERE id = ?1",
+        ];
         if sql.prepare_cached(DELETES[table_of(id)])?.execute([id])? > 0 {
             self.bytes[table_of(id)] -= weight;
             self.digests[table_of(id)] ^= hash;
@@ -212,20 +245,29 @@ impl Head {
     /// Lets the other table, which is empty, take the new batches.
     pub(super) fn freeze(&mut self, sql: &Connection) -> rusqlite::Result<()> {
         self.active = 1 - self.active;
-        sql.execute("UPDATE volume SET head = ?1", [self.active == 1]).map(drop)
+        sql.execute("UPDATE volume SET head = ?1", [self.active == 1])
+            .map(drop)
     }
 
     /// Empties the other table. With `overwrites`, its content also leaves the pages, which costs writing them.
-    pub(super) fn clear_frozen(&mut self, sql: &Connection, overwrites: bool) -> rusqlite::Result<()> {
+    pub(super) fn clear_frozen(
+        &mut self,
+        sql: &Connection,
+        overwrites: bool,
+    ) -> rusqlite::Result<()> {
         self.bytes[1 - self.active] = 0;
         self.digests[1 - self.active] = 0;
         sql.pragma_update(None, "secure_delete", overwrites)?;
         let cleared = sql.execute(&format!("DELETE FROM head_{}", 1 - self.active), []);
-        sql.pragma_update(None, "secure_delete", false).and(cleared.map(drop))
+        sql.pragma_update(None, "secure_delete", false)
+            .and(cleared.map(drop))
     }
 }
 
 /// Returns a row that can be kept for long: its data may be a part of a large network buffer.
 pub(super) fn detached(row: &Row) -> Row {
-    Row { data: Bytes::copy_from_slice(&row.data), ..*row }
+    Row {
+        data: Bytes::copy_from_slice(&row.data),
+        ..*row
+    }
 }

@@ -19,25 +19,38 @@ pub(super) fn identify(
     broker_id: BrokerId,
 ) -> Result<(Hard, Option<i64>), OpenError> {
     let failed = |source| OpenError::sqlite(&paths.records, source);
-    let torn = || OpenError::Torn { meta: paths.meta.clone(), records: paths.records.clone() };
-    let volume = stored(records).map_err(failed)?.map(|(storage_id, _)| storage_id);
+    let torn = || OpenError::Torn {
+        meta: paths.meta.clone(),
+        records: paths.records.clone(),
+    };
+    let volume = stored(records)
+        .map_err(failed)?
+        .map(|(storage_id, _)| storage_id);
     if let Some((hard, known)) = meta.newest(volume) {
         if hard.broker_id != broker_id {
             let found = hard.broker_id;
-            return Err(OpenError::ForeignBroker { path: paths.dir.clone(), found, expected: broker_id });
+            return Err(OpenError::ForeignBroker {
+                path: paths.dir.clone(),
+                found,
+                expected: broker_id,
+            });
         }
         let boot = compare(paths, records, &hard, known)?;
         return Ok((hard, boot));
     }
     // A start that was cut off while it founded the volume leaves an empty records file, which may be taken over.
-    let used: bool =
-        records.query_row("SELECT EXISTS(SELECT 1 FROM part)", [], |row| row.get(0)).map_err(failed)?;
+    let used: bool = records
+        .query_row("SELECT EXISTS(SELECT 1 FROM part)", [], |row| row.get(0))
+        .map_err(failed)?;
     if used {
         return Err(torn());
     }
     let storage_id = StorageId(Uuid::new_v4());
     records
-        .execute("INSERT OR REPLACE INTO volume(one, storage_id) VALUES (1, ?1)", [storage_id.0.as_bytes()])
+        .execute(
+            "INSERT OR REPLACE INTO volume(one, storage_id) VALUES (1, ?1)",
+            [storage_id.0.as_bytes()],
+        )
         .map_err(failed)?;
     if schema::has_checksums(records).map_err(failed)? {
         schema::checksums::reset_digest(records).map_err(failed)?;
@@ -76,8 +89,11 @@ pub(super) fn compare(
 }
 
 fn stored(records: &Connection) -> rusqlite::Result<Option<(StorageId, Option<i64>)>> {
-    let read = |row: &rusqlite::Row<'_>| Ok((StorageId(Uuid::from_bytes(row.get(0)?)), row.get(1)?));
-    records.query_row("SELECT storage_id, boot FROM volume", [], read).optional()
+    let read =
+        |row: &rusqlite::Row<'_>| Ok((StorageId(Uuid::from_bytes(row.get(0)?)), row.get(1)?));
+    records
+        .query_row("SELECT storage_id, boot FROM volume", [], read)
+        .optional()
 }
 
 /// Has the records' file count this start, synced, and returns what it counts now. On a full disk that is the start before:

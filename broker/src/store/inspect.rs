@@ -135,7 +135,9 @@ impl Inspector {
             has_skipped: false,
         };
         let views = Connection::open_in_memory().map_err(failed)?;
-        source.describe(&views).map_err(|error| OpenError::of_store(&path, error))?;
+        source
+            .describe(&views)
+            .map_err(|error| OpenError::of_store(&path, error))?;
         let source = Arc::new(Mutex::new(source));
         define_functions(&views, &source).map_err(failed)?;
         Ok(Self { views, source })
@@ -153,7 +155,10 @@ impl Inspector {
     ) -> anyhow::Result<()> {
         use rusqlite::types::ValueRef;
         let mut statement = self.views.prepare(statement)?;
-        anyhow::ensure!(statement.readonly(), "only statements that read are allowed");
+        anyhow::ensure!(
+            statement.readonly(),
+            "only statements that read are allowed"
+        );
         let names: Vec<String> = statement.column_names().map(str::to_owned).collect();
         let mut rows = statement.query(rusqlite::params_from_iter(parameters))?;
         while let Some(found) = rows.next()? {
@@ -185,7 +190,10 @@ impl Inspector {
     pub fn verify_files(&self) -> Vec<String> {
         let source = lock(&self.source);
         let errors = files::verify(&source.shared.segments.paths, &source.sql);
-        errors.into_iter().map(|error| format!("{:#}", anyhow::Error::from(error))).collect()
+        errors
+            .into_iter()
+            .map(|error| format!("{:#}", anyhow::Error::from(error)))
+            .collect()
     }
 
     /// Reads and checks every batch of the selected replicas.
@@ -194,8 +202,13 @@ impl Inspector {
     /// SQLite's own, for `pubsub.sqlite`.
     pub fn verify(&self, selects: impl Fn(&str, u32) -> bool) -> Result<Vec<Verified>, StoreError> {
         let source = lock(&self.source);
-        let selected = source.replicas.iter().filter(|(topic, at)| selects(topic, at.partition));
-        selected.map(|(topic, partition)| source.verify(topic, *partition)).collect()
+        let selected = source
+            .replicas
+            .iter()
+            .filter(|(topic, at)| selects(topic, at.partition));
+        selected
+            .map(|(topic, partition)| source.verify(topic, *partition))
+            .collect()
     }
 }
 
@@ -208,13 +221,19 @@ impl Source {
     fn describe(&mut self, views: &Connection) -> Result<(), StoreError> {
         views.execute_batch(VIEWS)?;
         for (key, bytes) in keys::bytes_by_key(&self.shared, &self.sql)? {
-            views.execute("INSERT INTO v_keys VALUES (?1, ?2)", params![key, integer(bytes)])?;
+            views.execute(
+                "INSERT INTO v_keys VALUES (?1, ?2)",
+                params![key, integer(bytes)],
+            )?;
         }
         let logs = self.shared.logs();
-        let mut name =
-            self.sql.prepare("SELECT coalesce((SELECT name FROM topic_name WHERE topic_id = ?1), ?2)")?;
+        let mut name = self
+            .sql
+            .prepare("SELECT coalesce((SELECT name FROM topic_name WHERE topic_id = ?1), ?2)")?;
         for at in logs.keys() {
-            let topic = name.query_row((at.topic.0.as_bytes(), at.topic.0.to_string()), |row| row.get(0))?;
+            let topic = name.query_row((at.topic.0.as_bytes(), at.topic.0.to_string()), |row| {
+                row.get(0)
+            })?;
             self.replicas.push((topic, *at));
         }
         self.replicas.sort();
@@ -228,8 +247,9 @@ impl Source {
                 log.bytes(),
             ];
             let [start, watermark, end, records, bytes] = numbers.map(integer);
-            views.prepare_cached("INSERT INTO v_partitions VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)")?.execute(
-                params![
+            views
+                .prepare_cached("INSERT INTO v_partitions VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)")?
+                .execute(params![
                     topic,
                     at.topic.0.to_string(),
                     at.partition,
@@ -239,24 +259,31 @@ impl Source {
                     end,
                     records,
                     bytes
-                ],
-            )?;
+                ])?;
             let batches = transactions::stored(&self.sql, part.id)?;
-            self.uncommitted.insert(*at, uncommitted(&batches, part.high_watermark));
-            let extents = catalog::extents(&self.sql, part.id, part.log_start..log.head_start(), usize::MAX)?;
-            let in_head = log
-                .rows
+            self.uncommitted
+                .insert(*at, uncommitted(&batches, part.high_watermark));
+            let extents = catalog::extents(
+                &self.sql,
+                part.id,
+                part.log_start..log.head_start(),
+                usize::MAX,
+            )?;
+            let in_head = log.rows.iter().map(|stored| {
+                (
+                    stored.row.header.base..stored.row.header.end(),
+                    stored.row.bytes,
+                )
+            });
+            let pieces = extents
                 .iter()
-                .map(|stored| (stored.row.header.base..stored.row.header.end(), stored.row.bytes));
-            let pieces = extents.iter().map(|extent| (extent.start..extent.end, extent.bytes)).chain(in_head);
+                .map(|extent| (extent.start..extent.end, extent.bytes))
+                .chain(in_head);
             for range in chunks(part.log_end, pieces) {
                 let id = integer(self.chunks.len() as u64);
-                views.prepare_cached("INSERT INTO chunk VALUES (?, ?, ?, ?)")?.execute(params![
-                    id,
-                    topic,
-                    at.partition,
-                    watermark
-                ])?;
+                views
+                    .prepare_cached("INSERT INTO chunk VALUES (?, ?, ?, ?)")?
+                    .execute(params![id, topic, at.partition, watermark])?;
                 self.chunks.push((*at, range));
             }
         }
@@ -264,20 +291,24 @@ impl Source {
     }
 
     /// Returns the next batches; none at the end. Skips what a running broker has deleted since the directory was opened.
-    fn read(&self, partition: TopicPartition, wanted: Range<Offset>) -> Result<Vec<Row>, StoreError> {
+    fn read(
+        &self,
+        partition: TopicPartition,
+        wanted: Range<Offset>,
+    ) -> Result<Vec<Row>, StoreError> {
         let mut from = wanted.start;
         loop {
-            let read =
-                Scan::new(&self.shared, &self.sql, partition, from..wanted.end).next(CHUNK_BYTES, false);
+            let read = Scan::new(&self.shared, &self.sql, partition, from..wanted.end)
+                .next(CHUNK_BYTES, false);
             let (Err(StoreError::Corrupt { base_offset, .. }), Some(part)) =
                 (&read, self.shared.part(partition))
             else {
                 return read;
             };
-            let now =
-                "SELECT coalesce(max(log_start), 1 << 62), coalesce(max(log_end), 0) FROM part WHERE id = ?1";
-            let (start, end) =
-                self.sql.query_row(now, [part.id], |row| Ok((unsigned(row, 0)?, unsigned(row, 1)?)))?;
+            let now = "SELECT coalesce(max(log_start), 1 << 62), coalesce(max(log_end), 0) FROM part WHERE id = ?1";
+            let (start, end) = self.sql.query_row(now, [part.id], |row| {
+                Ok((unsigned(row, 0)?, unsigned(row, 1)?))
+            })?;
             if end <= *base_offset {
                 return Ok(Vec::new());
             } else if start <= from.max(*base_offset) {
@@ -288,29 +319,47 @@ impl Source {
     }
 
     fn verify(&self, topic: &str, partition: TopicPartition) -> Result<Verified, StoreError> {
-        let mut verified =
-            Verified { topic: topic.to_owned(), partition: partition.partition, ..Verified::default() };
-        let Some(part) = self.shared.part(partition) else { return Ok(verified) };
+        let mut verified = Verified {
+            topic: topic.to_owned(),
+            partition: partition.partition,
+            ..Verified::default()
+        };
+        let Some(part) = self.shared.part(partition) else {
+            return Ok(verified);
+        };
         let mut at = part.log_start;
         loop {
             let rows = match self.read(partition, at..part.log_end) {
-                Err(StoreError::Corrupt { base_offset, detail, .. }) => {
+                Err(StoreError::Corrupt {
+                    base_offset,
+                    detail,
+                    ..
+                }) => {
                     at = self.after_unreadable(partition, at)?;
-                    verified.problems.push(format!("offsets {base_offset} to {}: {detail}", at - 1));
+                    verified
+                        .problems
+                        .push(format!("offsets {base_offset} to {}: {detail}", at - 1));
                     continue;
                 }
                 read => read?,
             };
-            let Some(last) = rows.last() else { return Ok(verified) };
+            let Some(last) = rows.last() else {
+                return Ok(verified);
+            };
             at = last.header.end();
             for row in &rows {
                 match self.open(partition, row) {
                     Ok(Some(_)) => verified.batches += 1,
                     Ok(None) => verified.encrypted += 1,
-                    Err(StoreError::Corrupt { base_offset, detail, .. }) => {
-                        verified
-                            .problems
-                            .push(format!("offsets {base_offset} to {}: {detail}", row.header.end() - 1));
+                    Err(StoreError::Corrupt {
+                        base_offset,
+                        detail,
+                        ..
+                    }) => {
+                        verified.problems.push(format!(
+                            "offsets {base_offset} to {}: {detail}",
+                            row.header.end() - 1
+                        ));
                     }
                     Err(error) => return Err(error),
                 }
@@ -319,10 +368,20 @@ impl Source {
     }
 
     /// Returns where reading can continue after an offset whose row is unreadable.
-    fn after_unreadable(&self, partition: TopicPartition, at: Offset) -> Result<Offset, StoreError> {
+    fn after_unreadable(
+        &self,
+        partition: TopicPartition,
+        at: Offset,
+    ) -> Result<Offset, StoreError> {
         let log = &self.shared.logs()[&partition];
         let extent = catalog::extent_at(&self.sql, log.part.id, at)?;
-        let next = extent.map(|extent| if extent.start > at { extent.start } else { extent.end });
+        let next = extent.map(|extent| {
+            if extent.start > at {
+                extent.start
+            } else {
+                extent.end
+            }
+        });
         Ok(next.unwrap_or_else(|| log.head_start()).max(at + 1))
     }
 
@@ -332,7 +391,11 @@ impl Source {
             return Ok(None);
         }
         let stored = row.open(partition, &self.shared.sealer)?;
-        let dense = if stored.is_marker() { Ok(Vec::new()) } else { stored.dense() };
+        let dense = if stored.is_marker() {
+            Ok(Vec::new())
+        } else {
+            stored.dense()
+        };
         let base_offset = row.header.base;
         dense.map(Some).map_err(|error| StoreError::Corrupt {
             partition,
@@ -356,9 +419,16 @@ impl Source {
                 };
                 let Some(last) = more.last() else { break };
                 at = last.header.end();
-                rows.extend(more.into_iter().filter(|row| row.header.base.max(log_start) >= range.start));
+                rows.extend(
+                    more.into_iter()
+                        .filter(|row| row.header.base.max(log_start) >= range.start),
+                );
             }
-            self.loaded = Loaded { chunk: Some(chunk), rows, records: None };
+            self.loaded = Loaded {
+                chunk: Some(chunk),
+                rows,
+                records: None,
+            };
         }
         Ok(())
     }
@@ -379,11 +449,9 @@ impl Source {
                     continue;
                 };
                 for batch in batches {
-                    records.extend(
-                        batch
-                            .starts()
-                            .map(|start| (batch.record_at(start).offset, Some((batch.clone(), start)))),
-                    );
+                    records.extend(batch.starts().map(|start| {
+                        (batch.record_at(start).offset, Some((batch.clone(), start)))
+                    }));
                 }
             }
             self.loaded.records = Some(records.split_off(&log_start));
@@ -391,10 +459,20 @@ impl Source {
         Ok(self.loaded.records.get_or_insert_default())
     }
 
-    fn batch_column(&mut self, chunk: usize, base: Offset, column: i64) -> Result<Value, StoreError> {
+    fn batch_column(
+        &mut self,
+        chunk: usize,
+        base: Offset,
+        column: i64,
+    ) -> Result<Value, StoreError> {
         self.load(chunk)?;
-        let found = self.loaded.rows.binary_search_by_key(&base, |row| row.header.base);
-        let Ok(row) = found.map(|index| &self.loaded.rows[index]) else { return Ok(Value::Null) };
+        let found = self
+            .loaded
+            .rows
+            .binary_search_by_key(&base, |row| row.header.base);
+        let Ok(row) = found.map(|index| &self.loaded.rows[index]) else {
+            return Ok(Value::Null);
+        };
         Ok(Value::Integer(match column {
             0 => row.header.count.into(),
             1 => row.header.leader_epoch.into(),
@@ -412,7 +490,12 @@ impl Source {
             .is_some_and(|range| range.start <= offset)
     }
 
-    fn record_column(&mut self, chunk: usize, offset: Offset, column: i64) -> Result<Value, StoreError> {
+    fn record_column(
+        &mut self,
+        chunk: usize,
+        offset: Offset,
+        column: i64,
+    ) -> Result<Value, StoreError> {
         let (batch, start) = match self.load_records(chunk)?.get(&offset) {
             Some(Some(found)) => found,
             Some(None) if column == 4 => return Ok(Value::Text("sealed".to_owned())),
@@ -437,7 +520,11 @@ impl Source {
 /// Returns the offsets of the batches that no marker below the high watermark commits.
 fn uncommitted(batches: &[TransactionBatch], high_watermark: Offset) -> Vec<Range<Offset>> {
     let (mut commits, mut ranges) = (BTreeMap::new(), Vec::new());
-    for batch in batches.iter().rev().filter(|batch| batch.base_offset < high_watermark) {
+    for batch in batches
+        .iter()
+        .rev()
+        .filter(|batch| batch.base_offset < high_watermark)
+    {
         if batch.part != Part::Records {
             commits.insert(batch.producer.id, batch.part == Part::Commit);
         } else if commits.get(&batch.producer.id) != Some(&true) {
@@ -455,10 +542,18 @@ fn chunks(end: Offset, pieces: impl Iterator<Item = (Range<Offset>, u64)>) -> Ve
         pending += bytes;
         let count = pending / CHUNK_BYTES;
         pending %= CHUNK_BYTES;
-        bounds.extend((0..count).rev().map(|index| range.end - (range.end - range.start) / count * index));
+        bounds.extend(
+            (0..count)
+                .rev()
+                .map(|index| range.end - (range.end - range.start) / count * index),
+        );
     }
     bounds.push(end);
-    bounds.windows(2).map(|pair| pair[0]..pair[1].min(end)).filter(|range| !range.is_empty()).collect()
+    bounds
+        .windows(2)
+        .map(|pair| pair[0]..pair[1].min(end))
+        .filter(|range| !range.is_empty())
+        .collect()
 }
 
 fn define_functions(views: &Connection, source: &Arc<Mutex<Source>>) -> rusqlite::Result<()> {
@@ -468,10 +563,16 @@ fn define_functions(views: &Connection, source: &Arc<Mutex<Source>>) -> rusqlite
     }
     let functions: [(&str, i32, Function); 5] = [
         ("batches", 1, |source, chunk, _, _| {
-            source.load(chunk).map(|()| list(source.loaded.rows.iter().map(|row| row.header.base)))
+            source
+                .load(chunk)
+                .map(|()| list(source.loaded.rows.iter().map(|row| row.header.base)))
         }),
-        ("records", 1, |source, chunk, _, _| Ok(list(source.load_records(chunk)?.keys().copied()))),
-        ("uncommitted", 2, |source, chunk, offset, _| Ok(source.is_uncommitted(chunk, offset).into())),
+        ("records", 1, |source, chunk, _, _| {
+            Ok(list(source.load_records(chunk)?.keys().copied()))
+        }),
+        ("uncommitted", 2, |source, chunk, offset, _| {
+            Ok(source.is_uncommitted(chunk, offset).into())
+        }),
         ("batch", 3, Source::batch_column),
         ("record", 3, Source::record_column),
     ];
@@ -482,15 +583,27 @@ fn define_functions(views: &Connection, source: &Arc<Mutex<Source>>) -> rusqlite
             arguments,
             FunctionFlags::SQLITE_UTF8,
             move |call: &mut Context<'_>| {
-                let argument = |index| if index < call.len() { call.get::<i64>(index) } else { Ok(0) };
+                let argument = |index| {
+                    if index < call.len() {
+                        call.get::<i64>(index)
+                    } else {
+                        Ok(0)
+                    }
+                };
                 let mut source = lock(&source);
-                let Some(chunk) =
-                    usize::try_from(argument(0)?).ok().filter(|chunk| *chunk < source.chunks.len())
+                let Some(chunk) = usize::try_from(argument(0)?)
+                    .ok()
+                    .filter(|chunk| *chunk < source.chunks.len())
                 else {
                     return Ok(Value::Null);
                 };
-                function(&mut source, chunk, argument(1)?.unsigned_abs(), argument(2)?)
-                    .map_err(|error| rusqlite::Error::UserFunctionError(error.into()))
+                function(
+                    &mut source,
+                    chunk,
+                    argument(1)?.unsigned_abs(),
+                    argument(2)?,
+                )
+                .map_err(|error| rusqlite::Error::UserFunctionError(error.into()))
             },
         )?;
     }

@@ -76,13 +76,35 @@ impl KeyIndex {
         let hasher = index_hasher(key, storage_id);
         let (file, saved) = IndexFile::open(paths.key_index.clone(), hash(&hasher, &[FORMAT]));
         let mut state = State::default();
-        for SavedLog { id, partition, part, progress } in saved {
+        for SavedLog {
+            id,
+            partition,
+            part,
+            progress,
+        } in saved
+        {
             state.discard(partition);
-            let mark = Mark { id, part, progress, compactions: 0 };
-            state.logs.insert(partition, Log { mark, saved: Some(progress), ..Log::default() });
+            let mark = Mark {
+                id,
+                part,
+                progress,
+                compactions: 0,
+            };
+            state.logs.insert(
+                partition,
+                Log {
+                    mark,
+                    saved: Some(progress),
+                    ..Log::default()
+                },
+            );
             state.last_id = id;
         }
-        Self { hasher, file, state: Mutex::new(state) }
+        Self {
+            hasher,
+            file,
+            state: Mutex::new(state),
+        }
     }
 
     /// Returns the bytes of the file and its write-ahead log.
@@ -112,15 +134,35 @@ impl KeyIndex {
 
     /// Returns the state of a replica's index, and whether it was verified after that many truncations. Starts an index if this
     /// log has none.
-    pub(super) async fn begin(&self, partition: TopicPartition, part: i64, truncations: u64) -> (Mark, bool) {
+    pub(super) async fn begin(
+        &self,
+        partition: TopicPartition,
+        part: i64,
+        truncations: u64,
+    ) -> (Mark, bool) {
         let mut state = self.state.lock().await;
-        if let Some(log) = state.logs.get(&partition).filter(|log| log.mark.part == part) {
+        if let Some(log) = state
+            .logs
+            .get(&partition)
+            .filter(|log| log.mark.part == part)
+        {
             return (log.mark, log.verified == Some(truncations));
         }
         state.discard(partition);
         state.last_id += 1;
-        let mark = Mark { id: state.last_id, part, ..Mark::default() };
-        state.logs.insert(partition, Log { mark, verified: Some(truncations), ..Log::default() });
+        let mark = Mark {
+            id: state.last_id,
+            part,
+            ..Mark::default()
+        };
+        state.logs.insert(
+            partition,
+            Log {
+                mark,
+                verified: Some(truncations),
+                ..Log::default()
+            },
+        );
         (mark, true)
     }
 
@@ -140,12 +182,20 @@ impl KeyIndex {
 
     /// Returns the current state of an index, unless it was discarded.
     pub(super) async fn mark(&self, partition: TopicPartition, id: i64) -> Option<Mark> {
-        self.state.lock().await.log(partition, id).map(|log| log.mark)
+        self.state
+            .lock()
+            .await
+            .log(partition, id)
+            .map(|log| log.mark)
     }
 
     /// Returns whether an index that is so many offsets behind may add entries before some are saved.
     pub(super) async fn has_memory(&self, lag: u64) -> bool {
-        let most = if lag <= NEAR_OFFSETS { 2 * KEY_INDEX_UNSAVED_MAX } else { KEY_INDEX_UNSAVED_MAX };
+        let most = if lag <= NEAR_OFFSETS {
+            2 * KEY_INDEX_UNSAVED_MAX
+        } else {
+            KEY_INDEX_UNSAVED_MAX
+        };
         self.state.lock().await.unsaved < most
     }
 
@@ -159,13 +209,21 @@ impl KeyIndex {
     ) -> Result<(), StoreError> {
         let (mut progress, mut entries) = (from.progress, Vec::new());
         for batch in batches.chunks(1) {
-            let read = progress
-                .read(view, batch, |key, entry| entries.push((self.hash(partition.topic, key), entry)));
+            let read = progress.read(view, batch, |key, entry| {
+                entries.push((self.hash(partition.topic, key), entry))
+            });
             let base_offset = batch[0].base_offset();
-            read.map_err(|error| StoreError::Corrupt { partition, base_offset, detail: error.to_string() })?;
+            read.map_err(|error| StoreError::Corrupt {
+                partition,
+                base_offset,
+                detail: error.to_string(),
+            })?;
         }
         let mut state = self.state.blocking_lock();
-        let Some(log) = state.log(partition, from.id).filter(|log| log.mark.progress == from.progress) else {
+        let Some(log) = state
+            .log(partition, from.id)
+            .filter(|log| log.mark.progress == from.progress)
+        else {
             return Ok(());
         };
         let before = log.unsaved.len();
@@ -192,7 +250,11 @@ impl KeyIndex {
             Some(log) => (log.unsaved.get(&hash).copied(), log.saved.is_some()),
             None => (None, false),
         };
-        let saved = if has_saved { self.file.entry(id, hash).await? } else { None };
+        let saved = if has_saved {
+            self.file.entry(id, hash).await?
+        } else {
+            None
+        };
         Ok(unsaved.max(saved))
     }
 
@@ -204,7 +266,9 @@ impl KeyIndex {
 
 impl State {
     fn log(&mut self, partition: TopicPartition, id: i64) -> Option<&mut Log> {
-        self.logs.get_mut(&partition).filter(|log| log.mark.id == id)
+        self.logs
+            .get_mut(&partition)
+            .filter(|log| log.mark.id == id)
     }
 
     fn discard(&mut self, partition: TopicPartition) {

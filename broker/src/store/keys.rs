@@ -12,11 +12,16 @@ use std::collections::{BTreeMap, HashMap};
 const NO_KEY: &str = "none";
 
 /// Returns the bytes under each key id. A segment counts in full for each key that it has batches of.
-pub(super) fn bytes_by_key(shared: &Shared, sql: &Connection) -> Result<BTreeMap<String, u64>, StoreError> {
+pub(super) fn bytes_by_key(
+    shared: &Shared,
+    sql: &Connection,
+) -> Result<BTreeMap<String, u64>, StoreError> {
     // The head first: batches move from there to segments, and must not be missed on their way.
     let mut in_head = HashMap::<i64, u64>::new();
     for stored in shared.logs().values().flat_map(|log| &log.rows) {
-        *in_head.entry(stored.row.seal.unwrap_or(PLAINTEXT)).or_default() += stored.row.bytes;
+        *in_head
+            .entry(stored.row.seal.unwrap_or(PLAINTEXT))
+            .or_default() += stored.row.bytes;
     }
     let mut statement = sql.prepare_cached(
         "SELECT coalesce(key_id, ?1), sum(live_bytes) FROM segment JOIN (
@@ -25,9 +30,12 @@ pub(super) fn bytes_by_key(shared: &Shared, sql: &Connection) -> Result<BTreeMap
     )?;
     let rows = statement.query_map([NO_KEY], |row| Ok((row.get(0)?, unsigned(row, 1)?)))?;
     let mut bytes: BTreeMap<String, u64> = rows.collect::<Result<_, _>>()?;
-    let mut key_of = sql.prepare_cached("SELECT coalesce((SELECT key_id FROM key WHERE seal = ?1), ?2)")?;
+    let mut key_of =
+        sql.prepare_cached("SELECT coalesce((SELECT key_id FROM key WHERE seal = ?1), ?2)")?;
     for (seal, more) in in_head {
-        *bytes.entry(key_of.query_row((seal, NO_KEY), |row| row.get(0))?).or_default() += more;
+        *bytes
+            .entry(key_of.query_row((seal, NO_KEY), |row| row.get(0))?)
+            .or_default() += more;
     }
     Ok(bytes)
 }
@@ -39,8 +47,12 @@ pub(super) fn count_batches(
     seal: Option<i64>,
     limit: u64,
 ) -> Result<u64, StoreError> {
-    let in_head =
-        shared.logs().values().flat_map(|log| &log.rows).filter(|stored| stored.row.seal == seal).count();
+    let in_head = shared
+        .logs()
+        .values()
+        .flat_map(|log| &log.rows)
+        .filter(|stored| stored.row.seal == seal)
+        .count();
     let mut count = in_head as u64;
     let mut statement = sql.prepare_cached("SELECT segment FROM segment_seal WHERE seal = ?1")?;
     let segments = statement.query_map([seal.unwrap_or(PLAINTEXT)], |row| row.get(0))?;
@@ -49,11 +61,18 @@ pub(super) fn count_batches(
             if count >= limit {
                 return Ok(count);
             }
-            let log_start = shared.part(partition).map_or(extent.end, |part| part.log_start);
-            shared.segments.walk(partition, &extent, (log_start..extent.end, Columns::Header), |row| {
-                count += u64::from(row.seal == seal);
-                count < limit
-            })?;
+            let log_start = shared
+                .part(partition)
+                .map_or(extent.end, |part| part.log_start);
+            shared.segments.walk(
+                partition,
+                &extent,
+                (log_start..extent.end, Columns::Header),
+                |row| {
+                    count += u64::from(row.seal == seal);
+                    count < limit
+                },
+            )?;
         }
     }
     Ok(count)

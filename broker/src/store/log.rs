@@ -30,7 +30,9 @@ pub(super) struct SealedWrite {
 impl SealedWrite {
     pub(super) fn new(mut write: ReplicaWrite, sealer: &Sealer) -> Self {
         let batches = std::mem::take(&mut write.batches);
-        let rows = batches.iter().map(|batch| (Row::new(write.partition, batch, sealer), batch.producer()));
+        let rows = batches
+            .iter()
+            .map(|batch| (Row::new(write.partition, batch, sealer), batch.producer()));
         Self {
             rows: rows.collect(),
             transactions: batches.iter().filter_map(TransactionBatch::of).collect(),
@@ -51,7 +53,11 @@ impl SealedWrite {
     ///
     /// # Errors
     /// [`StoreError::Misfit`] when it contradicts what is stored, or SQLite's own; the transaction must be rolled back.
-    pub(super) fn apply(&self, transaction: &mut Transaction<'_>, is_direct: bool) -> Result<(), StoreError> {
+    pub(super) fn apply(
+        &self,
+        transaction: &mut Transaction<'_>,
+        is_direct: bool,
+    ) -> Result<(), StoreError> {
         let (write, sql) = (&self.write, transaction.sql);
         let partition = write.partition;
         receipts::write(sql, &self.receipts, &write.removed_receipts)?;
@@ -62,14 +68,27 @@ impl SealedWrite {
                 forget_topic(sql, partition)?;
             }
             transaction.put(partition, None);
-            return if self.rows.is_empty() { Ok(()) } else { misfit(partition, "batches in a deletion") };
+            return if self.rows.is_empty() {
+                Ok(())
+            } else {
+                misfit(partition, "batches in a deletion")
+            };
         }
-        if let Some(end) = [write.log_end, write.log_start].into_iter().find(|end| *end >= OFFSET_END) {
-            return misfit(partition, &format!("offset {end} exceeds the file's limit of {OFFSET_END}"));
+        if let Some(end) = [write.log_end, write.log_start]
+            .into_iter()
+            .find(|end| *end >= OFFSET_END)
+        {
+            return misfit(
+                partition,
+                &format!("offset {end} exceeds the file's limit of {OFFSET_END}"),
+            );
         }
         let before = stored.as_ref().map(|draft| draft.part);
         if let Some(part) = before.filter(|part| write.leader_epoch < part.leader_epoch) {
-            let text = format!("leader epoch {} after {} was adopted", write.leader_epoch, part.leader_epoch);
+            let text = format!(
+                "leader epoch {} after {} was adopted",
+                write.leader_epoch, part.leader_epoch
+            );
             return misfit(partition, &text);
         }
         let mut draft =
@@ -81,28 +100,51 @@ impl SealedWrite {
             truncate(transaction, &mut draft, end)?;
         }
         for (epoch, start) in &write.epoch_starts {
-            sql.prepare_cached("INSERT OR REPLACE INTO epoch VALUES (?1, ?2, ?3)")?.execute(params![
-                draft.part.id,
-                epoch.0,
-                integer((*start).min(OFFSET_END))
-            ])?;
+            sql.prepare_cached("INSERT OR REPLACE INTO epoch VALUES (?1, ?2, ?3)")?
+                .execute(params![
+                    draft.part.id,
+                    epoch.0,
+                    integer((*start).min(OFFSET_END))
+                ])?;
         }
         self.append(transaction, &mut draft, is_direct)?;
-        let Part { log_start, log_end, .. } = draft.part;
+        let Part {
+            log_start, log_end, ..
+        } = draft.part;
         if log_end != write.log_end {
-            return misfit(partition, &format!("the log ends at {log_end}, not at {}", write.log_end));
+            return misfit(
+                partition,
+                &format!("the log ends at {log_end}, not at {}", write.log_end),
+            );
         }
         if !(log_start..=log_end).contains(&write.log_start) {
             return misfit(
                 partition,
-                &format!("log start {} outside [{log_start}, {log_end}]", write.log_start),
+                &format!(
+                    "log start {} outside [{log_start}, {log_end}]",
+                    write.log_start
+                ),
             );
         }
         transactions::write(sql, (draft.part.id, log_start), write, &self.transactions)?;
-        let ReplicaWrite { leader_epoch, log_start, high_watermark, .. } = *write;
-        let verified = write.verified.or(before.map(|part| part.verified)).unwrap_or_default();
-        draft.part =
-            Part { leader_epoch, log_start, high_watermark, verified, is_unsaved: true, ..draft.part };
+        let ReplicaWrite {
+            leader_epoch,
+            log_start,
+            high_watermark,
+            ..
+        } = *write;
+        let verified = write
+            .verified
+            .or(before.map(|part| part.verified))
+            .unwrap_or_default();
+        draft.part = Part {
+            leader_epoch,
+            log_start,
+            high_watermark,
+            verified,
+            is_unsaved: true,
+            ..draft.part
+        };
         let essentials = |part: Part| (part.id, part.leader_epoch, part.log_start, part.verified);
         // Without a batch, the head has no row for the producers that are forgotten.
         let forgets = self.rows.is_empty() && !write.forgotten.is_empty();
@@ -112,7 +154,10 @@ impl SealedWrite {
         }
         if forgets {
             let mut update = Update::default();
-            write.forgotten.iter().for_each(|(producer, below)| update.forget(*producer, *below));
+            write
+                .forgotten
+                .iter()
+                .for_each(|(producer, below)| update.forget(*producer, *below));
             update.write(sql, draft.part.id)?;
         }
         transaction.put(partition, Some(draft));
@@ -130,11 +175,22 @@ impl SealedWrite {
             if header.base != end || header.end() >= OFFSET_END {
                 return misfit(
                     draft.partition,
-                    &format!("the batch at {} does not follow the log end {end}", header.base),
+                    &format!(
+                        "the batch at {} does not follow the log end {end}",
+                        header.base
+                    ),
                 );
             }
-            let forgotten = if index + 1 == self.rows.len() { &self.write.forgotten[..] } else { &[] };
-            let row = if is_direct { row.clone() } else { detached(row) };
+            let forgotten = if index + 1 == self.rows.len() {
+                &self.write.forgotten[..]
+            } else {
+                &[]
+            };
+            let row = if is_direct {
+                row.clone()
+            } else {
+                detached(row)
+            };
             draft.added.push(Arc::new(transaction.head.admit(
                 draft.part.id,
                 row,
@@ -147,13 +203,25 @@ impl SealedWrite {
 }
 
 fn misfit<T>(partition: TopicPartition, detail: &str) -> Result<T, StoreError> {
-    Err(StoreError::Misfit { partition, detail: detail.to_owned() })
+    Err(StoreError::Misfit {
+        partition,
+        detail: detail.to_owned(),
+    })
 }
 
-fn new_log<'a>(transaction: &mut Transaction<'a>, partition: TopicPartition, start: Offset) -> Draft<'a> {
+fn new_log<'a>(
+    transaction: &mut Transaction<'a>,
+    partition: TopicPartition,
+    start: Offset,
+) -> Draft<'a> {
     let mut draft = Draft::empty(partition, transaction.next_part);
     transaction.next_part += 1;
-    draft.part = Part { log_start: start, log_end: start, saved_end: start, ..draft.part };
+    draft.part = Part {
+        log_start: start,
+        log_end: start,
+        saved_end: start,
+        ..draft.part
+    };
     draft
 }
 
@@ -168,7 +236,9 @@ fn drop_log(sql: &Connection, part: i64) -> rusqlite::Result<()> {
         "DELETE FROM tracked_replica WHERE part = ?1",
         "INSERT OR IGNORE INTO dropped(part) VALUES (?1)",
     ];
-    statements.into_iter().try_for_each(|text| sql.prepare_cached(text)?.execute([part]).map(drop))
+    statements
+        .into_iter()
+        .try_for_each(|text| sql.prepare_cached(text)?.execute([part]).map(drop))
 }
 
 fn forget_topic(sql: &Connection, partition: TopicPartition) -> rusqlite::Result<()> {
@@ -180,7 +250,11 @@ fn forget_topic(sql: &Connection, partition: TopicPartition) -> rusqlite::Result
 }
 
 /// Removes the batches and epoch starts at and above `end`, which must lie between two batches.
-fn truncate(transaction: &mut Transaction<'_>, draft: &mut Draft<'_>, end: Offset) -> Result<(), StoreError> {
+fn truncate(
+    transaction: &mut Transaction<'_>,
+    draft: &mut Draft<'_>,
+    end: Offset,
+) -> Result<(), StoreError> {
     let (sql, partition, part) = (transaction.sql, draft.partition, draft.part);
     sql.prepare_cached("DELETE FROM epoch WHERE part = ?1 AND start_offset >= ?2")?
         .execute([part.id, integer(end.min(OFFSET_END))])?;
@@ -188,7 +262,10 @@ fn truncate(transaction: &mut Transaction<'_>, draft: &mut Draft<'_>, end: Offse
         return Ok(());
     }
     if end < part.log_start {
-        return misfit(partition, &format!("truncation to {end} below the log start {}", part.log_start));
+        return misfit(
+            partition,
+            &format!("truncation to {end} below the log start {}", part.log_start),
+        );
     }
     let inside = || misfit(partition, &format!("truncation to {end} inside a batch"));
     transaction.truncates = true;
@@ -204,16 +281,18 @@ fn truncate(transaction: &mut Transaction<'_>, draft: &mut Draft<'_>, end: Offse
     let old = catalog::extents(sql, part.id, end..Offset::MAX, usize::MAX)?;
     let mut kept = Vec::new();
     if let Some(first) = old.first().filter(|first| first.start < end) {
-        kept.push(match transaction.shared.segments.split(partition, first, end) {
-            Ok(Some([left, _])) => left,
-            Ok(None) => return inside(),
-            // Failing would end the process after each start, before the batches can be repaired.
-            Err(StoreError::Corrupt { .. }) => {
-                transaction.shared.corruption.add(partition, end - 1);
-                first.estimated(first.start..end)
-            }
-            Err(error) => return Err(error),
-        });
+        kept.push(
+            match transaction.shared.segments.split(partition, first, end) {
+                Ok(Some([left, _])) => left,
+                Ok(None) => return inside(),
+                // Failing would end the process after each start, before the batches can be repaired.
+                Err(StoreError::Corrupt { .. }) => {
+                    transaction.shared.corruption.add(partition, end - 1);
+                    first.estimated(first.start..end)
+                }
+                Err(error) => return Err(error),
+            },
+        );
     }
     draft.swap(sql, &old, &kept)?;
     (draft.part.log_end, draft.part.saved_end) = (end, end);

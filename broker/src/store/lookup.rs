@@ -65,15 +65,27 @@ impl Store {
         until: Instant,
     ) -> Result<Option<Located>, IndexError> {
         loop {
-            let Some(before) = self.catch_up(partition, views, until).await? else { return Ok(None) };
-            let entry =
-                self.key_index.entry(partition, before.id, key).await.map_err(|_| IndexError::Outdated)?;
+            let Some(before) = self.catch_up(partition, views, until).await? else {
+                return Ok(None);
+            };
+            let entry = self
+                .key_index
+                .entry(partition, before.id, key)
+                .await
+                .map_err(|_| IndexError::Outdated)?;
             let log_start = views.borrow().log_start;
             let found = match entry.filter(|entry| entry.offset >= log_start) {
-                Some(entry) => self.locate(partition, before.id, entry.offset, Arc::clone(key)).await?,
+                Some(entry) => {
+                    self.locate(partition, before.id, entry.offset, Arc::clone(key))
+                        .await?
+                }
                 None => None,
             };
-            let after = self.key_index.mark(partition, before.id).await.ok_or(IndexError::Outdated)?;
+            let after = self
+                .key_index
+                .mark(partition, before.id)
+                .await
+                .ok_or(IndexError::Outdated)?;
             // A compaction that began meanwhile may have removed the record for a newer one, which is not indexed yet.
             if after.compactions == before.compactions {
                 return Ok(found);
@@ -106,7 +118,11 @@ impl Store {
                 return Err(IndexError::Behind(lag));
             }
             self.index_step(partition, first.id, &view, history).await?;
-            mark = self.key_index.mark(partition, first.id).await.ok_or(IndexError::Outdated)?;
+            mark = self
+                .key_index
+                .mark(partition, first.id)
+                .await
+                .ok_or(IndexError::Outdated)?;
         }
         Ok(Some(first))
     }
@@ -114,7 +130,8 @@ impl Store {
     /// Returns the log's id and the count of truncations, which change whenever offsets are reused; `None` while one does.
     fn history(&self, partition: TopicPartition) -> Option<(i64, u64)> {
         let truncations = self.shared.truncations.load(Ordering::SeqCst);
-        Some((self.shared.part(partition)?.id, truncations)).filter(|_| truncations.is_multiple_of(2))
+        Some((self.shared.part(partition)?.id, truncations))
+            .filter(|_| truncations.is_multiple_of(2))
     }
 
     /// Returns the replica's index, which starts over unless the log still has what it was built from.
@@ -130,8 +147,13 @@ impl Store {
             }
             let epochs = self.epochs(partition).await.map_err(unless_removed)?;
             let log = self.shared.part(partition).ok_or(IndexError::Outdated)?;
-            if mark.progress.is_part_of(log.log_start..log.log_end, &epochs) {
-                self.key_index.set_verified(partition, mark.id, truncations).await;
+            if mark
+                .progress
+                .is_part_of(log.log_start..log.log_end, &epochs)
+            {
+                self.key_index
+                    .set_verified(partition, mark.id, truncations)
+                    .await;
                 return Ok(mark);
             }
             self.key_index.discard(partition, mark.id).await;
@@ -147,18 +169,28 @@ impl Store {
     ) -> Result<(), IndexError> {
         let _turn = self.background_turn().await;
         // Others may have indexed the same records, or used up the memory, while this caller waited.
-        let mark = self.key_index.mark(partition, id).await.ok_or(IndexError::Outdated)?;
-        let Some(unread) = mark.progress.unread(view) else { return Ok(()) };
+        let mark = self
+            .key_index
+            .mark(partition, id)
+            .await
+            .ok_or(IndexError::Outdated)?;
+        let Some(unread) = mark.progress.unread(view) else {
+            return Ok(());
+        };
         if !self.key_index.has_memory(mark.progress.lag(view)).await {
             return Ok(());
         }
         let end = unread.end.min(unread.start.saturating_add(STEP_OFFSETS));
-        let batches = self.read(partition, unread.start, end, STEP_BYTES).await.map_err(unless_removed)?;
+        let batches = self
+            .read(partition, unread.start, end, STEP_BYTES)
+            .await
+            .map_err(unless_removed)?;
         if batches.is_empty() || self.history(partition) != Some(history) {
             return Err(IndexError::Outdated);
         }
         let (index, view) = (Arc::clone(&self.key_index), view.clone());
-        let added = tokio::task::spawn_blocking(move || index.add(partition, mark, &view, &batches));
+        let added =
+            tokio::task::spawn_blocking(move || index.add(partition, mark, &view, &batches));
         Ok(added.await.unwrap_or(Err(StoreError::Closed))?)
     }
 
@@ -171,8 +203,13 @@ impl Store {
         key: Arc<[u8]>,
     ) -> Result<Option<Located>, IndexError> {
         let _turn = self.background_turn().await;
-        let batches = self.read(partition, offset, offset + 1, 1).await.map_err(unless_removed)?;
-        let Some(batch) = batches.into_iter().next() else { return Ok(None) };
+        let batches = self
+            .read(partition, offset, offset + 1, 1)
+            .await
+            .map_err(unless_removed)?;
+        let Some(batch) = batches.into_iter().next() else {
+            return Ok(None);
+        };
         let (base_offset, appended_ms) = (batch.base_offset(), batch.base_timestamp_ms());
         let compared = tokio::task::spawn_blocking(move || {
             let mut found = None;
@@ -190,9 +227,12 @@ impl Store {
             detail: error.to_string(),
         })? {
             None => Ok(None),
-            Some((is_tombstone, true)) => {
-                Ok(Some(Located { appended_ms, partition: partition.partition, offset, is_tombstone }))
-            }
+            Some((is_tombstone, true)) => Ok(Some(Located {
+                appended_ms,
+                partition: partition.partition,
+                offset,
+                is_tombstone,
+            })),
             Some((_, false)) => {
                 tracing::warn!(%partition, offset, "the key index does not match the log, and is rebuilt");
                 self.key_index.discard(partition, id).await;

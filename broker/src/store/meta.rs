@@ -30,7 +30,9 @@ pub struct MetaStore {
 
 impl std::fmt::Debug for MetaStore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("MetaStore").field("paths", &self.paths).finish_non_exhaustive()
+        f.debug_struct("MetaStore")
+            .field("paths", &self.paths)
+            .finish_non_exhaustive()
     }
 }
 
@@ -46,10 +48,21 @@ impl MetaStore {
     ) -> Result<Self, OpenError> {
         hard.boot += 1;
         let files = copies.into_files(&paths, hard.storage_id)?;
-        let stored = State { hard, counted, generation: 0 };
-        let mut meta =
-            Self { files, stored: stored.clone(), failed: false, short: false, paths, _lock: lock };
-        meta.write(&stored).map_err(|error| OpenError::of_store(&meta.paths.meta, error))?;
+        let stored = State {
+            hard,
+            counted,
+            generation: 0,
+        };
+        let mut meta = Self {
+            files,
+            stored: stored.clone(),
+            failed: false,
+            short: false,
+            paths,
+            _lock: lock,
+        };
+        meta.write(&stored)
+            .map_err(|error| OpenError::of_store(&meta.paths.meta, error))?;
         if !meta.short {
             lay_ballast(&meta.paths);
         }
@@ -103,7 +116,10 @@ impl MetaStore {
         if self.short {
             return Err(StoreError::DiskFull);
         }
-        let texts = events.iter().map(serde_json::to_string).collect::<Result<Vec<_>, _>>();
+        let texts = events
+            .iter()
+            .map(serde_json::to_string)
+            .collect::<Result<Vec<_>, _>>();
         let texts = texts.map_err(StoreError::Image)?;
         let connection = &mut self.files[0].connection;
         connection.execute_batch("PRAGMA synchronous=NORMAL")?;
@@ -118,7 +134,10 @@ impl MetaStore {
     /// Lets the file grow no further: what SQLite does then is what it does on a full disk.
     #[cfg(test)]
     pub(super) fn limit_pages(&mut self, pages: u32) {
-        self.files[0].connection.pragma_update(None, "max_page_count", pages).expect("a pragma");
+        self.files[0]
+            .connection
+            .pragma_update(None, "max_page_count", pages)
+            .expect("a pragma");
     }
 
     /// Writes both copies; if the disk is full, again in the log's own room, and again without the ballast. A full disk is met
@@ -128,11 +147,17 @@ impl MetaStore {
         let mut written = self.write_concurrently(state);
         if no_room(&written) {
             self.short = true;
-            written = self.reuse_log().and_then(|()| self.write_concurrently(state));
+            written = self
+                .reuse_log()
+                .and_then(|()| self.write_concurrently(state));
         }
         if no_room(&written) && drop_ballast(&self.paths) {
-            tracing::error!("the disk is full; the ballast file was removed to store election state");
-            written = self.reuse_log().and_then(|()| self.write_concurrently(state));
+            tracing::error!(
+                "the disk is full; the ballast file was removed to store election state"
+            );
+            written = self
+                .reuse_log()
+                .and_then(|()| self.write_concurrently(state));
         }
         self.watched(written)
     }
@@ -142,8 +167,9 @@ impl MetaStore {
         let [first, second] = &mut self.files;
         std::thread::scope(|scope| {
             let thread = std::thread::Builder::new().name("store-meta-copy".to_owned());
-            let copying =
-                thread.spawn_scoped(scope, || second.write(state)).map_err(|error| io_error(&error))?;
+            let copying = thread
+                .spawn_scoped(scope, || second.write(state))
+                .map_err(|error| io_error(&error))?;
             let written = first.write(state);
             match copying.join().unwrap_or(Err(StoreError::Panicked)) {
                 // A full disk in the other file must not cause a failed sync to be retried.
@@ -163,7 +189,9 @@ impl MetaStore {
         let kept = if self.short {
             self.reuse_log()
         } else {
-            self.files.iter_mut().try_for_each(|file| Ok(file.log.after_commit(&file.connection)?))
+            self.files
+                .iter_mut()
+                .try_for_each(|file| Ok(file.log.after_commit(&file.connection)?))
         };
         self.watched(kept)
     }
@@ -183,8 +211,10 @@ impl MetaStore {
 impl Drop for MetaStore {
     fn drop(&mut self) {
         if !self.failed
-            && let Err(error) =
-                self.files.iter().try_for_each(|file| checkpoint::finish(&file.connection).map(drop))
+            && let Err(error) = self
+                .files
+                .iter()
+                .try_for_each(|file| checkpoint::finish(&file.connection).map(drop))
         {
             // The next start finds all promises in the log.
             tracing::error!(%error, "the write-ahead log of the election state could not be checkpointed");
@@ -194,7 +224,10 @@ impl Drop for MetaStore {
 
 /// Everything but the image, for comparison.
 fn without_image(hard: &Hard) -> Hard {
-    Hard { accepted: None, ..hard.clone() }
+    Hard {
+        accepted: None,
+        ..hard.clone()
+    }
 }
 
 fn check_forward(old: &Hard, new: &Hard) -> Result<(), StoreError> {
@@ -221,7 +254,10 @@ fn check_forward(old: &Hard, new: &Hard) -> Result<(), StoreError> {
         (old, new) => old.is_none() || old == new,
     };
     if new.epoch == old.epoch && !same && settled {
-        return refuse(format!("epoch {} was promised to another broker", new.epoch));
+        return refuse(format!(
+            "epoch {} was promised to another broker",
+            new.epoch
+        ));
     }
     if place(new) < place(old) {
         refuse("an older image would replace a newer one".to_owned())

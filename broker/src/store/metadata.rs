@@ -20,10 +20,14 @@ pub(super) fn write(
         connection.execute("DELETE FROM topic", [])?;
     }
     let mut forget = connection.prepare_cached("DELETE FROM topic WHERE id = ?1")?;
-    let mut put =
-        connection.prepare_cached("INSERT OR REPLACE INTO topic(id, sha256, entry) VALUES (?1, ?2, ?3)")?;
+    let mut put = connection
+        .prepare_cached("INSERT OR REPLACE INTO topic(id, sha256, entry) VALUES (?1, ?2, ?3)")?;
     // Side by side, as both are in order: with many topics looking each of them up would be most of the work.
-    let mut known = before.map(|image| image.topics.iter()).into_iter().flatten().peekable();
+    let mut known = before
+        .map(|image| image.topics.iter())
+        .into_iter()
+        .flatten()
+        .peekable();
     for (id, entry) in &image.topics {
         while let Some((gone, _)) = known.next_if(|(known, _)| *known < id) {
             forget.execute([gone.0.as_bytes()])?;
@@ -50,9 +54,14 @@ pub(super) fn write(
 
 /// Gives each topic its row where the stored image is still one text.
 pub(super) fn split(connection: &Connection, image: &Image) -> Result<(), StoreError> {
-    let whole =
-        connection.query_row("SELECT topics IS NULL FROM accepted", [], |row| row.get(0)).optional()?;
-    if whole == Some(true) { write(connection, None, image) } else { Ok(()) }
+    let whole = connection
+        .query_row("SELECT topics IS NULL FROM accepted", [], |row| row.get(0))
+        .optional()?;
+    if whole == Some(true) {
+        write(connection, None, image)
+    } else {
+        Ok(())
+    }
 }
 
 /// Reads the accepted image; `None` if there is none yet.
@@ -61,7 +70,10 @@ pub(super) fn split(connection: &Connection, image: &Image) -> Result<(), StoreE
 /// [`OpenError::Meta`] when it is not what was written, or SQLite's own.
 pub(super) fn read(connection: &Connection, path: &Path) -> Result<Option<Arc<Image>>, OpenError> {
     let failed = |source| OpenError::sqlite(path, source);
-    let damaged = |detail: String| OpenError::Meta { path: path.to_owned(), detail };
+    let damaged = |detail: String| OpenError::Meta {
+        path: path.to_owned(),
+        detail,
+    };
     let frame = connection
         .query_row("SELECT sha256, image, topics FROM accepted", [], |row| {
             Ok((checked(row, 0)?, row.get::<_, Option<u32>>(2)?))
@@ -71,28 +83,36 @@ pub(super) fn read(connection: &Connection, path: &Path) -> Result<Option<Arc<Im
     let Some((text, count)) = frame else {
         return Ok(None);
     };
-    let text = text.ok_or_else(|| damaged("the metadata image does not match its hash".to_owned()))?;
+    let text =
+        text.ok_or_else(|| damaged("the metadata image does not match its hash".to_owned()))?;
     let mut image =
         Image::from_json(&text).map_err(|error| damaged(format!("the metadata image: {error}")))?;
-    let mut statement = connection.prepare("SELECT sha256, entry, id FROM topic").map_err(failed)?;
+    let mut statement = connection
+        .prepare("SELECT sha256, entry, id FROM topic")
+        .map_err(failed)?;
     let mut rows = statement.query([]).map_err(failed)?;
     while let Some(row) = rows.next().map_err(failed)? {
         let id = TopicId(Uuid::from_bytes(row.get(2).map_err(failed)?));
         let text = checked(row, 0).map_err(failed)?;
         let text = text.ok_or_else(|| damaged(format!("topic {id} does not match its hash")))?;
-        let entry = TopicEntry::from_json(&text).map_err(|error| damaged(format!("topic {id}: {error}")))?;
+        let entry = TopicEntry::from_json(&text)
+            .map_err(|error| damaged(format!("topic {id}: {error}")))?;
         image.topics.insert(id, Arc::new(entry));
     }
     match count {
-        Some(count) if usize::try_from(count) != Ok(image.topics.len()) => {
-            Err(damaged(format!("{} topics were found, but {count} were written", image.topics.len())))
-        }
+        Some(count) if usize::try_from(count) != Ok(image.topics.len()) => Err(damaged(format!(
+            "{} topics were found, but {count} were written",
+            image.topics.len()
+        ))),
         Some(_) | None => Ok(Some(Arc::new(image))),
     }
 }
 
 /// Reads a text that follows its hash; `None` if they don't match.
 fn checked(row: &Row<'_>, index: usize) -> rusqlite::Result<Option<Vec<u8>>> {
-    let (expected, text) = (row.get::<_, Vec<u8>>(index)?, row.get::<_, Vec<u8>>(index + 1)?);
+    let (expected, text) = (
+        row.get::<_, Vec<u8>>(index)?,
+        row.get::<_, Vec<u8>>(index + 1)?,
+    );
     Ok((Sha256::digest(&text)[..] == expected[..]).then_some(text))
 }

@@ -55,17 +55,32 @@ pub(super) fn resume(paths: &Paths) -> Result<(), OpenError> {
 pub(super) fn to_segments(paths: &Paths, old: Connection) -> Result<Connection, OpenError> {
     let (next, segment) = (next_path(paths), paths.segment(MIGRATED));
     if let Some(id) = paths.segment_files()?.first() {
-        return Err(OpenError::OtherTimes { meta: paths.segment(*id), records: paths.records.clone() });
+        return Err(OpenError::OtherTimes {
+            meta: paths.segment(*id),
+            records: paths.records.clone(),
+        });
     }
     close_without_log(old).map_err(|source| match source.sqlite_error_code() {
-        Some(rusqlite::ErrorCode::DatabaseBusy) => io("migrate", &paths.records)(std::io::Error::other(
-            "another program has the file open, or the disk is full",
-        )),
+        Some(rusqlite::ErrorCode::DatabaseBusy) => io("migrate", &paths.records)(
+            std::io::Error::other("another program has the file open, or the disk is full"),
+        ),
         _ => OpenError::sqlite(&paths.records, source),
     })?;
     // Leftovers of an earlier attempt, and of an earlier release's vacuum.
-    remove(&paths.records, &[".next", ".next-wal", ".next-shm", ".next-journal", ".new", ".new-journal"])?;
-    let file_bytes = std::fs::metadata(&paths.records).map_err(io("look at", &paths.records))?.len();
+    remove(
+        &paths.records,
+        &[
+            ".next",
+            ".next-wal",
+            ".next-shm",
+            ".next-journal",
+            ".new",
+            ".new-journal",
+        ],
+    )?;
+    let file_bytes = std::fs::metadata(&paths.records)
+        .map_err(io("look at", &paths.records))?
+        .len();
     let new = schema::open_writer(&next, &schema::RECORDS_WITHOUT_CHECKSUMS)?;
     fill(&new, &paths.records, file_bytes)
         .and_then(|()| close_without_log(new))
@@ -79,7 +94,10 @@ pub(super) fn to_segments(paths: &Paths, old: Connection) -> Result<Connection, 
 
 fn fill(new: &Connection, old: &Path, file_bytes: u64) -> rusqlite::Result<()> {
     use std::os::unix::ffi::OsStrExt;
-    new.execute("ATTACH CAST(?1 AS TEXT) AS old", [old.as_os_str().as_bytes()])?;
+    new.execute(
+        "ATTACH CAST(?1 AS TEXT) AS old",
+        [old.as_os_str().as_bytes()],
+    )?;
     let copy = COPY
         .replace("{segment}", &MIGRATED.to_string())
         .replace("{plaintext}", &PLAINTEXT.to_string())
@@ -89,7 +107,9 @@ fn fill(new: &Connection, old: &Path, file_bytes: u64) -> rusqlite::Result<()> {
 
 /// Leaves everything in the file itself, with a rollback journal, so that it can be renamed.
 pub(super) fn close_without_log(connection: Connection) -> rusqlite::Result<()> {
-    let busy = || rusqlite::Error::SqliteFailure(rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_BUSY), None);
+    let busy = || {
+        rusqlite::Error::SqliteFailure(rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_BUSY), None)
+    };
     if !checkpoint::finish(&connection)? {
         return Err(busy());
     }
@@ -103,5 +123,7 @@ pub(super) fn close_without_log(connection: Connection) -> rusqlite::Result<()> 
 
 fn rename(from: &Path, to: &Path, paths: &Paths) -> Result<(), OpenError> {
     std::fs::rename(from, to).map_err(io("rename", from))?;
-    [&paths.segments, &paths.dir].into_iter().try_for_each(|dir| sync_directory(dir).map_err(io("sync", dir)))
+    [&paths.segments, &paths.dir]
+        .into_iter()
+        .try_for_each(|dir| sync_directory(dir).map_err(io("sync", dir)))
 }

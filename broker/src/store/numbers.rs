@@ -13,7 +13,9 @@ pub(crate) fn integer(value: u64) -> i64 {
 /// # Errors
 /// [`StoreError::Regress`].
 pub(super) fn signed(value: u64) -> Result<i64, StoreError> {
-    i64::try_from(value).map_err(|_| StoreError::Regress { detail: format!("{value} is too large to store") })
+    i64::try_from(value).map_err(|_| StoreError::Regress {
+        detail: format!("{value} is too large to store"),
+    })
 }
 
 /// Reads a number that can't be below zero.

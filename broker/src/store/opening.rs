@@ -30,14 +30,20 @@ pub(super) fn open_tuned(config: StoreConfig, tuning: Tuning) -> Result<Opened, 
     let lock = Arc::new(volume::take(&paths)?);
     match open_locked(&config, tuning, Arc::clone(&lock)) {
         // A migration needs a little space, and a broker with a full disk must start to free more.
-        Err(OpenError::Sqlite { source, .. }) if error::is_full(&source) && volume::drop_ballast(&paths) => {
+        Err(OpenError::Sqlite { source, .. })
+            if error::is_full(&source) && volume::drop_ballast(&paths) =>
+        {
             open_locked(&config, tuning, lock)
         }
         opened => opened,
     }
 }
 
-fn open_locked(config: &StoreConfig, tuning: Tuning, lock: Arc<VolumeLock>) -> Result<Opened, OpenError> {
+fn open_locked(
+    config: &StoreConfig,
+    tuning: Tuning,
+    lock: Arc<VolumeLock>,
+) -> Result<Opened, OpenError> {
     let paths = Paths::new(&config.dir);
     quarantine::resume(&paths)?;
     migrate::resume(&paths)?;
@@ -45,18 +51,26 @@ fn open_locked(config: &StoreConfig, tuning: Tuning, lock: Arc<VolumeLock>) -> R
     let meta = meta::Copies::open(&paths)?;
     let (hard, counted) = identity::identify(&paths, &records, &meta, config.broker_id)?;
     // SQLite ignores a failure to sync the directory of a new write-ahead log, without which a checkpoint could tear its file.
-    let sync_directory = || volume::sync_directory(&paths.dir).map_err(volume::io("sync", &paths.dir));
+    let sync_directory =
+        || volume::sync_directory(&paths.dir).map_err(volume::io("sync", &paths.dir));
     sync_directory()?;
-    if schema::is_unsegmented(&records).map_err(|source| OpenError::sqlite(&paths.records, source))? {
+    if schema::is_unsegmented(&records)
+        .map_err(|source| OpenError::sqlite(&paths.records, source))?
+    {
         records = migrate::to_segments(&paths, records)?;
     }
     sync_directory()?;
     let segments = Segments::new(paths.clone(), hard.storage_id);
-    let (shared, found) =
-        startup::load(&records, segments, (config.key.as_ref(), &config.keys_old), tuning, config.vacuum)?;
+    let (shared, found) = startup::load(
+        &records,
+        segments,
+        (config.key.as_ref(), &config.keys_old),
+        tuning,
+        config.vacuum,
+    )?;
     let counted = identity::count_start(&paths, &records, integer(hard.boot + 1), counted)?;
-    let replicas =
-        recover::replicas(&shared, &records).map_err(|source| OpenError::sqlite(&paths.records, source))?;
+    let replicas = recover::replicas(&shared, &records)
+        .map_err(|source| OpenError::sqlite(&paths.records, source))?;
     let shared = Arc::new(shared);
     let readers = Readers::open(Arc::clone(&shared))?;
     // Without a current key, records stay encrypted with an old one, and their keys must stay secret too.
@@ -75,6 +89,19 @@ fn open_locked(config: &StoreConfig, tuning: Tuning, lock: Arc<VolumeLock>) -> R
         lock,
     };
     let background = Arc::new(Semaphore::new(STORE_READERS - 1));
-    let store = Store { threads: launch.start()?, readers, background, shared, space, key_index };
-    Ok(Opened { hard: meta.hard().clone(), meta, store, events, replicas })
+    let store = Store {
+        threads: launch.start()?,
+        readers,
+        background,
+        shared,
+        space,
+        key_index,
+    };
+    Ok(Opened {
+        hard: meta.hard().clone(),
+        meta,
+        store,
+        events,
+        replicas,
+    })
 }

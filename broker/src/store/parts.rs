@@ -45,12 +45,17 @@ pub(super) type Logs = BTreeMap<TopicPartition, Log>;
 
 impl Log {
     pub(super) fn head_start(&self) -> Offset {
-        self.rows.front().map_or(self.part.log_end, |first| first.row.header.base)
+        self.rows
+            .front()
+            .map_or(self.part.log_end, |first| first.row.header.base)
     }
 
     /// Returns the changes to producers that only the head has.
     pub(super) fn unsaved_producers(&self) -> Update {
-        let unsaved = self.rows.iter().filter(|stored| stored.row.header.base >= self.part.saved_end);
+        let unsaved = self
+            .rows
+            .iter()
+            .filter(|stored| stored.row.header.base >= self.part.saved_end);
         Update::of(unsaved.map(|stored| &**stored))
     }
 
@@ -60,8 +65,13 @@ impl Log {
 
     /// Iterates over the head's batches that overlap `wanted`.
     pub(super) fn overlapping(&self, wanted: Range<Offset>) -> impl Iterator<Item = &Row> {
-        let first = self.rows.partition_point(|stored| stored.row.header.end() <= wanted.start);
-        self.rows.range(first..).map(|stored| &stored.row).take_while(move |row| row.header.base < wanted.end)
+        let first = self
+            .rows
+            .partition_point(|stored| stored.row.header.end() <= wanted.start);
+        self.rows
+            .range(first..)
+            .map(|stored| &stored.row)
+            .take_while(move |row| row.header.base < wanted.end)
     }
 
     /// Returns the head's batches that overlap `wanted`, up to the one that reaches `bytes_max`.
@@ -77,7 +87,11 @@ impl Log {
 }
 
 /// Writes the replica's row.
-pub(super) fn save(sql: &Connection, partition: TopicPartition, part: &mut Part) -> rusqlite::Result<()> {
+pub(super) fn save(
+    sql: &Connection,
+    partition: TopicPartition,
+    part: &mut Part,
+) -> rusqlite::Result<()> {
     (part.saved_end, part.is_unsaved) = (part.log_end, false);
     sql.prepare_cached(
         "INSERT INTO part VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, checksum(?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10))
@@ -103,8 +117,15 @@ pub(super) fn save(sql: &Connection, partition: TopicPartition, part: &mut Part)
 /// Reads the rows of all replicas.
 pub(super) fn load(sql: &Connection) -> rusqlite::Result<Logs> {
     let mut statement = sql.prepare("SELECT * FROM part")?;
-    let rows = statement
-        .query_map([], |row| Ok((partition_at(row, 1)?, Log { part: read(row)?, ..Log::default() })))?;
+    let rows = statement.query_map([], |row| {
+        Ok((
+            partition_at(row, 1)?,
+            Log {
+                part: read(row)?,
+                ..Log::default()
+            },
+        ))
+    })?;
     rows.collect()
 }
 
@@ -134,11 +155,19 @@ fn read(row: &rusqlite::Row<'_>) -> rusqlite::Result<Part> {
 }
 
 /// Reads the columns `topic_id` and `no`.
-pub(super) fn partition_at(row: &rusqlite::Row<'_>, index: usize) -> rusqlite::Result<TopicPartition> {
-    Ok(TopicPartition { topic: TopicId(Uuid::from_bytes(row.get(index)?)), partition: row.get(index + 1)? })
+pub(super) fn partition_at(
+    row: &rusqlite::Row<'_>,
+    index: usize,
+) -> rusqlite::Result<TopicPartition> {
+    Ok(TopicPartition {
+        topic: TopicId(Uuid::from_bytes(row.get(index)?)),
+        partition: row.get(index + 1)?,
+    })
 }
 
 /// Reads where each leader's records begin.
 pub(super) fn epochs(sql: &Connection, part: i64) -> rusqlite::Result<Vec<(LeaderEpoch, Offset)>> {
-    rows_of(sql, "epoch", part, |row| Ok((LeaderEpoch(row.get(1)?), unsigned(row, 2)?)))
+    rows_of(sql, "epoch", part, |row| {
+        Ok((LeaderEpoch(row.get(1)?), unsigned(row, 2)?))
+    })
 }

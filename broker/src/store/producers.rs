@@ -22,7 +22,11 @@ pub(super) fn encode(producer: Option<Producer>, forgotten: &[(Uuid, Offset)]) -
     if producer.is_none() && forgotten.is_empty() {
         return Box::default();
     }
-    let producer = producer.unwrap_or(Producer { id: Uuid::nil(), epoch: 0, first_sequence: 0 });
+    let producer = producer.unwrap_or(Producer {
+        id: Uuid::nil(),
+        epoch: 0,
+        first_sequence: 0,
+    });
     let mut bytes = Vec::with_capacity(PRODUCER_BYTES + FORGOTTEN_BYTES * forgotten.len());
     bytes.put_u128(producer.id.as_u128());
     bytes.put_u16(producer.epoch);
@@ -48,12 +52,22 @@ impl Update {
         for stored in rows.filter(|stored| stored.producers.len() >= PRODUCER_BYTES) {
             let (header, mut bytes) = (stored.row.header, &stored.producers[..]);
             let id = Uuid::from_u128(bytes.get_u128());
-            let producer = Producer { id, epoch: bytes.get_u16(), first_sequence: bytes.get_u32() };
+            let producer = Producer {
+                id,
+                epoch: bytes.get_u16(),
+                first_sequence: bytes.get_u32(),
+            };
             if !id.is_nil() {
                 let (count, base_offset, timestamp_ms) = (header.count, header.base, header.max_ts);
-                update
-                    .added
-                    .insert((id, base_offset), ProducerBatch { producer, count, base_offset, timestamp_ms });
+                update.added.insert(
+                    (id, base_offset),
+                    ProducerBatch {
+                        producer,
+                        count,
+                        base_offset,
+                        timestamp_ms,
+                    },
+                );
             }
             while bytes.len() >= FORGOTTEN_BYTES {
                 update.forget(Uuid::from_u128(bytes.get_u128()), bytes.get_u64());
@@ -63,7 +77,9 @@ impl Update {
     }
 
     pub(super) fn forget(&mut self, producer: Uuid, below: Offset) {
-        self.added.extract_if((producer, 0)..(producer, below), |_, _| true).for_each(drop);
+        self.added
+            .extract_if((producer, 0)..(producer, below), |_, _| true)
+            .for_each(drop);
         let known = self.forgotten.entry(producer).or_default();
         *known = below.max(*known);
     }
@@ -97,7 +113,11 @@ impl Update {
     }
 
     /// Returns what the table would hold after this update, in the order of the log.
-    pub(super) fn stored(self, sql: &Connection, part: i64) -> rusqlite::Result<Vec<ProducerBatch>> {
+    pub(super) fn stored(
+        self,
+        sql: &Connection,
+        part: i64,
+    ) -> rusqlite::Result<Vec<ProducerBatch>> {
         let mut statement = sql.prepare_cached(
             "SELECT pid, pepoch, first_seq, count, base_offset, ts FROM producer_batch WHERE part = ?1",
         )?;
@@ -116,7 +136,9 @@ impl Update {
         })?;
         let mut batches = rows.collect::<rusqlite::Result<Vec<_>>>()?;
         batches.retain(|batch| {
-            self.forgotten.get(&batch.producer.id).is_none_or(|below| batch.base_offset >= *below)
+            self.forgotten
+                .get(&batch.producer.id)
+                .is_none_or(|below| batch.base_offset >= *below)
         });
         batches.extend(self.added.into_values());
         batches.sort_unstable_by_key(|batch| batch.base_offset);

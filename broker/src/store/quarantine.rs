@@ -28,7 +28,11 @@ impl CorruptVolume {
         }
         let lock = volume::take(&paths).ok()?;
         let (hard, _) = Copies::open(&paths).ok()?.newest(None)?;
-        Some(Self { hard, paths, _lock: lock })
+        Some(Self {
+            hard,
+            paths,
+            _lock: lock,
+        })
     }
 
     /// Moves the files away, and returns where to.
@@ -53,9 +57,15 @@ pub(super) fn resume(paths: &Paths) -> Result<(), OpenError> {
 
 fn move_files(paths: &Paths) -> Result<PathBuf, OpenError> {
     let unfinished = paths.dir.join(UNFINISHED);
-    let databases = [&paths.records, &paths.meta, &paths.meta_copy, &paths.key_index];
-    let files =
-        databases.into_iter().flat_map(|path| SQLITE_FILES.iter().map(|suffix| suffixed(path, suffix)));
+    let databases = [
+        &paths.records,
+        &paths.meta,
+        &paths.meta_copy,
+        &paths.key_index,
+    ];
+    let files = databases
+        .into_iter()
+        .flat_map(|path| SQLITE_FILES.iter().map(|suffix| suffixed(path, suffix)));
     for from in files.chain([paths.segments.clone()]) {
         let to = unfinished.join(from.file_name().expect("the store's paths end in names"));
         if from.exists() && !to.exists() {
@@ -67,13 +77,20 @@ fn move_files(paths: &Paths) -> Result<PathBuf, OpenError> {
     let sync = |dir: &Path| sync_directory(dir).map_err(io("sync", dir));
     sync(&unfinished)?;
     sync(&paths.dir)?;
-    let finished = paths.dir.join(format!("{PREFIX}{}", crate::clock::wall_ms()));
+    let finished = paths
+        .dir
+        .join(format!("{PREFIX}{}", crate::clock::wall_ms()));
     std::fs::rename(&unfinished, &finished).map_err(io("rename", &unfinished))?;
     sync(&paths.dir).map(|()| finished)
 }
 
 /// Counts the directories with the files of corrupt volumes.
 pub(super) fn count(paths: &Paths) -> usize {
-    let entries = std::fs::read_dir(&paths.dir).into_iter().flatten().flatten();
-    entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX)).count()
+    let entries = std::fs::read_dir(&paths.dir)
+        .into_iter()
+        .flatten()
+        .flatten();
+    entries
+        .filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX))
+        .count()
 }

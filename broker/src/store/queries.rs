@@ -40,8 +40,9 @@ impl Store {
         }
         let mut from = offsets.start;
         while let Some(floor_ms) = search.floor_ms()
-            && let Some(span) =
-                self.span(partition, from..offsets.end, TimeQuery::AtOrAfter(floor_ms)).await?
+            && let Some(span) = self
+                .span(partition, from..offsets.end, TimeQuery::AtOrAfter(floor_ms))
+                .await?
         {
             from = span.end;
             search = self.examine(partition, span, search).await?;
@@ -59,7 +60,9 @@ impl Store {
             return Ok(None);
         }
         let _turn = self.background_turn().await;
-        self.readers.with(move |shared, sql| span(shared, sql, partition, &offsets, query)).await
+        self.readers
+            .with(move |shared, sql| span(shared, sql, partition, &offsets, query))
+            .await
     }
 
     /// Gives a search the batches of a span, until its result is final.
@@ -72,7 +75,9 @@ impl Store {
         while !span.is_empty() && search.floor_ms().is_some() {
             // The turn also bounds the memory of concurrent searches.
             let _turn = self.background_turn().await;
-            let batches = self.read(partition, span.start, span.end, STEP_BYTES_MAX).await?;
+            let batches = self
+                .read(partition, span.start, span.end, STEP_BYTES_MAX)
+                .await?;
             span.start = batches.last().map_or(span.end, |last| last.end_offset());
             // Decompressing takes too long for the runtime.
             let examined = tokio::task::spawn_blocking(move || {
@@ -106,7 +111,9 @@ impl Store {
     ) -> Result<u64, StoreError> {
         let (part, older, mut bytes) = {
             let logs = self.shared.logs();
-            let log = logs.get(&partition).ok_or(StoreError::UnknownPartition { partition })?;
+            let log = logs
+                .get(&partition)
+                .ok_or(StoreError::UnknownPartition { partition })?;
             let mut bytes = 0;
             for row in log.overlapping(offsets.clone()) {
                 bytes += row.bytes.saturating_sub(HEADER_BYTES as u64);
@@ -114,7 +121,11 @@ impl Store {
                     return Ok(bytes);
                 }
             }
-            (log.part.id, offsets.start..offsets.end.min(log.head_start()), bytes)
+            (
+                log.part.id,
+                offsets.start..offsets.end.min(log.head_start()),
+                bytes,
+            )
         };
         if older.is_empty() {
             return Ok(bytes);
@@ -126,11 +137,15 @@ impl Store {
             .await?;
         for extent in &extents {
             let overlap = extent.end.min(older.end) - extent.start.max(older.start);
-            let share =
-                u128::from(extent.bytes) * u128::from(overlap) / u128::from(extent.end - extent.start);
+            let share = u128::from(extent.bytes) * u128::from(overlap)
+                / u128::from(extent.end - extent.start);
             bytes += u64::try_from(share).unwrap_or(extent.bytes);
         }
-        Ok(if extents.len() < COUNTED_EXTENTS_MAX { bytes } else { bytes.max(enough) })
+        Ok(if extents.len() < COUNTED_EXTENTS_MAX {
+            bytes
+        } else {
+            bytes.max(enough)
+        })
     }
 }
 
@@ -146,13 +161,19 @@ fn span(
     // The head comes first: what leaves it meanwhile is in the catalog by then.
     let (part, head_start, in_head) = {
         let logs = shared.logs();
-        let log = logs.get(&partition).ok_or(StoreError::UnknownPartition { partition })?;
+        let log = logs
+            .get(&partition)
+            .ok_or(StoreError::UnknownPartition { partition })?;
         let mut rows = log.overlapping(offsets.clone());
         let row = match query {
             TimeQuery::AtOrAfter(ms) => rows.find(|row| row.producer_ts >= ms),
             TimeQuery::Greatest => rows.min_by_key(|row| Reverse(row.producer_ts)),
         };
-        (log.part.id, log.head_start(), row.map(|row| (row.producer_ts, row.header.base..row.header.end())))
+        (
+            log.part.id,
+            log.head_start(),
+            row.map(|row| (row.producer_ts, row.header.base..row.header.end())),
+        )
     };
     let mut floor_ms = match query {
         TimeQuery::AtOrAfter(ms) => ms,
@@ -160,13 +181,20 @@ fn span(
     };
 
     // The extents are filtered here and not in SQL, because a corrupt or missing one must not be skipped.
-    let log_start =
-        || shared.part(partition).filter(|now| now.id == part).map_or(Offset::MAX, |now| now.log_start);
+    let log_start = || {
+        shared
+            .part(partition)
+            .filter(|now| now.id == part)
+            .map_or(Offset::MAX, |now| now.log_start)
+    };
     let (mut in_catalog, mut at, mut is_final) = (None, offsets.start, false);
     catalog::walk(sql, part, offsets.clone(), |extent| {
-        extent.verify_follows(at).or_else(|_| extent.verify_follows(log_start()))?;
+        extent
+            .verify_follows(at)
+            .or_else(|_| extent.verify_follows(log_start()))?;
         at = extent.end;
-        if extent.producer_ts > floor_ms || (extent.producer_ts == floor_ms && in_catalog.is_none()) {
+        if extent.producer_ts > floor_ms || (extent.producer_ts == floor_ms && in_catalog.is_none())
+        {
             (in_catalog, floor_ms) = (Some(extent.start..extent.end), extent.producer_ts);
             is_final = query != TimeQuery::Greatest;
         }

@@ -52,7 +52,10 @@ impl Readers {
     /// Ends all reading; connections in use are closed when their reader is done.
     pub(super) fn close(&self) {
         self.permits.close();
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.idle
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clear();
     }
 
     /// Runs `work` on a blocking thread with a connection of the pool.
@@ -60,19 +63,30 @@ impl Readers {
         &self,
         work: impl FnOnce(&Shared, &Connection) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
-        let permit = Arc::clone(&self.permits).acquire_owned().await.map_err(|_| StoreError::Closed)?;
+        let permit = Arc::clone(&self.permits)
+            .acquire_owned()
+            .await
+            .map_err(|_| StoreError::Closed)?;
         let pool = self.clone();
         let reading = tokio::task::spawn_blocking(move || {
-            let idle = pool.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
+            let idle = pool
+                .idle
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .pop();
             // A reader that panicked took its connection with it.
             let connection = match idle {
                 Some(connection) => connection,
-                None => open_reader(&pool.shared.segments.paths.records).map_err(|_| StoreError::Closed)?,
+                None => open_reader(&pool.shared.segments.paths.records)
+                    .map_err(|_| StoreError::Closed)?,
             };
-            let result =
-                work(&pool.shared, &connection).inspect_err(|error| pool.shared.corruption.note(error));
+            let result = work(&pool.shared, &connection)
+                .inspect_err(|error| pool.shared.corruption.note(error));
             if !pool.permits.is_closed() {
-                pool.idle.lock().unwrap_or_else(PoisonError::into_inner).push(connection);
+                pool.idle
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .push(connection);
             }
             drop(permit);
             result
@@ -87,11 +101,21 @@ impl Readers {
         (bytes_max, form): (usize, Form),
         view: Option<ReplicaView>,
     ) -> Result<Vec<Batch>, StoreError> {
-        let mut page = Page { partition, wanted, form, view, bytes_max, bytes: 0, batches: Vec::new() };
+        let mut page = Page {
+            partition,
+            wanted,
+            form,
+            view,
+            bytes_max,
+            bytes: 0,
+            batches: Vec::new(),
+        };
         if let Some(rows) = self.few_head_rows(&page) {
             tokio::task::coop::consume_budget().await;
             let filled = page.add(&self.shared, &rows).map(drop);
-            return page.finish(filled).inspect_err(|error| self.shared.corruption.note(error));
+            return page
+                .finish(filled)
+                .inspect_err(|error| self.shared.corruption.note(error));
         }
         self.with(move |shared, sql| {
             let filled = page.fill(shared, sql);
@@ -103,12 +127,19 @@ impl Readers {
     /// Returns all rows of a page, if they are in the head and cheap to open.
     fn few_head_rows(&self, page: &Page) -> Option<Vec<Row>> {
         let logs = self.shared.logs();
-        let log = logs.get(&page.partition).filter(|_| !self.permits.is_closed())?;
-        let from =
-            Some(page.wanted.start.max(log.part.log_start)).filter(|from| *from >= log.head_start())?;
-        let rows = log.head_rows(from..page.wanted.end, INLINE_BYTES_MAX.min(page.bytes_max as u64));
+        let log = logs
+            .get(&page.partition)
+            .filter(|_| !self.permits.is_closed())?;
+        let from = Some(page.wanted.start.max(log.part.log_start))
+            .filter(|from| *from >= log.head_start())?;
+        let rows = log.head_rows(
+            from..page.wanted.end,
+            INLINE_BYTES_MAX.min(page.bytes_max as u64),
+        );
         let is_cheap = rows.iter().map(|row| row.bytes).sum::<u64>() < INLINE_BYTES_MAX
-            && rows.iter().all(|row| row.flags == 0 || page.form == Form::Stored);
+            && rows
+                .iter()
+                .all(|row| row.flags == 0 || page.form == Form::Stored);
         is_cheap.then_some(rows)
     }
 }
@@ -156,12 +187,17 @@ impl Page {
             if self.view.as_ref().is_some_and(|view| view.hides(&stored)) {
                 continue;
             }
-            let corrupt =
-                |error: BatchError| StoreError::Corrupt { partition, base_offset, detail: error.to_string() };
+            let corrupt = |error: BatchError| StoreError::Corrupt {
+                partition,
+                base_offset,
+                detail: error.to_string(),
+            };
             // Where compaction left nothing, there is no part, and the next record is looked for.
             let parts = match self.form {
                 Form::Stored => vec![stored],
-                Form::Plain => stored.dense_in(self.wanted.clone(), self.bytes_max).map_err(corrupt)?,
+                Form::Plain => stored
+                    .dense_in(self.wanted.clone(), self.bytes_max)
+                    .map_err(corrupt)?,
             };
             for batch in parts {
                 let length = batch.bytes().len();

@@ -34,19 +34,32 @@ impl ReceiptRow {
         codec::put(&stored.receipts, &mut plain);
         let (data, seal) = sealer.seal_bytes(partition, stored.id, NO_BATCH, &plain.into());
         let until_ms = trusted_ms().saturating_add(stored.receipts.left_ms.into());
-        Self { id: stored.id, partition, until_ms, seal, data }
+        Self {
+            id: stored.id,
+            partition,
+            until_ms,
+            seal,
+            data,
+        }
     }
 
     fn insert(&self, sql: &Connection) -> rusqlite::Result<()> {
-        let Self { id, partition, until_ms, seal, data } = self;
-        sql.prepare_cached("INSERT OR REPLACE INTO receipt VALUES (?, ?, ?, ?, ?, ?)")?.execute(params![
-            integer(*id),
-            partition.topic.0.as_bytes(),
-            partition.partition,
+        let Self {
+            id,
+            partition,
             until_ms,
             seal,
-            &data[..],
-        ])?;
+            data,
+        } = self;
+        sql.prepare_cached("INSERT OR REPLACE INTO receipt VALUES (?, ?, ?, ?, ?, ?)")?
+            .execute(params![
+                integer(*id),
+                partition.topic.0.as_bytes(),
+                partition.partition,
+                until_ms,
+                seal,
+                &data[..],
+            ])?;
         Ok(())
     }
 
@@ -54,39 +67,57 @@ impl ReceiptRow {
     fn open(&self, sealer: &Sealer) -> StoredReceipts {
         let plain = match self.seal {
             None => Some(self.data.clone()),
-            Some(seal) => sealer.open_batch(self.partition, self.id, NO_BATCH, seal, &self.data).ok(),
+            Some(seal) => sealer
+                .open_batch(self.partition, self.id, NO_BATCH, seal, &self.data)
+                .ok(),
         };
-        let mut receipts = plain.and_then(|plain| codec::take(&mut &plain[..])).unwrap_or_else(|| Receipts {
-            topic: self.partition.topic,
-            base_offset: 0,
-            timestamp_ms: 0,
-            left_ms: 0,
-            list: [].into(),
-        });
+        let mut receipts = plain
+            .and_then(|plain| codec::take(&mut &plain[..]))
+            .unwrap_or_else(|| Receipts {
+                topic: self.partition.topic,
+                base_offset: 0,
+                timestamp_ms: 0,
+                left_ms: 0,
+                list: [].into(),
+            });
         let left_ms = self.until_ms.saturating_sub(trusted_ms()).max(0);
-        receipts.left_ms = receipts.left_ms.min(u32::try_from(left_ms).unwrap_or(u32::MAX));
-        StoredReceipts { id: self.id, receipts }
+        receipts.left_ms = receipts
+            .left_ms
+            .min(u32::try_from(left_ms).unwrap_or(u32::MAX));
+        StoredReceipts {
+            id: self.id,
+            receipts,
+        }
     }
 }
 
 /// Inserts rows, and then deletes those with the given ids.
-pub(super) fn write(sql: &Connection, added: &[ReceiptRow], removed: &[u64]) -> rusqlite::Result<()> {
+pub(super) fn write(
+    sql: &Connection,
+    added: &[ReceiptRow],
+    removed: &[u64],
+) -> rusqlite::Result<()> {
     added.iter().try_for_each(|row| row.insert(sql))?;
     for id in removed {
-        sql.prepare_cached("DELETE FROM receipt WHERE id = ?1")?.execute([integer(*id)])?;
+        sql.prepare_cached("DELETE FROM receipt WHERE id = ?1")?
+            .execute([integer(*id)])?;
     }
     Ok(())
 }
 
 fn rows(sql: &Connection) -> rusqlite::Result<Vec<ReceiptRow>> {
-    let mut statement = sql.prepare("SELECT id, topic_id, no, until_ms, seal, data FROM receipt")?;
+    let mut statement =
+        sql.prepare("SELECT id, topic_id, no, until_ms, seal, data FROM receipt")?;
     let rows = statement.query_map([], |row| {
         Ok(ReceiptRow {
             id: unsigned(row, 0)?,
             partition: partition_at(row, 1)?,
             until_ms: row.get(3)?,
             seal: row.get(4)?,
-            data: row.get_ref(5)?.as_bytes().map_or(Bytes::new(), Bytes::copy_from_slice),
+            data: row
+                .get_ref(5)?
+                .as_bytes()
+                .map_or(Bytes::new(), Bytes::copy_from_slice),
         })
     })?;
     rows.collect()
@@ -99,7 +130,10 @@ pub(super) fn stored(
 ) -> rusqlite::Result<BTreeMap<TopicPartition, Vec<StoredReceipts>>> {
     let mut found = BTreeMap::<_, Vec<_>>::new();
     for row in rows(sql)? {
-        found.entry(row.partition).or_default().push(row.open(sealer));
+        found
+            .entry(row.partition)
+            .or_default()
+            .push(row.open(sealer));
     }
     Ok(found)
 }
@@ -111,10 +145,12 @@ pub(super) fn reencrypt(sql: &Connection, head: &Head, sealer: &Sealer) -> rusql
     if stale.is_empty() {
         return Ok(());
     }
-    let replace = |row: &ReceiptRow| ReceiptRow::new(row.partition, &row.open(sealer), sealer).insert(sql);
+    let replace =
+        |row: &ReceiptRow| ReceiptRow::new(row.partition, &row.open(sealer), sealer).insert(sql);
     sql.pragma_update(None, "secure_delete", true)?;
     let replaced = head.commit(sql, |_| stale.iter().try_for_each(replace));
-    sql.pragma_update(None, "secure_delete", false).and(replaced)?;
+    sql.pragma_update(None, "secure_delete", false)
+        .and(replaced)?;
     checkpoint::finish(sql)?;
     checkpoint::keep_log_on_close(sql, true)
 }

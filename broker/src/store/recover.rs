@@ -46,7 +46,11 @@ pub(super) fn load_verified(
     let sql = sql.unchecked_transaction()?;
     digest::verify_pages(&sql)?;
     // On a read-only connection, SQLite's check ignores this constraint.
-    if sql.query_row("SELECT EXISTS(SELECT 1 FROM volume WHERE one != 1)", [], |row| row.get(0))? {
+    if sql.query_row(
+        "SELECT EXISTS(SELECT 1 FROM volume WHERE one != 1)",
+        [],
+        |row| row.get(0),
+    )? {
         return Err(corrupt("the table volume has a wrong key").into());
     }
     let (logs, found) = load(&sql, visit)?;
@@ -75,10 +79,16 @@ fn load(
         [],
         |row| row.get(0),
     )?;
-    let mut by_id: HashMap<_, _> = logs.iter_mut().map(|(at, log)| (log.part.id, (*at, log))).collect();
+    let mut by_id: HashMap<_, _> = logs
+        .iter_mut()
+        .map(|(at, log)| (log.part.id, (*at, log)))
+        .collect();
     (found.head, found.digest) = Head::load(sql, |part, mut stored| {
         last_part = last_part.max(part);
-        match by_id.get_mut(&part).filter(|(_, log)| stored.row.header.end() > log.part.log_start) {
+        match by_id
+            .get_mut(&part)
+            .filter(|(_, log)| stored.row.header.end() > log.part.log_start)
+        {
             Some((partition, log)) => {
                 visit(*partition, &mut stored.row);
                 log.head_bytes += stored.row.bytes;
@@ -90,21 +100,36 @@ fn load(
     })?;
     found.next_part = last_part.saturating_add(1);
     for (partition, log) in &mut logs {
-        log.rows.make_contiguous().sort_unstable_by_key(|stored| stored.row.header.base);
+        log.rows
+            .make_contiguous()
+            .sort_unstable_by_key(|stored| stored.row.header.base);
         log.part.is_unsaved = log.part.log_end > log.part.saved_end;
-        found.unsaved.extend(log.part.is_unsaved.then_some(*partition));
-        found.trimmed.extend((log.part.bytes > 0 && log.part.log_start > 0).then_some(*partition));
+        found
+            .unsaved
+            .extend(log.part.is_unsaved.then_some(*partition));
+        found
+            .trimmed
+            .extend((log.part.bytes > 0 && log.part.log_start > 0).then_some(*partition));
     }
     Ok((logs, found))
 }
 
 /// Loads what is needed to read a volume without a broker.
-pub(super) fn for_reading(paths: Paths, sql: &Connection, keys: &[StorageKey]) -> rusqlite::Result<Shared> {
+pub(super) fn for_reading(
+    paths: Paths,
+    sql: &Connection,
+    keys: &[StorageKey],
+) -> rusqlite::Result<Shared> {
     let storage_id = sql.query_row("SELECT storage_id FROM volume", [], |row| row.get(0))?;
     let segments = Segments::new(paths, StorageId(Uuid::from_bytes(storage_id)));
     let (logs, _) = load(&sql.unchecked_transaction()?, |_, _| {})?;
     let (sealer, _) = Sealer::load(sql, keys.iter())?;
-    Ok(Shared::new(sealer, segments, Tuning::from_environment(), logs))
+    Ok(Shared::new(
+        sealer,
+        segments,
+        Tuning::from_environment(),
+        logs,
+    ))
 }
 
 /// Returns the replicas.
@@ -134,23 +159,39 @@ fn check_log(sql: &Connection, partition: TopicPartition, log: &Log) -> Result<(
     let (log_start, log_end) = (log.part.log_start, log.part.log_end);
 
     let extents = catalog::extents(sql, log.part.id, 0..Offset::MAX, usize::MAX)?;
-    let bytes = extents.iter().map(|extent| extent.bytes).fold(0, u64::saturating_add);
+    let bytes = extents
+        .iter()
+        .map(|extent| extent.bytes)
+        .fold(0, u64::saturating_add);
     if bytes != log.part.bytes {
-        return misfit(format!("its extents have {bytes} bytes, but its row says {}", log.part.bytes));
+        return misfit(format!(
+            "its extents have {bytes} bytes, but its row says {}",
+            log.part.bytes
+        ));
     }
 
-    let in_segments =
-        extents.iter().map(|extent| extent.start..extent.end).filter(|range| range.end > log_start);
-    let in_head = log.rows.iter().map(|stored| stored.row.header.base..stored.row.header.end());
+    let in_segments = extents
+        .iter()
+        .map(|extent| extent.start..extent.end)
+        .filter(|range| range.end > log_start);
+    let in_head = log
+        .rows
+        .iter()
+        .map(|stored| stored.row.header.base..stored.row.header.end());
     let mut end = log_start;
     for range in in_segments.chain(in_head) {
         if range.start.max(log_start) != end {
-            return misfit(format!("a batch begins at {}, but one should hold offset {end}", range.start));
+            return misfit(format!(
+                "a batch begins at {}, but one should hold offset {end}",
+                range.start
+            ));
         }
         end = range.end;
     }
     if end != log_end {
-        return misfit(format!("its last batch ends at {end}, the log should end at {log_end}"));
+        return misfit(format!(
+            "its last batch ends at {end}, the log should end at {log_end}"
+        ));
     }
     Ok(())
 }
@@ -160,7 +201,11 @@ fn check_log(sql: &Connection, partition: TopicPartition, log: &Log) -> Result<(
 ///
 /// # Errors
 /// [`OpenError::OtherTimes`] for a file that the catalog does not know.
-pub(super) fn check_segments(shared: &Shared, sql: &Connection, head: &Head) -> Result<(), OpenError> {
+pub(super) fn check_segments(
+    shared: &Shared,
+    sql: &Connection,
+    head: &Head,
+) -> Result<(), OpenError> {
     let (segments, paths) = (&shared.segments, &shared.segments.paths);
     let failed = |source| OpenError::sqlite(&paths.records, source);
     let mut files = paths.segment_files()?;
@@ -194,9 +239,10 @@ pub(super) fn check_segments(shared: &Shared, sql: &Connection, head: &Head) -> 
         }
     }
     match files.first() {
-        Some(unknown) => {
-            Err(OpenError::OtherTimes { meta: paths.segment(*unknown), records: paths.records.clone() })
-        }
+        Some(unknown) => Err(OpenError::OtherTimes {
+            meta: paths.segment(*unknown),
+            records: paths.records.clone(),
+        }),
         None => Ok(()),
     }
 }

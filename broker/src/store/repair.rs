@@ -59,8 +59,14 @@ impl Store {
         offset: Offset,
     ) -> Result<bool, StoreError> {
         // The batch may begin below the log start.
-        let from = self.shared.part(partition).map_or(offset, |part| offset.max(part.log_start));
-        let is_corrupt = self.scrub(partition, from..from + 1).await?.is_some_and(|found| found.is_corrupt);
+        let from = self
+            .shared
+            .part(partition)
+            .map_or(offset, |part| offset.max(part.log_start));
+        let is_corrupt = self
+            .scrub(partition, from..from + 1)
+            .await?
+            .is_some_and(|found| found.is_corrupt);
         if !is_corrupt || from != offset {
             self.shared.corruption.remove(partition, offset);
         }
@@ -80,15 +86,24 @@ impl Store {
         corrupt: CorruptBatch,
         fetch: impl Fn(Offset) -> F,
     ) -> Result<Option<Repaired>, StoreError> {
-        let CorruptBatch { partition, offset, .. } = corrupt;
-        let Some(piece) = self.collect(partition, offset, 0, &fetch).await? else { return Ok(None) };
-        let repaired = Repaired { batches: piece.copied, segment: piece.extent.segment };
+        let CorruptBatch {
+            partition, offset, ..
+        } = corrupt;
+        let Some(piece) = self.collect(partition, offset, 0, &fetch).await? else {
+            return Ok(None);
+        };
+        let repaired = Repaired {
+            batches: piece.copied,
+            segment: piece.extent.segment,
+        };
 
         // Replicas compact independently. A range from one that is further or less far could bring back a deleted key, because
         // one side has the old value and the other has already removed the tombstone.
-        let is_compacted =
-            corrupt.is_compacted || piece.compacted_end.is_some() || self.clean(partition).await?.0.end > 0;
-        let is_as_described = piece.rows.iter().map(|row| row.bytes).sum::<u64>() == piece.extent.bytes;
+        let is_compacted = corrupt.is_compacted
+            || piece.compacted_end.is_some()
+            || self.clean(partition).await?.0.end > 0;
+        let is_as_described =
+            piece.rows.iter().map(|row| row.bytes).sum::<u64>() == piece.extent.bytes;
         let is_done = match is_compacted && !is_as_described {
             true => self.copy_log(corrupt, piece.offsets, &fetch).await?,
             false => self.install(partition, piece, false).await?,
@@ -103,15 +118,25 @@ impl Store {
     /// Replaces all committed batches by the other replica's, and those in `last` last.
     async fn copy_log<F: Future<Output = Vec<Batch>>>(
         &self,
-        CorruptBatch { partition, high_watermark, .. }: CorruptBatch,
+        CorruptBatch {
+            partition,
+            high_watermark,
+            ..
+        }: CorruptBatch,
         last: Range<Offset>,
         fetch: &impl Fn(Offset) -> F,
     ) -> Result<bool, StoreError> {
-        let part = self.shared.part(partition).ok_or(StoreError::UnknownPartition { partition })?;
+        let part = self
+            .shared
+            .part(partition)
+            .ok_or(StoreError::UnknownPartition { partition })?;
         let committed_end = high_watermark.max(part.high_watermark).min(part.log_end);
         for mut range in [part.log_start..last.start, last.end..committed_end, last] {
             while !range.is_empty() {
-                let Some(piece) = self.collect(partition, range.start, committed_end, fetch).await? else {
+                let Some(piece) = self
+                    .collect(partition, range.start, committed_end, fetch)
+                    .await?
+                else {
                     return Ok(false);
                 };
                 range.start = piece.offsets.end;
@@ -132,30 +157,49 @@ impl Store {
         local_start: Offset,
         fetch: &impl Fn(Offset) -> F,
     ) -> Result<Option<Piece>, StoreError> {
-        let Some((extent, log_start)) = self.extent_with(partition, offset).await? else { return Ok(None) };
+        let Some((extent, log_start)) = self.extent_with(partition, offset).await? else {
+            return Ok(None);
+        };
         let epochs = self.epochs(partition).await?;
-        let start = if extent.bytes > PIECE_BYTES { offset } else { extent.start }.max(log_start);
+        let start = if extent.bytes > PIECE_BYTES {
+            offset
+        } else {
+            extent.start
+        }
+        .max(log_start);
 
-        let mut piece =
-            Piece { extent, offsets: start..start, rows: Vec::new(), copied: 0, compacted_end: None };
+        let mut piece = Piece {
+            extent,
+            offsets: start..start,
+            rows: Vec::new(),
+            copied: 0,
+            compacted_end: None,
+        };
         let (mut local, mut copies, mut bytes) = (VecDeque::new(), VecDeque::<Batch>::new(), 0);
         while piece.offsets.end < extent.end && bytes < PIECE_BYTES {
             let wanted = piece.offsets.end..extent.end;
             if local.is_empty() && wanted.start >= local_start {
-                local =
-                    match self.readers.read(partition, wanted.clone(), (1 << 20, Form::Stored), None).await {
-                        Err(StoreError::Corrupt { .. }) => VecDeque::new(),
-                        read => read?.into(),
-                    };
+                local = match self
+                    .readers
+                    .read(partition, wanted.clone(), (1 << 20, Form::Stored), None)
+                    .await
+                {
+                    Err(StoreError::Corrupt { .. }) => VecDeque::new(),
+                    read => read?.into(),
+                };
             }
-            while copies.pop_front_if(|copy| copy.end_offset() <= wanted.start).is_some() {}
+            while copies
+                .pop_front_if(|copy| copy.end_offset() <= wanted.start)
+                .is_some()
+            {}
             let is_copy = local.is_empty();
             if is_copy && copies.is_empty() {
                 copies = fetch(wanted.start).await.into();
             }
 
             let next = local.pop_front().or_else(|| copies.pop_front());
-            let Some(batch) = next.and_then(|batch| fitted(batch, wanted.clone(), &epochs, Rules::default()))
+            let Some(batch) =
+                next.and_then(|batch| fitted(batch, wanted.clone(), &epochs, Rules::default()))
             else {
                 return Ok(None);
             };
@@ -170,7 +214,9 @@ impl Store {
             if is_copy && batch.is_sparse() {
                 piece.compacted_end = Some(batch.end_offset());
             }
-            piece.rows.push(Row::new(partition, &batch, &self.shared.sealer));
+            piece
+                .rows
+                .push(Row::new(partition, &batch, &self.shared.sealer));
             bytes += batch.bytes().len() as u64;
             tokio::task::coop::consume_budget().await;
         }
@@ -183,16 +229,27 @@ impl Store {
         partition: TopicPartition,
         offset: Offset,
     ) -> Result<Option<(Extent, Offset)>, StoreError> {
-        let is_in_head = || self.shared.logs().get(&partition).is_some_and(|log| offset >= log.head_start());
+        let is_in_head = || {
+            self.shared
+                .logs()
+                .get(&partition)
+                .is_some_and(|log| offset >= log.head_start())
+        };
         if is_in_head() {
             self.flush_head().await?;
         }
-        let Some(part) = self.shared.part(partition).filter(|part| offset >= part.log_start && !is_in_head())
+        let Some(part) = self
+            .shared
+            .part(partition)
+            .filter(|part| offset >= part.log_start && !is_in_head())
         else {
             return Ok(None);
         };
 
-        let extent = self.readers.with(move |_, sql| Ok(catalog::extent_at(sql, part.id, offset)?)).await?;
+        let extent = self
+            .readers
+            .with(move |_, sql| Ok(catalog::extent_at(sql, part.id, offset)?))
+            .await?;
         let extent = extent.filter(|extent| extent.start <= offset);
         if extent.is_none() {
             // Either the log was just truncated, or the catalog has lost a row.
@@ -207,7 +264,13 @@ impl Store {
         piece: Piece,
         resets_compaction: bool,
     ) -> Result<bool, StoreError> {
-        let Piece { extent, offsets, rows, compacted_end, .. } = piece;
+        let Piece {
+            extent,
+            offsets,
+            rows,
+            compacted_end,
+            ..
+        } = piece;
         let restore = Restore {
             partition,
             extent,

@@ -49,7 +49,14 @@ struct Scan {
 impl Scan {
     fn new(log: &Log, kept: Kept) -> Self {
         let (log_start, log_end) = (log.part.log_start, log.part.log_end);
-        Self { kept, log_start, log_end, bytes: log.bytes(), steps: 0, found: Expired::default() }
+        Self {
+            kept,
+            log_start,
+            log_end,
+            bytes: log.bytes(),
+            steps: 0,
+            found: Expired::default(),
+        }
     }
 
     fn is_over(&self) -> bool {
@@ -61,7 +68,9 @@ impl Scan {
     }
 
     fn is_too_old(&self, timestamp_ms: i64) -> bool {
-        self.kept.since_ms.is_some_and(|since_ms| timestamp_ms < since_ms)
+        self.kept
+            .since_ms
+            .is_some_and(|since_ms| timestamp_ms < since_ms)
     }
 
     fn pass(&mut self, end: Offset, bytes: u64) {
@@ -88,22 +97,34 @@ impl Scan {
             self.pass(extent.end, extent.bytes);
             return true;
         }
-        let is_small =
-            self.kept.bytes.is_some_and(|bytes| extent.bytes <= bytes / SLACK_FRACTION.unsigned_abs());
+        let is_small = self
+            .kept
+            .bytes
+            .is_some_and(|bytes| extent.bytes <= bytes / SLACK_FRACTION.unsigned_abs());
         let is_brief = extent.max_ts.saturating_sub(extent.min_ts) <= self.kept.slack_ms;
-        let stays =
-            (is_small || !self.is_too_large(self.bytes)) && (is_brief || !self.is_too_old(extent.min_ts));
+        let stays = (is_small || !self.is_too_large(self.bytes))
+            && (is_brief || !self.is_too_old(extent.min_ts));
         if stays {
-            self.found.oldest_ms = Some(if is_brief { extent.max_ts } else { extent.min_ts });
+            self.found.oldest_ms = Some(if is_brief {
+                extent.max_ts
+            } else {
+                extent.min_ts
+            });
         }
         stays
     }
 }
 
 /// Looks at a log that has no extents; `None` if it has some.
-pub(super) fn expired_in_head(shared: &Shared, partition: TopicPartition, kept: Kept) -> Option<Expired> {
+pub(super) fn expired_in_head(
+    shared: &Shared,
+    partition: TopicPartition,
+    kept: Kept,
+) -> Option<Expired> {
     let logs = shared.logs();
-    let Some(log) = logs.get(&partition) else { return Some(Expired::default()) };
+    let Some(log) = logs.get(&partition) else {
+        return Some(Expired::default());
+    };
     (log.part.bytes == 0).then(|| {
         let mut scan = Scan::new(log, kept);
         log.rows.iter().all(|stored| scan.batch(&stored.row));
@@ -117,23 +138,34 @@ pub(super) fn expired(
     partition: TopicPartition,
     kept: Kept,
 ) -> Result<Expired, StoreError> {
-    let Some(part) = shared.part(partition) else { return Ok(Expired::default()) };
+    let Some(part) = shared.part(partition) else {
+        return Ok(Expired::default());
+    };
     // One state of the catalog: extents are removed meanwhile, and what is gone must not be counted.
     let sql = sql.unchecked_transaction()?;
     let extent_bytes = parts::saved(&sql, part.id)?.map(|(_, saved)| saved.bytes);
     let extents_end = catalog::end_of(&sql, part.id)?.unwrap_or(0);
-    let head_first = |log: &Log| log.rows.partition_point(|stored| stored.row.header.base < extents_end);
+    let head_first = |log: &Log| {
+        log.rows
+            .partition_point(|stored| stored.row.header.base < extents_end)
+    };
     // Batches that were flushed since that state are not counted, which errs on the side of keeping.
-    let continues =
-        |log: &&Log| log.part.id == part.id && log.head_start() <= extents_end.max(log.part.log_start);
+    let continues = |log: &&Log| {
+        log.part.id == part.id && log.head_start() <= extents_end.max(log.part.log_start)
+    };
     let mut scan = {
         let logs = shared.logs();
-        let (Some(log), Some(extent_bytes)) =
-            (logs.get(&partition).filter(|log| log.part.id == part.id), extent_bytes)
-        else {
+        let (Some(log), Some(extent_bytes)) = (
+            logs.get(&partition).filter(|log| log.part.id == part.id),
+            extent_bytes,
+        ) else {
             return Ok(Expired::default());
         };
-        let moved: u64 = log.rows.range(..head_first(log)).map(|stored| stored.row.bytes).sum();
+        let moved: u64 = log
+            .rows
+            .range(..head_first(log))
+            .map(|stored| stored.row.bytes)
+            .sum();
         // An outdated row has a valid checksum, so memory limits it.
         Scan {
             bytes: extent_bytes.min(log.part.bytes + moved) + log.head_bytes - moved,
@@ -146,11 +178,18 @@ pub(super) fn expired(
     {
         extent.verify_follows(at.max(scan.log_start))?;
         if !scan.extent(&extent) {
-            shared
-                .segments
-                .walk(partition, &extent, (0..extent.end, Columns::Header), |row| scan.batch(&row))?;
+            shared.segments.walk(
+                partition,
+                &extent,
+                (0..extent.end, Columns::Header),
+                |row| scan.batch(&row),
+            )?;
             // Only a batch itself proves the columns that it was judged by.
-            shared.verify_batches(partition, &extent, scan.log_start..scan.found.to.unwrap_or(0))?;
+            shared.verify_batches(
+                partition,
+                &extent,
+                scan.log_start..scan.found.to.unwrap_or(0),
+            )?;
         }
         at = extent.end;
     }
@@ -158,7 +197,9 @@ pub(super) fn expired(
         Some(log) if log.part.id != part.id => return Ok(Expired::default()),
         Some(log) if !continues(&log) => scan.found.oldest_ms = None,
         Some(log) if !scan.is_over() => {
-            log.rows.range(head_first(log)..).all(|stored| scan.batch(&stored.row));
+            log.rows
+                .range(head_first(log)..)
+                .all(|stored| scan.batch(&stored.row));
         }
         _ => {}
     }

@@ -42,7 +42,8 @@ impl Rewriter {
     pub(super) fn run(mut self, mut requests: mpsc::Receiver<Request>) -> Result<(), StoreError> {
         let tick = self.shared.tuning.scaled(TICK);
         let mut reclaim = reclaim::Reclaim::default();
-        let (mut flush_at, mut delete_at, mut copy_at) = (Instant::now(), Instant::now(), Instant::now());
+        let (mut flush_at, mut delete_at, mut copy_at) =
+            (Instant::now(), Instant::now(), Instant::now());
         while !self.turns.is_stopping.load(Ordering::Relaxed) {
             self.shared.corruption.check_catalog()?;
             if Instant::now() >= flush_at {
@@ -82,14 +83,19 @@ impl Rewriter {
             }
             if Instant::now() >= delete_at {
                 let has_more = postponed("deleting segments", reclaim.delete(&mut self, 5 * tick))?;
-                delete_at = Instant::now() + if has_more == Some(true) { Duration::ZERO } else { tick };
+                delete_at = Instant::now()
+                    + if has_more == Some(true) {
+                        Duration::ZERO
+                    } else {
+                        tick
+                    };
             }
             let began = Instant::now();
             if began >= copy_at {
                 let batches = self.shared.counts.batches.load(Ordering::Relaxed);
                 let has_copied = postponed("rewriting a segment", reclaim.copy(&mut self))?;
-                let yields =
-                    batches != self.shared.counts.batches.load(Ordering::Relaxed) && !self.space.is_full();
+                let yields = batches != self.shared.counts.batches.load(Ordering::Relaxed)
+                    && !self.space.is_full();
                 copy_at = Instant::now()
                     + match has_copied {
                         Some(true) if yields => began.elapsed() * PAUSE_FACTOR,
@@ -101,7 +107,11 @@ impl Rewriter {
                     delete_at = Instant::now();
                 }
             }
-            std::thread::park_timeout(delete_at.min(copy_at).saturating_duration_since(Instant::now()));
+            std::thread::park_timeout(
+                delete_at
+                    .min(copy_at)
+                    .saturating_duration_since(Instant::now()),
+            );
         }
         Ok(())
     }
@@ -111,13 +121,17 @@ impl Rewriter {
         let flushed = self.flush();
         let is_full = flushed.as_ref().is_err_and(StoreError::is_full);
         let is_blocked = postponed("flushing the head", flushed)?.is_none();
-        self.turns.is_flush_blocked.store(is_blocked, Ordering::Relaxed);
+        self.turns
+            .is_flush_blocked
+            .store(is_blocked, Ordering::Relaxed);
 
         // The head is in memory, so it must not grow for long, whatever keeps it from being flushed.
         let is_at_limit =
             self.turns.head_bytes.load(Ordering::Relaxed) >= 2 * self.shared.tuning.head_bytes();
         self.space.set_blocked(is_at_limit && is_full);
-        self.space.is_backlogged.store(is_at_limit && is_blocked, Ordering::Relaxed);
+        self.space
+            .is_backlogged
+            .store(is_at_limit && is_blocked, Ordering::Relaxed);
         Ok(!is_blocked)
     }
 }

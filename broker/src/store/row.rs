@@ -68,13 +68,27 @@ impl Row {
     pub(super) fn new(partition: TopicPartition, batch: &Batch, sealer: &Sealer) -> Self {
         let (data, seal) = sealer.seal(partition, batch);
         let (header, producer_ts) = (Header::of(batch), batch.max_producer_timestamp_ms());
-        Self { header, producer_ts, flags: batch.flags(), seal, bytes: data.len() as u64, data }
+        Self {
+            header,
+            producer_ts,
+            flags: batch.flags(),
+            seal,
+            bytes: data.len() as u64,
+            data,
+        }
     }
 
     /// Reads [`HEADER_COLUMNS`], and the data from the column after them unless that is null.
-    pub(super) fn read(base: Offset, producer_ts: i64, found: &rusqlite::Row<'_>) -> rusqlite::Result<Self> {
+    pub(super) fn read(
+        base: Offset,
+        producer_ts: i64,
+        found: &rusqlite::Row<'_>,
+    ) -> rusqlite::Result<Self> {
         // Data of another type fails the checksum later, and can then be repaired.
-        let data = found.get_ref(9)?.as_bytes().map_or(Bytes::new(), Bytes::copy_from_slice);
+        let data = found
+            .get_ref(9)?
+            .as_bytes()
+            .map_or(Bytes::new(), Bytes::copy_from_slice);
         Ok(Self {
             header: Header::read(base, found)?,
             producer_ts,
@@ -89,9 +103,17 @@ impl Row {
     ///
     /// # Errors
     /// [`StoreError::Corrupt`].
-    pub(super) fn open(&self, partition: TopicPartition, sealer: &Sealer) -> Result<Batch, StoreError> {
+    pub(super) fn open(
+        &self,
+        partition: TopicPartition,
+        sealer: &Sealer,
+    ) -> Result<Batch, StoreError> {
         let Header { base, count, .. } = self.header;
-        let corrupt = |detail: String| StoreError::Corrupt { partition, base_offset: base, detail };
+        let corrupt = |detail: String| StoreError::Corrupt {
+            partition,
+            base_offset: base,
+            detail,
+        };
         let bytes = match self.seal {
             None => self.data.clone(),
             Some(seal) => sealer
@@ -101,7 +123,9 @@ impl Row {
         let length = bytes.len();
         let batch = Batch::decode(bytes).map_err(|error| corrupt(error.to_string()))?;
         if Header::of(&batch) != self.header || batch.bytes().len() != length {
-            return Err(corrupt("the batch header does not match its database row".to_owned()));
+            return Err(corrupt(
+                "the batch header does not match its database row".to_owned(),
+            ));
         }
         Ok(batch)
     }

@@ -27,7 +27,13 @@ impl<'a> Scan<'a> {
         partition: TopicPartition,
         wanted: Range<Offset>,
     ) -> Self {
-        Self { shared, sql, partition, wanted, history: (0, 0) }
+        Self {
+            shared,
+            sql,
+            partition,
+            wanted,
+            history: (0, 0),
+        }
     }
 
     /// Returns the next batches, up to the one that reaches `bytes_max`; none at the end. If the caller `continues` what it got
@@ -38,14 +44,20 @@ impl<'a> Scan<'a> {
     pub(super) fn next(&mut self, bytes_max: u64, continues: bool) -> Result<Vec<Row>, StoreError> {
         let truncations = self.truncations();
         let (part, rows) = self.read(bytes_max)?;
-        let is_same_history = self.history == (part, self.truncations()) && truncations.is_multiple_of(2);
+        let is_same_history =
+            self.history == (part, self.truncations()) && truncations.is_multiple_of(2);
         if continues
-            && (!is_same_history || rows.first().is_some_and(|row| row.header.base != self.wanted.start))
+            && (!is_same_history
+                || rows
+                    .first()
+                    .is_some_and(|row| row.header.base != self.wanted.start))
         {
             return Ok(Vec::new());
         }
         self.history = (part, truncations);
-        self.wanted.start = rows.last().map_or(self.wanted.start, |row| row.header.end());
+        self.wanted.start = rows
+            .last()
+            .map_or(self.wanted.start, |row| row.header.end());
         Ok(rows)
     }
 
@@ -65,14 +77,17 @@ impl<'a> Scan<'a> {
             let truncations = self.truncations();
             let (part, from) = {
                 let logs = self.shared.logs();
-                let log = logs.get(&partition).ok_or(StoreError::UnknownPartition { partition })?;
+                let log = logs
+                    .get(&partition)
+                    .ok_or(StoreError::UnknownPartition { partition })?;
                 let from = self.wanted.start.max(log.part.log_start);
                 if from >= log.head_start() || from >= end {
                     return Ok((log.part.id, log.head_rows(from..end, bytes_max)));
                 }
                 (log.part.id, from)
             };
-            let extent = catalog::extent_at(self.sql, part, from)?.filter(|extent| extent.start <= from);
+            let extent =
+                catalog::extent_at(self.sql, part, from)?.filter(|extent| extent.start <= from);
             // A rewrite, a trim or a deletion explains a failure only if something has changed since.
             let attempt = (part, from, extent, truncations);
             if let Some((_, error)) = failed.take_if(|(before, _)| *before == attempt) {
@@ -88,8 +103,11 @@ impl<'a> Scan<'a> {
                 base_offset: from,
                 detail: "it is missing from the catalog".to_owned(),
             };
-            let read =
-                |extent| self.shared.segments.rows(partition, &extent, from..end, (Columns::All, bytes_max));
+            let read = |extent| {
+                self.shared
+                    .segments
+                    .rows(partition, &extent, from..end, (Columns::All, bytes_max))
+            };
             match extent.ok_or_else(missing).and_then(read) {
                 Ok(rows) => return Ok((part, rows)),
                 Err(error) => failed = Some((attempt, error)),

@@ -37,13 +37,20 @@ pub(crate) struct FileKind {
 /// `pubsub.sqlite`.
 pub(crate) const RECORDS: FileKind = FileKind {
     application_id: 0x5053_4252,
-    migrations: &[RECORDS_1, RECORDS_2, RECORDS_3, RECORDS_4, RECORDS_5, RECORDS_6, RECORDS_7, RECORDS_8],
+    migrations: &[
+        RECORDS_1, RECORDS_2, RECORDS_3, RECORDS_4, RECORDS_5, RECORDS_6, RECORDS_7, RECORDS_8,
+    ],
     barrier: UNSEGMENTED,
-    finish: |sql| checksums::add_to_records(sql).and_then(|()| sql.execute_batch(&views::records())),
+    finish: |sql| {
+        checksums::add_to_records(sql).and_then(|()| sql.execute_batch(&views::records()))
+    },
 };
 /// `pubsub.sqlite` in its first version with segments, which older files are converted to.
-pub(super) const RECORDS_WITHOUT_CHECKSUMS: FileKind =
-    FileKind { migrations: RECORDS.migrations.split_at(UNSEGMENTED + 1).0, finish: |_| Ok(()), ..RECORDS };
+pub(super) const RECORDS_WITHOUT_CHECKSUMS: FileKind = FileKind {
+    migrations: RECORDS.migrations.split_at(UNSEGMENTED + 1).0,
+    finish: |_| Ok(()),
+    ..RECORDS
+};
 /// `pubsub.sqlite` one version before the last without segments: 0.2.0 creates its views when it raises the version.
 pub(super) const RECORDS_FOR_ROLLBACK: FileKind = FileKind {
     migrations: RECORDS.migrations.split_at(UNSEGMENTED - 1).0,
@@ -170,7 +177,13 @@ CREATE TABLE last_write(generation INTEGER NOT NULL, digest INTEGER NOT NULL);
 /// [`OpenError::OldSqlite`].
 pub(crate) fn check_sqlite() -> Result<(), OpenError> {
     let found = rusqlite::version_number();
-    if found < SQLITE_MIN { Err(OpenError::OldSqlite { found: rusqlite::version() }) } else { Ok(()) }
+    if found < SQLITE_MIN {
+        Err(OpenError::OldSqlite {
+            found: rusqlite::version(),
+        })
+    } else {
+        Ok(())
+    }
 }
 
 /// Opens a file for its one writer, making or raising its schema. A file of something else is left untouched.
@@ -179,8 +192,9 @@ pub(crate) fn check_sqlite() -> Result<(), OpenError> {
 /// [`OpenError::NotOurs`], [`OpenError::Newer`], or SQLite's own.
 pub(crate) fn open_writer(path: &Path, kind: &FileKind) -> Result<Connection, OpenError> {
     let failed = |source| OpenError::sqlite(path, source);
-    let flags =
-        OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE
+        | OpenFlags::SQLITE_OPEN_CREATE
+        | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let mut connection = Connection::open_with_flags(path, flags).map_err(failed)?;
     checkpoint::keep_log_on_close(&connection, true).map_err(failed)?;
     let version = check_identity(&connection, path, kind)?;
@@ -210,14 +224,20 @@ pub(crate) fn open_reader(path: &Path) -> Result<Connection, OpenError> {
 
 /// Returns whether `pubsub.sqlite` still has to be migrated to segments.
 pub(super) fn is_unsegmented(records: &Connection) -> rusqlite::Result<bool> {
-    records.query_row("SELECT user_version <= ?1 FROM pragma_user_version", [UNSEGMENTED as u32], |row| {
-        row.get(0)
-    })
+    records.query_row(
+        "SELECT user_version <= ?1 FROM pragma_user_version",
+        [UNSEGMENTED as u32],
+        |row| row.get(0),
+    )
 }
 
 /// Returns whether `pubsub.sqlite` has checksums.
 pub(super) fn has_checksums(records: &Connection) -> rusqlite::Result<bool> {
-    records.query_row("SELECT user_version >= 8 FROM pragma_user_version", [], |row| row.get(0))
+    records.query_row(
+        "SELECT user_version >= 8 FROM pragma_user_version",
+        [],
+        |row| row.get(0),
+    )
 }
 
 /// As [`open_reader`], for a file that no broker of this process has opened.
@@ -225,11 +245,17 @@ pub(super) fn has_checksums(records: &Connection) -> rusqlite::Result<bool> {
 /// # Errors
 /// Also if it is missing, or has no segments yet.
 pub(super) fn open_current(path: &Path) -> Result<Connection, OpenError> {
-    let refused = |source| OpenError::Io { action: "read", path: path.to_owned(), source };
+    let refused = |source| OpenError::Io {
+        action: "read",
+        path: path.to_owned(),
+        source,
+    };
     std::fs::metadata(path).map_err(refused)?;
     let connection = open_reader(path)?;
     match check_identity(&connection, path, &RECORDS)? {
-        0 => Err(OpenError::NotOurs { path: path.to_owned() }),
+        0 => Err(OpenError::NotOurs {
+            path: path.to_owned(),
+        }),
         1..=UNSEGMENTED => Err(refused(std::io::Error::other(
             "an earlier release wrote it: query it with sqlite3, or start a broker of this release on it first",
         ))),
@@ -242,9 +268,14 @@ pub(super) fn open_current(path: &Path) -> Result<Connection, OpenError> {
 }
 
 /// Creates a segment to be appended to. Its first append makes it durable.
-pub(super) fn create_segment(path: &Path, id: i64, storage_id: StorageId) -> rusqlite::Result<Connection> {
-    let flags =
-        OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+pub(super) fn create_segment(
+    path: &Path,
+    id: i64,
+    storage_id: StorageId,
+) -> rusqlite::Result<Connection> {
+    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE
+        | OpenFlags::SQLITE_OPEN_CREATE
+        | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let connection = Connection::open_with_flags(path, flags)?;
     enable_full_syncs(&connection)?;
     connection.execute_batch(&format!(
@@ -252,7 +283,10 @@ pub(super) fn create_segment(path: &Path, id: i64, storage_id: StorageId) -> rus
          PRAGMA application_id={SEGMENT_APPLICATION_ID}; PRAGMA user_version={SEGMENT_VERSION}; {SEGMENT_1} {}",
         views::segment()
     ))?;
-    connection.execute("INSERT INTO volume VALUES (?1, ?2)", (storage_id.0.as_bytes(), id))?;
+    connection.execute(
+        "INSERT INTO volume VALUES (?1, ?2)",
+        (storage_id.0.as_bytes(), id),
+    )?;
     // Writes do not wait for a program that reads the file: they go to another segment.
     connection.execute_batch(
         "COMMIT; PRAGMA journal_mode=PERSIST; PRAGMA synchronous=FULL; PRAGMA cache_size=-2400; PRAGMA busy_timeout=20;
@@ -271,7 +305,11 @@ pub(super) fn finish_segment(connection: &Connection) -> rusqlite::Result<()> {
 }
 
 /// Opens a segment, and checks that it is this one of this volume. It is writable so that SQLite can roll an append back.
-pub(super) fn open_segment(path: &Path, id: i64, storage_id: StorageId) -> rusqlite::Result<Connection> {
+pub(super) fn open_segment(
+    path: &Path,
+    id: i64,
+    storage_id: StorageId,
+) -> rusqlite::Result<Connection> {
     let connection = Connection::open_with_flags(
         path,
         OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX,
@@ -281,7 +319,8 @@ pub(super) fn open_segment(path: &Path, id: i64, storage_id: StorageId) -> rusql
     )?;
     enable_full_syncs(&connection)?;
     let number = if id == MIGRATED { "?2" } else { "segment" };
-    let is_ours = format!("SELECT EXISTS(SELECT 1 FROM volume WHERE storage_id = ?1 AND {number} = ?2)");
+    let is_ours =
+        format!("SELECT EXISTS(SELECT 1 FROM volume WHERE storage_id = ?1 AND {number} = ?2)");
     if !connection.query_row(&is_ours, (storage_id.0.as_bytes(), id), |row| row.get(0))? {
         let text = "it is another segment, or one of another volume".to_owned();
         return Err(rusqlite::Error::SqliteFailure(
@@ -294,38 +333,58 @@ pub(super) fn open_segment(path: &Path, id: i64, storage_id: StorageId) -> rusql
 }
 
 /// Returns the file's schema version (0: empty) once it is clear that the file is ours and not from the future.
-fn check_identity(connection: &Connection, path: &Path, kind: &FileKind) -> Result<usize, OpenError> {
+fn check_identity(
+    connection: &Connection,
+    path: &Path,
+    kind: &FileKind,
+) -> Result<usize, OpenError> {
     let read = |sql: &str| connection.query_row(sql, [], |row| row.get::<_, i64>(0));
     let identity = || -> rusqlite::Result<(i64, i64, i64)> {
         connection.execute_batch("PRAGMA busy_timeout=5000")?;
         let objects = read("SELECT count(*) FROM sqlite_schema")?;
-        Ok((objects, read("PRAGMA application_id")?, read("PRAGMA user_version")?))
+        Ok((
+            objects,
+            read("PRAGMA application_id")?,
+            read("PRAGMA user_version")?,
+        ))
     };
     let (objects, application_id, version) =
         identity().map_err(|source| match source.sqlite_error_code() {
-            Some(rusqlite::ErrorCode::NotADatabase) => OpenError::NotOurs { path: path.to_owned() },
+            Some(rusqlite::ErrorCode::NotADatabase) => OpenError::NotOurs {
+                path: path.to_owned(),
+            },
             _ => OpenError::sqlite(path, source),
         })?;
     if objects == 0 && application_id == 0 && version == 0 {
         return Ok(0);
     }
     if application_id != kind.application_id {
-        return Err(OpenError::NotOurs { path: path.to_owned() });
+        return Err(OpenError::NotOurs {
+            path: path.to_owned(),
+        });
     }
     match usize::try_from(version) {
         Ok(version) if version <= kind.migrations.len() => Ok(version),
-        _ => Err(OpenError::Newer { path: path.to_owned(), found: version, known: kind.migrations.len() }),
+        _ => Err(OpenError::Newer {
+            path: path.to_owned(),
+            found: version,
+            known: kind.migrations.len(),
+        }),
     }
 }
 
 fn configure_writer(connection: &Connection) -> rusqlite::Result<()> {
     enable_full_syncs(connection)?;
-    connection.execute_batch("PRAGMA page_size=8192; PRAGMA auto_vacuum=NONE; PRAGMA temp_store=MEMORY;")?;
+    connection.execute_batch(
+        "PRAGMA page_size=8192; PRAGMA auto_vacuum=NONE; PRAGMA temp_store=MEMORY;",
+    )?;
     // Unlike `query_row`, this steps to the end, where the change is committed and a failed sync is reported.
     let mode: String = connection.query_one("PRAGMA journal_mode=WAL", [], |row| row.get(0))?;
     if mode != "wal" {
         // A file system without shared memory can't hold a write-ahead log; without one readers would block the writer.
-        return Err(rusqlite::Error::InvalidParameterName(format!("journal mode is {mode}, not wal")));
+        return Err(rusqlite::Error::InvalidParameterName(format!(
+            "journal mode is {mode}, not wal"
+        )));
     }
     // A write-ahead log that stays allocated syncs faster. One that a long read made grow far beyond its usual size gives the
     // room back. Who writes brings it into the file (see `checkpoint`).
@@ -344,12 +403,18 @@ fn enable_full_syncs(connection: &Connection) -> rusqlite::Result<()> {
 /// Keeps statements. Without the guarantee SQLite would plan each of them anew whenever it is given other numbers.
 fn prepare_once(connection: &Connection) -> rusqlite::Result<()> {
     connection.set_prepared_statement_cache_capacity(STATEMENTS_MAX);
-    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true).map(drop)
+    connection
+        .set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)
+        .map(drop)
 }
 
 /// Runs the missing migrations and, if there were any, makes the views anew; all or nothing.
 fn migrate(connection: &mut Connection, kind: &FileKind, version: usize) -> rusqlite::Result<()> {
-    let target = if (1..=kind.barrier).contains(&version) { kind.barrier } else { kind.migrations.len() };
+    let target = if (1..=kind.barrier).contains(&version) {
+        kind.barrier
+    } else {
+        kind.migrations.len()
+    };
     if version == target {
         return Ok(());
     }

@@ -43,7 +43,11 @@ impl Store {
         wanted: Range<Offset>,
     ) -> Result<Option<Scrubbed>, StoreError> {
         let _turn = self.background_turn().await;
-        match self.readers.with(move |shared, sql| step(shared, sql, partition, wanted)).await {
+        match self
+            .readers
+            .with(move |shared, sql| step(shared, sql, partition, wanted))
+            .await
+        {
             Err(StoreError::UnknownPartition { .. }) => Ok(None),
             scrubbed => scrubbed,
         }
@@ -54,8 +58,10 @@ impl Store {
     /// # Errors
     /// As [`Store::scrub`].
     pub(crate) async fn scrub_segment(&self, segment: i64) -> Result<(), StoreError> {
-        let extents =
-            self.readers.with(move |_, sql| Ok(catalog::extents_in(sql, segment, usize::MAX)?)).await?;
+        let extents = self
+            .readers
+            .with(move |_, sql| Ok(catalog::extents_in(sql, segment, usize::MAX)?))
+            .await?;
         for (partition, Extent { mut start, end, .. }) in extents {
             while let Some(scrubbed) = self.scrub(partition, start..end).await? {
                 start = scrubbed.next;
@@ -70,7 +76,10 @@ impl Store {
     /// [`StoreError::CorruptCatalog`], [`StoreError::Closed`], or SQLite's own.
     pub(crate) async fn scrub_catalog(&self) -> Result<(), StoreError> {
         let _turn = self.background_turn().await;
-        let is_head_intact = self.readers.with(|shared, _| verify_catalog(shared)).await?;
+        let is_head_intact = self
+            .readers
+            .with(|shared, _| verify_catalog(shared))
+            .await?;
         if !is_head_intact {
             tracing::warn!("a batch in pubsub.sqlite is corrupt, and is written again from memory");
             self.flush_head().await?;
@@ -92,7 +101,9 @@ fn step(
     partition: TopicPartition,
     wanted: Range<Offset>,
 ) -> Result<Option<Scrubbed>, StoreError> {
-    let part = shared.part(partition).ok_or(StoreError::UnknownPartition { partition })?;
+    let part = shared
+        .part(partition)
+        .ok_or(StoreError::UnknownPartition { partition })?;
     let from = wanted.start.max(part.log_start);
     if from >= wanted.end {
         return Ok(None);
@@ -102,12 +113,17 @@ fn step(
     let unreadable = || {
         shared.corruption.add(partition, from);
         let next = extent.map_or(wanted.end, |extent| extent.end);
-        Ok(Some(Scrubbed { next, bytes: 0, is_corrupt: true }))
+        Ok(Some(Scrubbed {
+            next,
+            bytes: 0,
+            is_corrupt: true,
+        }))
     };
     if let Some(Extent { segment, .. }) = extent {
         shared.segments.drop_cache(segment);
         // A connection that is being appended to still reads a deleted file.
-        if shared.segments.is_missing(segment) && catalog::extent_at(sql, part.id, from)? == extent {
+        if shared.segments.is_missing(segment) && catalog::extent_at(sql, part.id, from)? == extent
+        {
             return unreadable();
         }
     }
@@ -117,12 +133,19 @@ fn step(
     };
 
     let mut is_corrupt = false;
-    for row in rows.iter().filter(|row| row.open(partition, &shared.sealer).is_err()) {
+    for row in rows
+        .iter()
+        .filter(|row| row.open(partition, &shared.sealer).is_err())
+    {
         shared.corruption.add(partition, row.header.base.max(from));
         is_corrupt = true;
     }
     let bytes = rows.iter().map(|row| row.bytes).sum();
-    Ok(rows.last().map(|last| Scrubbed { next: last.header.end(), bytes, is_corrupt }))
+    Ok(rows.last().map(|last| Scrubbed {
+        next: last.header.end(),
+        bytes,
+        is_corrupt,
+    }))
 }
 
 /// Returns whether the data of the head's batches is intact too.
@@ -146,7 +169,9 @@ fn verify_catalog(shared: &Shared) -> Result<bool, StoreError> {
         row.data = Bytes::new();
     });
     match verified {
-        Err(StoreError::Misfit { partition, detail }) => Err(corrupt(format!("{partition}: {detail}"))),
+        Err(StoreError::Misfit { partition, detail }) => {
+            Err(corrupt(format!("{partition}: {detail}")))
+        }
         other => other.map(|_| is_head_intact),
     }
 }

@@ -46,7 +46,8 @@ pub struct InvalidKey;
 impl TryFrom<&str> for StorageKey {
     type Error = InvalidKey;
     fn try_from(text: &str) -> Result<Self, InvalidKey> {
-        let config = GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent);
+        let config =
+            GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent);
         let engine = GeneralPurpose::new(&base64::alphabet::STANDARD, config);
         let standard = text.trim().replace('-', "+").replace('_', "/");
         let bytes = engine.decode(standard).map_err(|_| InvalidKey)?;
@@ -64,8 +65,8 @@ impl StorageKey {
     /// Returns the key of one process start, and the value that proves it without telling it.
     fn session(&self, salt: &[u8]) -> ([u8; 32], [u8; 32]) {
         let mac = |key: &[u8], text: &[u8]| -> [u8; 32] {
-            let mut mac =
-                <Hmac<Sha256> as KeyInit>::new_from_slice(key).expect("HMAC takes keys of any length");
+            let mut mac = <Hmac<Sha256> as KeyInit>::new_from_slice(key)
+                .expect("HMAC takes keys of any length");
             mac.update(text);
             mac.finalize().into_bytes().into()
         };
@@ -107,11 +108,17 @@ impl Sealer {
         connection: &Connection,
         keys: impl Iterator<Item = &'a StorageKey> + Clone,
     ) -> rusqlite::Result<(Self, Vec<(i64, String)>)> {
-        let mut sealer = Self { sessions: BTreeMap::new(), active: None, nonces: AtomicU64::new(0) };
+        let mut sealer = Self {
+            sessions: BTreeMap::new(),
+            active: None,
+            nonces: AtomicU64::new(0),
+        };
         let mut unknown = Vec::new();
         for (seal, key_id, salt, check) in stored_sessions(connection)? {
-            let known =
-                keys.clone().find(|key| key.id().to_string() == key_id).map(|key| (key, key.session(&salt)));
+            let known = keys
+                .clone()
+                .find(|key| key.id().to_string() == key_id)
+                .map(|key| (key, key.session(&salt)));
             match known {
                 Some((key, (session, expected))) if expected[..] == check[..] => {
                     sealer.add(seal, key.id(), &session)
@@ -123,7 +130,11 @@ impl Sealer {
     }
 
     /// Derives the key with which this process encrypts.
-    pub(super) fn start(&mut self, connection: &Connection, key: &StorageKey) -> rusqlite::Result<()> {
+    pub(super) fn start(
+        &mut self,
+        connection: &Connection,
+        key: &StorageKey,
+    ) -> rusqlite::Result<()> {
         let salt: [u8; 32] = rand::random();
         let (session, check) = key.session(&salt);
         connection.execute(
@@ -194,7 +205,11 @@ impl Sealer {
         let bound = bound_to(partition, base_offset, count, session.key_id);
         let tag = session
             .cipher
-            .encrypt_inout_detached(&Nonce::from(nonce), &bound, (&mut stored[NONCE_BYTES..]).into())
+            .encrypt_inout_detached(
+                &Nonce::from(nonce),
+                &bound,
+                (&mut stored[NONCE_BYTES..]).into(),
+            )
             .expect("a batch is far below the 64 GiB that AES-GCM takes");
         stored.extend_from_slice(&tag);
         (stored.into(), Some(seal))
@@ -213,8 +228,10 @@ impl Sealer {
         let (nonce, msg) = stored.split_at_checked(NONCE_BYTES).ok_or(Unopened)?;
         let nonce: [u8; NONCE_BYTES] = nonce.try_into().expect("split there");
         let aad = &bound_to(partition, base_offset, count, session.key_id)[..];
-        let opened =
-            session.cipher.decrypt(&Nonce::from(nonce), Payload { msg, aad }).map_err(|_| Unopened)?;
+        let opened = session
+            .cipher
+            .decrypt(&Nonce::from(nonce), Payload { msg, aad })
+            .map_err(|_| Unopened)?;
         Ok(opened.into())
     }
 }
@@ -234,7 +251,9 @@ type StoredSession = (i64, String, Vec<u8>, Vec<u8>);
 fn stored_sessions(connection: &Connection) -> rusqlite::Result<Vec<StoredSession>> {
     let mut statement =
         connection.prepare("SELECT seal, key_id, salt, check_value FROM key ORDER BY seal")?;
-    let rows = statement.query_map([], |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?, row.get(3)?)))?;
+    let rows = statement.query_map([], |row| {
+        Ok((row.get(0)?, row.get(1)?, row.get(2)?, row.get(3)?))
+    })?;
     rows.collect()
 }
 

@@ -47,16 +47,24 @@ pub(super) struct Segments {
 
 impl Segments {
     pub(super) fn new(paths: Paths, storage_id: StorageId) -> Self {
-        Self { paths, storage_id, open: Mutex::default() }
+        Self {
+            paths,
+            storage_id,
+            open: Mutex::default(),
+        }
     }
 
     pub(super) fn file(&self, id: i64) -> Arc<SegmentFile> {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        let (file, used) = open.entry(id).or_insert_with(|| (Arc::default(), Instant::now()));
+        let (file, used) = open
+            .entry(id)
+            .or_insert_with(|| (Arc::default(), Instant::now()));
         *used = Instant::now();
         let file = Arc::clone(file);
         if open.len() > IDLE_MAX {
-            let idle = open.iter().filter(|(_, (file, _))| Arc::strong_count(file) == 1);
+            let idle = open
+                .iter()
+                .filter(|(_, (file, _))| Arc::strong_count(file) == 1);
             if let Some((&oldest, _)) = idle.min_by_key(|(_, (_, used))| *used) {
                 open.remove(&oldest);
             }
@@ -74,13 +82,20 @@ impl Segments {
         let mut slot = file.lock();
         let connection = match &mut *slot {
             Some(connection) => connection,
-            None => slot.insert(schema::open_segment(&self.paths.segment(id), id, self.storage_id)?),
+            None => slot.insert(schema::open_segment(
+                &self.paths.segment(id),
+                id,
+                self.storage_id,
+            )?),
         };
         work(connection)
     }
 
     pub(super) fn is_missing(&self, id: i64) -> bool {
-        self.paths.segment(id).try_exists().is_ok_and(|exists| !exists)
+        self.paths
+            .segment(id)
+            .try_exists()
+            .is_ok_and(|exists| !exists)
     }
 
     /// Makes the next read of a segment go to its file.
@@ -98,8 +113,13 @@ impl Segments {
 
     /// Creates a segment's empty journal, and syncs the directory. SQLite would do both, but it ignores a failure of that sync.
     pub(super) fn create_journal(&self, id: i64) -> rusqlite::Result<()> {
-        let created = std::fs::File::options().create(true).append(true).open(self.paths.segment_journal(id));
-        created.and_then(|_| sync_directory(&self.paths.segments)).map_err(|error| io_error(&error))
+        let created = std::fs::File::options()
+            .create(true)
+            .append(true)
+            .open(self.paths.segment_journal(id));
+        created
+            .and_then(|_| sync_directory(&self.paths.segments))
+            .map_err(|error| io_error(&error))
     }
 
     /// Deletes a segment that has no extents. Its space is free once the readers that have it open are done.
@@ -111,7 +131,11 @@ impl Segments {
                 _ => {}
             }
         }
-        let closed = self.open.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
+        let closed = self
+            .open
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .remove(&id);
         drop(closed);
         Ok(())
     }
@@ -127,9 +151,13 @@ impl Segments {
         wanted: Range<Offset>,
         (columns, bytes_max): (Columns, u64),
     ) -> Result<Vec<Row>, StoreError> {
-        let (wanted, mut rows) = (wanted.start.max(extent.start)..wanted.end.min(extent.end), Vec::new());
-        let read =
-            self.with(extent.segment, |sql| select(sql, extent, &wanted, (columns, bytes_max), &mut rows));
+        let (wanted, mut rows) = (
+            wanted.start.max(extent.start)..wanted.end.min(extent.end),
+            Vec::new(),
+        );
+        let read = self.with(extent.segment, |sql| {
+            select(sql, extent, &wanted, (columns, bytes_max), &mut rows)
+        });
         if !rows.is_empty() || wanted.is_empty() {
             return Ok(rows);
         }
@@ -140,7 +168,11 @@ impl Segments {
             Err(error) => format!("it can't be read from {}: {error}", path.display()),
         };
         // SQLite does not say which row it could not read.
-        let holder = || self.rows(partition, extent, wanted.clone(), (Columns::Header, 1)).ok()?.pop();
+        let holder = || {
+            self.rows(partition, extent, wanted.clone(), (Columns::Header, 1))
+                .ok()?
+                .pop()
+        };
         let holder = (columns == Columns::All).then(holder).flatten();
         Err(StoreError::Corrupt {
             partition,
@@ -182,7 +214,11 @@ impl Segments {
         }
         // An extent of a migrated file may have gigabytes, so only the shorter side is read, and a long one is estimated.
         let reads_left = at - extent.start <= extent.end - at;
-        let side = if reads_left { extent.start..at } else { at..extent.end };
+        let side = if reads_left {
+            extent.start..at
+        } else {
+            at..extent.end
+        };
         let (mut bytes, mut end) = (0, side.start);
         self.walk(partition, extent, (side.clone(), Columns::Header), |row| {
             (bytes, end) = (bytes + row.bytes, row.header.end());
@@ -193,8 +229,15 @@ impl Segments {
         }
         // An extent without bytes would let its segment pass for empty.
         let rest = extent.bytes.saturating_sub(bytes).max(1);
-        let (left, right) = if reads_left { (bytes, rest) } else { (rest, bytes) };
-        Ok(Some([extent.narrowed(extent.start..at, left), extent.narrowed(at..extent.end, right)]))
+        let (left, right) = if reads_left {
+            (bytes, rest)
+        } else {
+            (rest, bytes)
+        };
+        Ok(Some([
+            extent.narrowed(extent.start..at, left),
+            extent.narrowed(at..extent.end, right),
+        ]))
     }
 }
 
@@ -205,14 +248,25 @@ fn select(
     (columns, bytes_max): (Columns, u64),
     rows: &mut Vec<Row>,
 ) -> rusqlite::Result<()> {
-    let data = if columns == Columns::All { "data" } else { "NULL" };
-    let part = if extent.segment == schema::MIGRATED { "id >> 40" } else { "part" };
+    let data = if columns == Columns::All {
+        "data"
+    } else {
+        "NULL"
+    };
+    let part = if extent.segment == schema::MIGRATED {
+        "id >> 40"
+    } else {
+        "part"
+    };
     let mut statement = sql.prepare_cached(&format!(
         "SELECT id, {HEADER_COLUMNS}, {data}, {part} FROM batch
          WHERE id >= (SELECT max(id) FROM batch WHERE id >= ?1 AND id <= ?2) AND id < ?3 ORDER BY id"
     ))?;
-    let mut found =
-        statement.query([extent.first_row, extent.row_of(wanted.start), extent.row_of(wanted.end)])?;
+    let mut found = statement.query([
+        extent.first_row,
+        extent.row_of(wanted.start),
+        extent.row_of(wanted.end),
+    ])?;
     let (mut at, mut bytes) = (wanted.start, 0);
     while let Some(stored) = found.next()? {
         let id: i64 = stored.get(0)?;
@@ -221,7 +275,9 @@ fn select(
         }
         let base = extent.start + id.abs_diff(extent.first_row);
         let row = Row::read(base, extent.producer_ts, stored)?;
-        if base > at || !(at + 1..=extent.end).contains(&row.header.end()) || (base < at && !rows.is_empty())
+        if base > at
+            || !(at + 1..=extent.end).contains(&row.header.end())
+            || (base < at && !rows.is_empty())
         {
             break;
         }

@@ -39,7 +39,15 @@ pub(super) struct Counts {
 impl Shared {
     pub(super) fn new(sealer: Sealer, segments: Segments, tuning: Tuning, logs: Logs) -> Self {
         let (truncations, counts, corruption) = Default::default();
-        Self { sealer, segments, tuning, logs: RwLock::new(logs), truncations, counts, corruption }
+        Self {
+            sealer,
+            segments,
+            tuning,
+            logs: RwLock::new(logs),
+            truncations,
+            counts,
+            corruption,
+        }
     }
 
     pub(super) fn logs(&self) -> RwLockReadGuard<'_, Logs> {
@@ -58,16 +66,20 @@ impl Shared {
         wanted: Range<Offset>,
     ) -> Result<(), StoreError> {
         let mut verified = Ok(());
-        self.segments.walk(partition, extent, (wanted, Columns::All), |row| {
-            verified = row.open(partition, &self.sealer).map(drop);
-            verified.is_ok()
-        })?;
+        self.segments
+            .walk(partition, extent, (wanted, Columns::All), |row| {
+                verified = row.open(partition, &self.sealer).map(drop);
+                verified.is_ok()
+            })?;
         verified
     }
 
     /// Has the extents of a segment checked and repaired. A file that is too short lacks their last batches.
     pub(super) fn suspect_segment(&self, sql: &Connection, segment: i64) -> rusqlite::Result<()> {
-        for (partition, extent) in catalog::extents_in(sql, segment, usize::MAX)?.into_iter().rev() {
+        for (partition, extent) in catalog::extents_in(sql, segment, usize::MAX)?
+            .into_iter()
+            .rev()
+        {
             self.corruption.add(partition, extent.end - 1);
         }
         Ok(())

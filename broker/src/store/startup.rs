@@ -37,8 +37,8 @@ pub(super) fn load(
 ) -> Result<(Shared, Found), OpenError> {
     let path = segments.paths.records.clone();
     let failed = |source| OpenError::sqlite(&path, source);
-    let (logs, mut found) =
-        recover::load_verified(records, |_, _| {}).map_err(|error| OpenError::of_store(&path, error))?;
+    let (logs, mut found) = recover::load_verified(records, |_, _| {})
+        .map_err(|error| OpenError::of_store(&path, error))?;
     digest::track(records, schema::checksums::RECORDS_TABLES, found.digest).map_err(failed)?;
     digest::track_replicas(records, schema::checksums::REPLICA_TABLES).map_err(failed)?;
 
@@ -61,7 +61,9 @@ pub(super) fn load(
         }
     }
     let last_key = "SELECT (SELECT key_id FROM key ORDER BY seal DESC LIMIT 1)";
-    let last_key: Option<String> = records.query_row(last_key, [], |row| row.get(0)).map_err(failed)?;
+    let last_key: Option<String> = records
+        .query_row(last_key, [], |row| row.get(0))
+        .map_err(failed)?;
     if vacuum || key.is_some_and(|key| Some(key.id().to_string()) != last_key) {
         match remove_free_pages(records, &mut found) {
             Err(error) if is_passing(&error) => {
@@ -71,7 +73,10 @@ pub(super) fn load(
         }
     }
     if let Some(key) = key {
-        found.head.commit(records, |sql| shared.sealer.start(sql, key)).map_err(failed)?;
+        found
+            .head
+            .commit(records, |sql| shared.sealer.start(sql, key))
+            .map_err(failed)?;
         match receipts::reencrypt(records, &found.head, &shared.sealer) {
             Err(error) if is_passing(&error) => {
                 tracing::warn!(%error, "idempotency keys were not encrypted with the current storage key")
@@ -85,7 +90,10 @@ pub(super) fn load(
 /// Shrinks `pubsub.sqlite`. Its free pages and dead rows still hold records, unencrypted or under an earlier key.
 fn remove_free_pages(records: &Connection, found: &mut Found) -> rusqlite::Result<()> {
     let (transaction, mut head) = (records.unchecked_transaction()?, found.head);
-    found.dead.iter().try_for_each(|row| head.delete(&transaction, *row))?;
+    found
+        .dead
+        .iter()
+        .try_for_each(|row| head.delete(&transaction, *row))?;
     head.save_digest(records, digest::tracked(records)?)?;
     transaction.commit()?;
     (found.head, found.dead) = (head, Vec::new());
@@ -116,7 +124,13 @@ pub(super) struct Launch {
 
 impl Launch {
     pub(super) fn start(self) -> Result<Threads, OpenError> {
-        let Self { committer, shared, space, vacuum, lock } = self;
+        let Self {
+            committer,
+            shared,
+            space,
+            vacuum,
+            lock,
+        } = self;
         let path = shared.segments.paths.records.clone();
         let turns = Arc::new(Turns::new(committer));
         let (jobs, queue) = mpsc::channel(STORE_QUEUE_MAX);
@@ -139,34 +153,50 @@ impl Launch {
             vacuums: vacuum,
         };
         let (stopper, to_writer) = (Arc::clone(&turns), jobs.downgrade());
-        let rewriting = Builder::new().name("store-rewriter".to_owned()).spawn(move || {
-            let result = caught(|| rewriter.run(inbox));
-            if result.is_err() {
-                drop(stopper.stop());
-                // If the queue is full, the writer is awake.
-                let _ = to_writer.upgrade().map(|jobs| jobs.try_send(Job::Close));
-            }
-            result
-        });
+        let rewriting = Builder::new()
+            .name("store-rewriter".to_owned())
+            .spawn(move || {
+                let result = caught(|| rewriter.run(inbox));
+                if result.is_err() {
+                    drop(stopper.stop());
+                    // If the queue is full, the writer is awake.
+                    let _ = to_writer.upgrade().map(|jobs| jobs.try_send(Job::Close));
+                }
+                result
+            });
         let rewriting = rewriting.map_err(io("start the rewriter of", &path))?;
         let rewriter = rewriting.thread().clone();
-        let writer = Writer { turns: Arc::clone(&turns), shared, rewriter: rewriter.clone() };
-        let writing = Builder::new().name("store-writer".to_owned()).spawn(move || {
-            let error = match supervise(writer, queue, rewriting) {
-                Err(StoreError::Sqlite(error)) if is_corruption(&error) => {
-                    StoreError::CorruptCatalog { detail: error.to_string() }
+        let writer = Writer {
+            turns: Arc::clone(&turns),
+            shared,
+            rewriter: rewriter.clone(),
+        };
+        let writing = Builder::new()
+            .name("store-writer".to_owned())
+            .spawn(move || {
+                let error = match supervise(writer, queue, rewriting) {
+                    Err(StoreError::Sqlite(error)) if is_corruption(&error) => {
+                        StoreError::CorruptCatalog {
+                            detail: error.to_string(),
+                        }
+                    }
+                    ended => ended.err().unwrap_or(StoreError::Closed),
+                };
+                drop(lock);
+                if !matches!(error, StoreError::Closed) {
+                    let source = std::error::Error::source(&error).map(ToString::to_string);
+                    tracing::error!(%error, source, "the store's writer ended");
                 }
-                ended => ended.err().unwrap_or(StoreError::Closed),
-            };
-            drop(lock);
-            if !matches!(error, StoreError::Closed) {
-                let source = std::error::Error::source(&error).map(ToString::to_string);
-                tracing::error!(%error, source, "the store's writer ended");
-            }
-            end.send_replace(Some(Arc::new(error)));
-        });
+                end.send_replace(Some(Arc::new(error)));
+            });
         writing.map_err(io("start the writer of", &path))?;
-        Ok(Threads { jobs, requests, rewriter, turns, ended })
+        Ok(Threads {
+            jobs,
+            requests,
+            rewriter,
+            turns,
+            ended,
+        })
     }
 }
 

@@ -31,9 +31,18 @@ use tempfile::TempDir;
 use tokio::sync::oneshot;
 use uuid::Uuid;
 
-const A: TopicPartition = TopicPartition { topic: TopicId(Uuid::from_u128(0xa)), partition: 0 };
-const B: TopicPartition = TopicPartition { topic: TopicId(Uuid::from_u128(0xb)), partition: 3 };
-const C: TopicPartition = TopicPartition { topic: TopicId(Uuid::from_u128(0xc)), partition: 0 };
+const A: TopicPartition = TopicPartition {
+    topic: TopicId(Uuid::from_u128(0xa)),
+    partition: 0,
+};
+const B: TopicPartition = TopicPartition {
+    topic: TopicId(Uuid::from_u128(0xb)),
+    partition: 3,
+};
+const C: TopicPartition = TopicPartition {
+    topic: TopicId(Uuid::from_u128(0xc)),
+    partition: 0,
+};
 /// With segments of this size, the head is flushed at 64 KiB, and commits of 8 KiB always bypass it.
 const SMALL: u64 = 128 << 10;
 const KEY_1: &str = "MTExMTExMTExMTExMTExMTExMTExMTExMTExMTExMTE=";
@@ -56,18 +65,41 @@ fn config(dir: &Path) -> StoreConfig {
 }
 
 fn open_small(config: StoreConfig) -> Result<Opened, OpenError> {
-    open_tuned(config, Tuning { segment_bytes: SMALL })
+    open_tuned(
+        config,
+        Tuning {
+            segment_bytes: SMALL,
+        },
+    )
 }
 
 impl Store {
     /// Repairs an offset from another replica with these batches, and returns whether that worked.
-    async fn repair_from(&self, partition: TopicPartition, offset: Offset, other: &[Batch]) -> bool {
+    async fn repair_from(
+        &self,
+        partition: TopicPartition,
+        offset: Offset,
+        other: &[Batch],
+    ) -> bool {
         let high_watermark = other.last().map_or(0, Batch::end_offset);
-        let corrupt = CorruptBatch { partition, offset, high_watermark, is_compacted: false };
-        let fetch = |from| {
-            std::future::ready(other.iter().filter(|batch| batch.end_offset() > from).cloned().collect())
+        let corrupt = CorruptBatch {
+            partition,
+            offset,
+            high_watermark,
+            is_compacted: false,
         };
-        self.repair(corrupt, fetch).await.is_ok_and(|repaired| repaired.is_some())
+        let fetch = |from| {
+            std::future::ready(
+                other
+                    .iter()
+                    .filter(|batch| batch.end_offset() > from)
+                    .cloned()
+                    .collect(),
+            )
+        };
+        self.repair(corrupt, fetch)
+            .await
+            .is_ok_and(|repaired| repaired.is_some())
     }
 
     /// Waits until there is no background work left, after flushing the head if `flushes`.
@@ -79,34 +111,57 @@ impl Store {
 }
 
 fn with_key(dir: &Path, new: &str) -> StoreConfig {
-    StoreConfig { key: Some(key(new)), ..config(dir) }
+    StoreConfig {
+        key: Some(key(new)),
+        ..config(dir)
+    }
 }
 
 /// A batch of `count` records at `base`, each value telling its offset.
 fn batch(base: Offset, count: u64, epoch: u32) -> Batch {
     let mut builder = BatchBuilder::new();
     for offset in base..base + count {
-        builder.push(Some(b"k"), b"", ValueKind::Json, format!("{{\"at\":{offset}}}").as_bytes());
+        builder.push(
+            Some(b"k"),
+            b"",
+            ValueKind::Json,
+            format!("{{\"at\":{offset}}}").as_bytes(),
+        );
     }
-    builder.build(base, LeaderEpoch(epoch), 1_700_000_000_000).unwrap()
+    builder
+        .build(base, LeaderEpoch(epoch), 1_700_000_000_000)
+        .unwrap()
 }
 
 /// A batch of one record with a value of that length.
 fn large(base: Offset, bytes: usize) -> Batch {
     let mut builder = BatchBuilder::new();
     builder.push(None, b"", ValueKind::Bytes, &vec![b'x'; bytes]);
-    builder.build(base, LeaderEpoch(1), 1_700_000_000_000).unwrap()
+    builder
+        .build(base, LeaderEpoch(1), 1_700_000_000_000)
+        .unwrap()
 }
 
 /// As [`batch`], of one of three idempotent producers; sequences and offsets are alike.
 fn produced(base: Offset, count: u64, epoch: u32) -> Batch {
     let mut builder = BatchBuilder::new();
     let id = uuid::Uuid::from_u128(u128::from(base % 3) + 1);
-    builder.producer(Producer { id, epoch: 5, first_sequence: u32::try_from(base).unwrap() });
+    builder.producer(Producer {
+        id,
+        epoch: 5,
+        first_sequence: u32::try_from(base).unwrap(),
+    });
     for offset in base..base + count {
-        builder.push(None, b"", ValueKind::Json, format!("{{\"at\":{offset}}}").as_bytes());
+        builder.push(
+            None,
+            b"",
+            ValueKind::Json,
+            format!("{{\"at\":{offset}}}").as_bytes(),
+        );
     }
-    builder.build(base, LeaderEpoch(epoch), 1_700_000_000_000).unwrap()
+    builder
+        .build(base, LeaderEpoch(epoch), 1_700_000_000_000)
+        .unwrap()
 }
 
 /// A write that appends to a log of one epoch and leaves its start where it was.
@@ -133,12 +188,19 @@ fn append(partition: TopicPartition, log_start: Offset, batches: Vec<Batch>) -> 
 
 /// The first write of a log, with the start of its epoch.
 fn begin(partition: TopicPartition, batches: Vec<Batch>) -> ReplicaWrite {
-    ReplicaWrite { epoch_starts: vec![(LeaderEpoch(1), 0)], ..append(partition, 0, batches) }
+    ReplicaWrite {
+        epoch_starts: vec![(LeaderEpoch(1), 0)],
+        ..append(partition, 0, batches)
+    }
 }
 
 /// A write that appends nothing.
 fn bare(partition: TopicPartition, log_start: Offset, log_end: Offset) -> ReplicaWrite {
-    ReplicaWrite { log_end, ..append(partition, log_start, vec![batch(log_end, 1, 1)]) }.without_batches()
+    ReplicaWrite {
+        log_end,
+        ..append(partition, log_start, vec![batch(log_end, 1, 1)])
+    }
+    .without_batches()
 }
 
 trait WithoutBatches {
@@ -147,7 +209,10 @@ trait WithoutBatches {
 
 impl WithoutBatches for ReplicaWrite {
     fn without_batches(self) -> Self {
-        Self { batches: Vec::new(), ..self }
+        Self {
+            batches: Vec::new(),
+            ..self
+        }
     }
 }
 
@@ -155,7 +220,10 @@ impl WithoutBatches for ReplicaWrite {
 async fn write(store: &Store, writes: Vec<ReplicaWrite>) -> Result<(), Arc<StoreError>> {
     let (tx, rx) = oneshot::channel();
     let done = move |id| tx.send(id).unwrap();
-    store.write(WriteId(7), writes, done).await.map_err(Arc::new)?;
+    store
+        .write(WriteId(7), writes, done)
+        .await
+        .map_err(Arc::new)?;
     match rx.await {
         Ok(id) => assert_eq!(id, WriteId(7)),
         Err(_) => return Err(store.failed().await),
@@ -169,7 +237,10 @@ async fn close(opened: Opened) {
 }
 
 fn spans(batches: &[Batch]) -> Vec<(Offset, Offset)> {
-    batches.iter().map(|batch| (batch.base_offset(), batch.end_offset())).collect()
+    batches
+        .iter()
+        .map(|batch| (batch.base_offset(), batch.end_offset()))
+        .collect()
 }
 
 /// Copies the files as a crash would leave them, at a moment without background work.
@@ -179,10 +250,14 @@ async fn copy_of(store: &Store) -> TempDir {
     std::fs::create_dir(copy.path().join("segments")).unwrap();
     let segments = std::fs::read_dir(dir.join("segments")).unwrap();
     let segments = segments.map(|entry| Path::new("segments").join(entry.unwrap().file_name()));
-    let files =
-        ["pubsub", "meta", "meta-copy"].map(|name| ["", "-wal"].map(|end| format!("{name}.sqlite{end}")));
-    for name in
-        files.into_iter().flatten().map(PathBuf::from).chain(segments).filter(|name| dir.join(name).exists())
+    let files = ["pubsub", "meta", "meta-copy"]
+        .map(|name| ["", "-wal"].map(|end| format!("{name}.sqlite{end}")));
+    for name in files
+        .into_iter()
+        .flatten()
+        .map(PathBuf::from)
+        .chain(segments)
+        .filter(|name| dir.join(name).exists())
     {
         std::fs::copy(dir.join(&name), copy.path().join(&name)).unwrap();
     }
@@ -191,11 +266,18 @@ async fn copy_of(store: &Store) -> TempDir {
 
 /// Flips a byte of the stored batch at `base` of a closed volume's first log.
 fn flip(file: &Path, table: &str, base: i64, at: usize) {
-    let (file, which) = (Connection::open(file).unwrap(), format!("WHERE part = 1 AND base_offset = {base}"));
-    let mut data: Vec<u8> =
-        file.query_row(&format!("SELECT data FROM {table} {which}"), [], |row| row.get(0)).unwrap();
+    let (file, which) = (
+        Connection::open(file).unwrap(),
+        format!("WHERE part = 1 AND base_offset = {base}"),
+    );
+    let mut data: Vec<u8> = file
+        .query_row(&format!("SELECT data FROM {table} {which}"), [], |row| {
+            row.get(0)
+        })
+        .unwrap();
     data[at] ^= 1;
-    file.execute(&format!("UPDATE {table} SET data = ?1 {which}"), [data]).unwrap();
+    file.execute(&format!("UPDATE {table} SET data = ?1 {which}"), [data])
+        .unwrap();
 }
 
 #[tokio::test]
@@ -207,7 +289,12 @@ async fn a_synced_write_survives_a_crash() {
         high_watermark: 2,
         ..append(A, 0, vec![batch(0, 3, 1), batch(3, 2, 1)])
     };
-    write(&opened.store, vec![first, append(B, 0, vec![batch(0, 1, 1)])]).await.unwrap();
+    write(
+        &opened.store,
+        vec![first, append(B, 0, vec![batch(0, 1, 1)])],
+    )
+    .await
+    .unwrap();
 
     let crashed = copy_of(&opened.store).await;
     let again = open(config(crashed.path())).unwrap();
@@ -223,7 +310,13 @@ async fn a_synced_write_survives_a_crash() {
         transactions: vec![],
         receipts: vec![],
     };
-    assert_eq!(again.replicas, [stored(A, 5, 2, vec![(LeaderEpoch(1), 0)]), stored(B, 1, 0, vec![])]);
+    assert_eq!(
+        again.replicas,
+        [
+            stored(A, 5, 2, vec![(LeaderEpoch(1), 0)]),
+            stored(B, 1, 0, vec![])
+        ]
+    );
     assert_eq!(again.hard.boot, 2);
     assert_eq!(again.hard.storage_id, opened.hard.storage_id);
     let read = again.store.read(A, 0, 5, usize::MAX).await.unwrap();
@@ -236,13 +329,36 @@ async fn a_synced_write_survives_a_crash() {
 async fn the_leader_that_verified_a_log_is_committed_with_its_write_and_kept_until_the_next() {
     let dir = TempDir::new().unwrap();
     let opened = open(config(dir.path())).unwrap();
-    write(&opened.store, vec![append(A, 0, vec![batch(0, 1, 1)])]).await.unwrap();
+    write(&opened.store, vec![append(A, 0, vec![batch(0, 1, 1)])])
+        .await
+        .unwrap();
 
-    let verified = |end| pubsub_core::partition::Verified { epoch: LeaderEpoch(1), end };
+    let verified = |end| pubsub_core::partition::Verified {
+        epoch: LeaderEpoch(1),
+        end,
+    };
     let writes = [
-        (ReplicaWrite { verified: Some(verified(Some(1))), ..bare(A, 0, 1) }, Some(1)),
-        (ReplicaWrite { verified: Some(verified(None)), ..append(A, 0, vec![batch(1, 1, 1)]) }, None),
-        (ReplicaWrite { reset_to: Some(9), ..bare(A, 9, 9) }, None),
+        (
+            ReplicaWrite {
+                verified: Some(verified(Some(1))),
+                ..bare(A, 0, 1)
+            },
+            Some(1),
+        ),
+        (
+            ReplicaWrite {
+                verified: Some(verified(None)),
+                ..append(A, 0, vec![batch(1, 1, 1)])
+            },
+            None,
+        ),
+        (
+            ReplicaWrite {
+                reset_to: Some(9),
+                ..bare(A, 9, 9)
+            },
+            None,
+        ),
     ];
     for (next, end) in writes {
         write(&opened.store, vec![next]).await.unwrap();
@@ -270,7 +386,10 @@ async fn reads_return_whole_batches_that_overlap_the_range() {
     assert_eq!(spans_of(9, 20, usize::MAX).await, []);
     assert_eq!(spans_of(u64::MAX, u64::MAX, 1).await, []);
     let unknown = store.read(B, 0, 1, 1).await;
-    assert!(matches!(unknown, Err(StoreError::UnknownPartition { partition: B })));
+    assert!(matches!(
+        unknown,
+        Err(StoreError::UnknownPartition { partition: B })
+    ));
     close(opened).await;
 }
 
@@ -289,7 +408,11 @@ async fn writes_that_wait_together_share_commits_and_are_answered_in_order() {
             answered.lock().unwrap().push(id.0);
             tx.into_iter().for_each(|tx| tx.send(()).unwrap());
         };
-        opened.store.write(WriteId(id), vec![append(A, 0, vec![batch(id, 1, 1)])], done).await.unwrap();
+        opened
+            .store
+            .write(WriteId(id), vec![append(A, 0, vec![batch(id, 1, 1)])], done)
+            .await
+            .unwrap();
     }
     rx.await.unwrap();
     assert_eq!(*answered.lock().unwrap(), (0..500).collect::<Vec<_>>());
@@ -318,7 +441,10 @@ async fn a_truncated_log_goes_on_from_there() {
     close(opened).await;
 
     let again = open(config(dir.path())).unwrap();
-    assert_eq!(again.replicas[0].epochs, [(LeaderEpoch(1), 0), (LeaderEpoch(4), 3)]);
+    assert_eq!(
+        again.replicas[0].epochs,
+        [(LeaderEpoch(1), 0), (LeaderEpoch(4), 3)]
+    );
     assert_eq!(again.replicas[0].log_end, 4);
     let read = again.store.read(A, 0, 9, usize::MAX).await.unwrap();
     assert_eq!(read, [batch(0, 3, 1), batch(3, 1, 4)]);
@@ -338,17 +464,40 @@ async fn a_write_that_contradicts_the_disk_is_refused_whole_and_ends_the_writer(
     for spoil in wrong {
         let dir = TempDir::new().unwrap();
         let opened = open(config(dir.path())).unwrap();
-        write(&opened.store, vec![append(A, 0, vec![batch(0, 3, 1), batch(3, 2, 1)])]).await.unwrap();
+        write(
+            &opened.store,
+            vec![append(A, 0, vec![batch(0, 3, 1), batch(3, 2, 1)])],
+        )
+        .await
+        .unwrap();
         let mut bad = bare(A, 0, 5);
         spoil(&mut bad);
-        let error = write(&opened.store, vec![append(B, 0, vec![batch(0, 1, 1)]), bad]).await.unwrap_err();
-        assert!(matches!(*error, StoreError::Misfit { partition: A, .. }), "{error}");
-        assert!(matches!(*opened.store.failed().await, StoreError::Misfit { .. }));
+        let error = write(&opened.store, vec![append(B, 0, vec![batch(0, 1, 1)]), bad])
+            .await
+            .unwrap_err();
+        assert!(
+            matches!(*error, StoreError::Misfit { partition: A, .. }),
+            "{error}"
+        );
+        assert!(matches!(
+            *opened.store.failed().await,
+            StoreError::Misfit { .. }
+        ));
         let later = write(&opened.store, vec![bare(A, 0, 5)]).await.unwrap_err();
-        assert!(matches!(*later, StoreError::Closed | StoreError::Misfit { .. }));
+        assert!(matches!(
+            *later,
+            StoreError::Closed | StoreError::Misfit { .. }
+        ));
         drop(opened.meta);
         let again = open(config(dir.path())).unwrap();
-        assert_eq!(again.replicas.iter().map(|r| (r.partition, r.log_end)).collect::<Vec<_>>(), [(A, 5)]);
+        assert_eq!(
+            again
+                .replicas
+                .iter()
+                .map(|r| (r.partition, r.log_end))
+                .collect::<Vec<_>>(),
+            [(A, 5)]
+        );
         close(again).await;
     }
 }
@@ -358,25 +507,56 @@ async fn a_reset_log_starts_again_elsewhere_and_a_deleted_one_is_gone() {
     let dir = TempDir::new().unwrap();
     let opened = open(config(dir.path())).unwrap();
     let many: Vec<Batch> = (0..30).map(|offset| batch(offset, 1, 1)).collect();
-    write(&opened.store, vec![append(A, 0, many.clone()), append(B, 0, many)]).await.unwrap();
-    let reset = ReplicaWrite { reset_to: Some(10), ..append(A, 10, vec![batch(10, 2, 3)]) };
-    let delete = ReplicaWrite { delete: true, ..bare(B, 0, 0) };
+    write(
+        &opened.store,
+        vec![append(A, 0, many.clone()), append(B, 0, many)],
+    )
+    .await
+    .unwrap();
+    let reset = ReplicaWrite {
+        reset_to: Some(10),
+        ..append(A, 10, vec![batch(10, 2, 3)])
+    };
+    let delete = ReplicaWrite {
+        delete: true,
+        ..bare(B, 0, 0)
+    };
     write(&opened.store, vec![reset, delete]).await.unwrap();
-    assert_eq!(opened.store.read(A, 0, 99, usize::MAX).await.unwrap(), [batch(10, 2, 3)]);
-    assert!(matches!(opened.store.read(B, 0, 9, 1).await, Err(StoreError::UnknownPartition { .. })));
+    assert_eq!(
+        opened.store.read(A, 0, 99, usize::MAX).await.unwrap(),
+        [batch(10, 2, 3)]
+    );
+    assert!(matches!(
+        opened.store.read(B, 0, 9, 1).await,
+        Err(StoreError::UnknownPartition { .. })
+    ));
     close(opened).await;
 
     let again = open(config(dir.path())).unwrap();
     assert_eq!(
-        again.replicas.iter().map(|r| (r.partition, r.log_start, r.log_end)).collect::<Vec<_>>(),
+        again
+            .replicas
+            .iter()
+            .map(|r| (r.partition, r.log_start, r.log_end))
+            .collect::<Vec<_>>(),
         [(A, 10, 12)]
     );
-    write(&again.store, vec![append(B, 0, vec![batch(0, 1, 9)])]).await.unwrap();
-    assert_eq!(again.store.read(B, 0, 9, usize::MAX).await.unwrap(), [batch(0, 1, 9)]);
+    write(&again.store, vec![append(B, 0, vec![batch(0, 1, 9)])])
+        .await
+        .unwrap();
+    assert_eq!(
+        again.store.read(B, 0, 9, usize::MAX).await.unwrap(),
+        [batch(0, 1, 9)]
+    );
     close(again).await;
     let plain = Connection::open(dir.path().join("pubsub.sqlite")).unwrap();
-    let left: i64 = plain.query_row("SELECT count(*) FROM head_0", [], |row| row.get(0)).unwrap();
-    assert_eq!(left, 2, "the batches of the reset and the deleted log were cleared away");
+    let left: i64 = plain
+        .query_row("SELECT count(*) FROM head_0", [], |row| row.get(0))
+        .unwrap();
+    assert_eq!(
+        left, 2,
+        "the batches of the reset and the deleted log were cleared away"
+    );
 }
 
 #[tokio::test]
@@ -385,22 +565,31 @@ async fn batches_wholly_below_the_log_start_are_deleted() {
     let opened = open(config(dir.path())).unwrap();
     let batches: Vec<Batch> = (0..1500).map(|index| batch(index * 2, 2, 1)).collect();
     for some in batches.chunks(500) {
-        write(&opened.store, vec![append(A, 0, some.to_vec())]).await.unwrap();
+        write(&opened.store, vec![append(A, 0, some.to_vec())])
+            .await
+            .unwrap();
     }
-    write(&opened.store, vec![bare(A, 2_501, 3_000)]).await.unwrap();
+    write(&opened.store, vec![bare(A, 2_501, 3_000)])
+        .await
+        .unwrap();
     assert_eq!(
         spans(&opened.store.read(A, 0, 2_503, usize::MAX).await.unwrap()),
         [(2_500, 2_502), (2_502, 2_504)]
     );
     let crashed = copy_of(&opened.store).await;
     let again = open(config(crashed.path())).unwrap();
-    assert_eq!((again.replicas[0].log_start, again.replicas[0].log_end), (2_501, 3_000));
+    assert_eq!(
+        (again.replicas[0].log_start, again.replicas[0].log_end),
+        (2_501, 3_000)
+    );
     close(opened).await;
     close(again).await;
     for dir in [&dir, &crashed] {
         let plain = Connection::open(dir.path().join("pubsub.sqlite")).unwrap();
         let sql = "SELECT count(*), sum(bytes) = (SELECT bytes FROM v_partitions) FROM (SELECT length(data) AS bytes FROM head_0)";
-        let left: (i64, bool) = plain.query_row(sql, [], |row| Ok((row.get(0)?, row.get(1)?))).unwrap();
+        let left: (i64, bool) = plain
+            .query_row(sql, [], |row| Ok((row.get(0)?, row.get(1)?)))
+            .unwrap();
         assert_eq!(left, (250, true));
     }
 }
@@ -411,8 +600,14 @@ async fn a_closed_store_says_so() {
     let opened = open(config(dir.path())).unwrap();
     let store = opened.store.clone();
     close(opened).await;
-    assert!(matches!(*write(&store, vec![bare(A, 0, 0)]).await.unwrap_err(), StoreError::Closed));
-    assert!(matches!(store.read(A, 0, 1, 1).await, Err(StoreError::Closed)));
+    assert!(matches!(
+        *write(&store, vec![bare(A, 0, 0)]).await.unwrap_err(),
+        StoreError::Closed
+    ));
+    assert!(matches!(
+        store.read(A, 0, 1, 1).await,
+        Err(StoreError::Closed)
+    ));
 }
 
 /// Leaves `meta.sqlite` as the only copy of the election state.
@@ -422,7 +617,10 @@ fn remove_meta_copy(dir: &Path) {
 
 /// Returns a directory in memory if there is space, because syncs would take most of the time.
 fn scratch() -> TempDir {
-    let has_space =
-        rustix::fs::statvfs("/dev/shm").is_ok_and(|stat| stat.f_bavail * stat.f_frsize >= 256 << 20);
-    has_space.then(|| TempDir::new_in("/dev/shm").ok()).flatten().unwrap_or_else(|| TempDir::new().unwrap())
+    let has_space = rustix::fs::statvfs("/dev/shm")
+        .is_ok_and(|stat| stat.f_bavail * stat.f_frsize >= 256 << 20);
+    has_space
+        .then(|| TempDir::new_in("/dev/shm").ok())
+        .flatten()
+        .unwrap_or_else(|| TempDir::new().unwrap())
 }

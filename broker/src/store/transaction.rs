@@ -33,7 +33,16 @@ pub(super) struct Draft<'a> {
 
 impl Draft<'_> {
     pub(super) fn empty(partition: TopicPartition, id: i64) -> Self {
-        Self { partition, part: Part { id, ..Part::default() }, old: &NO_ROWS, skip: 0, added: Vec::new() }
+        Self {
+            partition,
+            part: Part {
+                id,
+                ..Part::default()
+            },
+            old: &NO_ROWS,
+            skip: 0,
+            added: Vec::new(),
+        }
     }
 
     pub(super) fn rows(&self) -> impl DoubleEndedIterator<Item = &Arc<HeadRow>> {
@@ -54,14 +63,22 @@ impl Draft<'_> {
 
     /// Brings the replica's row and its producers up to date.
     pub(super) fn save(&mut self, sql: &Connection) -> rusqlite::Result<()> {
-        let unsaved = self.rows().rev().take_while(|stored| stored.row.header.base >= self.part.saved_end);
+        let unsaved = self
+            .rows()
+            .rev()
+            .take_while(|stored| stored.row.header.base >= self.part.saved_end);
         let unsaved: Vec<&HeadRow> = unsaved.map(|stored| &**stored).collect();
         Update::of(unsaved.into_iter().rev()).write(sql, self.part.id)?;
         parts::save(sql, self.partition, &mut self.part)
     }
 
     /// Replaces extents in the catalog. The replica must be saved afterwards.
-    pub(super) fn swap(&mut self, sql: &Connection, old: &[Extent], new: &[Extent]) -> rusqlite::Result<()> {
+    pub(super) fn swap(
+        &mut self,
+        sql: &Connection,
+        old: &[Extent],
+        new: &[Extent],
+    ) -> rusqlite::Result<()> {
         for extent in old {
             catalog::remove(sql, extent)?;
             self.part.bytes = self.part.bytes.saturating_sub(extent.bytes);
@@ -96,14 +113,29 @@ impl<'a> Transaction<'a> {
         next_part: i64,
     ) -> Self {
         let (drafts, first_new_id) = (BTreeMap::new(), head.next_id);
-        Self { sql, shared, logs, drafts, head, first_new_id, next_part, truncates: false }
+        Self {
+            sql,
+            shared,
+            logs,
+            drafts,
+            head,
+            first_new_id,
+            next_part,
+            truncates: false,
+        }
     }
 
     /// Returns the draft of a stored log. Unless it is put back, all changes to it are lost, so that only an error may come between.
     pub(super) fn take(&mut self, partition: TopicPartition) -> Option<Draft<'a>> {
         self.drafts.remove(&partition).unwrap_or_else(|| {
             let log = self.logs.get(&partition)?;
-            Some(Draft { partition, part: log.part, old: &log.rows, skip: 0, added: Vec::new() })
+            Some(Draft {
+                partition,
+                part: log.part,
+                old: &log.rows,
+                skip: 0,
+                added: Vec::new(),
+            })
         })
     }
 
@@ -135,12 +167,19 @@ impl<'a> Transaction<'a> {
     }
 
     /// Saves every log of this transaction, and the given ones, whose row is behind.
-    pub(super) fn save_all(&mut self, others: impl Iterator<Item = TopicPartition>) -> rusqlite::Result<()> {
+    pub(super) fn save_all(
+        &mut self,
+        others: impl Iterator<Item = TopicPartition>,
+    ) -> rusqlite::Result<()> {
         for partition in others {
             let draft = self.take(partition);
             self.put(partition, draft);
         }
-        let mut behind = self.drafts.values_mut().flatten().filter(|draft| draft.part.is_unsaved);
+        let mut behind = self
+            .drafts
+            .values_mut()
+            .flatten()
+            .filter(|draft| draft.part.is_unsaved);
         behind.try_for_each(|draft| draft.save(self.sql))
     }
 
@@ -160,7 +199,10 @@ impl<'a> Transaction<'a> {
     ) -> Result<(), StoreError> {
         let mut moved = Vec::new();
         for draft in self.drafts.values_mut().flatten() {
-            let has_new = draft.added.last().is_some_and(|last| last.id >= self.first_new_id);
+            let has_new = draft
+                .added
+                .last()
+                .is_some_and(|last| last.id >= self.first_new_id);
             if has_new && topics.contains_key(&draft.partition.topic) {
                 draft.save(self.sql)?;
                 moved.push((draft.partition, draft.part.id, draft.take_rows()));
@@ -178,7 +220,10 @@ impl<'a> Transaction<'a> {
                 Ok(draft.swap(this.sql, &[], extents).map(|()| true)?)
             })?;
         }
-        Ok(appended.usage.iter().try_for_each(|usage| catalog::record(self.sql, usage))?)
+        Ok(appended
+            .usage
+            .iter()
+            .try_for_each(|usage| catalog::record(self.sql, usage))?)
     }
 
     /// Inserts the new head rows, in the order of their ids so that SQLite appends them, and stores the file's digest if there
@@ -188,18 +233,29 @@ impl<'a> Transaction<'a> {
         has_written: bool,
     ) -> rusqlite::Result<Vec<(TopicPartition, Option<Change>)>> {
         let drafts = std::mem::take(&mut self.drafts);
-        let rows =
-            drafts.values().flatten().flat_map(|draft| draft.added.iter().map(|row| (draft.part.id, row)));
-        let mut new: Vec<_> = rows.filter(|(_, row)| row.id >= self.first_new_id).collect();
+        let rows = drafts
+            .values()
+            .flatten()
+            .flat_map(|draft| draft.added.iter().map(|row| (draft.part.id, row)));
+        let mut new: Vec<_> = rows
+            .filter(|(_, row)| row.id >= self.first_new_id)
+            .collect();
         new.sort_unstable_by_key(|(_, row)| row.id);
         for (index, (part, row)) in new.iter().enumerate() {
-            self.head.insert(self.sql, *part, row, index + 1 == new.len())?;
+            self.head
+                .insert(self.sql, *part, row, index + 1 == new.len())?;
         }
         if new.is_empty() && has_written {
-            self.head.save_digest(self.sql, digest::tracked(self.sql)?)?;
+            self.head
+                .save_digest(self.sql, digest::tracked(self.sql)?)?;
         }
 
-        let change = |Draft { part, skip, added, .. }| Change { part, skip, added };
-        Ok(drafts.into_iter().map(|(partition, draft)| (partition, draft.map(change))).collect())
+        let change = |Draft {
+                          part, skip, added, ..
+                      }| Change { part, skip, added };
+        Ok(drafts
+            .into_iter()
+            .map(|(partition, draft)| (partition, draft.map(change)))
+            .collect())
     }
 }

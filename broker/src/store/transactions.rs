@@ -22,17 +22,18 @@ pub(super) fn write(
             .execute([part, integer(end.min(OFFSET_END))])?;
     }
     for batch in added {
-        let kind = (0..).zip(PARTS).find_map(|(kind, part)| (part == batch.part).then_some(kind));
-        sql.prepare_cached("INSERT INTO transaction_batch VALUES (?1, ?2, ?3, ?4, ?5, ?6)")?.execute(
-            params![
+        let kind = (0..)
+            .zip(PARTS)
+            .find_map(|(kind, part)| (part == batch.part).then_some(kind));
+        sql.prepare_cached("INSERT INTO transaction_batch VALUES (?1, ?2, ?3, ?4, ?5, ?6)")?
+            .execute(params![
                 part,
                 integer(batch.base_offset),
                 integer(batch.end_offset),
                 batch.producer.id.cast_signed(),
                 batch.producer.epoch,
                 kind,
-            ],
-        )?;
+            ])?;
     }
     for offset in &write.resolved {
         sql.prepare_cached("DELETE FROM transaction_batch WHERE part = ?1 AND base_offset = ?2")?
@@ -55,7 +56,10 @@ pub(super) fn stored(sql: &Connection, part: i64) -> rusqlite::Result<Vec<Transa
     let rows = statement.query_map([part], |row| {
         let kind: u8 = row.get(4)?;
         Ok(TransactionBatch {
-            producer: ProducerEpoch { id: row.get::<_, i64>(2)?.cast_unsigned(), epoch: row.get(3)? },
+            producer: ProducerEpoch {
+                id: row.get::<_, i64>(2)?.cast_unsigned(),
+                epoch: row.get(3)?,
+            },
             part: *PARTS
                 .get(usize::from(kind))
                 .ok_or(rusqlite::Error::IntegralValueOutOfRange(4, kind.into()))?,

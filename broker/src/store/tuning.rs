@@ -15,8 +15,12 @@ pub(super) struct Tuning {
 
 impl Tuning {
     pub(super) fn from_environment() -> Self {
-        let given = std::env::var(SEGMENT_BYTES_VARIABLE).ok().and_then(|text| text.parse().ok());
-        Self { segment_bytes: given.unwrap_or(SEGMENT_BYTES).clamp(4_096, SEGMENT_BYTES) }
+        let given = std::env::var(SEGMENT_BYTES_VARIABLE)
+            .ok()
+            .and_then(|text| text.parse().ok());
+        Self {
+            segment_bytes: given.unwrap_or(SEGMENT_BYTES).clamp(4_096, SEGMENT_BYTES),
+        }
     }
 
     /// A head table of this size is flushed. At twice the size, writes wait for the flush.
@@ -43,7 +47,9 @@ impl Tuning {
     /// more bytes to gain from it, and it costs a page of the catalog for each partition.
     pub(super) fn is_direct(self, bytes: u64, partitions: u64, sync: Duration) -> bool {
         let least = self.segment_bytes / 256;
-        let slowness = u64::try_from(sync.as_micros() / 400).unwrap_or(u64::MAX).clamp(1, 16);
+        let slowness = u64::try_from(sync.as_micros() / 400)
+            .unwrap_or(u64::MAX)
+            .clamp(1, 16);
         bytes >= least * slowness && bytes >= least / 8 * partitions
     }
 

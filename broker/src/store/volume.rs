@@ -89,7 +89,11 @@ impl Paths {
         let number = |name: &str| name.strip_suffix(".sqlite")?.parse().ok();
         let numbers = std::fs::read_dir(&self.segments).and_then(|entries| {
             entries
-                .filter_map(|entry| entry.map(|entry| number(entry.file_name().to_str()?)).transpose())
+                .filter_map(|entry| {
+                    entry
+                        .map(|entry| number(entry.file_name().to_str()?))
+                        .transpose()
+                })
                 .collect()
         });
         numbers.map_err(io("list", &self.segments))
@@ -107,12 +111,19 @@ pub(super) const SQLITE_FILES: &[&str] = &["", "-wal", "-shm"];
 
 /// Removes the files with these suffixes that exist, in order.
 pub(super) fn remove(path: &Path, suffixes: &[&str]) -> Result<(), OpenError> {
-    let mut existing = suffixes.iter().map(|suffix| suffixed(path, suffix)).filter(|path| path.exists());
+    let mut existing = suffixes
+        .iter()
+        .map(|suffix| suffixed(path, suffix))
+        .filter(|path| path.exists());
     existing.try_for_each(|path| std::fs::remove_file(&path).map_err(io("remove", &path)))
 }
 
 pub(super) fn io(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> OpenError {
-    move |source| OpenError::Io { action, path: path.to_owned(), source }
+    move |source| OpenError::Io {
+        action,
+        path: path.to_owned(),
+        source,
+    }
 }
 
 /// Exclusive use of a data directory; ends when dropped, or with the process.
@@ -126,8 +137,11 @@ pub(crate) struct VolumeLock {
 /// # Errors
 /// [`OpenError::Locked`], [`OpenError::NetworkFileSystem`], or the operating system's own.
 pub(crate) fn take(paths: &Paths) -> Result<VolumeLock, OpenError> {
-    let missing =
-        paths.dir.ancestors().take_while(|dir| !dir.as_os_str().is_empty() && !dir.exists()).count();
+    let missing = paths
+        .dir
+        .ancestors()
+        .take_while(|dir| !dir.as_os_str().is_empty() && !dir.exists())
+        .count();
     std::fs::create_dir_all(&paths.dir).map_err(io("create", &paths.dir))?;
     for parent in paths.dir.ancestors().skip(1).take(missing) {
         sync_directory(&Path::new(".").join(parent)).map_err(io("sync", parent))?;
@@ -139,14 +153,24 @@ pub(crate) fn take(paths: &Paths) -> Result<VolumeLock, OpenError> {
         let device = rustix::fs::stat(&paths.dir).map_err(stat_failed)?.st_dev;
         // Where the mounts are not told, such a file system is taken like a local one.
         let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-        network_fuse(&mounts, &format!("{}:{}", rustix::fs::major(device), rustix::fs::minor(device)))
+        network_fuse(
+            &mounts,
+            &format!(
+                "{}:{}",
+                rustix::fs::major(device),
+                rustix::fs::minor(device)
+            ),
+        )
     } else {
         network_file_system(magic)
     };
     #[cfg(target_os = "macos")]
     let kind = kind.or(macos_network_file_system(&file_system));
     if let Some(kind) = kind {
-        return Err(OpenError::NetworkFileSystem { path: paths.dir.clone(), kind });
+        return Err(OpenError::NetworkFileSystem {
+            path: paths.dir.clone(),
+            kind,
+        });
     }
     let mut options = OpenOptions::new();
     let file = options
@@ -160,7 +184,9 @@ pub(crate) fn take(paths: &Paths) -> Result<VolumeLock, OpenError> {
             std::fs::create_dir_all(&paths.segments).map_err(io("create", &paths.segments))?;
             Ok(VolumeLock { _file: file })
         }
-        Err(TryLockError::WouldBlock) => Err(OpenError::Locked { path: paths.lock.clone() }),
+        Err(TryLockError::WouldBlock) => Err(OpenError::Locked {
+            path: paths.lock.clone(),
+        }),
         Err(TryLockError::Error(source)) => Err(io("lock", &paths.lock)(source)),
     }
 }
@@ -186,23 +212,31 @@ fn network_file_system(magic: i128) -> Option<&'static str> {
 fn macos_network_file_system(file_system: &rustix::fs::StatFs) -> Option<&'static str> {
     let padded = file_system.f_fstypename.map(i8::cast_unsigned);
     let name = padded.split(|byte| *byte == 0).next()?;
-    ["nfs", "smbfs", "afpfs", "webdav"].into_iter().find(|known| known.as_bytes() == name)
+    ["nfs", "smbfs", "afpfs", "webdav"]
+        .into_iter()
+        .find(|known| known.as_bytes() == name)
 }
 
 /// Returns the name of a FUSE file system whose files lie on another machine, as far as its mount tells. `device` is what
 /// `mounts`, the text of `/proc/self/mountinfo`, calls it by. Many are local: those that encrypt, join or convert.
 fn network_fuse(mounts: &str, device: &str) -> Option<&'static str> {
-    let mount = mounts.lines().rfind(|line| line.split(' ').nth(2) == Some(device))?;
+    let mount = mounts
+        .lines()
+        .rfind(|line| line.split(' ').nth(2) == Some(device))?;
     // Behind the dash: type, source, options. Programs that give no type of their own often name themselves as the source.
     let (_, told) = mount.split_once(" - ")?;
     let mut told = told.split(' ');
     let kind = told.next()?.trim_start_matches("fuse.");
     let source = told.next().unwrap_or_default();
     let named = |name: &&str| {
-        let begins = source.strip_prefix(*name).is_some_and(|rest| !rest.starts_with(char::is_alphanumeric));
+        let begins = source
+            .strip_prefix(*name)
+            .is_some_and(|rest| !rest.starts_with(char::is_alphanumeric));
         kind == *name || begins
     };
-    let of_host = source.split_once(':').is_some_and(|(host, _)| host.contains('@') && !host.contains('/'));
+    let of_host = source
+        .split_once(':')
+        .is_some_and(|(host, _)| host.contains('@') && !host.contains('/'));
     match NETWORK_FUSE.into_iter().find(named) {
         Some(name) => Some(name),
         None if of_host || source.contains("://") => Some("fuse"),
@@ -284,8 +318,14 @@ impl Space {
     fn ask(&self) {
         // A file system that can't be asked will tell by failing the next write.
         if let Ok(stat) = rustix::fs::statvfs(&self.dir) {
-            self.free.store(stat.f_bavail.saturating_mul(stat.f_frsize), Ordering::Relaxed);
-            self.total.store(stat.f_blocks.saturating_mul(stat.f_frsize), Ordering::Relaxed);
+            self.free.store(
+                stat.f_bavail.saturating_mul(stat.f_frsize),
+                Ordering::Relaxed,
+            );
+            self.total.store(
+                stat.f_blocks.saturating_mul(stat.f_frsize),
+                Ordering::Relaxed,
+            );
         }
     }
 
@@ -294,7 +334,12 @@ impl Space {
         let asked = self.asked.load(Ordering::Relaxed);
         let age_max = u64::try_from(SPACE_AGE_MAX.as_millis()).unwrap_or(u64::MAX);
         let due = now.saturating_sub(asked) >= age_max;
-        if due && self.asked.compare_exchange(asked, now, Ordering::Relaxed, Ordering::Relaxed).is_ok() {
+        if due
+            && self
+                .asked
+                .compare_exchange(asked, now, Ordering::Relaxed, Ordering::Relaxed)
+                .is_ok()
+        {
             self.ask();
         }
     }
@@ -319,7 +364,8 @@ impl Space {
 
     /// Returns how many bytes must be free for new records.
     pub(crate) fn free_bytes_min(&self) -> u64 {
-        self.free_bytes_min.unwrap_or_else(|| FREE_BYTES_MIN.max(self.total_bytes() / 20))
+        self.free_bytes_min
+            .unwrap_or_else(|| FREE_BYTES_MIN.max(self.total_bytes() / 20))
     }
 
     /// Returns whether new records are to be refused. Room inside the records file counts, but a quarter of the threshold
@@ -344,7 +390,10 @@ mod tests {
     #[test]
     fn network_file_systems_are_known_whatever_the_sign_of_their_number() {
         assert_eq!(network_file_system(0x6969), Some("nfs"));
-        assert_eq!(network_file_system(i128::from(0xff53_4d42_u32.cast_signed())), Some("smb"));
+        assert_eq!(
+            network_file_system(i128::from(0xff53_4d42_u32.cast_signed())),
+            Some("smb")
+        );
         assert_eq!(network_file_system(0xef53), None);
     }
 

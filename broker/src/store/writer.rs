@@ -87,7 +87,12 @@ impl Writer {
 
     /// Bounds the head, which is in memory, when records arrive faster than they are flushed.
     fn await_flush(&self) {
-        let Turns { head_bytes, is_flush_blocked, is_stopping, .. } = &*self.turns;
+        let Turns {
+            head_bytes,
+            is_flush_blocked,
+            is_stopping,
+            ..
+        } = &*self.turns;
         while head_bytes.load(Ordering::Relaxed) >= 2 * self.shared.tuning.head_bytes()
             && !is_flush_blocked.load(Ordering::Relaxed)
             && !is_stopping.load(Ordering::Relaxed)
@@ -100,9 +105,15 @@ impl Writer {
     fn commit(&self, committer: &mut Committer, group: &[Job]) -> Result<(), StoreError> {
         let direct = self.direct_topics(group, committer.sync_time);
         if !direct.is_empty() {
-            let Committer { direct: appender, connection, head, .. } = committer;
-            let prepared =
-                appender.prepare(&self.shared, &direct, || Ok(head.commit(connection, catalog::register)?));
+            let Committer {
+                direct: appender,
+                connection,
+                head,
+                ..
+            } = committer;
+            let prepared = appender.prepare(&self.shared, &direct, || {
+                Ok(head.commit(connection, catalog::register)?)
+            });
             match prepared.and_then(|()| commit_group(committer, group, &direct)) {
                 // Another program is reading the segment, or only the head has space.
                 Err(error) if error.is_passing() => {}
@@ -124,21 +135,30 @@ impl Writer {
             *bytes += sealed.bytes();
             partitions.insert(sealed.write.partition.partition);
         }
-        topics.retain(|_, (bytes, partitions)| tuning.is_direct(*bytes, partitions.len() as u64, sync_time));
+        topics.retain(|_, (bytes, partitions)| {
+            tuning.is_direct(*bytes, partitions.len() as u64, sync_time)
+        });
         topics.into_keys().map(|topic| (topic, true)).collect()
     }
 
     fn count(&self, group: &[Job], began: Instant) {
-        let (counts, rows) =
-            (&self.shared.counts, group.iter().flat_map(Job::writes).flat_map(|sealed| &sealed.rows));
-        let (batches, records) =
-            rows.fold((0, 0), |sum, (row, _)| (sum.0 + 1, sum.1 + u64::from(row.header.count)));
+        let (counts, rows) = (
+            &self.shared.counts,
+            group
+                .iter()
+                .flat_map(Job::writes)
+                .flat_map(|sealed| &sealed.rows),
+        );
+        let (batches, records) = rows.fold((0, 0), |sum, (row, _)| {
+            (sum.0 + 1, sum.1 + u64::from(row.header.count))
+        });
         counts.commits.fetch_add(1, Ordering::Relaxed);
         counts.batches.fetch_add(batches, Ordering::Relaxed);
         counts.records.fetch_add(records, Ordering::Relaxed);
-        counts
-            .last_commit_us
-            .store(u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
+        counts.last_commit_us.store(
+            u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX),
+            Ordering::Relaxed,
+        );
     }
 }
 
@@ -147,11 +167,16 @@ fn commit_group(
     group: &[Job],
     direct: &BTreeMap<TopicId, bool>,
 ) -> Result<(), StoreError> {
-    let saves = group.iter().any(|job| matches!(job, Job::Save(_) | Job::Close));
+    let saves = group
+        .iter()
+        .any(|job| matches!(job, Job::Save(_) | Job::Close));
     let (mut unsaved, mut dead) = (Vec::new(), Vec::<DeadRow>::new());
     if saves {
         unsaved.extend(&committer.unsaved);
-        if committer.flushed.is_none_or(|flushed| flushed.elapsed() >= BUSY_HEAD) {
+        if committer
+            .flushed
+            .is_none_or(|flushed| flushed.elapsed() >= BUSY_HEAD)
+        {
             dead.extend(committer.dead.iter().take(DEAD_ROWS_MAX));
         }
     }
@@ -161,7 +186,10 @@ fn commit_group(
                 name_topics(transaction.sql, names)?;
             }
             for sealed in job.writes() {
-                sealed.apply(transaction, direct.contains_key(&sealed.write.partition.topic))?;
+                sealed.apply(
+                    transaction,
+                    direct.contains_key(&sealed.write.partition.topic),
+                )?;
             }
         }
         if !direct.is_empty() {
@@ -170,7 +198,9 @@ fn commit_group(
         if saves {
             transaction.save_all(unsaved.into_iter())?;
         }
-        Ok(dead.iter().try_for_each(|row| transaction.head.delete(transaction.sql, *row))?)
+        Ok(dead
+            .iter()
+            .try_for_each(|row| transaction.head.delete(transaction.sql, *row))?)
     })?;
     if saves {
         committer.unsaved.clear();
@@ -246,12 +276,20 @@ mod tests {
 
     #[test]
     fn a_full_disk_is_waited_for_and_any_other_failure_is_final() {
-        let failure =
-            |code| StoreError::Sqlite(rusqlite::Error::SqliteFailure(rusqlite::ffi::Error::new(code), None));
+        let failure = |code| {
+            StoreError::Sqlite(rusqlite::Error::SqliteFailure(
+                rusqlite::ffi::Error::new(code),
+                None,
+            ))
+        };
         let mut tries = 0;
         let result = with_space(|| {
             tries += 1;
-            if tries < 3 { Err(failure(rusqlite::ffi::SQLITE_FULL)) } else { Ok(tries) }
+            if tries < 3 {
+                Err(failure(rusqlite::ffi::SQLITE_FULL))
+            } else {
+                Ok(tries)
+            }
         });
         assert_eq!(result.unwrap(), 3);
         let mut tries = 0;

@@ -38,10 +38,14 @@ pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Re
                 continue;
             }
             for (partition, timing) in logs {
-                let Some(view) = broker.online_view(partition) else { continue };
+                let Some(view) = broker.online_view(partition) else {
+                    continue;
+                };
                 let now = Now {
                     ms: crate::clock::deletion_ms(),
-                    is_in_sync: broker.image().is_some_and(|image| is_in_sync(&image, partition)),
+                    is_in_sync: broker
+                        .image()
+                        .is_some_and(|image| is_in_sync(&image, partition)),
                     timing,
                 };
                 let is_due = |(_, next): &(Timing, Next)| next.is_now(view.visible_end(), now);
@@ -49,13 +53,27 @@ pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Re
                     continue;
                 }
                 let began = Instant::now();
-                match compact(&broker.inner.store, partition, &view, now, COMPACTION_KEYS_MAX).await {
+                match compact(
+                    &broker.inner.store,
+                    partition,
+                    &view,
+                    now,
+                    COMPACTION_KEYS_MAX,
+                )
+                .await
+                {
                     Ok(Some(clean)) => {
-                        due.insert(partition, (timing, Next::after(&clean, view.visible_end(), now)));
+                        due.insert(
+                            partition,
+                            (timing, Next::after(&clean, view.visible_end(), now)),
+                        );
                     }
                     failed => {
                         tracing::debug!(%partition, error = failed.err().map(tracing::field::display), "a log could not be compacted");
-                        paused.insert(partition, Instant::now() + began.elapsed() * RETRY_PAUSE_FACTOR);
+                        paused.insert(
+                            partition,
+                            Instant::now() + began.elapsed() * RETRY_PAUSE_FACTOR,
+                        );
                     }
                 }
             }
@@ -67,22 +85,36 @@ pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Re
 
 /// Returns the partitions of compacted topics. The groups' own topic is kept short in another way.
 fn compacted(broker: &Broker) -> BTreeMap<TopicPartition, Timing> {
-    let Some(image) = broker.image() else { return BTreeMap::new() };
-    let topics = image.topics.iter().filter(|(_, topic)| topic.config.compact && !topic.name.is_internal());
+    let Some(image) = broker.image() else {
+        return BTreeMap::new();
+    };
+    let topics = image
+        .topics
+        .iter()
+        .filter(|(_, topic)| topic.config.compact && !topic.name.is_internal());
     let partitions = topics.flat_map(|(id, topic)| {
         let timing = topic.config.compaction_timing();
-        (0..)
-            .zip(&topic.partitions)
-            .map(move |(partition, _)| (TopicPartition { topic: *id, partition }, timing))
+        (0..).zip(&topic.partitions).map(move |(partition, _)| {
+            (
+                TopicPartition {
+                    topic: *id,
+                    partition,
+                },
+                timing,
+            )
+        })
     });
     partitions.collect()
 }
 
 /// Returns whether all replicas of a partition have its committed records.
 fn is_in_sync(image: &Image, partition: TopicPartition) -> bool {
-    image
-        .partition(partition)
-        .is_some_and(|entry| entry.replicas.iter().all(|replica| entry.isr.contains(replica)))
+    image.partition(partition).is_some_and(|entry| {
+        entry
+            .replicas
+            .iter()
+            .all(|replica| entry.isr.contains(replica))
+    })
 }
 
 /// What decides whether records and tombstones may go.
@@ -110,13 +142,18 @@ impl Next {
         match now.ms.zip(now.timing.check_every_ms()) {
             Some((now, every)) => Self::At(now.saturating_add(every)),
             None if now.timing.lag_min_ms.is_some() => Self::At(0),
-            None => Self::Due(Due { end: due.end.max(end + 1), ..due }),
+            None => Self::Due(Due {
+                end: due.end.max(end + 1),
+                ..due
+            }),
         }
     }
 
     fn is_now(self, end: Offset, now: Now) -> bool {
         match self {
-            Self::Due(due) => due.is_now(end, now) || (now.ms.is_some() && now.timing.lag_max_ms.is_some()),
+            Self::Due(due) => {
+                due.is_now(end, now) || (now.ms.is_some() && now.timing.lag_max_ms.is_some())
+            }
             Self::At(at) => now.ms.is_none_or(|now| now >= at),
         }
     }
@@ -160,16 +197,23 @@ async fn compact(
 ) -> Result<Option<Clean>, StoreError> {
     let (mut clean, remembered) = store.clean(partition).await?;
     let visible_end = view.visible_end();
-    let Some(last) = visible_end.checked_sub(1).filter(|_| visible_end > view.log_start) else {
+    let Some(last) = visible_end
+        .checked_sub(1)
+        .filter(|_| visible_end > view.log_start)
+    else {
         return Ok(Some(clean));
     };
     let dirty = clean.end.clamp(view.log_start, visible_end)..visible_end;
     let end = match (now.timing.lag_min_ms, now.ms) {
         (None, _) => dirty.end,
-        (Some(lag), Some(ms)) => first_after(store, partition, dirty.clone(), ms.saturating_sub(lag)).await?,
+        (Some(lag), Some(ms)) => {
+            first_after(store, partition, dirty.clone(), ms.saturating_sub(lag)).await?
+        }
         (Some(_), None) => return Ok(Some(clean)),
     };
-    if !Due::after(&clean, now.timing).is_now(end, now) && !is_overdue(store, partition, dirty, now).await? {
+    if !Due::after(&clean, now.timing).is_now(end, now)
+        && !is_overdue(store, partition, dirty, now).await?
+    {
         return Ok(Some(clean));
     }
     // The newest batch stays, so that whoever reads over a gap finds a record behind it.
@@ -180,7 +224,15 @@ async fn compact(
         let fresh = clean.end.max(view.log_start)..end;
         let (newest, learned) = learn(store, (partition, view), fresh.clone(), keys_max).await?;
         let range = view.log_start..learned.min(limit);
-        let Some(cleaner) = round(store, (partition, view), range, (newest, &remembered), clean, now).await?
+        let Some(cleaner) = round(
+            store,
+            (partition, view),
+            range,
+            (newest, &remembered),
+            clean,
+            now,
+        )
+        .await?
         else {
             return Ok(None);
         };
@@ -201,7 +253,9 @@ async fn first_after(
     while !range.is_empty() {
         let middle = range.start.midpoint(range.end);
         match store.read(partition, middle, range.end, 1).await?.first() {
-            Some(batch) if batch.max_timestamp_ms() <= ms => range.start = batch.end_offset().max(middle + 1),
+            Some(batch) if batch.max_timestamp_ms() <= ms => {
+                range.start = batch.end_offset().max(middle + 1)
+            }
             Some(batch) => range.end = batch.base_offset().min(middle),
             None => range.end = middle,
         }
@@ -216,10 +270,14 @@ async fn is_overdue(
     dirty: std::ops::Range<Offset>,
     now: Now,
 ) -> Result<bool, StoreError> {
-    let Some((ms, lag)) = now.ms.zip(now.timing.lag_max_ms) else { return Ok(false) };
+    let Some((ms, lag)) = now.ms.zip(now.timing.lag_max_ms) else {
+        return Ok(false);
+    };
     let oldest = store.read(partition, dirty.start, dirty.end, 1).await?;
     let is_old = |batch: &Batch| batch.max_timestamp_ms() <= ms.saturating_sub(lag);
-    Ok(oldest.first().is_some_and(|batch| batch.end_offset() < dirty.end && is_old(batch)))
+    Ok(oldest
+        .first()
+        .is_some_and(|batch| batch.end_offset() < dirty.end && is_old(batch)))
 }
 
 /// Removes the records of a range that have a newer one. Returns as [`compact`].
@@ -232,12 +290,16 @@ async fn round(
     now: Now,
 ) -> Result<Option<Clean>, StoreError> {
     let clean_end = range.end;
-    let settled = clean.settling.filter(|_| Due::after(&clean, now.timing).is_settled(now));
+    let settled = clean
+        .settling
+        .filter(|_| Due::after(&clean, now.timing).is_settled(now));
     let mut way = Compaction::new(newest, settled.map_or(0, |settling| settling.end));
     let mut at = range.start;
     while at < clean_end {
         let batches = store.read(partition, at, clean_end, STEP_BYTES).await?;
-        let Some(end) = batches.last().map(Batch::end_offset) else { break };
+        let Some(end) = batches.last().map(Batch::end_offset) else {
+            break;
+        };
         let (changes, returned) = aside(partition, batches, {
             let (remembered, view) = (remembered.clone(), view.clone());
             move |batches| decide(way, &remembered, &view, batches)
@@ -250,14 +312,26 @@ async fn round(
         at = end;
     }
     if let Some(settled) = settled {
-        store.key_index().forget_tombstones(partition, settled.end.min(clean_end)).await;
+        store
+            .key_index()
+            .forget_tombstones(partition, settled.end.min(clean_end))
+            .await;
     }
     let settling = match clean.settling.filter(|_| settled.is_none()) {
-        None if way.deletions > 0 => now.ms.map(|since_ms| Settling { end: clean_end, since_ms }),
+        None if way.deletions > 0 => now.ms.map(|since_ms| Settling {
+            end: clean_end,
+            since_ms,
+        }),
         still => still,
     };
-    let clean = Clean { end: clean_end.max(clean.end), records: way.records, settling };
-    store.compact(partition, clean_end, Vec::new(), Some(clean)).await?;
+    let clean = Clean {
+        end: clean_end.max(clean.end),
+        records: way.records,
+        settling,
+    };
+    store
+        .compact(partition, clean_end, Vec::new(), Some(clean))
+        .await?;
     tracing::debug!(%partition, end = clean.end, records = clean.records, "a log was compacted");
     Ok(Some(clean))
 }
@@ -272,10 +346,15 @@ async fn learn(
     let (mut newest, mut at) = (Newest::default(), part.start);
     while at < part.end && newest.keys() < keys_max {
         let batches = store.read(partition, at, part.end, STEP_BYTES).await?;
-        let Some(end) = batches.last().map(Batch::end_offset) else { break };
+        let Some(end) = batches.last().map(Batch::end_offset) else {
+            break;
+        };
         let view = view.clone();
         newest = aside(partition, batches, move |batches| {
-            batches.iter().try_for_each(|batch| newest.learn(batch, view.is_aborted(batch))).map(|()| newest)
+            batches
+                .iter()
+                .try_for_each(|batch| newest.learn(batch, view.is_aborted(batch)))
+                .map(|()| newest)
         })
         .await?;
         at = end;
@@ -290,8 +369,14 @@ async fn aside<T: Send + 'static>(
     work: impl FnOnce(Vec<Batch>) -> Result<T, BatchError> + Send + 'static,
 ) -> Result<T, StoreError> {
     let base_offset = batches.first().map_or(0, Batch::base_offset);
-    let done = tokio::task::spawn_blocking(move || work(batches)).await.map_err(|_| StoreError::Closed)?;
-    done.map_err(|error| StoreError::Corrupt { partition, base_offset, detail: error.to_string() })
+    let done = tokio::task::spawn_blocking(move || work(batches))
+        .await
+        .map_err(|_| StoreError::Closed)?;
+    done.map_err(|error| StoreError::Corrupt {
+        partition,
+        base_offset,
+        detail: error.to_string(),
+    })
 }
 
 /// Returns what is to change of some batches that follow each other.
@@ -304,12 +389,25 @@ fn decide(
     let mut changes: BTreeMap<Offset, Change> = BTreeMap::new();
     for old in batches {
         let (base_offset, before) = (old.base_offset(), way.gap().cloned());
-        match way.next(&old, remembered.contains(&base_offset), view.is_aborted(&old))? {
+        match way.next(
+            &old,
+            remembered.contains(&base_offset),
+            view.is_aborted(&old),
+        )? {
             Fate::Stays => {}
-            Fate::Becomes(new) => drop(changes.insert(base_offset, Change { old, new: Some(new) })),
+            Fate::Becomes(new) => drop(changes.insert(
+                base_offset,
+                Change {
+                    old,
+                    new: Some(new),
+                },
+            )),
             Fate::Joins(grown) => {
                 // Unless it is among the changes, it is on disk as the way knows it.
-                let gap = Change { old: before.expect("what is joined lies before"), new: None };
+                let gap = Change {
+                    old: before.expect("what is joined lies before"),
+                    new: None,
+                };
                 let first = changes.entry(grown.base_offset()).or_insert(gap);
                 first.new = Some(grown);
                 changes.insert(base_offset, Change { old, new: None });
@@ -331,12 +429,19 @@ mod tests {
     use std::path::Path;
     use uuid::Uuid;
 
-    const LOG: TopicPartition = TopicPartition { topic: TopicId(Uuid::from_u128(0xa)), partition: 0 };
+    const LOG: TopicPartition = TopicPartition {
+        topic: TopicId(Uuid::from_u128(0xa)),
+        partition: 0,
+    };
 
     const DELETIONS_STAY_MS: i64 = 24 * 3_600_000;
 
     fn at_time(ms: Option<i64>) -> Now {
-        Now { ms, is_in_sync: true, timing: Timing::default() }
+        Now {
+            ms,
+            is_in_sync: true,
+            timing: Timing::default(),
+        }
     }
 
     async fn round(
@@ -345,13 +450,23 @@ mod tests {
         view: &ReplicaView,
         ms: Option<i64>,
     ) -> Result<Clean, StoreError> {
-        Ok(compact(store, at, view, at_time(ms), COMPACTION_KEYS_MAX).await?.unwrap())
+        Ok(compact(store, at, view, at_time(ms), COMPACTION_KEYS_MAX)
+            .await?
+            .unwrap())
     }
 
     fn opened(dir: &Path) -> Opened {
         let (dir, broker_id) = (dir.to_owned(), BrokerId(1));
         let (key, keys_old) = (None, Vec::new());
-        open(StoreConfig { dir, broker_id, key, keys_old, free_bytes_min: Some(0), vacuum: false }).unwrap()
+        open(StoreConfig {
+            dir,
+            broker_id,
+            key,
+            keys_old,
+            free_bytes_min: Some(0),
+            vacuum: false,
+        })
+        .unwrap()
     }
 
     /// One batch a record: its key, and its value unless it deletes.
@@ -363,9 +478,18 @@ mod tests {
         let one = |(offset, (key, value)): (Offset, &(&str, Option<&str>))| {
             let mut builder = BatchBuilder::new();
             let kind = value.map_or(ValueKind::None, |_| ValueKind::Json);
-            builder.push(Some(key.as_bytes()), b"", kind, value.unwrap_or_default().as_bytes());
+            builder.push(
+                Some(key.as_bytes()),
+                b"",
+                kind,
+                value.unwrap_or_default().as_bytes(),
+            );
             if *key == "idempotent" {
-                builder.producer(Producer { id: Uuid::from_u128(9), epoch: 0, first_sequence: 0 });
+                builder.producer(Producer {
+                    id: Uuid::from_u128(9),
+                    epoch: 0,
+                    first_sequence: 0,
+                });
             }
             builder.build(offset, LeaderEpoch(1), ms).unwrap()
         };
@@ -392,7 +516,10 @@ mod tests {
             high_watermark: log_end,
         };
         let (tx, rx) = tokio::sync::oneshot::channel();
-        store.write(WriteId(1), vec![write], move |_| tx.send(()).unwrap()).await.unwrap();
+        store
+            .write(WriteId(1), vec![write], move |_| tx.send(()).unwrap())
+            .await
+            .unwrap();
         rx.await.unwrap();
     }
 
@@ -411,10 +538,20 @@ mod tests {
     }
 
     async fn records(store: &Store, from: Offset) -> Vec<(Offset, String)> {
-        let batches = store.read(LOG, from, Offset::MAX, usize::MAX).await.unwrap();
-        let dense: Vec<Batch> = batches.iter().flat_map(|batch| batch.dense().unwrap()).collect();
+        let batches = store
+            .read(LOG, from, Offset::MAX, usize::MAX)
+            .await
+            .unwrap();
+        let dense: Vec<Batch> = batches
+            .iter()
+            .flat_map(|batch| batch.dense().unwrap())
+            .collect();
         let text = |value: &[u8]| String::from_utf8(value.to_vec()).unwrap();
-        dense.iter().flat_map(Batch::records).map(|record| (record.offset, text(record.value))).collect()
+        dense
+            .iter()
+            .flat_map(Batch::records)
+            .map(|record| (record.offset, text(record.value)))
+            .collect()
     }
 
     #[tokio::test]
@@ -426,31 +563,64 @@ mod tests {
         publish(
             &store,
             200,
-            &[("idempotent", Some("2")), ("idempotent", Some("3")), ("b", None), ("z", Some("4"))],
+            &[
+                ("idempotent", Some("2")),
+                ("idempotent", Some("3")),
+                ("b", None),
+                ("z", Some("4")),
+            ],
         )
         .await;
         let clean = round(&store, LOG, &view(0, 204), Some(5)).await.unwrap();
-        let left = [(198, "1"), (201, "3"), (202, ""), (203, "4")].map(|(at, text)| (at, text.to_owned()));
+        let left =
+            [(198, "1"), (201, "3"), (202, ""), (203, "4")].map(|(at, text)| (at, text.to_owned()));
         assert_eq!(records(&store, 0).await, left);
-        assert_eq!(clean, Clean { end: 203, records: 3, settling: Some(Settling { end: 203, since_ms: 5 }) });
+        assert_eq!(
+            clean,
+            Clean {
+                end: 203,
+                records: 3,
+                settling: Some(Settling {
+                    end: 203,
+                    since_ms: 5
+                })
+            }
+        );
         let batches = store.read(LOG, 0, 204, usize::MAX).await.unwrap();
         assert_eq!(batches.len(), 7, "one gap for what was before: {batches:?}");
-        assert!(batches[3].producer().is_some(), "what an idempotent producer sends again is still known");
+        assert!(
+            batches[3].producer().is_some(),
+            "what an idempotent producer sends again is still known"
+        );
         store.close(Duration::from_secs(20)).await.unwrap();
         drop(meta);
 
-        let Opened { store, replicas, .. } = opened(dir.path());
+        let Opened {
+            store, replicas, ..
+        } = opened(dir.path());
         assert_eq!(
-            (replicas[0].log_end, replicas[0].high_watermark, replicas[0].producers.len()),
+            (
+                replicas[0].log_end,
+                replicas[0].high_watermark,
+                replicas[0].producers.len()
+            ),
             (204, 204, 2)
         );
         assert_eq!(records(&store, 0).await, left);
         // Not due until as many records came as were left; a day later the deletion goes as well.
         publish(&store, 204, &[("z", Some("5"))]).await;
-        assert_eq!(round(&store, LOG, &view(0, 205), Some(6)).await.unwrap(), clean);
-        let clean = round(&store, LOG, &view(0, 205), Some(5 + DELETIONS_STAY_MS)).await.unwrap();
+        assert_eq!(
+            round(&store, LOG, &view(0, 205), Some(6)).await.unwrap(),
+            clean
+        );
+        let clean = round(&store, LOG, &view(0, 205), Some(5 + DELETIONS_STAY_MS))
+            .await
+            .unwrap();
         assert_eq!((clean.end, clean.records, clean.settling), (204, 2, None));
-        assert_eq!(records(&store, 199).await[..], [(201, "3".to_owned()), (204, "5".to_owned())]);
+        assert_eq!(
+            records(&store, 199).await[..],
+            [(201, "3".to_owned()), (204, "5".to_owned())]
+        );
         store.close(Duration::from_secs(20)).await.unwrap();
     }
 
@@ -459,21 +629,52 @@ mod tests {
         let dir = tempfile::TempDir::new().unwrap();
         let Opened { store, .. } = opened(dir.path());
         // A round reads at least one step, which holds about ten of these.
-        let (keys, value) =
-            ((0..25).map(|key| key.to_string()).collect::<Vec<_>>(), format!("\"{}\"", "x".repeat(100_000)));
-        let twice: Vec<_> =
-            keys.iter().chain(&keys).map(|key| (key.as_str(), Some(value.as_str()))).collect();
+        let (keys, value) = (
+            (0..25).map(|key| key.to_string()).collect::<Vec<_>>(),
+            format!("\"{}\"", "x".repeat(100_000)),
+        );
+        let twice: Vec<_> = keys
+            .iter()
+            .chain(&keys)
+            .map(|key| (key.as_str(), Some(value.as_str())))
+            .collect();
         publish(&store, 0, &twice).await;
-        let clean = compact(&store, LOG, &view(0, 50), at_time(Some(5)), 5).await.unwrap();
+        let clean = compact(&store, LOG, &view(0, 50), at_time(Some(5)), 5)
+            .await
+            .unwrap();
         assert_eq!(clean.unwrap().end, 49);
-        let offsets: Vec<_> = records(&store, 0).await.into_iter().map(|(offset, _)| offset).collect();
+        let offsets: Vec<_> = records(&store, 0)
+            .await
+            .into_iter()
+            .map(|(offset, _)| offset)
+            .collect();
         assert_eq!(offsets, (25..50).collect::<Vec<_>>());
         store.close(Duration::from_secs(20)).await.unwrap();
     }
 
-    async fn offsets_after(store: &Store, end: Offset, ms: Option<i64>, timing: Timing) -> Vec<Offset> {
-        compact(store, LOG, &view(0, end), Now { timing, ..at_time(ms) }, COMPACTION_KEYS_MAX).await.unwrap();
-        records(store, 0).await.into_iter().map(|(offset, _)| offset).collect()
+    async fn offsets_after(
+        store: &Store,
+        end: Offset,
+        ms: Option<i64>,
+        timing: Timing,
+    ) -> Vec<Offset> {
+        compact(
+            store,
+            LOG,
+            &view(0, end),
+            Now {
+                timing,
+                ..at_time(ms)
+            },
+            COMPACTION_KEYS_MAX,
+        )
+        .await
+        .unwrap();
+        records(store, 0)
+            .await
+            .into_iter()
+            .map(|(offset, _)| offset)
+            .collect()
     }
 
     #[tokio::test]
@@ -482,11 +683,20 @@ mod tests {
         let Opened { store, .. } = opened(dir.path());
         publish_at(&store, 0, 1_000, &[("a", Some("1")); 3]).await;
         publish_at(&store, 3, 2_000, &[("a", Some("2")); 3]).await;
-        let timing = Timing { lag_min_ms: Some(500), ..Timing::default() };
+        let timing = Timing {
+            lag_min_ms: Some(500),
+            ..Timing::default()
+        };
         for ms in [None, Some(1_499)] {
-            assert_eq!(offsets_after(&store, 6, ms, timing).await, [0, 1, 2, 3, 4, 5]);
+            assert_eq!(
+                offsets_after(&store, 6, ms, timing).await,
+                [0, 1, 2, 3, 4, 5]
+            );
         }
-        assert_eq!(offsets_after(&store, 6, Some(2_499), timing).await, [2, 3, 4, 5]);
+        assert_eq!(
+            offsets_after(&store, 6, Some(2_499), timing).await,
+            [2, 3, 4, 5]
+        );
         assert_eq!(offsets_after(&store, 6, Some(2_500), timing).await, [5]);
         store.close(Duration::from_secs(20)).await.unwrap();
     }
@@ -496,11 +706,20 @@ mod tests {
         let dir = tempfile::TempDir::new().unwrap();
         let Opened { store, .. } = opened(dir.path());
         publish(&store, 0, &["a", "b", "c", "d"].map(|key| (key, Some("1")))).await;
-        let timing = Timing { lag_max_ms: Some(500), ..Timing::default() };
+        let timing = Timing {
+            lag_max_ms: Some(500),
+            ..Timing::default()
+        };
         offsets_after(&store, 4, Some(1_000), timing).await;
         publish(&store, 4, &[("a", Some("2"))]).await;
-        assert_eq!(offsets_after(&store, 5, Some(1_499), timing).await, [0, 1, 2, 3, 4]);
-        assert_eq!(offsets_after(&store, 5, Some(1_500), timing).await, [1, 2, 3, 4]);
+        assert_eq!(
+            offsets_after(&store, 5, Some(1_499), timing).await,
+            [0, 1, 2, 3, 4]
+        );
+        assert_eq!(
+            offsets_after(&store, 5, Some(1_500), timing).await,
+            [1, 2, 3, 4]
+        );
         store.close(Duration::from_secs(20)).await.unwrap();
     }
 
@@ -508,13 +727,27 @@ mod tests {
     async fn tombstones_stay_while_a_replica_is_out_of_sync() {
         let dir = tempfile::TempDir::new().unwrap();
         let Opened { store, .. } = opened(dir.path());
-        publish(&store, 0, &[("a", Some("1")), ("a", None), ("b", Some("2"))]).await;
+        publish(
+            &store,
+            0,
+            &[("a", Some("1")), ("a", None), ("b", Some("2"))],
+        )
+        .await;
         round(&store, LOG, &view(0, 3), Some(0)).await.unwrap();
         publish(&store, 3, &[("b", Some("3")), ("b", Some("4"))]).await;
         for (is_in_sync, left) in [(false, &[1, 4][..]), (true, &[4])] {
-            let now = Now { is_in_sync, ..at_time(Some(9 * DELETIONS_STAY_MS)) };
-            compact(&store, LOG, &view(0, 5), now, COMPACTION_KEYS_MAX).await.unwrap();
-            let offsets: Vec<_> = records(&store, 0).await.into_iter().map(|(offset, _)| offset).collect();
+            let now = Now {
+                is_in_sync,
+                ..at_time(Some(9 * DELETIONS_STAY_MS))
+            };
+            compact(&store, LOG, &view(0, 5), now, COMPACTION_KEYS_MAX)
+                .await
+                .unwrap();
+            let offsets: Vec<_> = records(&store, 0)
+                .await
+                .into_iter()
+                .map(|(offset, _)| offset)
+                .collect();
             assert_eq!(offsets, left);
         }
         store.close(Duration::from_secs(20)).await.unwrap();
@@ -524,12 +757,33 @@ mod tests {
     async fn no_deletion_is_settled_by_a_clock_that_was_not_believed() {
         let dir = tempfile::TempDir::new().unwrap();
         let Opened { store, .. } = opened(dir.path());
-        publish(&store, 0, &[("a", Some("1")), ("a", None), ("b", Some("2"))]).await;
-        assert_eq!(round(&store, LOG, &view(0, 3), None).await.unwrap().settling, None);
+        publish(
+            &store,
+            0,
+            &[("a", Some("1")), ("a", None), ("b", Some("2"))],
+        )
+        .await;
+        assert_eq!(
+            round(&store, LOG, &view(0, 3), None)
+                .await
+                .unwrap()
+                .settling,
+            None
+        );
         publish(&store, 3, &[("b", Some("3")), ("b", Some("4"))]).await;
         let clean = round(&store, LOG, &view(0, 5), Some(7)).await.unwrap();
-        assert_eq!(clean.settling, Some(Settling { end: 4, since_ms: 7 }), "its day begins now");
-        assert_eq!(records(&store, 0).await, [(1, String::new()), (4, "4".to_owned())]);
+        assert_eq!(
+            clean.settling,
+            Some(Settling {
+                end: 4,
+                since_ms: 7
+            }),
+            "its day begins now"
+        );
+        assert_eq!(
+            records(&store, 0).await,
+            [(1, String::new()), (4, "4".to_owned())]
+        );
         store.close(Duration::from_secs(20)).await.unwrap();
     }
 
@@ -537,7 +791,17 @@ mod tests {
     async fn what_was_trimmed_meanwhile_is_not_brought_back() {
         let dir = tempfile::TempDir::new().unwrap();
         let Opened { store, .. } = opened(dir.path());
-        publish(&store, 0, &[("a", Some("1")), ("a", Some("2")), ("a", Some("3")), ("a", Some("4"))]).await;
+        publish(
+            &store,
+            0,
+            &[
+                ("a", Some("1")),
+                ("a", Some("2")),
+                ("a", Some("3")),
+                ("a", Some("4")),
+            ],
+        )
+        .await;
         let old = store.read(LOG, 0, 1, 1).await.unwrap().remove(0);
         write(&store, 2, 4, Vec::new()).await;
         while store.read(LOG, 0, 4, usize::MAX).await.unwrap()[0].base_offset() < 2 {}
@@ -545,7 +809,10 @@ mod tests {
         let changes = vec![Change { old, new }];
         // Batches below the log's start are cleared away at leisure; done or not, nobody reads them.
         let _ = store.compact(LOG, 3, changes, None).await.unwrap();
-        assert_eq!(records(&store, 0).await, [(2, "3".to_owned()), (3, "4".to_owned())]);
+        assert_eq!(
+            records(&store, 0).await,
+            [(2, "3".to_owned()), (3, "4".to_owned())]
+        );
         round(&store, LOG, &view(2, 4), Some(5)).await.unwrap();
         assert_eq!(records(&store, 0).await, [(3, "4".to_owned())]);
         store.close(Duration::from_secs(20)).await.unwrap();

@@ -41,7 +41,8 @@ pub(crate) async fn run(
     mut dead_letter_jobs: mpsc::Receiver<DeadLetterJob>,
     cancel: CancellationToken,
 ) -> anyhow::Result<()> {
-    let dead_letter_jobs = futures::stream::poll_fn(move |context| dead_letter_jobs.poll_recv(context));
+    let dead_letter_jobs =
+        futures::stream::poll_fn(move |context| dead_letter_jobs.poll_recv(context));
     let copies = dead_letter_jobs.for_each_concurrent(AT_ONCE, |job| run_job(service.clone(), job));
     cancel.run_until_cancelled(copies).await;
     Ok(())
@@ -57,28 +58,58 @@ async fn run_job(service: Service, DeadLetterJob { dead_letter, reply }: DeadLet
     let _ = reply.send(outcome);
 }
 
-async fn write_dead_letter(service: &Service, dead_letter: &DeadLetter) -> ServiceResult<DeadLetterOutcome> {
-    let DeadLetter { group, place, offset, attempts, .. } = dead_letter;
+async fn write_dead_letter(
+    service: &Service,
+    dead_letter: &DeadLetter,
+) -> ServiceResult<DeadLetterOutcome> {
+    let DeadLetter {
+        group,
+        place,
+        offset,
+        attempts,
+        ..
+    } = dead_letter;
     let image = service.image().await?;
-    let Some(topic) = Topic::of(&image, place.topic) else { return Ok(DeadLetterOutcome::Gone) };
+    let Some(topic) = Topic::of(&image, place.topic) else {
+        return Ok(DeadLetterOutcome::Gone);
+    };
     let _admitted = service.memory.admit_copy(&topic.entry.config).await;
-    let reading = Reading { newest: false, ..Reading::of(service, &topic, &SYSTEM) };
+    let reading = Reading {
+        newest: false,
+        ..Reading::of(service, &topic, &SYSTEM)
+    };
     let cursor = Cursor::new(*place, *offset);
     let page = reading.page(cursor, Instant::now() + WAIT_MAX).await?;
-    let copy = match page.records().next().filter(|record| record.offset == *offset) {
+    let copy = match page
+        .records()
+        .next()
+        .filter(|record| record.offset == *offset)
+    {
         Some(record) => {
             let form = kafka_form(service.cluster_layer(), page.replica, *place, *offset).await?;
-            copy(dead_letter, &topic.name, &record, form.as_ref(), service.reaches(LARGE_RECORD_LEVEL))
+            copy(
+                dead_letter,
+                &topic.name,
+                &record,
+                form.as_ref(),
+                service.reaches(LARGE_RECORD_LEVEL),
+            )
         }
         None if page.from == *offset && page.is_empty() => return Ok(DeadLetterOutcome::Later),
         // Below the log's start it was retention that removed the record.
-        None if topic.entry.config.compact && *offset >= page.log_start => {
-            notice(dead_letter, &topic.name, key_at(&reading, dead_letter).await)
-        }
+        None if topic.entry.config.compact && *offset >= page.log_start => notice(
+            dead_letter,
+            &topic.name,
+            key_at(&reading, dead_letter).await,
+        ),
         None => return Ok(DeadLetterOutcome::Gone),
     };
     let Some(copy) = copy else {
-        return Ok(if dead_letter.by_worker { DeadLetterOutcome::Done } else { DeadLetterOutcome::Never });
+        return Ok(if dead_letter.by_worker {
+            DeadLetterOutcome::Done
+        } else {
+            DeadLetterOutcome::Never
+        });
     };
     let DeadLetter { to, principal, .. } = dead_letter;
     if authorize(service, &topic.name, group, to.as_ref(), principal.as_ref()).is_err() {
@@ -90,7 +121,9 @@ async fn write_dead_letter(service: &Service, dead_letter: &DeadLetter) -> Servi
         return Ok(DeadLetterOutcome::Later);
     }
     let partition = place.partition % dead.partitions().max(1);
-    service.append_internal(&dead, partition, copy, TIMEOUT).await?;
+    service
+        .append_internal(&dead, partition, copy, TIMEOUT)
+        .await?;
     tracing::info!(%group, %place, offset, attempts,  to = %dead.name, "a record was dead-lettered");
     Ok(DeadLetterOutcome::Done)
 }
@@ -105,7 +138,13 @@ async fn kafka_form(
 ) -> ServiceResult<Option<KafkaForm>> {
     let unread = || unavailable(format!("broker {replica} did not return the stored record"));
     let stored = if replica == broker.id() {
-        broker.inner.store.read(place, offset, offset + 1, 1).await.ok().and_then(|mut batches| batches.pop())
+        broker
+            .inner
+            .store
+            .read(place, offset, offset + 1, 1)
+            .await
+            .ok()
+            .and_then(|mut batches| batches.pop())
     } else {
         let peer_base = broker.endpoint(replica).ok_or_else(unread)?.peer_base;
         stored_at(broker.inner.questions.peers(), &peer_base, place, offset).await
@@ -115,7 +154,10 @@ async fn kafka_form(
     if !stored.is_kafka() {
         return Ok(None);
     }
-    let found = stored.kafka_forms(offset..offset + 1).ok().and_then(|mut forms| forms.pop());
+    let found = stored
+        .kafka_forms(offset..offset + 1)
+        .ok()
+        .and_then(|mut forms| forms.pop());
     found.map(|(_, form)| Some(form)).ok_or_else(unread)
 }
 
@@ -135,7 +177,12 @@ fn copy(
     let mut added = history(dead_letter, topic);
     added.push((PUBLISHED_HEADER, Some(record.timestamp_ms.to_string())));
     // The copy may exceed the limit of a record. Only escapes or repeated header names can make a record fill a whole batch.
-    let with = |headers| record.copy(form, headers).ok().filter(|copy| may_be_large || !copy.is_large());
+    let with = |headers| {
+        record
+            .copy(form, headers)
+            .ok()
+            .filter(|copy| may_be_large || !copy.is_large())
+    };
     with(&added).or_else(|| {
         let DeadLetter { place, offset, .. } = dead_letter;
         tracing::warn!(%place, offset, "a dead letter was too large for its dead-letter headers to be added");
@@ -145,12 +192,17 @@ fn copy(
 
 /// Returns the headers that describe where and why a job failed. One without a value must not be inherited from the record.
 fn history(dead_letter: &DeadLetter, topic: &TopicName) -> Vec<(&'static str, Option<String>)> {
-    let named =
-        dead_letter.to.as_ref().filter(|to| to.as_str().strip_suffix(DEAD_LETTERS) != Some(topic.as_str()));
+    let named = dead_letter
+        .to
+        .as_ref()
+        .filter(|to| to.as_str().strip_suffix(DEAD_LETTERS) != Some(topic.as_str()));
     vec![
         (GROUP_HEADER, Some(dead_letter.group.to_string())),
         (TOPIC_HEADER, Some(topic.to_string())),
-        (PARTITION_HEADER, Some(dead_letter.place.partition.to_string())),
+        (
+            PARTITION_HEADER,
+            Some(dead_letter.place.partition.to_string()),
+        ),
         (OFFSET_HEADER, Some(dead_letter.offset.to_string())),
         (ATTEMPTS_HEADER, Some(dead_letter.attempts.to_string())),
         (REASON_HEADER, Some(dead_letter.reason.clone())),
@@ -165,12 +217,18 @@ fn history(dead_letter: &DeadLetter, topic: &TopicName) -> Vec<(&'static str, Op
 /// would overwrite the newer value with nothing.
 fn notice(dead_letter: &DeadLetter, topic: &TopicName, key: Option<String>) -> Option<Batch> {
     let history = history(dead_letter, topic).into_iter();
-    let mut headers: Map<String, Value> =
-        history.filter_map(|(name, value)| Some((name.to_owned(), value?.into()))).collect();
+    let mut headers: Map<String, Value> = history
+        .filter_map(|(name, value)| Some((name.to_owned(), value?.into())))
+        .collect();
     headers.insert(COMPACTED_HEADER.to_owned(), "true".into());
     headers.extend(key.map(|key| (KEY_HEADER.to_owned(), key.into())));
     let mut batch = BatchBuilder::new();
-    batch.push(None, Value::Object(headers).to_string().as_bytes(), ValueKind::Json, b"null");
+    batch.push(
+        None,
+        Value::Object(headers).to_string().as_bytes(),
+        ValueKind::Json,
+        b"null",
+    );
     batch.build(0, Default::default(), 0).ok()
 }
 
@@ -178,6 +236,9 @@ fn notice(dead_letter: &DeadLetter, topic: &TopicName, key: Option<String>) -> O
 async fn key_at(reading: &Reading<'_>, dead_letter: &DeadLetter) -> Option<String> {
     let cursor = Cursor::new(dead_letter.place, dead_letter.successor?);
     let page = reading.page(cursor, Instant::now() + WAIT_MAX).await.ok()?;
-    let record = page.records().next().filter(|record| record.offset == cursor.from)?;
+    let record = page
+        .records()
+        .next()
+        .filter(|record| record.offset == cursor.from)?;
     String::from_utf8(record.key?.to_vec()).ok()
 }

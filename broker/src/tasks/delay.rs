@@ -21,11 +21,17 @@ pub(crate) async fn run(service: Service, cancel: CancellationToken) -> anyhow::
     let mut keepers: BTreeMap<Led, AbortOnDropHandle<()>> = BTreeMap::new();
     loop {
         let image = images.borrow_and_update().clone();
-        let led = image.map(|image| led_by(&image, service.id)).unwrap_or_default();
+        let led = image
+            .map(|image| led_by(&image, service.id))
+            .unwrap_or_default();
         keepers.retain(|held, _| led.contains(held));
         for (partition, leader_epoch) in led {
             keepers.entry((partition, leader_epoch)).or_insert_with(|| {
-                AbortOnDropHandle::new(tokio::spawn(schedule(service.clone(), partition, leader_epoch)))
+                AbortOnDropHandle::new(tokio::spawn(schedule(
+                    service.clone(),
+                    partition,
+                    leader_epoch,
+                )))
             });
         }
         tokio::select! {
@@ -36,7 +42,12 @@ pub(crate) async fn run(service: Service, cancel: CancellationToken) -> anyhow::
 }
 
 fn led_by(image: &Image, me: BrokerId) -> BTreeSet<Led> {
-    let Some((topic, entry)) = image.topic_by_name(delay_topic_name()) else { return BTreeSet::new() };
-    let led = (0..).zip(&entry.partitions).filter(|(_, entry)| entry.leader == Some(me));
-    led.map(|(partition, entry)| (TopicPartition { topic, partition }, entry.leader_epoch)).collect()
+    let Some((topic, entry)) = image.topic_by_name(delay_topic_name()) else {
+        return BTreeSet::new();
+    };
+    let led = (0..)
+        .zip(&entry.partitions)
+        .filter(|(_, entry)| entry.leader == Some(me));
+    led.map(|(partition, entry)| (TopicPartition { topic, partition }, entry.leader_epoch))
+        .collect()
 }

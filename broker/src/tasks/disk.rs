@@ -22,12 +22,19 @@ pub(crate) async fn name_topics(broker: Broker, cancel: CancellationToken) -> an
             () = cancel.cancelled() => return Ok(()),
             changed = images.changed() => if changed.is_err() { return Ok(()) },
         }
-        let Some(image) = images.borrow_and_update().clone() else { continue };
+        let Some(image) = images.borrow_and_update().clone() else {
+            continue;
+        };
         let fresh = image.topics.iter().filter(|(id, _)| !named.contains(*id));
         let fresh: Vec<_> = fresh.map(|(id, topic)| (*id, topic.name.clone())).collect();
         if !fresh.is_empty() {
             named.extend(fresh.iter().map(|(id, _)| *id));
-            broker.inner.store.name_topics(fresh).await.context("name topics")?;
+            broker
+                .inner
+                .store
+                .name_topics(fresh)
+                .await
+                .context("name topics")?;
         }
     }
 }
@@ -39,14 +46,20 @@ const PARTS_SAVED_EVERY: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// Never.
-pub(crate) async fn save_and_report(broker: Broker, cancel: CancellationToken) -> anyhow::Result<()> {
+pub(crate) async fn save_and_report(
+    broker: Broker,
+    cancel: CancellationToken,
+) -> anyhow::Result<()> {
     let (store, metric) = (&broker.inner.store, &broker.inner.metrics.store_key_bytes);
     let mut used = BTreeSet::<String>::new();
     let work = async {
         loop {
             if let Ok(bytes) = store.bytes_by_key().await {
                 for key in used.extract_if(.., |key| !bytes.contains_key(key)) {
-                    tracing::info!(key, "all records that had this storage key are re-encrypted or deleted");
+                    tracing::info!(
+                        key,
+                        "all records that had this storage key are re-encrypted or deleted"
+                    );
                     metric.remove(&KeyLabel { key });
                 }
                 for (key, bytes) in bytes {
@@ -57,8 +70,14 @@ pub(crate) async fn save_and_report(broker: Broker, cancel: CancellationToken) -
                 }
             }
             let volume = store.clone();
-            if let Ok(count) = tokio::task::spawn_blocking(move || volume.quarantined_volumes()).await {
-                broker.inner.metrics.quarantined_volumes.set(i64::try_from(count).unwrap_or(i64::MAX));
+            if let Ok(count) =
+                tokio::task::spawn_blocking(move || volume.quarantined_volumes()).await
+            {
+                broker
+                    .inner
+                    .metrics
+                    .quarantined_volumes
+                    .set(i64::try_from(count).unwrap_or(i64::MAX));
             }
             tokio::time::sleep(PARTS_SAVED_EVERY).await;
             store.save_parts().await;
@@ -80,7 +99,11 @@ pub(crate) async fn watch_space(broker: Broker, cancel: CancellationToken) -> an
     let (mut healthy, mut reserve) = (true, true);
     let mut was_backlogged = false;
     let mut told: Option<Instant> = None;
-    while cancel.run_until_cancelled(tokio::time::sleep(Duration::from_millis(500))).await.is_some() {
+    while cancel
+        .run_until_cancelled(tokio::time::sleep(Duration::from_millis(500)))
+        .await
+        .is_some()
+    {
         let is_backlogged = broker.inner.store.is_backlogged();
         if reserve != broker.inner.store.has_reserve() {
             reserve = !reserve;
@@ -89,7 +112,11 @@ pub(crate) async fn watch_space(broker: Broker, cancel: CancellationToken) -> an
                     "the disk reserve is exhausted: this broker has also stopped storing group state"
                 );
             }
-            broker.inner.replicas.send(partition::Input::Reserve { available: reserve }).await;
+            broker
+                .inner
+                .replicas
+                .send(partition::Input::Reserve { available: reserve })
+                .await;
         }
         let now_healthy = !broker.inner.store.storage_full();
         if is_backlogged != was_backlogged {
@@ -100,7 +127,10 @@ pub(crate) async fn watch_space(broker: Broker, cancel: CancellationToken) -> an
             healthy = now_healthy;
             let free_bytes = broker.inner.store.free_bytes();
             if healthy {
-                tracing::info!(free_bytes, "the disk has free space again: this broker accepts records");
+                tracing::info!(
+                    free_bytes,
+                    "the disk has free space again: this broker accepts records"
+                );
             } else {
                 tracing::warn!(
                     free_bytes,
@@ -113,9 +143,20 @@ pub(crate) async fn watch_space(broker: Broker, cancel: CancellationToken) -> an
         }
         told = Some(Instant::now());
         // Followers must not fill a head that cannot be flushed either.
-        broker.inner.replicas.send(partition::Input::Storage { healthy: healthy && !is_backlogged }).await;
+        broker
+            .inner
+            .replicas
+            .send(partition::Input::Storage {
+                healthy: healthy && !is_backlogged,
+            })
+            .await;
         // The control task ends only with the process.
-        let _ = broker.inner.control.inbox.send(ToControl::Input(Input::Storage { healthy })).await;
+        let _ = broker
+            .inner
+            .control
+            .inbox
+            .send(ToControl::Input(Input::Storage { healthy }))
+            .await;
     }
     Ok(())
 }

@@ -32,7 +32,11 @@ pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Re
             }
             has_failed = result.is_err();
             let bytes = broker.inner.store.key_index().file_bytes();
-            broker.inner.metrics.key_index_bytes.set(i64::try_from(bytes).unwrap_or(i64::MAX));
+            broker
+                .inner
+                .metrics
+                .key_index_bytes
+                .set(i64::try_from(bytes).unwrap_or(i64::MAX));
             match result {
                 Ok(true) => tokio::task::yield_now().await,
                 Ok(false) => tokio::time::sleep(UPDATE_EVERY).await,
@@ -46,13 +50,20 @@ pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Re
 
 /// Gives each replica a turn, and returns whether the next round should follow at once.
 async fn round(broker: &Broker, saved_at: &mut Instant) -> Result<bool, StoreError> {
-    let Some(image) = broker.image() else { return Ok(false) };
+    let Some(image) = broker.image() else {
+        return Ok(false);
+    };
     let (store, wanted) = (&broker.inner.store, compacted_replicas(broker, &image));
     let index = store.key_index();
-    index.retain(|partition| wanted.contains(&partition)).await?;
+    index
+        .retain(|partition| wanted.contains(&partition))
+        .await?;
     let (mut lag, mut continues) = (0, false);
     for partition in wanted {
-        let Some(views) = broker.view(partition).filter(|views| views.borrow().role != Role::Offline) else {
+        let Some(views) = broker
+            .view(partition)
+            .filter(|views| views.borrow().role != Role::Offline)
+        else {
             continue;
         };
         let until = Instant::now() + TURN;
@@ -71,7 +82,11 @@ async fn round(broker: &Broker, saved_at: &mut Instant) -> Result<bool, StoreErr
             index.maintain(partition, log_start).await?;
         }
     }
-    broker.inner.metrics.key_index_lag.set(i64::try_from(lag).unwrap_or(i64::MAX));
+    broker
+        .inner
+        .metrics
+        .key_index_lag
+        .set(i64::try_from(lag).unwrap_or(i64::MAX));
     if saved_at.elapsed() >= SAVE_EVERY && !store.storage_full() {
         index.save_all().await?;
         *saved_at = Instant::now();
@@ -80,10 +95,18 @@ async fn round(broker: &Broker, saved_at: &mut Instant) -> Result<bool, StoreErr
 }
 
 fn compacted_replicas(broker: &Broker, image: &Image) -> HashSet<TopicPartition> {
-    let topics = image.topics.iter().filter(|(_, topic)| topic.config.compact && !topic.name.is_internal());
+    let topics = image
+        .topics
+        .iter()
+        .filter(|(_, topic)| topic.config.compact && !topic.name.is_internal());
     let replicas = topics.flat_map(|(id, topic)| {
-        let held = (0..).zip(&topic.partitions).filter(|(_, entry)| entry.replicas.contains(&broker.id()));
-        held.map(move |(partition, _)| TopicPartition { topic: *id, partition })
+        let held = (0..)
+            .zip(&topic.partitions)
+            .filter(|(_, entry)| entry.replicas.contains(&broker.id()));
+        held.map(move |(partition, _)| TopicPartition {
+            topic: *id,
+            partition,
+        })
     });
     replicas.collect()
 }

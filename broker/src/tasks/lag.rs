@@ -25,18 +25,36 @@ const SHOWN_MAX: usize = 1_000;
 /// None; what nobody says in time is left out until the next look.
 pub(crate) async fn run(service: Service, cancel: CancellationToken) -> anyhow::Result<()> {
     let broker = service.cluster_layer();
-    while cancel.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
+    while cancel
+        .run_until_cancelled(tokio::time::sleep(POLL_INTERVAL))
+        .await
+        .is_some()
+    {
         let coordinated = broker.inner.groups.places().await;
-        let places: Vec<_> = coordinated.values().flat_map(|groups| groups.values()).flatten().collect();
-        let ends = broker.inner.ends.of(places.iter().map(|(at, _)| **at).collect()).await;
+        let places: Vec<_> = coordinated
+            .values()
+            .flat_map(|groups| groups.values())
+            .flatten()
+            .collect();
+        let ends = broker
+            .inner
+            .ends
+            .of(places.iter().map(|(at, _)| **at).collect())
+            .await;
         let oldest = places
             .iter()
             .filter_map(|(at, standing)| Some((**at, standing.oldest_job(ends.get(at)?)?)))
             .collect();
         let ages = ages(&service, oldest).await;
         let image = broker.image();
-        let found = image.map(|image| lags(&image, &coordinated, &ends, &ages)).unwrap_or_default();
-        *broker.inner.lags.lock().expect("no holder of this lock panics") = found;
+        let found = image
+            .map(|image| lags(&image, &coordinated, &ends, &ages))
+            .unwrap_or_default();
+        *broker
+            .inner
+            .lags
+            .lock()
+            .expect("no holder of this lock panics") = found;
     }
     Ok(())
 }
@@ -54,7 +72,9 @@ fn lags(
             let places: Vec<_> = places.iter().collect();
             for of_topic in places.chunk_by(|(one, _), (next, _)| one.topic == next.topic) {
                 let known = of_topic.iter().find(|(at, _)| ends.contains_key(at));
-                let Some(entry) = known.and_then(|(at, _)| image.topics.get(&at.topic)) else { continue };
+                let Some(entry) = known.and_then(|(at, _)| image.topics.get(&at.topic)) else {
+                    continue;
+                };
                 let (group, topic) = (group.clone(), entry.name.clone());
                 let mut lag = Lag {
                     coordinated_in: *no,
@@ -89,5 +109,8 @@ fn add(lag: &mut Lag, standing: &Standing, ends: Option<&PartitionEnds>, ages: &
         Some(oldest) => ages.get(&(ends.partition, oldest)).copied(),
         None => Some(0),
     });
-    lag.oldest_seconds = lag.oldest_seconds.zip(age).map(|(so_far, age)| so_far.max(age));
+    lag.oldest_seconds = lag
+        .oldest_seconds
+        .zip(age)
+        .map(|(so_far, age)| so_far.max(age));
 }

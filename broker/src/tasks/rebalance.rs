@@ -15,14 +15,19 @@ const CHECK_EVERY: Duration = Duration::from_millis(500);
 /// # Errors
 /// If the planner panics.
 pub(crate) async fn run(service: Service, cancel: CancellationToken) -> anyhow::Result<()> {
-    cancel.run_until_cancelled(plan_forever(&service)).await.unwrap_or(Ok(()))
+    cancel
+        .run_until_cancelled(plan_forever(&service))
+        .await
+        .unwrap_or(Ok(()))
 }
 
 async fn plan_forever(service: &Service) -> anyhow::Result<()> {
     let broker = service.cluster_layer();
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
-        let wanted = broker.image().filter(|image| broker.status().leading && rebalance::wants_plan(image));
+        let wanted = broker
+            .image()
+            .filter(|image| broker.status().leading && rebalance::wants_plan(image));
         let Some(image) = wanted else { continue };
         let sizes = service.partition_sizes(&image).await;
         let planning = tokio::task::spawn_blocking(move || rebalance::plan(&image, &sizes));
@@ -31,6 +36,12 @@ async fn plan_forever(service: &Service) -> anyhow::Result<()> {
             tracing::info!(moves = plan.moves.len(), "planned a rebalance");
         }
         // If the plan is not adopted, the next check finds that one is still needed.
-        broker.inner.control.propose_all(vec![Command::Rebalance { request: Rebalance::Adopt(plan) }]).await;
+        broker
+            .inner
+            .control
+            .propose_all(vec![Command::Rebalance {
+                request: Rebalance::Adopt(plan),
+            }])
+            .await;
     }
 }

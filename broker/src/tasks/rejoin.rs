@@ -39,10 +39,16 @@ impl Rejoin {
     /// Why they were kept.
     pub(crate) async fn replace(self, volume: CorruptVolume) -> anyhow::Result<()> {
         let from = volume.hard.broker_id;
-        let cluster = volume.hard.cluster_id.context("this broker has not joined a cluster")?;
+        let cluster = volume
+            .hard
+            .cluster_id
+            .context("this broker has not joined a cluster")?;
         let mut known = self.configured.clone();
         if let Some(image) = &volume.hard.accepted {
-            anyhow::ensure!(image.voters.keys().any(|id| *id != from), "this broker is the only voter");
+            anyhow::ensure!(
+                image.voters.keys().any(|id| *id != from),
+                "this broker is the only voter"
+            );
             self.endpoints.remember(image);
             known.extend(image.brokers.keys());
         }
@@ -86,16 +92,30 @@ impl Rejoin {
 
     async fn coverage(&self, request: CoverageRequest) -> Option<(BrokerId, Coverage)> {
         for endpoint in self.endpoints.every(request.to) {
-            if let Some(coverage) = self.post(&endpoint.peer_base, "/internal/coverage", &request).await {
+            if let Some(coverage) = self
+                .post(&endpoint.peer_base, "/internal/coverage", &request)
+                .await
+            {
                 return Some((request.to, coverage));
             }
         }
         None
     }
 
-    async fn post<T: DeserializeOwned>(&self, base: &str, path: &str, request: &impl Serialize) -> Option<T> {
+    async fn post<T: DeserializeOwned>(
+        &self,
+        base: &str,
+        path: &str,
+        request: &impl Serialize,
+    ) -> Option<T> {
         let body = Bytes::from(serde_json::to_vec(request).expect("plain data"));
-        let response = self.peers.post(base, path, body, REQUEST_TIMEOUT).await.ok()?;
-        serde_json::from_slice(&response.body).ok().filter(|_| response.status.is_success())
+        let response = self
+            .peers
+            .post(base, path, body, REQUEST_TIMEOUT)
+            .await
+            .ok()?;
+        serde_json::from_slice(&response.body)
+            .ok()
+            .filter(|_| response.status.is_success())
     }
 }

@@ -40,9 +40,10 @@ pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Re
             let failed = repair_all(&broker).await;
             failures.retain(|place, _| failed.contains(place));
             for (partition, offset) in failed {
-                let failure = failures
-                    .entry((partition, offset))
-                    .or_insert(Failure { since: Instant::now(), is_reported: false });
+                let failure = failures.entry((partition, offset)).or_insert(Failure {
+                    since: Instant::now(),
+                    is_reported: false,
+                });
                 escalate(&broker, partition, offset, failure)?;
             }
 
@@ -61,7 +62,11 @@ async fn repair_all(broker: &Broker) -> BTreeSet<(TopicPartition, Offset)> {
     let store = &broker.inner.store;
     let report = || {
         let count = store.corruption().partitions().len();
-        broker.inner.metrics.corrupt_replicas.set(i64::try_from(count).unwrap_or(i64::MAX));
+        broker
+            .inner
+            .metrics
+            .corrupt_replicas
+            .set(i64::try_from(count).unwrap_or(i64::MAX));
     };
     report();
 
@@ -98,25 +103,43 @@ async fn repair(
         return Ok(true);
     }
 
-    let Some(image) = broker.image() else { return Ok(false) };
-    let Some(entry) = image.partition(partition) else { return Ok(false) };
+    let Some(image) = broker.image() else {
+        return Ok(false);
+    };
+    let Some(entry) = image.partition(partition) else {
+        return Ok(false);
+    };
     let corrupt = CorruptBatch {
         partition,
         offset,
-        high_watermark: broker.view(partition).map_or(0, |view| view.borrow().high_watermark),
+        high_watermark: broker
+            .view(partition)
+            .map_or(0, |view| view.borrow().high_watermark),
         is_compacted: image
             .topics
             .get(&partition.topic)
             .is_some_and(|topic| topic.config.compact && !topic.name.is_internal()),
     };
-    let mut sources: Vec<BrokerId> =
-        entry.replicas.iter().copied().filter(|id| *id != broker.id() && image.is_alive(*id)).collect();
+    let mut sources: Vec<BrokerId> = entry
+        .replicas
+        .iter()
+        .copied()
+        .filter(|id| *id != broker.id() && image.is_alive(*id))
+        .collect();
     sources.sort_by_key(|id| !entry.isr.contains(id));
 
     for source in sources {
-        let Some(endpoint) = broker.endpoint(source) else { continue };
+        let Some(endpoint) = broker.endpoint(source) else {
+            continue;
+        };
         let fetch = |from| {
-            stored_from(broker.inner.questions.peers(), &endpoint.peer_base, partition, from, REQUEST_BYTES)
+            stored_from(
+                broker.inner.questions.peers(),
+                &endpoint.peer_base,
+                partition,
+                from,
+                REQUEST_BYTES,
+            )
         };
         if let Some(repaired) = store.repair(corrupt, fetch).await? {
             broker.inner.metrics.batches_mended.inc_by(repaired.batches);
@@ -130,7 +153,10 @@ async fn repair(
 }
 
 fn topic_name(image: &Image, partition: TopicPartition) -> Option<&str> {
-    image.topics.get(&partition.topic).map(|topic| topic.name.as_str())
+    image
+        .topics
+        .get(&partition.topic)
+        .map(|topic| topic.name.as_str())
 }
 
 /// Reports a repair that keeps failing.
@@ -157,7 +183,9 @@ fn escalate(
     let is_uncommitted = broker
         .online_view(partition)
         .is_some_and(|view| view.role == Role::Leader && offset >= view.high_watermark);
-    let has_successor = image.partition(partition).is_some_and(|entry| image.count_alive(&entry.isr) > 1);
+    let has_successor = image
+        .partition(partition)
+        .is_some_and(|entry| image.count_alive(&entry.isr) > 1);
     anyhow::ensure!(
         !(is_uncommitted && has_successor),
         "the uncommitted batch at {offset} of {partition} is corrupt, so another broker must lead: restart this one"
@@ -172,7 +200,10 @@ pub(crate) async fn stored_at(
     partition: TopicPartition,
     offset: Offset,
 ) -> Option<Batch> {
-    stored_from(peers, peer_base, partition, offset, 1).await.into_iter().next()
+    stored_from(peers, peer_base, partition, offset, 1)
+        .await
+        .into_iter()
+        .next()
 }
 
 /// Returns another broker's batches from the one that holds an offset on; none after any failure. Version 0.3.0 sends only one.
@@ -184,8 +215,14 @@ async fn stored_from(
     bytes_max: usize,
 ) -> Vec<Batch> {
     let body = Bytes::from(serde_json::to_vec(&(partition, offset)).expect("ids and numbers"));
-    let response =
-        peers.post(peer_base, &format!("/internal/batch?bytes={bytes_max}"), body, REQUEST_TIMEOUT).await;
+    let response = peers
+        .post(
+            peer_base,
+            &format!("/internal/batch?bytes={bytes_max}"),
+            body,
+            REQUEST_TIMEOUT,
+        )
+        .await;
     let mut bytes = response
         .ok()
         .filter(|response| response.status.is_success())

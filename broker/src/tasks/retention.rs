@@ -44,16 +44,27 @@ struct LastCheck {
 pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Result<()> {
     let (mut images, mut logs) = (broker.images(), HashMap::new());
     images.mark_changed();
-    while cancel.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
+    while cancel
+        .run_until_cancelled(tokio::time::sleep(POLL_INTERVAL))
+        .await
+        .is_some()
+    {
         if images.has_changed().unwrap_or(false) {
             let image = images.borrow_and_update().clone();
-            logs = image.map(|image| bounded(&image, broker.id(), logs)).unwrap_or_default();
+            logs = image
+                .map(|image| bounded(&image, broker.id(), logs))
+                .unwrap_or_default();
         }
         let now_ms = crate::clock::deletion_ms();
         for (partition, log) in &mut logs {
             if let Some((leader_epoch, log_end)) = log.due(&broker, *partition, now_ms) {
-                let old_at_ms = apply_retention(&broker, *partition, leader_epoch, log.limits, now_ms).await;
-                log.last_check = Some(LastCheck { leader_epoch, log_end, old_at_ms });
+                let old_at_ms =
+                    apply_retention(&broker, *partition, leader_epoch, log.limits, now_ms).await;
+                log.last_check = Some(LastCheck {
+                    leader_epoch,
+                    log_end,
+                    old_at_ms,
+                });
                 tokio::task::coop::consume_budget().await;
             }
         }
@@ -69,15 +80,34 @@ fn bounded(
 ) -> HashMap<TopicPartition, Bounded> {
     let mut logs = HashMap::new();
     for (id, topic) in &image.topics {
-        let age_ms = topic.config.retention_ms.map(|age| i64::try_from(age).unwrap_or(i64::MAX));
-        let limits = Limits { age_ms, bytes: topic.config.retention_bytes };
+        let age_ms = topic
+            .config
+            .retention_ms
+            .map(|age| i64::try_from(age).unwrap_or(i64::MAX));
+        let limits = Limits {
+            age_ms,
+            bytes: topic.config.retention_bytes,
+        };
         if limits.age_ms.is_none() && limits.bytes.is_none() {
             continue;
         }
-        for (partition, _) in (0..).zip(&topic.partitions).filter(|(_, entry)| entry.leader == Some(me)) {
-            let at = TopicPartition { topic: *id, partition };
+        for (partition, _) in (0..)
+            .zip(&topic.partitions)
+            .filter(|(_, entry)| entry.leader == Some(me))
+        {
+            let at = TopicPartition {
+                topic: *id,
+                partition,
+            };
             let log = known.remove(&at).filter(|log| log.limits == limits);
-            logs.insert(at, log.unwrap_or(Bounded { limits, view: None, last_check: None }));
+            logs.insert(
+                at,
+                log.unwrap_or(Bounded {
+                    limits,
+                    view: None,
+                    last_check: None,
+                }),
+            );
         }
     }
     logs
@@ -91,7 +121,11 @@ impl Bounded {
         partition: TopicPartition,
         now_ms: Option<i64>,
     ) -> Option<(LeaderEpoch, Offset)> {
-        if self.view.as_ref().is_none_or(|view| view.has_changed().is_err()) {
+        if self
+            .view
+            .as_ref()
+            .is_none_or(|view| view.has_changed().is_err())
+        {
             self.view = broker.view(partition);
         }
         let view = self.view.as_ref()?.borrow();
@@ -102,12 +136,18 @@ impl Bounded {
             .as_ref()
             .filter(|last_check| last_check.leader_epoch == view.leader_epoch)
         {
-            Some(LastCheck { log_end, old_at_ms: Some(at), .. }) => {
-                now_ms.is_some_and(|now| now >= *at) || (self.limits.bytes.is_some() && *log_end != end)
+            Some(LastCheck {
+                log_end,
+                old_at_ms: Some(at),
+                ..
+            }) => {
+                now_ms.is_some_and(|now| now >= *at)
+                    || (self.limits.bytes.is_some() && *log_end != end)
             }
             _ => true,
         };
-        (is_due && view.role == Role::Leader && view.log_start < end).then_some((view.leader_epoch, end))
+        (is_due && view.role == Role::Leader && view.log_start < end)
+            .then_some((view.leader_epoch, end))
     }
 }
 
@@ -122,7 +162,18 @@ async fn apply_retention(
     let since_ms = age_ms.zip(now_ms).map(|(age, now)| now.saturating_sub(age));
     // Half for waiting until a whole extent has expired, and half for trimming several batches together.
     let slack_ms = age_ms.map_or(0, |age| age / SLACK_FRACTION / 2);
-    let found = broker.inner.store.expired(partition, Kept { bytes, since_ms, slack_ms }).await;
+    let found = broker
+        .inner
+        .store
+        .expired(
+            partition,
+            Kept {
+                bytes,
+                since_ms,
+                slack_ms,
+            },
+        )
+        .await;
     let Expired { to, oldest_ms } = found
         .inspect_err(|error| tracing::debug!(%partition, %error, "retention could not read a log"))
         .ok()?;
@@ -144,7 +195,14 @@ mod tests {
 
     #[test]
     fn a_long_log_is_looked_at_until_it_is_within_its_bytes() {
-        assert_eq!(old_at(None, None), None, "the look ended before what is kept");
-        assert_eq!([old_at(None, Some(5)), old_at(Some(10), Some(5))], [Some(i64::MAX), Some(16)]);
+        assert_eq!(
+            old_at(None, None),
+            None,
+            "the look ended before what is kept"
+        );
+        assert_eq!(
+            [old_at(None, Some(5)), old_at(Some(10), Some(5))],
+            [Some(i64::MAX), Some(16)]
+        );
     }
 }

@@ -19,7 +19,11 @@ const PAUSE_FACTOR: u32 = 9;
 ///
 /// # Errors
 /// None: corrupt batches are left to the repair task, and a corrupt catalog stops the store.
-pub(crate) async fn run(broker: Broker, period: Duration, cancel: CancellationToken) -> anyhow::Result<()> {
+pub(crate) async fn run(
+    broker: Broker,
+    period: Duration,
+    cancel: CancellationToken,
+) -> anyhow::Result<()> {
     let batches = async {
         sleep(START_DELAY.min(period)).await;
         loop {
@@ -37,7 +41,9 @@ pub(crate) async fn run(broker: Broker, period: Duration, cancel: CancellationTo
         }
     };
     let catalog = scrub_catalog(&broker.inner.store, CATALOG_PERIOD.min(period));
-    cancel.run_until_cancelled(futures::future::join(batches, catalog)).await;
+    cancel
+        .run_until_cancelled(futures::future::join(batches, catalog))
+        .await;
     Ok(())
 }
 
@@ -70,7 +76,9 @@ async fn scrub_batches(broker: &Broker, period: Duration) -> Result<(), StoreErr
     for (partition, mut unread) in replicas {
         while !unread.is_empty() {
             let started = Instant::now();
-            let Some(scrubbed) = store.scrub(partition, unread.clone()).await? else { break };
+            let Some(scrubbed) = store.scrub(partition, unread.clone()).await? else {
+                break;
+            };
             unread.start = scrubbed.next;
             broker.inner.metrics.scrubbed_bytes.inc_by(scrubbed.bytes);
 

@@ -38,7 +38,11 @@ pub(crate) async fn run(
 ) -> anyhow::Result<()> {
     let serve = async {
         while let Some(one) = decided.recv().await {
-            tokio::spawn(cancel.clone().run_until_cancelled_owned(complete(service.clone(), one)));
+            tokio::spawn(
+                cancel
+                    .clone()
+                    .run_until_cancelled_owned(complete(service.clone(), one)),
+            );
         }
     };
     cancel.run_until_cancelled(serve).await;
@@ -47,8 +51,16 @@ pub(crate) async fn run(
 
 async fn complete(service: Service, Decided { ending, mut reply }: Decided) {
     let partitions = ending.participants.partitions().map(Target::Partition);
-    let targets: Vec<_> =
-        partitions.chain(ending.participants.groups.iter().cloned().map(Target::Group)).collect();
+    let targets: Vec<_> = partitions
+        .chain(
+            ending
+                .participants
+                .groups
+                .iter()
+                .cloned()
+                .map(Target::Group),
+        )
+        .collect();
     let writes = FuturesUnordered::new();
     for target in targets {
         writes.push(write_marker(&service, &ending, target));
@@ -78,14 +90,25 @@ async fn attempt(service: &Service, marker: Marker, target: &Target) -> ServiceR
     let at = match target {
         Target::Partition(at) => *at,
         Target::Group(group) => {
-            let request = GroupRequest::EndOffsets { group: group.clone(), marker };
-            let ended = service.cluster_layer().group(request, Instant::now() + TIMEOUT).await;
+            let request = GroupRequest::EndOffsets {
+                group: group.clone(),
+                marker,
+            };
+            let ended = service
+                .cluster_layer()
+                .group(request, Instant::now() + TIMEOUT)
+                .await;
             return ended.map(drop).map_err(|error| group_error(&error));
         }
     };
-    let Some(topic) = Topic::of(&*service.image().await?, at.topic) else { return Ok(()) };
+    let Some(topic) = Topic::of(&*service.image().await?, at.topic) else {
+        return Ok(());
+    };
     let batch = marker.batch(crate::clock::trusted_ms());
-    match service.append_internal(&topic, at.partition, batch, TIMEOUT).await {
+    match service
+        .append_internal(&topic, at.partition, batch, TIMEOUT)
+        .await
+    {
         // Only a later transaction can have a higher epoch, so this one has ended there.
         Err(error) if error.code() != ErrorCode::ProducerFenced => Err(error),
         _ => Ok(()),

@@ -49,7 +49,9 @@ pub(crate) enum Unread {
 }
 
 impl From<Unread> for Failure {
-    fn from((Unread::Missing(failure) | Unread::Corrupt(failure) | Unread::Other(failure)): Unread) -> Self {
+    fn from(
+        (Unread::Missing(failure) | Unread::Corrupt(failure) | Unread::Other(failure)): Unread,
+    ) -> Self {
         failure
     }
 }
@@ -65,31 +67,55 @@ struct Document<'a> {
 
 /// Returns a new id of a run, which its backup keeps. Ids sort by time.
 pub(super) fn new_id() -> String {
-    format!("{}-{:08x}", jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ"), rand::random::<u32>())
+    format!(
+        "{}-{:08x}",
+        jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ"),
+        rand::random::<u32>()
+    )
 }
 
 fn is_id(text: &str) -> bool {
     const SHAPE: &str = "00000000T000000.000Z-00000000";
-    let fits = |(one, shape): (u8, u8)| if shape == b'0' { one.is_ascii_hexdigit() } else { one == shape };
+    let fits = |(one, shape): (u8, u8)| {
+        if shape == b'0' {
+            one.is_ascii_hexdigit()
+        } else {
+            one == shape
+        }
+    };
     text.len() == SHAPE.len() && text.bytes().zip(SHAPE.bytes()).all(fits)
 }
 
 fn is_chunk(name: &str) -> bool {
-    name.split_once('/').is_some_and(|(run, number)| is_id(run) && number.parse::<u64>().is_ok())
+    name.split_once('/')
+        .is_some_and(|(run, number)| is_id(run) && number.parse::<u64>().is_ok())
 }
 
 impl Bucket {
     /// Returns the bucket that a location names; `None` if it is a directory.
-    pub(crate) fn at(location: &std::path::Path, args: &StorageArgs) -> Result<Option<Self>, Failure> {
+    pub(crate) fn at(
+        location: &std::path::Path,
+        args: &StorageArgs,
+    ) -> Result<Option<Self>, Failure> {
         let Some((bucket, prefix)) = s3::parse(location)? else {
             if args.endpoint.is_some() || args.key_file.is_some() {
-                return Err(Failure::usage("--endpoint and --key-file apply only to s3:// URLs"));
+                return Err(Failure::usage(
+                    "--endpoint and --key-file apply only to s3:// URLs",
+                ));
             }
             return Ok(None);
         };
-        let url = format!("s3://{bucket}/{prefix}").trim_end_matches('/').to_owned();
+        let url = format!("s3://{bucket}/{prefix}")
+            .trim_end_matches('/')
+            .to_owned();
         let key = Key::load(args.key_file.as_deref())?;
-        Ok(Some(Self { url, store: s3::connect(&bucket, args)?, prefix, key, failed: Cell::new(false) }))
+        Ok(Some(Self {
+            url,
+            store: s3::connect(&bucket, args)?,
+            prefix,
+            key,
+            failed: Cell::new(false),
+        }))
     }
 
     /// Returns whether a request has failed for good. Every further one would be retried for as long.
@@ -98,21 +124,36 @@ impl Bucket {
     }
 
     fn path(&self, name: &str) -> Path {
-        self.prefix.parts().chain(name.split('/').map(Into::into)).collect()
+        self.prefix
+            .parts()
+            .chain(name.split('/').map(Into::into))
+            .collect()
     }
 
     fn failure(&self, what: &str, name: &str, error: &object_store::Error) -> Failure {
         self.failed.set(true);
         // Only the innermost error tells a refused connection from an unknown certificate.
-        let causes = std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
-        let (text, cause) = (error.to_string(), causes.last().map(ToString::to_string).unwrap_or_default());
-        let text = if text.contains(&cause) { text } else { format!("{text}: {cause}") };
+        let causes = std::iter::successors(Some(error as &dyn std::error::Error), |error| {
+            error.source()
+        });
+        let (text, cause) = (
+            error.to_string(),
+            causes.last().map(ToString::to_string).unwrap_or_default(),
+        );
+        let text = if text.contains(&cause) {
+            text
+        } else {
+            format!("{text}: {cause}")
+        };
         Failure::local(format!("can't {what} {}/{name}: {text}", self.url))
             .hint("check the endpoint and its certificate (AWS_CA_BUNDLE), the bucket, the region (AWS_REGION) and the credentials")
     }
 
     fn corrupt(&self, name: &str, why: &str) -> Unread {
-        Unread::Corrupt(Failure::local(format!("{}/{name} is corrupt: {why}", self.url)))
+        Unread::Corrupt(Failure::local(format!(
+            "{}/{name} is corrupt: {why}",
+            self.url
+        )))
     }
 
     fn missing(&self, name: &str) -> Unread {
@@ -124,12 +165,25 @@ impl Bucket {
         let path = self.path(folder);
         let is_ours = if folder == DATA { is_chunk } else { is_id };
         let entry = |meta: ObjectMeta| {
-            let name = meta.location.as_ref().strip_prefix(path.as_ref())?.strip_prefix('/')?;
-            let listed = Listed { bytes: meta.size, modified_ms: meta.last_modified.timestamp_millis() };
+            let name = meta
+                .location
+                .as_ref()
+                .strip_prefix(path.as_ref())?
+                .strip_prefix('/')?;
+            let listed = Listed {
+                bytes: meta.size,
+                modified_ms: meta.last_modified.timestamp_millis(),
+            };
             is_ours(name).then(|| (name.to_owned(), listed))
         };
-        let entries = self.store.list(Some(&path)).try_filter_map(|meta| std::future::ready(Ok(entry(meta))));
-        entries.try_collect().await.map_err(|error| self.failure("list", folder, &error))
+        let entries = self
+            .store
+            .list(Some(&path))
+            .try_filter_map(|meta| std::future::ready(Ok(entry(meta))));
+        entries
+            .try_collect()
+            .await
+            .map_err(|error| self.failure("list", folder, &error))
     }
 
     async fn put(&self, name: &str, content: Vec<u8>) -> Result<(), Failure> {
@@ -138,7 +192,9 @@ impl Bucket {
             None => content,
         };
         let stored = self.store.put(&self.path(name), object.into()).await;
-        stored.map(drop).map_err(|error| self.failure("write", name, &error))
+        stored
+            .map(drop)
+            .map_err(|error| self.failure("write", name, &error))
     }
 
     async fn get(&self, name: &str) -> Result<Vec<u8>, Unread> {
@@ -159,8 +215,13 @@ impl Bucket {
 
     /// Deletes objects of a folder.
     pub(crate) async fn delete(&self, folder: &str, names: &[String]) -> Result<(), Failure> {
-        let paths: Vec<_> = names.iter().map(|name| Ok(self.path(&format!("{folder}/{name}")))).collect();
-        let mut results = self.store.delete_stream(futures::stream::iter(paths).boxed());
+        let paths: Vec<_> = names
+            .iter()
+            .map(|name| Ok(self.path(&format!("{folder}/{name}"))))
+            .collect();
+        let mut results = self
+            .store
+            .delete_stream(futures::stream::iter(paths).boxed());
         while let Some(result) = results.next().await {
             match result {
                 Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
@@ -182,7 +243,9 @@ impl Bucket {
         let name = format!("{DATA}/{}", chunk.object);
         let content = self.get(&name).await?;
         if checksum(&content) != chunk.sha256 {
-            return Err(self.corrupt(&name, "its checksum does not match the manifest").into());
+            return Err(self
+                .corrupt(&name, "its checksum does not match the manifest")
+                .into());
         }
         Ok(content)
     }
@@ -190,10 +253,16 @@ impl Bucket {
     /// Checks that a listing of [`DATA`] has a chunk at its full length.
     pub(super) fn check_listed(&self, data: &Listing, chunk: &Chunk) -> Result<(), Failure> {
         let name = || format!("{DATA}/{}", chunk.object);
-        let overhead = if self.key.is_some() { OVERHEAD_BYTES } else { 0 };
+        let overhead = if self.key.is_some() {
+            OVERHEAD_BYTES
+        } else {
+            0
+        };
         match data.get(&chunk.object) {
             Some(listed) if listed.bytes.checked_sub(overhead) == Some(chunk.bytes) => Ok(()),
-            Some(_) => Err(self.corrupt(&name(), "its length does not match the manifest").into()),
+            Some(_) => Err(self
+                .corrupt(&name(), "its length does not match the manifest")
+                .into()),
             None => Err(self.missing(&name()).into()),
         }
     }
@@ -206,20 +275,37 @@ impl Bucket {
         content: Box<RawValue>,
     ) -> Result<(), Failure> {
         let sha256 = &checksum(content.get().as_bytes());
-        let text = serde_json::to_vec(&Document { version: FORMAT_CHUNKED, sha256, content: &content });
-        self.put(&format!("{folder}/{id}"), text.expect("plain data")).await
+        let text = serde_json::to_vec(&Document {
+            version: FORMAT_CHUNKED,
+            sha256,
+            content: &content,
+        });
+        self.put(&format!("{folder}/{id}"), text.expect("plain data"))
+            .await
     }
 
     /// Reads a manifest or a checkpoint.
-    pub(super) async fn document<T: DeserializeOwned>(&self, folder: &str, id: &str) -> Result<T, Unread> {
+    pub(super) async fn document<T: DeserializeOwned>(
+        &self,
+        folder: &str,
+        id: &str,
+    ) -> Result<T, Unread> {
         let name = format!("{folder}/{id}");
         let text = self.get(&name).await?;
         let invalid = |error: serde_json::Error| self.corrupt(&name, &error.to_string());
-        let Document { version, sha256, content } = serde_json::from_slice(&text).map_err(invalid)?;
+        let Document {
+            version,
+            sha256,
+            content,
+        } = serde_json::from_slice(&text).map_err(invalid)?;
         if version != FORMAT_CHUNKED {
-            let text =
-                format!("{}/{name} has format version {version}, which this program cannot read", self.url);
-            return Err(Unread::Other(Failure::local(text).hint("use the `pubsub` version that wrote it")));
+            let text = format!(
+                "{}/{name} has format version {version}, which this program cannot read",
+                self.url
+            );
+            return Err(Unread::Other(
+                Failure::local(text).hint("use the `pubsub` version that wrote it"),
+            ));
         }
         if checksum(content.get().as_bytes()) != sha256 {
             return Err(self.corrupt(&name, "its checksum does not match"));
@@ -247,8 +333,10 @@ impl Bucket {
             return Ok(ids);
         }
         let text = format!("{} holds no backup {}", self.url, named.unwrap_or_default());
-        Err(Failure::usage(text.trim_end())
-            .hint(format!("`pubsub backups list {}` shows the backups", self.url)))
+        Err(Failure::usage(text.trim_end()).hint(format!(
+            "`pubsub backups list {}` shows the backups",
+            self.url
+        )))
     }
 }
 
@@ -265,7 +353,12 @@ mod tests {
     fn only_names_that_a_backup_gives_are_ours() {
         let id = new_id();
         assert!(is_id(&id) && is_chunk(&format!("{id}/12")), "{id}");
-        for name in ["notes.txt".to_owned(), id.clone(), format!("{id}/../1"), format!("x/data/{id}/1")] {
+        for name in [
+            "notes.txt".to_owned(),
+            id.clone(),
+            format!("{id}/../1"),
+            format!("x/data/{id}/1"),
+        ] {
             assert!(!is_chunk(&name), "{name}");
         }
     }

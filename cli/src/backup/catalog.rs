@@ -121,10 +121,16 @@ impl Summary {
 fn shown(all: &[Summary]) -> String {
     let mut rows = table(&["id", "cluster", "topics", "records", "size"]);
     for one in all {
-        let only = if one.selected.is_empty() { "" } else { " selected" };
+        let only = if one.selected.is_empty() {
+            ""
+        } else {
+            " selected"
+        };
         rows.add_row([
             one.id.clone(),
-            one.cluster_id.map(|id| id.0.to_string()).unwrap_or_default(),
+            one.cluster_id
+                .map(|id| id.0.to_string())
+                .unwrap_or_default(),
             format!("{}{only}", one.topics),
             one.records.to_string(),
             HumanBytes(one.bytes).to_string(),
@@ -135,7 +141,11 @@ fn shown(all: &[Summary]) -> String {
 
 /// Describes what pruning did.
 pub(super) fn shown_pruned(pruned: &Pruned) -> String {
-    format!("deleted {} backup(s) and {} unused object(s)", pruned.backups.len(), pruned.objects)
+    format!(
+        "deleted {} backup(s) and {} unused object(s)",
+        pruned.backups.len(),
+        pruned.objects
+    )
 }
 
 /// Runs a subcommand.
@@ -149,22 +159,35 @@ pub(crate) async fn run(command: BackupsCommand) -> Result<(), Failure> {
         BackupsCommand::Verify { backup, place } => {
             let bucket = place.bucket()?;
             let verifier = Verifier::new(Origin::Bucket(&bucket), true).await?;
-            report(&bucket, bucket.ids(backup.as_deref()).await?, Some(verifier), place.output).await
+            report(
+                &bucket,
+                bucket.ids(backup.as_deref()).await?,
+                Some(verifier),
+                place.output,
+            )
+            .await
         }
         BackupsCommand::Prune { keep, place } => {
-            place.output.print(&prune(&place.bucket()?, keep).await?, shown_pruned);
+            place
+                .output
+                .print(&prune(&place.bucket()?, keep).await?, shown_pruned);
             Ok(())
         }
         BackupsCommand::Delete { place, id } => {
             let bucket = place.bucket()?;
             let backups = bucket.ids(Some(&id)).await?;
             if bucket.ids(None).await? == backups {
-                return Err(
-                    Failure::usage(format!("{id} is the only backup")).hint("take another backup first")
-                );
+                return Err(Failure::usage(format!("{id} is the only backup"))
+                    .hint("take another backup first"));
             }
             bucket.delete(BACKUPS, &backups).await?;
-            place.output.print(&Pruned { backups, objects: 0 }, |_| format!("deleted backup {id}"));
+            place.output.print(
+                &Pruned {
+                    backups,
+                    objects: 0,
+                },
+                |_| format!("deleted backup {id}"),
+            );
             Ok(())
         }
     }
@@ -177,14 +200,21 @@ async fn report(
     verifier: Option<Verifier<'_>>,
     output: OutputArgs,
 ) -> Result<(), Failure> {
-    let bar = progress(verifier.is_none(), None, "{spinner} {bytes} verified, {elapsed}");
+    let bar = progress(
+        verifier.is_none(),
+        None,
+        "{spinner} {bytes} verified, {elapsed}",
+    );
     let (mut sound, mut failures) = (Vec::new(), Failures::default());
     for id in ids {
         let checked = match (bucket.manifest(&id).await, &verifier) {
             (Ok(mut manifest), Some(verifier)) => {
                 let faults = verifier.check(&mut manifest, &bar).await?.into_result();
-                let hint = "`pubsub backup --full` takes a backup that does not depend on earlier ones";
-                faults.map(|()| manifest).map_err(|failure| failure.hint(hint))
+                let hint =
+                    "`pubsub backup --full` takes a backup that does not depend on earlier ones";
+                faults
+                    .map(|()| manifest)
+                    .map_err(|failure| failure.hint(hint))
             }
             (Ok(manifest), None) => Ok(manifest),
             (Err(Unread::Missing(_)), _) => continue,
@@ -202,25 +232,37 @@ async fn report(
 }
 
 /// Returns the named backup, or else the newest. It does not choose between series: the newest could be of an empty cluster.
-pub(crate) async fn choose(bucket: &Bucket, named: Option<&str>) -> Result<(String, Manifest), Failure> {
+pub(crate) async fn choose(
+    bucket: &Bucket,
+    named: Option<&str>,
+) -> Result<(String, Manifest), Failure> {
     let mut ids = bucket.ids(named).await?;
     let id = ids.pop().expect("there is at least one");
     let manifest = bucket.manifest(&id).await?;
     let mut newest = BTreeMap::from([(manifest.series(), Summary::of(&id, &manifest))]);
     for older in ids.iter().rev() {
         match bucket.manifest(older).await {
-            Ok(other) => _ = newest.entry(other.series()).or_insert_with(|| Summary::of(older, &other)),
+            Ok(other) => {
+                _ = newest
+                    .entry(other.series())
+                    .or_insert_with(|| Summary::of(older, &other))
+            }
             Err(Unread::Missing(_)) => {}
-            Err(Unread::Corrupt(_)) => say(&format!("[WARN] the manifest of backup {older} is corrupt")),
+            Err(Unread::Corrupt(_)) => {
+                say(&format!("[WARN] the manifest of backup {older} is corrupt"))
+            }
             Err(Unread::Other(failure)) => return Err(failure),
         }
     }
     if newest.len() == 1 {
         return Ok((id, manifest));
     }
-    let text =
-        format!("{} holds backups of different clusters or different selections of topics", bucket.url);
+    let text = format!(
+        "{} holds backups of different clusters or different selections of topics",
+        bucket.url
+    );
     let newest = shown(&newest.into_values().collect::<Vec<_>>());
-    Err(Failure::usage(text)
-        .hint(format!("choose one with --backup ID. The newest of each kind are:\n{newest}")))
+    Err(Failure::usage(text).hint(format!(
+        "choose one with --backup ID. The newest of each kind are:\n{newest}"
+    )))
 }

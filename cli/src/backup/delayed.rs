@@ -48,15 +48,28 @@ pub(super) async fn collect(
     manifest: &mut Manifest,
     spool: &mut Spool<'_>,
 ) -> Result<Vec<Waiting>, Failure> {
-    let topics: BTreeMap<_, _> = manifest.topics.iter().map(|topic| topic.name.clone()).zip(0..).collect();
+    let topics: BTreeMap<_, _> = manifest
+        .topics
+        .iter()
+        .map(|topic| topic.name.clone())
+        .zip(0..)
+        .collect();
     let (backup, mut waiting, mut next) = (Backup::new(client), Vec::new(), Some(0));
     while let Some(cursor) = next {
-        let mut reader =
-            Reader { backup: &backup, topics: &topics, cursor, by_id: BTreeMap::new(), ends: Ends::new() };
+        let mut reader = Reader {
+            backup: &backup,
+            topics: &topics,
+            cursor,
+            by_id: BTreeMap::new(),
+            ends: Ends::new(),
+        };
         for attempt in 1..=ATTEMPTS_MAX {
             next = reader.read_to_end(spool).await?;
             reader.ends = ends(client, manifest, &reader.by_id).await;
-            if reader.ends.is_empty() || attempt == ATTEMPTS_MAX || reader.await_deliveries(spool).await? {
+            if reader.ends.is_empty()
+                || attempt == ATTEMPTS_MAX
+                || reader.await_deliveries(spool).await?
+            {
                 break;
             }
         }
@@ -73,13 +86,19 @@ pub(super) async fn collect(
 }
 
 async fn ends(client: &Client, manifest: &Manifest, waiting: &BTreeMap<u64, Waiting>) -> Ends {
-    let partitions: BTreeSet<_> = waiting.values().map(|one| (one.topic, one.partition)).collect();
+    let partitions: BTreeSet<_> = waiting
+        .values()
+        .map(|one| (one.topic, one.partition))
+        .collect();
     let ends = partitions.into_iter().map(|(index, partition)| async move {
         let source = Source::new(client, manifest.version, &manifest.topics[index], partition);
         // An error shows again when the partition is saved, and must not stop the other topics.
         ((index, partition), source.end().await.ok())
     });
-    futures::stream::iter(ends).buffer_unordered(ENDS_AT_ONCE).collect().await
+    futures::stream::iter(ends)
+        .buffer_unordered(ENDS_AT_ONCE)
+        .collect()
+        .await
 }
 
 /// Reads one partition of the internal topic.
@@ -98,16 +117,24 @@ impl Reader<'_> {
         loop {
             let page = self.backup.export_delayed(self.cursor).await?;
             // The first range is what was trimmed. It does not say where its records were stored.
-            if page.removed.first().is_some_and(|(_, log_start)| *log_start > self.cursor) {
+            if page
+                .removed
+                .first()
+                .is_some_and(|(_, log_start)| *log_start > self.cursor)
+            {
                 self.ends.clear();
                 self.by_id.retain(|_, one| !one.is_after_end);
             }
             for added in &page.added {
-                let Some(&topic) = self.topics.get(&added.topic) else { continue };
+                let Some(&topic) = self.topics.get(&added.topic) else {
+                    continue;
+                };
                 let (partition, due_ms) = (added.partition, added.due_ms);
                 // Without an end, it was published during the backup.
                 if self.ends.is_empty() || self.ends.contains_key(&(topic, partition)) {
-                    let place = spool.add(&serde_json::to_vec(added).expect("plain data")).await?;
+                    let place = spool
+                        .add(&serde_json::to_vec(added).expect("plain data"))
+                        .await?;
                     let records = added.record_count().unwrap_or_default();
                     let one = Waiting {
                         topic,
@@ -122,12 +149,20 @@ impl Reader<'_> {
                 }
             }
             for delivery in &page.deliveries {
-                delivery.ids.iter().for_each(|id| self.note_delivery(*id, delivery.offset));
+                delivery
+                    .ids
+                    .iter()
+                    .for_each(|id| self.note_delivery(*id, delivery.offset));
             }
             for &(first, end) in page.removed.iter().skip(usize::from(!self.ends.is_empty())) {
-                self.by_id.extract_if(first..end, |_, one| !one.is_after_end).for_each(drop);
+                self.by_id
+                    .extract_if(first..end, |_, one| !one.is_after_end)
+                    .for_each(drop);
             }
-            match page.next.filter(|next| split_cursor(*next).0 == split_cursor(self.cursor).0) {
+            match page
+                .next
+                .filter(|next| split_cursor(*next).0 == split_cursor(self.cursor).0)
+            {
                 Some(next) => self.cursor = next,
                 None => {
                     self.cursor = self.cursor.max(page.end);
@@ -138,8 +173,14 @@ impl Reader<'_> {
     }
 
     fn note_delivery(&mut self, id: u64, offset: Option<Offset>) {
-        let Some(one) = self.by_id.get_mut(&id) else { return };
-        let end = self.ends.get(&(one.topic, one.partition)).copied().flatten();
+        let Some(one) = self.by_id.get_mut(&id) else {
+            return;
+        };
+        let end = self
+            .ends
+            .get(&(one.topic, one.partition))
+            .copied()
+            .flatten();
         one.is_claimed = offset.is_none();
         one.is_after_end |= offset.zip(end).is_some_and(|(offset, end)| offset >= end);
     }
@@ -148,8 +189,15 @@ impl Reader<'_> {
     async fn await_deliveries(&mut self, spool: &mut Spool<'_>) -> Result<bool, Failure> {
         let deadline = Instant::now() + DELIVERY_WAIT;
         self.read_to_end(spool).await?;
-        let has_end = |one: &Waiting| self.ends.get(&(one.topic, one.partition)).is_some_and(Option::is_some);
-        let open = self.by_id.iter().filter(|(_, one)| one.is_claimed && has_end(one));
+        let has_end = |one: &Waiting| {
+            self.ends
+                .get(&(one.topic, one.partition))
+                .is_some_and(Option::is_some)
+        };
+        let open = self
+            .by_id
+            .iter()
+            .filter(|(_, one)| one.is_claimed && has_end(one));
         let mut open: Vec<u64> = open.map(|(id, _)| *id).collect();
         while !open.is_empty() && !self.ends.is_empty() && Instant::now() < deadline {
             tokio::time::sleep(POLL_PAUSE).await;

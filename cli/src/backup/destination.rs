@@ -36,9 +36,19 @@ impl<'a> Destination<'a> {
     pub(super) fn lines(self, file: PathBuf) -> Result<LineWriter<'a>, Failure> {
         let to = match self {
             Self::Directory(dir) => LinesTo::File(FileWriter::create(dir.join(&file))?),
-            Self::Bucket(upload) => LinesTo::Chunks { upload, content: Vec::new(), sum: Sha256::new() },
+            Self::Bucket(upload) => LinesTo::Chunks {
+                upload,
+                content: Vec::new(),
+                sum: Sha256::new(),
+            },
         };
-        Ok(LineWriter { to, saved: SavedFile { file, ..SavedFile::default() } })
+        Ok(LineWriter {
+            to,
+            saved: SavedFile {
+                file,
+                ..SavedFile::default()
+            },
+        })
     }
 
     /// Writes values as lines of JSON; nothing if there are none.
@@ -53,7 +63,9 @@ impl<'a> Destination<'a> {
         }
         let mut writer = self.lines(file)?;
         for value in values {
-            writer.write(serde_json::to_vec(&value).expect("keys are strings")).await?;
+            writer
+                .write(serde_json::to_vec(&value).expect("keys are strings"))
+                .await?;
         }
         writer.finish().await.map(Some)
     }
@@ -67,7 +79,11 @@ pub(super) struct LineWriter<'a> {
 
 enum LinesTo<'a> {
     File(FileWriter),
-    Chunks { upload: &'a Upload<'a>, content: Vec<u8>, sum: Sha256 },
+    Chunks {
+        upload: &'a Upload<'a>,
+        content: Vec<u8>,
+        sum: Sha256,
+    },
 }
 
 impl LineWriter<'_> {
@@ -78,9 +94,15 @@ impl LineWriter<'_> {
         self.saved.bytes += line.len() as u64;
         match &mut self.to {
             LinesTo::File(file) => file.write(&line),
-            LinesTo::Chunks { upload, content, sum } => {
+            LinesTo::Chunks {
+                upload,
+                content,
+                sum,
+            } => {
                 if !content.is_empty() && content.len() + line.len() > CHUNK_BYTES {
-                    self.saved.chunks.push(upload.add_lines(std::mem::take(content)).await?);
+                    self.saved
+                        .chunks
+                        .push(upload.add_lines(std::mem::take(content)).await?);
                 }
                 sum.update(&line);
                 content.extend(line);
@@ -93,7 +115,11 @@ impl LineWriter<'_> {
     pub(super) async fn finish(mut self) -> Result<SavedFile, Failure> {
         self.saved.sha256 = match self.to {
             LinesTo::File(file) => file.finish()?.1,
-            LinesTo::Chunks { upload, content, sum } => {
+            LinesTo::Chunks {
+                upload,
+                content,
+                sum,
+            } => {
                 self.saved.chunks.push(upload.add_lines(content).await?);
                 hex(sum)
             }
@@ -126,21 +152,36 @@ impl<'a> ChunkWriter<'a> {
         compacted: bool,
         known: Uploaded,
     ) -> Self {
-        let (done, cutter) = (known.chunks[..known.complete].to_vec(), Cutter::new(&known.chunks));
-        Self { upload, partition, compacted, known, done, cutter }
+        let (done, cutter) = (
+            known.chunks[..known.complete].to_vec(),
+            Cutter::new(&known.chunks),
+        );
+        Self {
+            upload,
+            partition,
+            compacted,
+            known,
+            done,
+            cutter,
+        }
     }
 
     async fn add(&mut self, cut: Option<(Vec<u8>, Extent)>) -> Result<(), Failure> {
-        let Some((content, extent)) = cut else { return Ok(()) };
+        let Some((content, extent)) = cut else {
+            return Ok(());
+        };
         let known = &self.known.chunks;
-        let same =
-            known.binary_search_by_key(&extent.start, |chunk| chunk.extent.start).ok().map(|at| &known[at]);
+        let same = known
+            .binary_search_by_key(&extent.start, |chunk| chunk.extent.start)
+            .ok()
+            .map(|at| &known[at]);
         let chunk = self.upload.add(content, extent, same).await?;
         let is_new = same != Some(&chunk);
         self.done.push(chunk);
         if is_new {
             let uploaded = Uploaded::new(self.known.start, &self.done, known, self.compacted);
-            self.upload.note(self.partition.0, self.partition.1, uploaded);
+            self.upload
+                .note(self.partition.0, self.partition.1, uploaded);
         }
         Ok(())
     }
@@ -181,17 +222,33 @@ impl LogWriter<'_> {
         match self {
             Self::File { file, records } => {
                 let (bytes, sha256) = file.finish()?;
-                Ok(SavedLog { records: Some(records), bytes, sha256, ..log })
+                Ok(SavedLog {
+                    records: Some(records),
+                    bytes,
+                    sha256,
+                    ..log
+                })
             }
             Self::Chunks(mut writer) => {
                 let cut = writer.cutter.cut();
                 writer.add(cut).await?;
                 // The first chunk may hold records that have been deleted since.
-                let live =
-                    |chunk: &Chunk| chunk.extent.records.min(chunk.extent.end.saturating_sub(log.start));
-                let (records, bytes) =
-                    (writer.done.iter().map(live).sum(), writer.done.iter().map(|it| it.bytes).sum());
-                Ok(SavedLog { records: Some(records), bytes, chunks: writer.done, ..log })
+                let live = |chunk: &Chunk| {
+                    chunk
+                        .extent
+                        .records
+                        .min(chunk.extent.end.saturating_sub(log.start))
+                };
+                let (records, bytes) = (
+                    writer.done.iter().map(live).sum(),
+                    writer.done.iter().map(|it| it.bytes).sum(),
+                );
+                Ok(SavedLog {
+                    records: Some(records),
+                    bytes,
+                    chunks: writer.done,
+                    ..log
+                })
             }
         }
     }

@@ -36,17 +36,24 @@ impl Key {
             (Some(file), _) => {
                 let text = std::fs::read(file);
                 (
-                    text.map_err(|error| Failure::usage(format!("can't read --key-file: {error}")))?,
+                    text.map_err(|error| {
+                        Failure::usage(format!("can't read --key-file: {error}"))
+                    })?,
                     "--key-file",
                 )
             }
             (None, Some(text)) => (text.into_encoded_bytes(), VARIABLE),
             (None, None) => return Ok(None),
         };
-        let key = STANDARD.decode(text.trim_ascii()).ok().and_then(|key| <[u8; 32]>::try_from(key).ok());
+        let key = STANDARD
+            .decode(text.trim_ascii())
+            .ok()
+            .and_then(|key| <[u8; 32]>::try_from(key).ok());
         let invalid = || {
-            Failure::usage(format!("{source} does not hold a key of 32 bytes in Base64"))
-                .hint("create a key with `openssl rand -base64 32`")
+            Failure::usage(format!(
+                "{source} does not hold a key of 32 bytes in Base64"
+            ))
+            .hint("create a key with `openssl rand -base64 32`")
         };
         key.map(|key| Some(Self::new(&key))).ok_or_else(invalid)
     }
@@ -56,12 +63,19 @@ impl Key {
     }
 
     fn derive(&self, purpose: &[u8], salt: &[u8]) -> [u8; 32] {
-        self.0.clone().chain_update(purpose).chain_update(salt).finalize().into_bytes().into()
+        self.0
+            .clone()
+            .chain_update(purpose)
+            .chain_update(salt)
+            .finalize()
+            .into_bytes()
+            .into()
     }
 
     /// Each object has a key of its own, so the nonce can be constant.
     fn cipher(&self, salt: &[u8]) -> Aes256Gcm {
-        Aes256Gcm::new_from_slice(&self.derive(b"pubsub backup object", salt)).expect("a key of 32 bytes")
+        Aes256Gcm::new_from_slice(&self.derive(b"pubsub backup object", salt))
+            .expect("a key of 32 bytes")
     }
 
     fn id(&self) -> Vec<u8> {
@@ -71,27 +85,47 @@ impl Key {
     /// Returns the object for this content.
     pub(super) fn encrypt(&self, name: &str, content: &[u8]) -> Vec<u8> {
         let salt: [u8; SALT_BYTES] = rand::random();
-        let payload = Payload { msg: content, aad: name.as_bytes() };
+        let payload = Payload {
+            msg: content,
+            aad: name.as_bytes(),
+        };
         let encrypted = self.cipher(&salt).encrypt(&Nonce::from([0; 12]), payload);
-        [MAGIC, &self.id(), &salt, &encrypted.expect("far below the limit of AES-GCM")].concat()
+        [
+            MAGIC,
+            &self.id(),
+            &salt,
+            &encrypted.expect("far below the limit of AES-GCM"),
+        ]
+        .concat()
     }
 }
 
 /// Returns an object's content. With a key, an unencrypted object is refused: anybody could have written it.
-pub(super) fn decrypt(key: Option<&Key>, name: &str, object: Vec<u8>) -> Result<Vec<u8>, Undecrypted> {
+pub(super) fn decrypt(
+    key: Option<&Key>,
+    name: &str,
+    object: Vec<u8>,
+) -> Result<Vec<u8>, Undecrypted> {
     let key = match (key, object.starts_with(MAGIC)) {
         (None, false) => return Ok(object),
         (None, true) => return Err(Undecrypted::Key("is encrypted, but no key was given")),
         (Some(_), false) => return Err(Undecrypted::Key("is not encrypted, but a key was given")),
         (Some(key), true) => key,
     };
-    let (header, msg) = object.split_at_checked(HEADER_BYTES).ok_or(Undecrypted::Corrupt)?;
+    let (header, msg) = object
+        .split_at_checked(HEADER_BYTES)
+        .ok_or(Undecrypted::Corrupt)?;
     let (id, salt) = header[MAGIC.len()..].split_at(KEY_ID_BYTES);
     if id != key.id() {
         return Err(Undecrypted::Key("is encrypted with another key"));
     }
-    let payload = Payload { msg, aad: name.as_bytes() };
-    key.cipher(salt).decrypt(&Nonce::from([0; 12]), payload).map_err(|_| Undecrypted::Corrupt)
+    let payload = Payload {
+        msg,
+        aad: name.as_bytes(),
+    };
+    key.cipher(salt)
+        .decrypt(&Nonce::from([0; 12]), payload)
+        .map_err(|_| Undecrypted::Corrupt)
 }
 
 #[cfg(test)]
@@ -104,16 +138,28 @@ mod tests {
         let object = key.encrypt("a", b"content");
         assert_eq!(object.len() as u64, 7 + OVERHEAD_BYTES);
         assert_ne!(object, key.encrypt("a", b"content"));
-        assert_eq!(decrypt(Some(&key), "a", object.clone()), Ok(b"content".to_vec()));
-        assert_eq!(decrypt(Some(&key), "b", object.clone()), Err(Undecrypted::Corrupt));
+        assert_eq!(
+            decrypt(Some(&key), "a", object.clone()),
+            Ok(b"content".to_vec())
+        );
+        assert_eq!(
+            decrypt(Some(&key), "b", object.clone()),
+            Err(Undecrypted::Corrupt)
+        );
         for other in [None, Some(&Key::new(&[2; 32]))] {
-            assert!(matches!(decrypt(other, "a", object.clone()), Err(Undecrypted::Key(_))));
+            assert!(matches!(
+                decrypt(other, "a", object.clone()),
+                Err(Undecrypted::Key(_))
+            ));
         }
         for at in 0..object.len() {
             let mut changed = object.clone();
             changed[at] ^= 1;
             assert!(decrypt(Some(&key), "a", changed).is_err(), "byte {at}");
-            assert!(decrypt(Some(&key), "a", object[..at].to_vec()).is_err(), "{at} bytes");
+            assert!(
+                decrypt(Some(&key), "a", object[..at].to_vec()).is_err(),
+                "{at} bytes"
+            );
         }
     }
 }

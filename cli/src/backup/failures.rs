@@ -21,7 +21,8 @@ impl Failures {
 
     /// Returns whether a group has an error in a topic.
     pub(crate) fn has_of_group(&self, topic: &str, group: &str) -> bool {
-        self.0.contains_key(&format!("topic {topic}, group {group}"))
+        self.0
+            .contains_key(&format!("topic {topic}, group {group}"))
     }
 
     /// Records an error of anything else.
@@ -31,7 +32,10 @@ impl Failures {
 
     /// Adds the errors of another collection.
     pub(crate) fn extend(&mut self, others: Self) {
-        others.0.into_iter().for_each(|(subject, failure)| self.add_about(subject, failure));
+        others
+            .0
+            .into_iter()
+            .for_each(|(subject, failure)| self.add_about(subject, failure));
     }
 
     /// Returns whether a topic has an error of its own.
@@ -51,7 +55,11 @@ impl Failures {
 
     /// Prints all errors but the last, and returns that one for the exit code.
     pub(crate) fn into_result(self) -> Result<(), Failure> {
-        let mut all: Vec<_> = self.0.into_iter().map(|(subject, failure)| failure.about(&subject)).collect();
+        let mut all: Vec<_> = self
+            .0
+            .into_iter()
+            .map(|(subject, failure)| failure.about(&subject))
+            .collect();
         let last = all.pop();
         for failure in all {
             failure.report();

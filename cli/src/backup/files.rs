@@ -28,19 +28,29 @@ impl FileWriter {
             File::create(&path)
         };
         let file = create().map_err(|error| at_path("create", &path, &error))?;
-        Ok(Self { path, file: BufWriter::new(file), sum: Sha256::new(), bytes: 0 })
+        Ok(Self {
+            path,
+            file: BufWriter::new(file),
+            sum: Sha256::new(),
+            bytes: 0,
+        })
     }
 
     pub(super) fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         self.sum.update(bytes);
         self.bytes += u64::try_from(bytes.len()).unwrap_or_default();
-        self.file.write_all(bytes).map_err(|error| at_path("write", &self.path, &error))
+        self.file
+            .write_all(bytes)
+            .map_err(|error| at_path("write", &self.path, &error))
     }
 
     /// Discards what was written.
     pub(super) fn clear(&mut self) -> Result<(), Failure> {
         (self.sum, self.bytes) = (Sha256::new(), 0);
-        let cleared = self.file.rewind().and_then(|()| self.file.get_ref().set_len(0));
+        let cleared = self
+            .file
+            .rewind()
+            .and_then(|()| self.file.get_ref().set_len(0));
         cleared.map_err(|error| at_path("write", &self.path, &error))
     }
 
@@ -49,7 +59,9 @@ impl FileWriter {
         let mut sync = || {
             self.file.flush()?;
             self.file.get_ref().sync_all()?;
-            self.path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
+            self.path
+                .parent()
+                .map_or(Ok(()), |dir| File::open(dir)?.sync_all())
         };
         sync().map_err(|error| at_path("write", &self.path, &error))?;
         Ok((self.bytes, hex(self.sum)))
@@ -64,17 +76,25 @@ pub(super) fn next_batch(from: &mut impl Read, path: &Path) -> Result<Batch, Fai
     let length = u32::from_le_bytes([bytes[4], bytes[5], bytes[6], bytes[7]]) as usize;
     let damaged = |why: String| Failure::local(format!("{} is corrupt: {why}", path.display()));
     if !(HEADER_BYTES..=LARGE_BATCH_BYTES_MAX).contains(&length) {
-        return Err(damaged(format!("a record batch has an invalid length of {length} bytes")));
+        return Err(damaged(format!(
+            "a record batch has an invalid length of {length} bytes"
+        )));
     }
     bytes.resize(length, 0);
-    from.read_exact(&mut bytes[HEADER_BYTES..]).map_err(unread)?;
+    from.read_exact(&mut bytes[HEADER_BYTES..])
+        .map_err(unread)?;
     Batch::decode(bytes.into()).map_err(|error| damaged(error.to_string()))
 }
 
 /// Compares a file with what the manifest says of it; `read` is told how many bytes were looked at.
 pub(super) fn verify(
     dir: &Path,
-    Stored { file, bytes, sha256, .. }: Stored<'_>,
+    Stored {
+        file,
+        bytes,
+        sha256,
+        ..
+    }: Stored<'_>,
     read: impl Fn(u64),
 ) -> Result<(), Failure> {
     let path = dir.join(file);
@@ -115,21 +135,38 @@ mod tests {
         let dir = tempfile::TempDir::new().unwrap();
         let batch = |base: u64| {
             let mut builder = BatchBuilder::new();
-            builder.push(Some(b"k"), b"{}", ValueKind::Json, base.to_string().as_bytes());
+            builder.push(
+                Some(b"k"),
+                b"{}",
+                ValueKind::Json,
+                base.to_string().as_bytes(),
+            );
             builder.build(base, LeaderEpoch(1), 5).unwrap()
         };
         let file = PathBuf::from("t-1/0.batches");
         let mut writer = FileWriter::create(dir.path().join(&file)).unwrap();
-        writer.write(b"discarded").and_then(|()| writer.clear()).unwrap();
+        writer
+            .write(b"discarded")
+            .and_then(|()| writer.clear())
+            .unwrap();
         (7..9).for_each(|base| writer.write(batch(base).bytes()).unwrap());
         let (bytes, sha256) = writer.finish().unwrap();
-        let stored = Stored { file: &file, bytes, sha256: &sha256, chunks: &[] };
+        let stored = Stored {
+            file: &file,
+            bytes,
+            sha256: &sha256,
+            chunks: &[],
+        };
         verify(dir.path(), stored, |_| ()).unwrap();
         let path = dir.path().join(&file);
         let both = |mut bytes: &[u8]| [(); 2].map(|()| next_batch(&mut bytes, &path).ok());
         let mut content = std::fs::read(&path).unwrap();
         assert_eq!(both(&content), [Some(batch(7)), Some(batch(8))]);
-        assert_eq!(both(&content[..content.len() - 3]), [Some(batch(7)), None], "an end within a batch");
+        assert_eq!(
+            both(&content[..content.len() - 3]),
+            [Some(batch(7)), None],
+            "an end within a batch"
+        );
 
         *content.last_mut().unwrap() ^= 1;
         std::fs::write(&path, &content).unwrap();

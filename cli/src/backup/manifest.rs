@@ -20,7 +20,10 @@ pub(crate) fn at_path(what: &str, path: &Path, error: &std::io::Error) -> Failur
 
 /// Returns a SHA-256 checksum in hexadecimal.
 pub(super) fn hex(sum: Sha256) -> String {
-    sum.finalize().iter().map(|byte| format!("{byte:02x}")).collect()
+    sum.finalize()
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
 }
 
 /// Returns the checksum of some bytes.
@@ -172,13 +175,18 @@ pub(crate) struct SavedPosition {
 
 pub(super) fn now() -> String {
     let now = jiff::Timestamp::now();
-    jiff::Timestamp::from_millisecond(now.as_millisecond()).unwrap_or(now).to_string()
+    jiff::Timestamp::from_millisecond(now.as_millisecond())
+        .unwrap_or(now)
+        .to_string()
 }
 
 impl SavedTopic {
     /// Returns how many records are saved.
     pub(crate) fn records(&self) -> u64 {
-        self.logs.iter().map(|log| log.records.unwrap_or(log.end - log.start)).sum()
+        self.logs
+            .iter()
+            .map(|log| log.records.unwrap_or(log.end - log.start))
+            .sum()
     }
 
     /// Returns whether every partition is saved.
@@ -195,7 +203,12 @@ impl SavedTopic {
             sha256: &log.sha256,
             chunks: &log.chunks,
         });
-        logs.chain(self.progress.iter().chain(&self.delayed).map(SavedFile::stored))
+        logs.chain(
+            self.progress
+                .iter()
+                .chain(&self.delayed)
+                .map(SavedFile::stored),
+        )
     }
 
     /// Returns the path of one of the topic's files. Names alone would collide where case does not count, and after a topic was
@@ -203,14 +216,21 @@ impl SavedTopic {
     pub(super) fn file(&self, file: &str) -> PathBuf {
         let id = self.id.0.simple().to_string();
         let name: String = self.name.chars().take(NAME_CHARACTERS).collect();
-        [format!("{name}-{}", &id[..8]), file.to_owned()].iter().collect()
+        [format!("{name}-{}", &id[..8]), file.to_owned()]
+            .iter()
+            .collect()
     }
 }
 
 impl SavedFile {
     /// Returns its path, length and checksum.
     pub(crate) fn stored(&self) -> Stored<'_> {
-        Stored { file: &self.file, bytes: self.bytes, sha256: &self.sha256, chunks: &self.chunks }
+        Stored {
+            file: &self.file,
+            bytes: self.bytes,
+            sha256: &self.sha256,
+            chunks: &self.chunks,
+        }
     }
 }
 
@@ -244,23 +264,30 @@ impl Manifest {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             text => text.map_err(|error| at_path("read", &path, &error))?,
         };
-        let wrong = |why: String| Failure::local(format!("{} can't be used: {why}", path.display()));
+        let wrong =
+            |why: String| Failure::local(format!("{} can't be used: {why}", path.display()));
         let value: serde_json::Value =
             serde_json::from_slice(&text).map_err(|error| wrong(error.to_string()))?;
         match value["version"].as_u64() {
-            Some(version) if [FORMAT_PLAIN, FORMAT_STORED].map(u64::from).contains(&version) => {}
+            Some(version)
+                if [FORMAT_PLAIN, FORMAT_STORED]
+                    .map(u64::from)
+                    .contains(&version) => {}
             Some(version) => {
                 let text = format!(
                     "the backup has format version {version}, but this program reads only versions up to {FORMAT_STORED}"
                 );
-                return Err(
-                    wrong(text).hint("use the `pubsub` version that created the backup, or a newer one")
-                );
+                return Err(wrong(text)
+                    .hint("use the `pubsub` version that created the backup, or a newer one"));
             }
             None => return Err(wrong("the file is not a backup manifest".to_owned())),
         }
-        let manifest: Self = serde_json::from_value(value).map_err(|error| wrong(error.to_string()))?;
-        let inside = |path: &Path| path.components().all(|part| matches!(part, Component::Normal(_)));
+        let manifest: Self =
+            serde_json::from_value(value).map_err(|error| wrong(error.to_string()))?;
+        let inside = |path: &Path| {
+            path.components()
+                .all(|part| matches!(part, Component::Normal(_)))
+        };
         if let Some(Stored { file, .. }) = manifest.files().find(|stored| !inside(stored.file)) {
             return Err(wrong(format!(
                 "the manifest lists the file {}, which is outside the backup directory",
@@ -295,9 +322,8 @@ impl Manifest {
         let is_missing = |name: &&String| !self.topics.iter().any(|topic| topic.name == **name);
         if let Some(name) = names.iter().find(is_missing) {
             let known = crate::output::list(self.topics.iter().map(|topic| &topic.name));
-            return Err(
-                Failure::usage(format!("there is no topic {name}")).hint(format!("known topics: {known}"))
-            );
+            return Err(Failure::usage(format!("there is no topic {name}"))
+                .hint(format!("known topics: {known}")));
         }
         if !names.is_empty() {
             self.topics.retain(|topic| names.contains(&topic.name));
@@ -310,19 +336,30 @@ impl Manifest {
     /// Leaves out positions and settings for topics that are not there.
     pub(super) fn drop_lost_positions(&mut self) {
         for group in &mut self.groups {
-            group.positions.retain(|place| self.topics.iter().any(|topic| topic.name == place.topic));
-            group.work.retain(|work| self.topics.iter().any(|topic| topic.name == work.topic));
+            group
+                .positions
+                .retain(|place| self.topics.iter().any(|topic| topic.name == place.topic));
+            group
+                .work
+                .retain(|work| self.topics.iter().any(|topic| topic.name == work.topic));
         }
-        self.groups.retain(|group| !group.positions.is_empty() || !group.work.is_empty());
+        self.groups
+            .retain(|group| !group.positions.is_empty() || !group.work.is_empty());
     }
 
     /// Gives the only topic another name. A default dead-letter topic follows it.
     pub(crate) fn rename(&mut self, name: &str) {
-        self.topics.iter_mut().for_each(|topic| name.clone_into(&mut topic.name));
+        self.topics
+            .iter_mut()
+            .for_each(|topic| name.clone_into(&mut topic.name));
         for group in &mut self.groups {
-            group.positions.iter_mut().for_each(|place| name.clone_into(&mut place.topic));
+            group
+                .positions
+                .iter_mut()
+                .for_each(|place| name.clone_into(&mut place.topic));
             for work in &mut group.work {
-                work.dead_letter_topic.take_if(|dead| *dead == format!("{}.dead", work.topic));
+                work.dead_letter_topic
+                    .take_if(|dead| *dead == format!("{}.dead", work.topic));
                 name.clone_into(&mut work.topic);
             }
         }
@@ -330,12 +367,20 @@ impl Manifest {
 
     /// Returns what the backups that replace each other have in common. One with omissions never replaces one without.
     pub(super) fn series(&self) -> (Option<ClusterId>, Vec<String>, bool) {
-        (self.cluster_id, self.selected.clone(), self.omitted.is_empty())
+        (
+            self.cluster_id,
+            self.selected.clone(),
+            self.omitted.is_empty(),
+        )
     }
 
     /// Returns all files.
     pub(crate) fn files(&self) -> impl Iterator<Item = Stored<'_>> {
-        let access = self.grants.iter().chain(&self.tenants).map(SavedFile::stored);
+        let access = self
+            .grants
+            .iter()
+            .chain(&self.tenants)
+            .map(SavedFile::stored);
         self.topics.iter().flat_map(SavedTopic::files).chain(access)
     }
 
@@ -346,7 +391,9 @@ impl Manifest {
 
     /// Returns all saved partitions with their topics.
     pub(crate) fn logs(&self) -> impl Iterator<Item = (&SavedTopic, &SavedLog)> {
-        self.topics.iter().flat_map(|topic| topic.logs.iter().map(move |log| (topic, log)))
+        self.topics
+            .iter()
+            .flat_map(|topic| topic.logs.iter().map(move |log| (topic, log)))
     }
 }
 
@@ -358,8 +405,15 @@ mod tests {
     #[test]
     fn a_backup_with_omissions_does_not_displace_the_last_full_one() {
         let full = Manifest::begin(FORMAT_CHUNKED, None, Vec::new(), Vec::new());
-        let partial = Manifest { omitted: vec!["topic orders".to_owned()], ..full.clone() };
-        let backups = [(1, full.series()), (2, partial.series()), (3, partial.series())];
+        let partial = Manifest {
+            omitted: vec!["topic orders".to_owned()],
+            ..full.clone()
+        };
+        let backups = [
+            (1, full.series()),
+            (2, partial.series()),
+            (3, partial.series()),
+        ];
         assert_eq!(expired(&backups, 10), [1]);
     }
 
@@ -370,12 +424,20 @@ mod tests {
             id: TopicId(uuid::Uuid::nil()),
             partitions: 2,
             config: TopicConfig::with_copies(1, 1),
-            logs: (0..count).map(|partition| SavedLog { partition, ..SavedLog::default() }).collect(),
+            logs: (0..count)
+                .map(|partition| SavedLog {
+                    partition,
+                    ..SavedLog::default()
+                })
+                .collect(),
             progress: None,
             delayed: None,
             delayed_records: None,
             ends: BTreeMap::new(),
         };
-        assert_eq!([0, 1, 2].map(|count| with_logs(count).is_complete()), [false, false, true]);
+        assert_eq!(
+            [0, 1, 2].map(|count| with_logs(count).is_complete()),
+            [false, false, true]
+        );
     }
 }

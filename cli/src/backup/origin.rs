@@ -29,7 +29,10 @@ pub(crate) enum Origin<'a> {
 impl<'a> Origin<'a> {
     /// Opens a partition at its start, or at least no later than the last batch before `offset`.
     pub(crate) fn log(self, log: &'a SavedLog, offset: Offset) -> Result<Reader<'a>, Failure> {
-        let first = log.chunks.partition_point(|chunk| chunk.extent.start < offset).saturating_sub(1);
+        let first = log
+            .chunks
+            .partition_point(|chunk| chunk.extent.start < offset)
+            .saturating_sub(1);
         self.open(&log.file, &log.chunks[first..], log.start)
     }
 
@@ -42,12 +45,23 @@ impl<'a> Origin<'a> {
         Ok(match self {
             Self::Directory(dir) => {
                 let path = dir.join(file);
-                let file = std::fs::File::open(&path).map_err(|error| at_path("read", &path, &error))?;
-                Reader { path, current: Box::new(BufReader::new(file)), rest: None, start: 0 }
+                let file =
+                    std::fs::File::open(&path).map_err(|error| at_path("read", &path, &error))?;
+                Reader {
+                    path,
+                    current: Box::new(BufReader::new(file)),
+                    rest: None,
+                    start: 0,
+                }
             }
             Self::Bucket(bucket) => {
                 let (current, rest) = (Box::new(std::io::empty()), Some((bucket, chunks.iter())));
-                Reader { path: file.to_owned(), current, rest, start }
+                Reader {
+                    path: file.to_owned(),
+                    current,
+                    rest,
+                    start,
+                }
             }
         })
     }
@@ -64,9 +78,18 @@ pub(crate) struct Reader<'a> {
 
 impl Reader<'_> {
     async fn has_more(&mut self) -> Result<bool, Failure> {
-        while self.current.fill_buf().map_err(|error| at_path("read", &self.path, &error))?.is_empty() {
-            let Some((bucket, chunks)) = &mut self.rest else { return Ok(false) };
-            let Some(chunk) = chunks.next() else { return Ok(false) };
+        while self
+            .current
+            .fill_buf()
+            .map_err(|error| at_path("read", &self.path, &error))?
+            .is_empty()
+        {
+            let Some((bucket, chunks)) = &mut self.rest else {
+                return Ok(false);
+            };
+            let Some(chunk) = chunks.next() else {
+                return Ok(false);
+            };
             self.current = Box::new(Cursor::new(bucket.chunk(chunk).await?));
         }
         Ok(true)
@@ -76,7 +99,8 @@ impl Reader<'_> {
     pub(crate) async fn batch(&mut self) -> Result<Option<Batch>, Failure> {
         while self.has_more().await? {
             let kept = next_batch(&mut self.current, &self.path)?.suffix(self.start);
-            let corrupt = |error| Failure::local(format!("{} is corrupt: {error}", self.path.display()));
+            let corrupt =
+                |error| Failure::local(format!("{} is corrupt: {error}", self.path.display()));
             if let Some(batch) = kept.map_err(corrupt)? {
                 return Ok(Some(batch));
             }
@@ -90,9 +114,13 @@ impl Reader<'_> {
             return Ok(None);
         }
         let mut line = Vec::new();
-        let value =
-            self.current.read_until(b'\n', &mut line).and_then(|_| Ok(serde_json::from_slice(&line)?));
-        value.map(Some).map_err(|error| at_path("read", &self.path, &error))
+        let value = self
+            .current
+            .read_until(b'\n', &mut line)
+            .and_then(|_| Ok(serde_json::from_slice(&line)?));
+        value
+            .map(Some)
+            .map_err(|error| at_path("read", &self.path, &error))
     }
 }
 
@@ -112,7 +140,11 @@ impl<'a> Verifier<'a> {
             Origin::Bucket(bucket) if !thorough => Some(bucket.list(DATA).await?),
             Origin::Bucket(_) | Origin::Directory(_) => None,
         };
-        Ok(Self { origin, data, verified: RefCell::default() })
+        Ok(Self {
+            origin,
+            data,
+            verified: RefCell::default(),
+        })
     }
 
     /// Takes what is missing or corrupt out of the manifest, and returns why.
@@ -128,8 +160,13 @@ impl<'a> Verifier<'a> {
             }
         }
         manifest.topics.retain(|topic| !failures.has(&topic.name));
-        for (subject, file) in [("grants", &mut manifest.grants), ("tenants", &mut manifest.tenants)] {
-            let fault = self.first_fault(file.iter().map(SavedFile::stored), bar).await?;
+        for (subject, file) in [
+            ("grants", &mut manifest.grants),
+            ("tenants", &mut manifest.tenants),
+        ] {
+            let fault = self
+                .first_fault(file.iter().map(SavedFile::stored), bar)
+                .await?;
             if let Some(failure) = fault {
                 failures.add_about(subject.to_owned(), failure);
                 *file = None;
@@ -147,7 +184,9 @@ impl<'a> Verifier<'a> {
         let bucket = match self.origin {
             Origin::Bucket(bucket) => bucket,
             Origin::Directory(dir) => {
-                return Ok(files.filter_map(|file| verify(dir, file, |read| bar.inc(read)).err()).next());
+                return Ok(files
+                    .filter_map(|file| verify(dir, file, |read| bar.inc(read)).err())
+                    .next());
             }
         };
         let checks = files.flat_map(|file| file.chunks).map(|chunk| async move {
@@ -160,7 +199,11 @@ impl<'a> Verifier<'a> {
             bar.inc(chunk.bytes);
             Ok::<_, Failure>(())
         });
-        match futures::stream::iter(checks).buffered(VERIFY_AT_ONCE).try_collect::<()>().await {
+        match futures::stream::iter(checks)
+            .buffered(VERIFY_AT_ONCE)
+            .try_collect::<()>()
+            .await
+        {
             Err(failure) if bucket.has_failed() => Err(failure),
             checked => Ok(checked.err()),
         }

@@ -57,14 +57,21 @@ impl Source {
         let read = plain.read(Some(from).filter(|from| *from > 0)).await?;
         let mut page = ExportPage::default();
         // These brokers do not report the log start, and in a compacted topic it cannot be told from a gap.
-        let first = |page: &BatchPage| page.batches.first().map_or(page.high_watermark, Batch::base_offset);
+        let first = |page: &BatchPage| {
+            page.batches
+                .first()
+                .map_or(page.high_watermark, Batch::base_offset)
+        };
         if from == 0 {
             page.log_start = first(&read);
         } else if !self.compacted && first(&read) > from {
             // Gaps remain in a topic that was compacted once.
             page.log_start = first(&plain.read(None).await?);
         }
-        page.next = read.batches.last().map_or(from.max(read.high_watermark), Batch::end_offset);
+        page.next = read
+            .batches
+            .last()
+            .map_or(from.max(read.high_watermark), Batch::end_offset);
         (page.batches, page.high_watermark) = (read.batches, read.high_watermark);
         Ok(page)
     }
@@ -72,7 +79,11 @@ impl Source {
     /// Returns whether the log still has the last of these batches, and so everything before it, unless that has expired.
     async fn still_has(&self, saved: &Extent) -> Result<bool, CallError> {
         let page = self.page(saved.end - 1).await?;
-        Ok(page.log_start >= saved.end || page.batches.first().is_some_and(|batch| saved.ends_with(batch)))
+        Ok(page.log_start >= saved.end
+            || page
+                .batches
+                .first()
+                .is_some_and(|batch| saved.ends_with(batch)))
     }
 
     /// Returns the writer, and what it has already: the log start and the batches after it.
@@ -83,13 +94,21 @@ impl Source {
     ) -> Result<(LogWriter<'a>, Option<(Offset, Extent)>), Stop> {
         let upload = match to {
             Destination::Directory(dir) => {
-                return Ok((LogWriter::File { file: FileWriter::create(dir.join(file))?, records: 0 }, None));
+                return Ok((
+                    LogWriter::File {
+                        file: FileWriter::create(dir.join(file))?,
+                        records: 0,
+                    },
+                    None,
+                ));
             }
             Destination::Bucket(upload) => upload,
         };
         let start = self.page(Offset::MAX).await?.log_start;
         let mut known = upload.inherited(self.id, self.partition, start);
-        let mut saved = known.chunks[..known.complete].last().map(|last| last.extent);
+        let mut saved = known.chunks[..known.complete]
+            .last()
+            .map(|last| last.extent);
         if let Some(last) = saved
             && (self.compacted || !self.still_has(&last).await?)
         {
@@ -142,8 +161,11 @@ impl Source {
             (None::<Span>, saved.map(|(_, saved)| saved), now(), 0);
         loop {
             let page = self.page(span.map_or(next, |span| span.next)).await?;
-            let span =
-                span.get_or_insert(Span { start, next, end: end.unwrap_or(page.high_watermark).max(next) });
+            let span = span.get_or_insert(Span {
+                start,
+                next,
+                end: end.unwrap_or(page.high_watermark).max(next),
+            });
             let before = *span;
             if span.skip_expired(page.log_start) {
                 writer.restart(span.start)?;
@@ -165,12 +187,26 @@ impl Source {
             if span.next >= span.end {
                 let (partition, Span { start, end, .. }) = (self.partition, *span);
                 return Ok(writer
-                    .finish(SavedLog { partition, file, at, start, end, ..SavedLog::default() })
+                    .finish(SavedLog {
+                        partition,
+                        file,
+                        at,
+                        start,
+                        end,
+                        ..SavedLog::default()
+                    })
                     .await?);
             }
-            stalled = if span.next == before.next { stalled + 1 } else { 0 };
+            stalled = if span.next == before.next {
+                stalled + 1
+            } else {
+                0
+            };
             if stalled >= STALLED_MAX {
-                let text = format!("partition {} cannot be read from offset {}", self.partition, span.next);
+                let text = format!(
+                    "partition {} cannot be read from offset {}",
+                    self.partition, span.next
+                );
                 return Err(Failure::local(text)
                     .hint("`pubsub cluster status` shows which brokers are missing")
                     .into());
@@ -267,7 +303,8 @@ mod tests {
         for offset in offsets {
             let mut builder = BatchBuilder::new();
             builder.push(None, b"", ValueKind::None, b"");
-            page.batches.push(builder.build(*offset, LeaderEpoch(1), 0).unwrap());
+            page.batches
+                .push(builder.build(*offset, LeaderEpoch(1), 0).unwrap());
         }
         (page.next, page.high_watermark) = (next, high_watermark);
         span.take(&page).len()
@@ -275,20 +312,49 @@ mod tests {
 
     #[test]
     fn a_partition_is_saved_up_to_its_end_and_starts_over_when_retention_overtakes() {
-        let mut span = Span { start: 0, next: 0, end: 8 };
+        let mut span = Span {
+            start: 0,
+            next: 0,
+            end: 8,
+        };
         assert_eq!(take(&mut span, &[0, 1], 2, 50), 2);
         assert!(!span.skip_expired(2) && span.skip_expired(6));
         assert_eq!(take(&mut span, &[5, 6, 7, 8, 9], 10, 50), 2);
-        assert_eq!(span, Span { start: 6, next: 8, end: 8 });
-        let mut gone = Span { start: 0, next: 2, end: 8 };
+        assert_eq!(
+            span,
+            Span {
+                start: 6,
+                next: 8,
+                end: 8
+            }
+        );
+        let mut gone = Span {
+            start: 0,
+            next: 2,
+            end: 8,
+        };
         assert!(gone.skip_expired(20));
-        assert_eq!((take(&mut gone, &[20], 21, 50), gone), (0, Span { start: 8, next: 8, end: 8 }));
+        assert_eq!(
+            (take(&mut gone, &[20], 21, 50), gone),
+            (
+                0,
+                Span {
+                    start: 8,
+                    next: 8,
+                    end: 8
+                }
+            )
+        );
     }
 
     #[test]
     fn the_record_that_replaced_a_compacted_one_is_saved_too() {
         for (offsets, next) in [(&[0, 2][..], 3), (&[0], 3)] {
-            let mut span = Span { start: 0, next: 0, end: 3 };
+            let mut span = Span {
+                start: 0,
+                next: 0,
+                end: 3,
+            };
             take(&mut span, offsets, next, 5);
             assert_eq!((span.next, span.end), (3, 5));
             assert_eq!((take(&mut span, &[3, 4, 5], 6, 9), span.end), (2, 5));

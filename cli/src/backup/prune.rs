@@ -22,15 +22,18 @@ pub(crate) struct Pruned {
 }
 
 fn ago(age: Duration) -> i64 {
-    jiff::Timestamp::now().as_millisecond().saturating_sub(i64::try_from(age.as_millis()).unwrap_or(i64::MAX))
+    jiff::Timestamp::now()
+        .as_millisecond()
+        .saturating_sub(i64::try_from(age.as_millis()).unwrap_or(i64::MAX))
 }
 
 /// Nothing is deleted while a manifest is unreadable: it may refer to any chunk.
 fn stops(bucket: &Bucket, folder: &str, id: &str, unread: Unread) -> Failure {
     match unread {
-        Unread::Corrupt(failure) if folder == BACKUPS => {
-            failure.hint(format!("`pubsub backups delete {} {id}` removes this backup", bucket.url))
-        }
+        Unread::Corrupt(failure) if folder == BACKUPS => failure.hint(format!(
+            "`pubsub backups delete {} {id}` removes this backup",
+            bucket.url
+        )),
         other => other.into(),
     }
 }
@@ -44,18 +47,29 @@ pub(crate) async fn prune(bucket: &Bucket, keep: Duration) -> Result<Pruned, Fai
             Err(Unread::Missing(_)) => continue,
             Err(unread) => return Err(stops(bucket, BACKUPS, &id, unread)),
         };
-        let started = manifest.started.parse().map_or(i64::MAX, jiff::Timestamp::as_millisecond);
+        let started = manifest
+            .started
+            .parse()
+            .map_or(i64::MAX, jiff::Timestamp::as_millisecond);
         backups.push((started, manifest.series()));
         ids.push(id);
     }
-    let old: Vec<_> = expired(&backups, ago(keep)).into_iter().map(|index| ids[index].clone()).collect();
+    let old: Vec<_> = expired(&backups, ago(keep))
+        .into_iter()
+        .map(|index| ids[index].clone())
+        .collect();
     bucket.delete(BACKUPS, &old).await?;
     let mut abandoned = bucket.list(RUNS).await?;
     abandoned.retain(|_, run| run.modified_ms < ago(ABANDONED_AFTER));
-    bucket.delete(RUNS, &abandoned.into_keys().collect::<Vec<_>>()).await?;
+    bucket
+        .delete(RUNS, &abandoned.into_keys().collect::<Vec<_>>())
+        .await?;
     let unreferenced = unreferenced(bucket).await?;
     bucket.delete(DATA, &unreferenced).await?;
-    Ok(Pruned { backups: old, objects: unreferenced.len() })
+    Ok(Pruned {
+        backups: old,
+        objects: unreferenced.len(),
+    })
 }
 
 async fn unreferenced(bucket: &Bucket) -> Result<Vec<String>, Failure> {
@@ -90,5 +104,8 @@ async fn unreferenced(bucket: &Bucket) -> Result<Vec<String>, Failure> {
             return Ok(chunks.into_keys().collect());
         }
     }
-    Err(Failure::local(format!("other commands keep changing {}", bucket.url)).hint("try again later"))
+    Err(
+        Failure::local(format!("other commands keep changing {}", bucket.url))
+            .hint("try again later"),
+    )
 }

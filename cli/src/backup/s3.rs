@@ -38,13 +38,20 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
 }
 
 /// Returns the bucket and the prefix of an `s3://` URL, or `None` for a directory. Errors omit the URL, which may hold a password.
-pub(super) fn parse(location: &Path) -> Result<Option<(String, object_store::path::Path)>, Failure> {
+pub(super) fn parse(
+    location: &Path,
+) -> Result<Option<(String, object_store::path::Path)>, Failure> {
     let text = location.to_string_lossy();
     let is_scheme = |scheme: &str| {
         scheme.starts_with(|first: char| first.is_ascii_alphabetic())
-            && scheme.chars().all(|one| one.is_ascii_alphanumeric() || "+.-".contains(one))
+            && scheme
+                .chars()
+                .all(|one| one.is_ascii_alphanumeric() || "+.-".contains(one))
     };
-    let Some((scheme, rest)) = text.split_once("://").filter(|(scheme, _)| is_scheme(scheme)) else {
+    let Some((scheme, rest)) = text
+        .split_once("://")
+        .filter(|(scheme, _)| is_scheme(scheme))
+    else {
         return Ok(None);
     };
     let hint = "use a local directory, or s3://BUCKET/PREFIX";
@@ -53,7 +60,9 @@ pub(super) fn parse(location: &Path) -> Result<Option<(String, object_store::pat
     }
     let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
     let is_name = bucket.starts_with(|first: char| first.is_ascii_alphanumeric())
-        && bucket.chars().all(|one| one.is_ascii_alphanumeric() || "._-".contains(one));
+        && bucket
+            .chars()
+            .all(|one| one.is_ascii_alphanumeric() || "._-".contains(one));
     match object_store::path::Path::parse(prefix) {
         Ok(prefix) if is_name => Ok(Some((bucket.to_owned(), prefix))),
         _ => Err(Failure::usage("the s3:// URL has an invalid bucket name or prefix").hint(hint)),
@@ -69,10 +78,16 @@ pub(super) fn connect(bucket: &str, args: &StorageArgs) -> Result<AmazonS3, Fail
     settings.retain(|name, value| name.starts_with("AWS_") && !value.trim().is_empty());
     add_profile(&mut settings)?;
     let specific = settings.remove("AWS_ENDPOINT_URL_S3");
-    let endpoint = args.endpoint.clone().or(specific).or_else(|| settings.get("AWS_ENDPOINT_URL").cloned());
+    let endpoint = args
+        .endpoint
+        .clone()
+        .or(specific)
+        .or_else(|| settings.get("AWS_ENDPOINT_URL").cloned());
     let mut options = ClientOptions::new().with_timeout(REQUEST_TIMEOUT);
     if let Some(endpoint) = &endpoint {
-        let host = endpoint.strip_prefix("https://").or_else(|| endpoint.strip_prefix("http://"));
+        let host = endpoint
+            .strip_prefix("https://")
+            .or_else(|| endpoint.strip_prefix("http://"));
         let is_plain = |one: char| one.is_ascii_alphanumeric() || "._-:/[]".contains(one);
         if !host.is_some_and(|host| !host.is_empty() && host.chars().all(is_plain)) {
             return Err(Failure::usage(
@@ -82,14 +97,23 @@ pub(super) fn connect(bucket: &str, args: &StorageArgs) -> Result<AmazonS3, Fail
         options = options.with_allow_http(endpoint.starts_with("http://"));
     }
     if let Some(file) = settings.get("AWS_CA_BUNDLE") {
-        let unusable = |why: String| Failure::usage(format!("can't use {file} (AWS_CA_BUNDLE): {why}"));
+        let unusable =
+            |why: String| Failure::usage(format!("can't use {file} (AWS_CA_BUNDLE): {why}"));
         let pem = std::fs::read(file).map_err(|error| unusable(error.to_string()))?;
-        let all = Certificate::from_pem_bundle(&pem).map_err(|error| unusable(error.to_string()))?;
-        options = all.into_iter().fold(options, ClientOptions::with_root_certificate);
+        let all =
+            Certificate::from_pem_bundle(&pem).map_err(|error| unusable(error.to_string()))?;
+        options = all
+            .into_iter()
+            .fold(options, ClientOptions::with_root_certificate);
     }
-    let retry =
-        RetryConfig { max_retries: RETRIES_MAX, retry_timeout: args.retry_for, ..RetryConfig::default() };
-    let mut builder = AmazonS3Builder::new().with_client_options(options).with_retry(retry);
+    let retry = RetryConfig {
+        max_retries: RETRIES_MAX,
+        retry_timeout: args.retry_for,
+        ..RetryConfig::default()
+    };
+    let mut builder = AmazonS3Builder::new()
+        .with_client_options(options)
+        .with_retry(retry);
     for (name, value) in &settings {
         if let Ok(key) = name.to_ascii_lowercase().parse() {
             // A Secret that was made from a file ends with a line feed.
@@ -107,17 +131,27 @@ pub(super) fn connect(bucket: &str, args: &StorageArgs) -> Result<AmazonS3, Fail
 
 /// Adds the keys in the shared credentials file, which `object_store` does not read, unless variables give credentials.
 fn add_profile(settings: &mut BTreeMap<String, String>) -> Result<(), Failure> {
-    if ["AWS_ACCESS_KEY_ID", "AWS_WEB_IDENTITY_TOKEN_FILE"].iter().any(|name| settings.contains_key(*name)) {
+    if ["AWS_ACCESS_KEY_ID", "AWS_WEB_IDENTITY_TOKEN_FILE"]
+        .iter()
+        .any(|name| settings.contains_key(*name))
+    {
         return Ok(());
     }
     let default = || std::env::home_dir().map(|home| home.join(".aws/credentials"));
-    let file = settings.get("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from).or_else(default);
-    let text = file.and_then(|file| std::fs::read_to_string(file).ok()).unwrap_or_default();
+    let file = settings
+        .get("AWS_SHARED_CREDENTIALS_FILE")
+        .map(PathBuf::from)
+        .or_else(default);
+    let text = file
+        .and_then(|file| std::fs::read_to_string(file).ok())
+        .unwrap_or_default();
     let named = settings.get("AWS_PROFILE");
     let keys = profile(&text, named.map_or("default", String::as_str));
     if let Some(name) = named.filter(|_| keys.is_empty()) {
-        return Err(Failure::usage(format!("the AWS credentials file has no keys for the profile {name}"))
-            .hint("set the variables that `aws configure export-credentials --format env` prints"));
+        return Err(Failure::usage(format!(
+            "the AWS credentials file has no keys for the profile {name}"
+        ))
+        .hint("set the variables that `aws configure export-credentials --format env` prints"));
     }
     settings.extend(keys);
     Ok(())
@@ -126,11 +160,24 @@ fn add_profile(settings: &mut BTreeMap<String, String>) -> Result<(), Failure> {
 /// Returns the keys of one profile, under the names of their variables.
 fn profile(text: &str, name: &str) -> Vec<(String, String)> {
     let heading = format!("[{name}]");
-    let section = text.lines().map(str::trim).skip_while(|line| *line != heading).skip(1);
-    let pairs = section.take_while(|line| !line.starts_with('[')).filter_map(|line| line.split_once('='));
-    let pairs = pairs.map(|(key, value)| (key.trim().to_ascii_uppercase(), value.trim().to_owned()));
-    let wanted = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
-    pairs.filter(|(key, _)| wanted.contains(&key.as_str())).collect()
+    let section = text
+        .lines()
+        .map(str::trim)
+        .skip_while(|line| *line != heading)
+        .skip(1);
+    let pairs = section
+        .take_while(|line| !line.starts_with('['))
+        .filter_map(|line| line.split_once('='));
+    let pairs =
+        pairs.map(|(key, value)| (key.trim().to_ascii_uppercase(), value.trim().to_owned()));
+    let wanted = [
+        "AWS_ACCESS_KEY_ID",
+        "AWS_SECRET_ACCESS_KEY",
+        "AWS_SESSION_TOKEN",
+    ];
+    pairs
+        .filter(|(key, _)| wanted.contains(&key.as_str()))
+        .collect()
 }
 
 #[cfg(test)]
@@ -140,26 +187,48 @@ mod tests {
 
     #[test]
     fn only_s3_urls_name_buckets_and_paths_that_resemble_urls_are_directories() {
-        let parsed =
-            |text| parse(Path::new(text)).map(|it| it.map(|(bucket, prefix)| format!("{bucket} {prefix}")));
-        for (url, parts) in [("s3://b", "b "), ("s3://b/", "b "), ("s3://b.c/x/y/", "b.c x/y")] {
+        let parsed = |text| {
+            parse(Path::new(text)).map(|it| it.map(|(bucket, prefix)| format!("{bucket} {prefix}")))
+        };
+        for (url, parts) in [
+            ("s3://b", "b "),
+            ("s3://b/", "b "),
+            ("s3://b.c/x/y/", "b.c x/y"),
+        ] {
             assert_eq!(parsed(url).unwrap().unwrap(), parts);
         }
-        for url in ["s3://", "s3://u:p@b/x", "s3://b/../x", "s3://b/x//y", "https://host/x", "file:///tmp/x"]
-        {
+        for url in [
+            "s3://",
+            "s3://u:p@b/x",
+            "s3://b/../x",
+            "s3://b/x//y",
+            "https://host/x",
+            "file:///tmp/x",
+        ] {
             assert!(parsed(url).is_err(), "{url}");
         }
-        for path in ["backup", "monday-12:30", "./s3://b", "s3:/b/x", "/mnt/a://b"] {
+        for path in [
+            "backup",
+            "monday-12:30",
+            "./s3://b",
+            "s3:/b/x",
+            "/mnt/a://b",
+        ] {
             assert_eq!(parsed(path).unwrap(), None, "{path}");
         }
     }
 
     #[test]
     fn a_profile_has_only_its_own_keys() {
-        let text =
-            "[a]\naws_access_key_id = 1\n# aws_session_token = 2\nregion = r\n[b]\naws_session_token=x==\n";
-        assert_eq!(profile(text, "a"), [("AWS_ACCESS_KEY_ID".to_owned(), "1".to_owned())]);
-        assert_eq!(profile(text, "b"), [("AWS_SESSION_TOKEN".to_owned(), "x==".to_owned())]);
+        let text = "[a]\naws_access_key_id = 1\n# aws_session_token = 2\nregion = r\n[b]\naws_session_token=x==\n";
+        assert_eq!(
+            profile(text, "a"),
+            [("AWS_ACCESS_KEY_ID".to_owned(), "1".to_owned())]
+        );
+        assert_eq!(
+            profile(text, "b"),
+            [("AWS_SESSION_TOKEN".to_owned(), "x==".to_owned())]
+        );
         assert_eq!(profile(text, "default"), []);
     }
 }

@@ -44,10 +44,22 @@ impl<'a> Spool<'a> {
         let backing = match to {
             Destination::Directory(dir) => {
                 let path = dir.join("delayed.tmp");
-                let file = File::options().read(true).write(true).create(true).truncate(true).open(&path);
-                Backing::File { file: file.map_err(|error| at_path("create", &path, &error))?, path }
+                let file = File::options()
+                    .read(true)
+                    .write(true)
+                    .create(true)
+                    .truncate(true)
+                    .open(&path);
+                Backing::File {
+                    file: file.map_err(|error| at_path("create", &path, &error))?,
+                    path,
+                }
             }
-            Destination::Bucket(upload) => Backing::Bucket { upload, spilled: Vec::new(), tail: Vec::new() },
+            Destination::Bucket(upload) => Backing::Bucket {
+                upload,
+                spilled: Vec::new(),
+                tail: Vec::new(),
+            },
         };
         Ok(Self { bytes: 0, backing })
     }
@@ -56,18 +68,28 @@ impl<'a> Spool<'a> {
         let position = self.bytes;
         match &mut self.backing {
             Backing::File { path, file } => {
-                file.write_all_at(entry, position).map_err(|error| at_path("write", path, &error))?;
+                file.write_all_at(entry, position)
+                    .map_err(|error| at_path("write", path, &error))?;
             }
-            Backing::Bucket { upload, spilled, tail } => {
+            Backing::Bucket {
+                upload,
+                spilled,
+                tail,
+            } => {
                 if !tail.is_empty() && tail.len() + entry.len() > SPOOL_BYTES {
-                    let chunk = upload.add(std::mem::take(tail), Extent::default(), None).await?;
+                    let chunk = upload
+                        .add(std::mem::take(tail), Extent::default(), None)
+                        .await?;
                     spilled.push((position - chunk.bytes, chunk));
                 }
                 tail.extend_from_slice(entry);
             }
         }
         self.bytes += entry.len() as u64;
-        Ok(Location { position, length: entry.len() })
+        Ok(Location {
+            position,
+            length: entry.len(),
+        })
     }
 
     /// Returns entries, and downloads each chunk that has some of them once.
@@ -81,10 +103,17 @@ impl<'a> Spool<'a> {
                         .map_err(|error| at_path("read", path, &error))?;
                 }
             }
-            Backing::Bucket { upload, spilled, tail } => {
+            Backing::Bucket {
+                upload,
+                spilled,
+                tail,
+            } => {
                 let mut copy = |start: u64, content: &[u8]| {
                     for (entry, place) in entries.iter_mut().zip(places) {
-                        let at = place.position.checked_sub(start).and_then(|at| usize::try_from(at).ok());
+                        let at = place
+                            .position
+                            .checked_sub(start)
+                            .and_then(|at| usize::try_from(at).ok());
                         if let Some(found) = at.and_then(|at| content.get(at..at + place.length)) {
                             *entry = found.to_vec();
                         }
@@ -92,7 +121,10 @@ impl<'a> Spool<'a> {
                 };
                 copy(self.bytes - tail.len() as u64, tail);
                 for (start, chunk) in spilled {
-                    if places.iter().any(|place| (*start..start + chunk.bytes).contains(&place.position)) {
+                    if places
+                        .iter()
+                        .any(|place| (*start..start + chunk.bytes).contains(&place.position))
+                    {
                         copy(*start, &upload.bucket.chunk(chunk).await?);
                     }
                 }
@@ -106,7 +138,9 @@ impl<'a> Spool<'a> {
             Backing::File { path, .. } => {
                 std::fs::remove_file(&path).map_err(|error| at_path("remove", &path, &error))
             }
-            Backing::Bucket { upload, spilled, .. } => {
+            Backing::Bucket {
+                upload, spilled, ..
+            } => {
                 let names: Vec<_> = spilled.into_iter().map(|(_, chunk)| chunk.object).collect();
                 upload.bucket.delete(DATA, &names).await
             }

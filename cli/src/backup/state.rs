@@ -20,12 +20,20 @@ pub(super) async fn save(
 ) -> Result<(), Failure> {
     if manifest.with_grants {
         let admin = client.admin();
-        manifest.grants = to.write_lines("grants.jsonl".into(), admin.grant_specs().await?).await?;
-        let tenants = admin.tenants().await?.into_iter().map(|it| (it.name, it.tenant));
+        manifest.grants = to
+            .write_lines("grants.jsonl".into(), admin.grant_specs().await?)
+            .await?;
+        let tenants = admin
+            .tenants()
+            .await?
+            .into_iter()
+            .map(|it| (it.name, it.tenant));
         manifest.tenants = to.write_lines("tenants.jsonl".into(), tenants).await?;
     }
     let backup = Backup::new(client);
-    let mut progress = progress(&backup).await.map_err(|failure| failure.about("consumer offsets"))?;
+    let mut progress = progress(&backup)
+        .await
+        .map_err(|failure| failure.about("consumer offsets"))?;
     if manifest.selected.is_empty() {
         add_new_topics(client, manifest).await?;
     }
@@ -47,7 +55,9 @@ async fn progress(backup: &Backup) -> Result<BTreeMap<String, Vec<Progress>>, Fa
     let (mut all, mut next) = (BTreeMap::<_, Vec<_>>::new(), Some(0));
     while let Some(cursor) = next {
         let page = backup.export_progress(cursor).await?;
-        page.progress.into_iter().for_each(|one| all.entry(one.topic.clone()).or_default().push(one));
+        page.progress
+            .into_iter()
+            .for_each(|one| all.entry(one.topic.clone()).or_default().push(one));
         next = page.next;
     }
     Ok(all)
@@ -56,9 +66,16 @@ async fn progress(backup: &Backup) -> Result<BTreeMap<String, Vec<Progress>>, Fa
 /// Adds the topics that were created since the backup began. A job that the progress shows as finished may be in a dead-letter
 /// topic that was created for it.
 async fn add_new_topics(client: &Client, manifest: &mut Manifest) -> Result<(), Failure> {
-    let known: BTreeSet<String> = manifest.topics.iter().map(|topic| topic.name.clone()).collect();
+    let known: BTreeSet<String> = manifest
+        .topics
+        .iter()
+        .map(|topic| topic.name.clone())
+        .collect();
     let all = client.admin().topics(false).await?.topics.into_iter();
-    for topic in all.filter(|topic| !known.contains(&topic.name)).map(SavedTopic::from) {
+    for topic in all
+        .filter(|topic| !known.contains(&topic.name))
+        .map(SavedTopic::from)
+    {
         let end = Source::new(client, manifest.version, &topic, 0).end().await;
         // The manifest already says that it lacks what the token may not read.
         if !end.is_err_and(|error| error.code() == Some(ErrorCode::Forbidden)) {
@@ -74,7 +91,10 @@ async fn write_delayed(
     waiting: &[Waiting],
     spool: &Spool<'_>,
 ) -> Result<(), Failure> {
-    let (mut unread, mut lines) = (waiting.iter().map(|one| one.place).peekable(), Vec::new().into_iter());
+    let (mut unread, mut lines) = (
+        waiting.iter().map(|one| one.place).peekable(),
+        Vec::new().into_iter(),
+    );
     for of_topic in waiting.chunk_by(|one, next| one.topic == next.topic) {
         let topic = &mut topics[of_topic[0].topic];
         let mut writer = to.lines(topic.file("delayed.jsonl"))?;
@@ -87,7 +107,9 @@ async fn write_delayed(
                 }
                 lines = spool.read(&places).await?.into_iter();
             }
-            writer.write(lines.next().expect("one line was read for each entry")).await?;
+            writer
+                .write(lines.next().expect("one line was read for each entry"))
+                .await?;
         }
         topic.delayed = Some(writer.finish().await?);
         topic.delayed_records = Some(of_topic.iter().map(|one| u64::from(one.records)).sum());

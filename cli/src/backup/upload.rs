@@ -45,10 +45,20 @@ impl Checkpoint {
         let mut logs = BTreeMap::<_, BTreeMap<_, _>>::new();
         for (topic, log) in manifest.logs() {
             let uploaded = Uploaded::new(log.start, &log.chunks, &[], topic.config.compact);
-            logs.entry(topic.id).or_default().insert(log.partition, uploaded);
+            logs.entry(topic.id)
+                .or_default()
+                .insert(log.partition, uploaded);
         }
-        let lines = manifest.chunks().filter(|chunk| chunk.extent == Extent::default()).cloned().collect();
-        Self { pinned: BTreeSet::new(), logs, lines }
+        let lines = manifest
+            .chunks()
+            .filter(|chunk| chunk.extent == Extent::default())
+            .cloned()
+            .collect();
+        Self {
+            pinned: BTreeSet::new(),
+            logs,
+            lines,
+        }
     }
 
     /// Takes each of the manifest's topics from the newest run that has it. Returns the folders and ids of the runs used.
@@ -56,7 +66,12 @@ impl Checkpoint {
         bucket: &Bucket,
         manifest: &Manifest,
     ) -> Result<(Self, Vec<(&'static str, String)>), Failure> {
-        let mut all: BTreeMap<_, _> = bucket.list(RUNS).await?.into_keys().map(|id| (id, RUNS)).collect();
+        let mut all: BTreeMap<_, _> = bucket
+            .list(RUNS)
+            .await?
+            .into_keys()
+            .map(|id| (id, RUNS))
+            .collect();
         let backups = bucket.list(BACKUPS).await?;
         if let Some(newest) = backups.keys().next_back()
             && let Err(Unread::Other(failure)) = bucket.manifest(newest).await
@@ -70,7 +85,9 @@ impl Checkpoint {
                 RUNS => (Self::load(bucket, &id).await, false),
                 _ => {
                     let earlier = bucket.manifest(&id).await;
-                    let is_predecessor = earlier.as_ref().is_ok_and(|it| it.series() == manifest.series());
+                    let is_predecessor = earlier
+                        .as_ref()
+                        .is_ok_and(|it| it.series() == manifest.series());
                     (earlier.map(|it| Self::of(&it)), is_predecessor)
                 }
             };
@@ -78,7 +95,10 @@ impl Checkpoint {
                 Ok(earlier) => earlier,
                 Err(unread) if bucket.has_failed() => return Err(unread.into()),
                 Err(_) => {
-                    say(&format!("[WARN] {}/{folder}/{id} cannot be read and is not built upon", bucket.url));
+                    say(&format!(
+                        "[WARN] {}/{folder}/{id} cannot be read and is not built upon",
+                        bucket.url
+                    ));
                     continue;
                 }
             };
@@ -91,12 +111,24 @@ impl Checkpoint {
                 inherited.lines = earlier.lines;
             }
             used.push((folder, id));
-            if is_predecessor || manifest.topics.iter().all(|topic| inherited.logs.contains_key(&topic.id)) {
+            if is_predecessor
+                || manifest
+                    .topics
+                    .iter()
+                    .all(|topic| inherited.logs.contains_key(&topic.id))
+            {
                 break;
             }
         }
-        let chunks = inherited.logs.values().flat_map(BTreeMap::values).flat_map(|log| &log.chunks);
-        inherited.pinned = chunks.chain(&inherited.lines).map(|chunk| chunk.object.clone()).collect();
+        let chunks = inherited
+            .logs
+            .values()
+            .flat_map(BTreeMap::values)
+            .flat_map(|log| &log.chunks);
+        inherited.pinned = chunks
+            .chain(&inherited.lines)
+            .map(|chunk| chunk.object.clone())
+            .collect();
         Ok((inherited, used))
     }
 }
@@ -118,19 +150,28 @@ pub(super) struct Upload<'a> {
 
 impl<'a> Upload<'a> {
     /// Announces a run. A `full` one inherits nothing.
-    pub(super) async fn start(bucket: &'a Bucket, manifest: &Manifest, full: bool) -> Result<Self, Failure> {
+    pub(super) async fn start(
+        bucket: &'a Bucket,
+        manifest: &Manifest,
+        full: bool,
+    ) -> Result<Self, Failure> {
         for _ in 0..STARTS_MAX {
             let (mut checkpoint, mut used) = Checkpoint::inherit(bucket, manifest).await?;
             if full {
                 (checkpoint, used) = (Checkpoint::default(), Vec::new());
             }
             // Whoever resumes this run then looks no further back.
-            manifest.topics.iter().for_each(|topic| _ = checkpoint.logs.entry(topic.id).or_default());
+            manifest
+                .topics
+                .iter()
+                .for_each(|topic| _ = checkpoint.logs.entry(topic.id).or_default());
             let (id, renewed) = (new_id(), SystemTime::now());
             bucket.put_document(RUNS, &id, json(&checkpoint)).await?;
             // If its sources still exist, the inherited chunks have been protected without a break.
             let (runs, backups) = (bucket.list(RUNS).await?, bucket.list(BACKUPS).await?);
-            if used.iter().all(|(folder, id)| if *folder == RUNS { &runs } else { &backups }.contains_key(id))
+            if used
+                .iter()
+                .all(|(folder, id)| if *folder == RUNS { &runs } else { &backups }.contains_key(id))
             {
                 return Ok(Self {
                     bucket,
@@ -145,14 +186,22 @@ impl<'a> Upload<'a> {
             }
             bucket.delete(RUNS, &[id]).await?;
         }
-        Err(Failure::local(format!("other commands keep changing {}", bucket.url)).hint("try again later"))
+        Err(
+            Failure::local(format!("other commands keep changing {}", bucket.url))
+                .hint("try again later"),
+        )
     }
 
     /// Returns what the bucket has of a partition that starts at `log_start`.
     pub(super) fn inherited(&self, topic: TopicId, partition: u32, log_start: Offset) -> Uploaded {
         let checkpoint = self.checkpoint.borrow();
-        let log = checkpoint.logs.get(&topic).and_then(|logs| logs.get(&partition)).cloned();
-        log.unwrap_or_default().usable(log_start, |chunk| self.exists(chunk))
+        let log = checkpoint
+            .logs
+            .get(&topic)
+            .and_then(|logs| logs.get(&partition))
+            .cloned();
+        log.unwrap_or_default()
+            .usable(log_start, |chunk| self.exists(chunk))
     }
 
     fn exists(&self, chunk: &Chunk) -> bool {
@@ -161,7 +210,12 @@ impl<'a> Upload<'a> {
 
     /// Notes a partition's progress for the next checkpoint.
     pub(super) fn note(&self, topic: TopicId, partition: u32, uploaded: Uploaded) {
-        self.checkpoint.borrow_mut().logs.entry(topic).or_default().insert(partition, uploaded);
+        self.checkpoint
+            .borrow_mut()
+            .logs
+            .entry(topic)
+            .or_default()
+            .insert(partition, uploaded);
         self.changed.set(true);
     }
 
@@ -177,7 +231,12 @@ impl<'a> Upload<'a> {
             return Ok(known.clone());
         }
         let number = self.objects.replace(self.objects.get() + 1);
-        let chunk = Chunk::new(format!("{}/{number}", self.id), content.len() as u64, sha256, extent);
+        let chunk = Chunk::new(
+            format!("{}/{number}", self.id),
+            content.len() as u64,
+            sha256,
+            extent,
+        );
         self.bucket.put_chunk(&chunk, content).await?;
         self.bytes.set(self.bytes.get() + chunk.bytes);
         Ok(chunk)
@@ -226,14 +285,23 @@ impl<'a> Upload<'a> {
         if self.renewed.get().elapsed().unwrap_or_default() < ABANDONED_AFTER / 2 {
             return Ok(());
         }
-        Err(Failure::local("the backup was paused for so long that its objects may have been pruned"))
+        Err(Failure::local(
+            "the backup was paused for so long that its objects may have been pruned",
+        ))
     }
 
     /// Writes the manifest, which makes the run a backup.
     pub(super) async fn commit(&self, manifest: &Manifest) -> Result<(), Failure> {
         self.check_protected()?;
-        self.bucket.put_document(BACKUPS, &self.id, json(manifest)).await?;
-        if self.bucket.delete(RUNS, std::slice::from_ref(&self.id)).await.is_err() {
+        self.bucket
+            .put_document(BACKUPS, &self.id, json(manifest))
+            .await?;
+        if self
+            .bucket
+            .delete(RUNS, std::slice::from_ref(&self.id))
+            .await
+            .is_err()
+        {
             say(
                 "[WARN] the backup is complete, but its checkpoint could not be deleted: pruning removes it after a day",
             );

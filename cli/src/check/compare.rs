@@ -23,7 +23,13 @@ pub(super) struct Replica {
 impl Replica {
     /// Makes a replica of which nothing was read.
     pub(super) fn new(broker: BrokerId) -> Self {
-        Self { broker, records: VecDeque::new(), next: 0, high_watermark: 0, compared: false }
+        Self {
+            broker,
+            records: VecDeque::new(),
+            next: 0,
+            high_watermark: 0,
+            compared: false,
+        }
     }
 
     /// Returns whether everything that was read has been compared.
@@ -39,7 +45,11 @@ impl Replica {
     /// Returns the offset behind the last record that consumers may read of it, as far as is known. Where it gave nothing more,
     /// that is how far it was read, whatever its high watermark promises.
     pub(super) fn end(&self) -> Offset {
-        if self.records.is_empty() { self.next } else { self.next.max(self.high_watermark) }
+        if self.records.is_empty() {
+            self.next
+        } else {
+            self.next.max(self.high_watermark)
+        }
     }
 
     /// Adds what was read, and returns whether that leads further.
@@ -98,7 +108,9 @@ impl Difference {
             offset: holds_below,
             field: "offset",
             left: broker,
-            left_holds: format!("only offsets below {holds_below}, although it is listed as in sync"),
+            left_holds: format!(
+                "only offsets below {holds_below}, although it is listed as in sync"
+            ),
             right: broker,
             right_holds: format!("other replicas hold all offsets below {end}"),
         }
@@ -124,16 +136,32 @@ impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Difference(found) if found.left == found.right => {
-                write!(f, "broker {} holds {}; {}", found.left, found.left_holds, found.right_holds)
+                write!(
+                    f,
+                    "broker {} holds {}; {}",
+                    found.left, found.left_holds, found.right_holds
+                )
             }
             Self::Difference(found) => write!(
                 f,
                 "two replicas disagree about the record at offset {}: its {} field differs: \
                  broker {} has {}, but broker {} has {}",
-                found.offset, found.field, found.left, found.left_holds, found.right, found.right_holds
+                found.offset,
+                found.field,
+                found.left,
+                found.left_holds,
+                found.right,
+                found.right_holds
             ),
-            Self::Unreadable { broker, offset, reason } => {
-                write!(f, "can't read broker {broker}'s replica from offset {offset} onward: {reason}")
+            Self::Unreadable {
+                broker,
+                offset,
+                reason,
+            } => {
+                write!(
+                    f,
+                    "can't read broker {broker}'s replica from offset {offset} onward: {reason}"
+                )
             }
         }
     }
@@ -198,10 +226,16 @@ pub(super) fn step(
 ) -> Result<u64, Difference> {
     let mut alike = 0;
     loop {
-        let Some(firsts) = replicas.iter().map(Replica::first).collect::<Option<Vec<Offset>>>() else {
+        let Some(firsts) = replicas
+            .iter()
+            .map(Replica::first)
+            .collect::<Option<Vec<Offset>>>()
+        else {
             return Ok(alike);
         };
-        let Some(highest) = firsts.iter().copied().max() else { return Ok(alike) };
+        let Some(highest) = firsts.iter().copied().max() else {
+            return Ok(alike);
+        };
         let beginning = replicas.iter().all(|replica| !replica.compared);
         if firsts.iter().any(|first| *first != highest) {
             if let Some(superseded) = &mut superseded {
@@ -218,7 +252,9 @@ pub(super) fn step(
             }
             continue;
         }
-        let (left, others) = replicas.split_first().expect("there are records, so there are replicas");
+        let (left, others) = replicas
+            .split_first()
+            .expect("there are records, so there are replicas");
         for right in others {
             if let Some(difference) = differ(left, right) {
                 return Err(difference);
@@ -237,8 +273,14 @@ pub(super) fn step(
 
 fn missing(replicas: &[Replica], firsts: &[Offset]) -> Difference {
     let lowest = firsts.iter().copied().min().expect("there are replicas");
-    let holder = replicas.iter().find(|replica| replica.first() == Some(lowest)).expect("one has the lowest");
-    let lacking = replicas.iter().find(|replica| replica.first() != Some(lowest)).expect("not all have it");
+    let holder = replicas
+        .iter()
+        .find(|replica| replica.first() == Some(lowest))
+        .expect("one has the lowest");
+    let lacking = replicas
+        .iter()
+        .find(|replica| replica.first() != Some(lowest))
+        .expect("not all have it");
     Difference {
         offset: lowest,
         field: "offset",
@@ -254,7 +296,11 @@ fn differ(left: &Replica, right: &Replica) -> Option<Difference> {
     let fields = [
         ("timestamp", a.ts_ms.to_string(), b.ts_ms.to_string()),
         ("key", key(a), key(b)),
-        ("headers", a.headers.get().to_owned(), b.headers.get().to_owned()),
+        (
+            "headers",
+            a.headers.get().to_owned(),
+            b.headers.get().to_owned(),
+        ),
         ("value", value(a), value(b)),
     ];
     let (field, left_holds, right_holds) = fields.into_iter().find(|(_, a, b)| a != b)?;
@@ -270,12 +316,23 @@ fn differ(left: &Replica, right: &Replica) -> Option<Difference> {
 }
 
 fn key(record: &ReadRecord) -> String {
-    let encoding = if record.key_encoding.is_some() { "bytes " } else { "" };
-    record.key.as_ref().map_or("no key".to_owned(), |key| format!("{encoding}{key:?}"))
+    let encoding = if record.key_encoding.is_some() {
+        "bytes "
+    } else {
+        ""
+    };
+    record
+        .key
+        .as_ref()
+        .map_or("no key".to_owned(), |key| format!("{encoding}{key:?}"))
 }
 
 fn value(record: &ReadRecord) -> String {
-    let encoding = if record.value_encoding.is_some() { "bytes " } else { "" };
+    let encoding = if record.value_encoding.is_some() {
+        "bytes "
+    } else {
+        ""
+    };
     format!("{encoding}{}", record.value)
 }
 
@@ -304,25 +361,46 @@ mod tests {
 
     #[test]
     fn equal_replicas_are_alike_at_every_offset() {
-        let mut replicas = [replica(1, &[(0, "a"), (1, "b")]), replica(2, &[(0, "a"), (1, "b")])];
+        let mut replicas = [
+            replica(1, &[(0, "a"), (1, "b")]),
+            replica(2, &[(0, "a"), (1, "b")]),
+        ];
         assert_eq!(step(&mut replicas, None), Ok(2));
         assert!(replicas.iter().all(Replica::needs_more));
     }
 
     #[test]
     fn the_first_difference_is_named_with_both_sides() {
-        let mut replicas = [replica(1, &[(0, "a"), (1, "b")]), replica(2, &[(0, "a"), (1, "x")])];
+        let mut replicas = [
+            replica(1, &[(0, "a"), (1, "b")]),
+            replica(2, &[(0, "a"), (1, "x")]),
+        ];
         let found = step(&mut replicas, None).unwrap_err();
-        assert_eq!((found.offset, found.field, found.left.0, found.right.0), (1, "value", 1, 2));
-        assert_eq!((found.left_holds.as_str(), found.right_holds.as_str()), ("\"b\"", "\"x\""));
+        assert_eq!(
+            (found.offset, found.field, found.left.0, found.right.0),
+            (1, "value", 1, 2)
+        );
+        assert_eq!(
+            (found.left_holds.as_str(), found.right_holds.as_str()),
+            ("\"b\"", "\"x\"")
+        );
     }
 
     #[test]
     fn a_hole_is_a_difference_but_a_later_begin_is_not() {
-        let mut holed = [replica(1, &[(0, "a"), (1, "b"), (2, "c")]), replica(2, &[(0, "a"), (2, "c")])];
+        let mut holed = [
+            replica(1, &[(0, "a"), (1, "b"), (2, "c")]),
+            replica(2, &[(0, "a"), (2, "c")]),
+        ];
         let found = step(&mut holed, None).unwrap_err();
-        assert_eq!((found.offset, found.field, found.right), (1, "offset", BrokerId(2)));
-        let mut trimmed = [replica(1, &[(0, "a"), (1, "b"), (2, "c")]), replica(2, &[(2, "c")])];
+        assert_eq!(
+            (found.offset, found.field, found.right),
+            (1, "offset", BrokerId(2))
+        );
+        let mut trimmed = [
+            replica(1, &[(0, "a"), (1, "b"), (2, "c")]),
+            replica(2, &[(2, "c")]),
+        ];
         assert_eq!(step(&mut trimmed, None), Ok(1));
     }
 
@@ -331,15 +409,23 @@ mod tests {
         let keyed = |broker, records: &[(Offset, &str)]| {
             let mut replica = replica(broker, records);
             let keys = records.iter().map(|(_, text)| text[..1].to_owned());
-            replica.records.iter_mut().zip(keys).for_each(|(record, key)| record.key = Some(key));
+            replica
+                .records
+                .iter_mut()
+                .zip(keys)
+                .for_each(|(record, key)| record.key = Some(key));
             replica
         };
         let whole = [(0, "a1"), (1, "b1"), (2, "a2"), (3, "c1")];
         let compare = |compacted: &[(Offset, &str)]| {
-            let (mut replicas, mut superseded) =
-                ([keyed(1, &whole), keyed(2, compacted)], Superseded::default());
+            let (mut replicas, mut superseded) = (
+                [keyed(1, &whole), keyed(2, compacted)],
+                Superseded::default(),
+            );
             let alike = step(&mut replicas, Some(&mut superseded)).map_err(|found| found.offset)?;
-            superseded.left().map_or(Ok(alike), |found| Err(found.offset))
+            superseded
+                .left()
+                .map_or(Ok(alike), |found| Err(found.offset))
         };
         assert_eq!(compare(&[(1, "b1"), (2, "a2"), (3, "c1")]), Ok(3));
         assert_eq!(compare(&[(2, "a2"), (3, "c1")]), Err(1), "b is gone");

@@ -47,11 +47,17 @@ pub(super) async fn run(args: DrainArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn until_drained(client: &Client, mut state: BrokerDescription) -> Result<BrokerDescription, Failure> {
+async fn until_drained(
+    client: &Client,
+    mut state: BrokerDescription,
+) -> Result<BrokerDescription, Failure> {
     let mut said = String::new();
     while state.state != BrokerStanding::Drained {
         if !state.draining {
-            return Err(Failure::local(format!("the drain of broker {} was cancelled", state.broker_id)));
+            return Err(Failure::local(format!(
+                "the drain of broker {} was cancelled",
+                state.broker_id
+            )));
         }
         let progress = described(&state);
         if progress != said {
@@ -60,7 +66,9 @@ async fn until_drained(client: &Client, mut state: BrokerDescription) -> Result<
         }
         tokio::time::sleep(POLL_INTERVAL).await;
         let brokers = client.admin().brokers().await?.brokers;
-        let found = brokers.into_iter().find(|broker| broker.broker_id == state.broker_id);
+        let found = brokers
+            .into_iter()
+            .find(|broker| broker.broker_id == state.broker_id);
         state = found.ok_or_else(|| {
             Failure::local("the broker being drained is no longer in the cluster's broker list")
         })?;

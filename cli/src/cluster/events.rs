@@ -56,7 +56,9 @@ async fn follow(admin: &Admin, after: Option<String>, output: OutputArgs) -> Res
     loop {
         match events.next().await? {
             Observed::Event(event) => line(&match output.output {
-                Output::Json => serde_json::to_string(&event).expect("it came from JSON and goes back to it"),
+                Output::Json => {
+                    serde_json::to_string(&event).expect("it came from JSON and goes back to it")
+                }
                 Output::Table => {
                     let [time, kind, about, details] = columns(&event);
                     format!("{time}  {kind:<20} {about:<24} {details}")
@@ -94,7 +96,11 @@ fn columns(event: &ClusterEvent) -> [String; 4] {
         (Some(topic), None, _) => topic.clone(),
         (None, _, broker) => broker.map_or_else(String::new, |broker| format!("broker {broker}")),
     };
-    let details: Vec<_> = event.details.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    let details: Vec<_> = event
+        .details
+        .iter()
+        .map(|(name, value)| format!("{name}={value}"))
+        .collect();
     [or_dash(time), event.event.clone(), about, details.join(" ")]
 }
 
@@ -108,6 +114,9 @@ mod tests {
         let event = r#"{"id":"1-a-5","at_ms":1700000000000,"event":"isr_changed","topic":"t","partition":2,"isr":[1,2],"cause":"lagged"}"#;
         let columns = columns(&serde_json::from_str(event).unwrap());
         assert_eq!(columns[0], "2023-11-14T22:13:20Z");
-        assert_eq!(columns[1..], ["isr_changed", "t/2", "cause=\"lagged\" isr=[1,2]"]);
+        assert_eq!(
+            columns[1..],
+            ["isr_changed", "t/2", "cause=\"lagged\" isr=[1,2]"]
+        );
     }
 }

@@ -85,7 +85,9 @@ pub(super) async fn run(args: FoundAnewArgs) -> Result<(), Failure> {
         return Ok(());
     }
     let lost: BTreeSet<_> = args.lost.into_iter().map(BrokerId).collect();
-    let heir = client.only(&plan.address).map_err(|error| Failure::local(error.to_string()))?;
+    let heir = client
+        .only(&plan.address)
+        .map_err(|error| Failure::local(error.to_string()))?;
     heir.admin().recover(plan.broker, lost).await?;
     plan.founded = true;
     plan.incomplete = give_leaders(&heir, plan.incomplete).await?;
@@ -96,8 +98,12 @@ pub(super) async fn run(args: FoundAnewArgs) -> Result<(), Failure> {
 async fn survivors(client: &Client) -> Result<Vec<Survivor>, Failure> {
     let mut asked: BTreeSet<String> = client.transport().brokers().into_iter().collect();
     let mut found = ask(client, &asked).await?;
-    let known = found.iter().flat_map(|survivor| survivor.has.addresses.iter().cloned());
-    let others: BTreeSet<_> = known.filter(|address| asked.insert(address.clone())).collect();
+    let known = found
+        .iter()
+        .flat_map(|survivor| survivor.has.addresses.iter().cloned());
+    let others: BTreeSet<_> = known
+        .filter(|address| asked.insert(address.clone()))
+        .collect();
     found.extend(ask(client, &others).await?);
     // One broker may have been asked by two addresses.
     let mut seen = BTreeSet::new();
@@ -112,31 +118,51 @@ async fn ask(client: &Client, addresses: &BTreeSet<String>) -> Result<Vec<Surviv
 
 /// Returns what a broker has of the cluster; nothing if it does not answer or began anew.
 async fn survivor(client: &Client, address: &str) -> Result<Option<Survivor>, Failure> {
-    let Ok(only) = client.transport().only(address) else { return Ok(None) };
-    let Ok(controller) = only.json::<ControllerDescription>(once("/admin/leader")).await else {
+    let Ok(only) = client.transport().only(address) else {
+        return Ok(None);
+    };
+    let Ok(controller) = only
+        .json::<ControllerDescription>(once("/admin/leader"))
+        .await
+    else {
         return Ok(None);
     };
     if let Some(leader) = controller.leader_id {
-        let text = format!("broker {leader} is controller: the cluster works and needs no recovery");
-        return Err(Failure::local(text).hint("`pubsub cluster status` shows which brokers are down"));
+        let text =
+            format!("broker {leader} is controller: the cluster works and needs no recovery");
+        return Err(
+            Failure::local(text).hint("`pubsub cluster status` shows which brokers are down")
+        );
     }
     // The older name of the route, which brokers of every release have.
     let path = format!("/admin/brokers/{}/found-anew", controller.broker_id);
     let has = only.json(once(&path)).await.ok();
-    Ok(has.map(|has| Survivor { address: address.to_owned(), has }))
+    Ok(has.map(|has| Survivor {
+        address: address.to_owned(),
+        has,
+    }))
 }
 
 /// Chooses the one with the newest metadata, and finds what no survivor is known to have whole.
 fn plan(survivors: &[Survivor]) -> Result<Plan, Failure> {
-    let newest =
-        |survivor: &&Survivor| (survivor.has.controller_epoch, survivor.has.version, survivor.has.broker_id);
+    let newest = |survivor: &&Survivor| {
+        (
+            survivor.has.controller_epoch,
+            survivor.has.version,
+            survivor.has.broker_id,
+        )
+    };
     let heir = survivors.iter().max_by_key(newest).ok_or_else(|| {
         Failure::unreached("no responding broker has the cluster's metadata")
             .hint("start the brokers that kept their volumes, and name them with --brokers")
     })?;
-    let left: BTreeSet<_> = survivors.iter().map(|survivor| survivor.has.broker_id).collect();
+    let left: BTreeSet<_> = survivors
+        .iter()
+        .map(|survivor| survivor.has.broker_id)
+        .collect();
     let incomplete = heir.has.partitions.iter().enumerate();
-    let incomplete = incomplete.filter(|(_, partition)| !partition.isr.iter().any(|id| left.contains(id)));
+    let incomplete =
+        incomplete.filter(|(_, partition)| !partition.isr.iter().any(|id| left.contains(id)));
     let incomplete = incomplete.map(|(index, partition)| {
         let best = longest(survivors, index, partition);
         Incomplete {
@@ -149,32 +175,52 @@ fn plan(survivors: &[Survivor]) -> Result<Plan, Failure> {
     Ok(Plan {
         broker: heir.has.broker_id,
         address: heir.address.clone(),
-        lost: heir.has.voters.iter().filter(|id| !left.contains(id)).copied().collect(),
+        lost: heir
+            .has
+            .voters
+            .iter()
+            .filter(|id| !left.contains(id))
+            .copied()
+            .collect(),
         incomplete: incomplete.collect(),
         founded: false,
     })
 }
 
 /// Returns where the longest copy of a partition ends, and who has it. Most survivors list it at the same place.
-fn longest(survivors: &[Survivor], index: usize, of: &RemainsOfPartition) -> Option<(u64, BrokerId)> {
-    let same = |known: &&RemainsOfPartition| (&known.topic, known.partition) == (&of.topic, of.partition);
+fn longest(
+    survivors: &[Survivor],
+    index: usize,
+    of: &RemainsOfPartition,
+) -> Option<(u64, BrokerId)> {
+    let same =
+        |known: &&RemainsOfPartition| (&known.topic, known.partition) == (&of.topic, of.partition);
     let copies = survivors.iter().filter_map(|survivor| {
         let known = &survivor.has.partitions;
-        let found = known.get(index).filter(same).or_else(|| known.iter().find(same))?;
+        let found = known
+            .get(index)
+            .filter(same)
+            .or_else(|| known.iter().find(same))?;
         Some((found.log_end?, survivor.has.broker_id))
     });
     copies.max()
 }
 
 /// Gives partitions that lost their in-sync copies to whoever has the most of them. Returns those that are still without.
-async fn give_leaders(heir: &Client, mut open: Vec<Incomplete>) -> Result<Vec<Incomplete>, Failure> {
+async fn give_leaders(
+    heir: &Client,
+    mut open: Vec<Incomplete>,
+) -> Result<Vec<Incomplete>, Failure> {
     let until = Instant::now() + LEADERS_WITHIN;
     loop {
         let topics = heir.admin().topics(true).await?.topics;
         open.retain(|wanted| {
             let topic = topics.iter().find(|topic| topic.name == wanted.topic);
             topic.is_some_and(|topic| {
-                let partition = topic.partitions.iter().find(|partition| partition.id == wanted.partition);
+                let partition = topic
+                    .partitions
+                    .iter()
+                    .find(|partition| partition.id == wanted.partition);
                 let leader = partition.and_then(|partition| partition.leader);
                 leader.is_none_or(|leader| !topic.alive_brokers.contains(&leader))
             })
@@ -184,8 +230,15 @@ async fn give_leaders(heir: &Client, mut open: Vec<Incomplete>) -> Result<Vec<In
         }
         for partition in &open {
             // Refused while nobody who has a copy takes part again: that passes, or is told in the end.
-            let _ =
-                heir.admin().elect(&partition.topic, Some(partition.partition), partition.best, true).await;
+            let _ = heir
+                .admin()
+                .elect(
+                    &partition.topic,
+                    Some(partition.partition),
+                    partition.best,
+                    true,
+                )
+                .await;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -194,9 +247,18 @@ async fn give_leaders(heir: &Client, mut open: Vec<Incomplete>) -> Result<Vec<In
 fn shown(plan: &Plan) -> String {
     let mut rows = table(&["topic", "partition", "longest replica", "log end"]);
     for partition in &plan.incomplete {
-        let best = partition.best.map_or("none".to_owned(), |id| format!("broker {id}"));
-        let end = partition.log_end.map_or("-".to_owned(), |end| end.to_string());
-        rows.add_row([partition.topic.clone(), partition.partition.to_string(), best, end]);
+        let best = partition
+            .best
+            .map_or("none".to_owned(), |id| format!("broker {id}"));
+        let end = partition
+            .log_end
+            .map_or("-".to_owned(), |end| end.to_string());
+        rows.add_row([
+            partition.topic.clone(),
+            partition.partition.to_string(),
+            best,
+            end,
+        ]);
     }
     let (broker, address) = (plan.broker, &plan.address);
     if plan.founded {
@@ -214,7 +276,8 @@ fn shown(plan: &Plan) -> String {
     }
     let lost: String = plan.lost.iter().map(|id| format!(" --lost {id}")).collect();
     let missing = match plan.incomplete.len() {
-        0 => "According to that broker's metadata, every partition still has an in-sync replica.".to_owned(),
+        0 => "According to that broker's metadata, every partition still has an in-sync replica."
+            .to_owned(),
         count => format!(
             "According to that broker's metadata, {count} partition(s) have lost all of their in-sync replicas:\n\n{rows}"
         ),
@@ -240,10 +303,20 @@ mod tests {
 
     fn survivor(id: u32, version: u64, copies: [Option<u64>; 3]) -> Survivor {
         let isrs = [vec![1, 3], vec![3, 4], vec![4, 5]];
-        let partitions = copies.into_iter().zip(isrs).zip(0..).map(|((log_end, isr), partition)| {
-            let isr = isr.into_iter().map(BrokerId).collect();
-            RemainsOfPartition { topic: "a".to_owned(), partition, isr, log_end }
-        });
+        let partitions =
+            copies
+                .into_iter()
+                .zip(isrs)
+                .zip(0..)
+                .map(|((log_end, isr), partition)| {
+                    let isr = isr.into_iter().map(BrokerId).collect();
+                    RemainsOfPartition {
+                        topic: "a".to_owned(),
+                        partition,
+                        isr,
+                        log_end,
+                    }
+                });
         let has = Remains {
             broker_id: BrokerId(id),
             controller_epoch: ControllerEpoch(2),
@@ -252,16 +325,28 @@ mod tests {
             addresses: vec![],
             partitions: partitions.collect(),
         };
-        Survivor { address: format!("http://b{id}"), has }
+        Survivor {
+            address: format!("http://b{id}"),
+            has,
+        }
     }
 
     #[test]
     fn the_newest_metadata_goes_on_and_what_nobody_had_in_sync_is_named() {
-        let left = [survivor(1, 8, [Some(9), Some(7), None]), survivor(2, 9, [None, Some(5), None])];
+        let left = [
+            survivor(1, 8, [Some(9), Some(7), None]),
+            survivor(2, 9, [None, Some(5), None]),
+        ];
         let plan = plan(&left).unwrap();
-        assert_eq!((plan.broker, plan.lost), (BrokerId(2), [3, 4, 5].map(BrokerId).into()));
-        let found: Vec<_> =
-            plan.incomplete.iter().map(|found| (found.partition, found.best, found.log_end)).collect();
+        assert_eq!(
+            (plan.broker, plan.lost),
+            (BrokerId(2), [3, 4, 5].map(BrokerId).into())
+        );
+        let found: Vec<_> = plan
+            .incomplete
+            .iter()
+            .map(|found| (found.partition, found.best, found.log_end))
+            .collect();
         assert_eq!(found, [(1, Some(BrokerId(1)), Some(7)), (2, None, None)]);
         assert!(super::plan(&[]).is_err());
     }

@@ -45,7 +45,10 @@ pub(super) async fn run(args: LeaveArgs) -> Result<(), Failure> {
         say(&advice.reason);
         return Ok(());
     }
-    let (linger, within) = (Duration::from_secs(args.linger), Duration::from_secs(args.within));
+    let (linger, within) = (
+        Duration::from_secs(args.linger),
+        Duration::from_secs(args.within),
+    );
     let (start, mut heard, mut reason) = (Instant::now(), Instant::now(), String::new());
     loop {
         let may_stop = match broker.ask(LeaveRequest::default()).await {
@@ -70,14 +73,18 @@ pub(super) async fn run(args: LeaveArgs) -> Result<(), Failure> {
             return Ok(());
         }
         if start.elapsed() >= within.max(linger) {
-            return Err(Failure::local(format!("it is not yet safe to stop the broker: {reason}")));
+            return Err(Failure::local(format!(
+                "it is not yet safe to stop the broker: {reason}"
+            )));
         }
         tokio::time::sleep(ASK_EVERY).await;
     }
 }
 
 fn secret() -> Result<Option<PeerSecret>, Failure> {
-    let given = std::env::var("PUBSUB_CLUSTER_SECRET").ok().filter(|text| !text.trim().is_empty());
+    let given = std::env::var("PUBSUB_CLUSTER_SECRET")
+        .ok()
+        .filter(|text| !text.trim().is_empty());
     let secret = given.map(|text| PeerSecret::new(&text)).transpose();
     secret.map_err(|error| Failure::usage(format!("PUBSUB_CLUSTER_SECRET: {error}")))
 }

@@ -61,8 +61,16 @@ pub(super) async fn run(args: RebalanceArgs) -> Result<(), Failure> {
 }
 
 pub(super) async fn forget(args: ForgetArgs) -> Result<(), Failure> {
-    let (admin, id) = (args.connection.client(RETRY_DEADLINE).await?.admin(), BrokerId(args.id));
-    let was_known = admin.brokers().await?.brokers.iter().any(|broker| broker.broker_id == id);
+    let (admin, id) = (
+        args.connection.client(RETRY_DEADLINE).await?.admin(),
+        BrokerId(args.id),
+    );
+    let was_known = admin
+        .brokers()
+        .await?
+        .brokers
+        .iter()
+        .any(|broker| broker.broker_id == id);
     let forgotten = admin.forget_broker(id).await?;
     args.output.print(&forgotten, |_| match was_known {
         true => format!("the cluster no longer knows broker {id}"),
@@ -82,7 +90,11 @@ async fn until_finished(admin: &Admin, mut plan: RebalancePlan) -> Result<Rebala
         tokio::time::sleep(POLL_EVERY).await;
         plan = admin.rebalance_plan().await?;
     }
-    if plan.cancelled { Err(Failure::local("the rebalance was cancelled")) } else { Ok(plan) }
+    if plan.cancelled {
+        Err(Failure::local("the rebalance was cancelled"))
+    } else {
+        Ok(plan)
+    }
 }
 
 fn state(plan: &RebalancePlan) -> String {
@@ -100,16 +112,27 @@ fn state(plan: &RebalancePlan) -> String {
 }
 
 fn described(plan: &RebalancePlan) -> String {
-    let change =
-        |now: String, planned: String| if now == planned { now } else { format!("{now} -> {planned}") };
+    let change = |now: String, planned: String| {
+        if now == planned {
+            now
+        } else {
+            format!("{now} -> {planned}")
+        }
+    };
     let mut brokers = table(&["broker", "zone", "replicas", "leaders", "MiB"]);
     for share in &plan.brokers {
         brokers.add_row([
             share.broker_id.to_string(),
             or_dash(share.zone.as_ref()),
-            change(share.replicas.to_string(), share.planned_replicas.to_string()),
+            change(
+                share.replicas.to_string(),
+                share.planned_replicas.to_string(),
+            ),
             change(share.leaders.to_string(), share.planned_leaders.to_string()),
-            change((share.bytes >> 20).to_string(), (share.planned_bytes >> 20).to_string()),
+            change(
+                (share.bytes >> 20).to_string(),
+                (share.planned_bytes >> 20).to_string(),
+            ),
         ]);
     }
     let mut parts = vec![state(plan), brokers.to_string()];
@@ -118,12 +141,21 @@ fn described(plan: &RebalancePlan) -> String {
         for planned in plan.moves.iter().take(MOVES_SHOWN_MAX) {
             let (from, to) = (list(&planned.from), list(&planned.to));
             let size = (planned.bytes >> 20).to_string();
-            moves.add_row([planned.topic.clone(), planned.partition.to_string(), from, to, size]);
+            moves.add_row([
+                planned.topic.clone(),
+                planned.partition.to_string(),
+                from,
+                to,
+                size,
+            ]);
         }
         parts.push(moves.to_string());
     }
     if plan.moves_left > MOVES_SHOWN_MAX {
-        parts.push(format!("and {} more move(s)", plan.moves_left - MOVES_SHOWN_MAX));
+        parts.push(format!(
+            "and {} more move(s)",
+            plan.moves_left - MOVES_SHOWN_MAX
+        ));
     }
     if plan.pinned > 0 {
         parts.push(format!(

@@ -69,9 +69,12 @@ fn job(text: &str) -> Result<JobId, &'static str> {
 pub(super) async fn list(args: JobsArgs) -> Result<(), Failure> {
     let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
     let (group, topic) = (args.group.as_str(), args.topic.as_str());
-    let page = admin.jobs(group, topic, args.state, args.limit, args.after.as_deref()).await;
+    let page = admin
+        .jobs(group, topic, args.state, args.limit, args.after.as_deref())
+        .await;
     let now_ms = jiff::Timestamp::now().as_millisecond();
-    args.output.print(&known(&admin, page).await?, |page| shown(page, now_ms));
+    args.output
+        .print(&known(&admin, page).await?, |page| shown(page, now_ms));
     Ok(())
 }
 
@@ -81,10 +84,14 @@ fn shown(page: &JobList, now_ms: i64) -> String {
     }
     let mut jobs = table(&["job", "state", "attempts", "next attempt", "last error"]);
     for job in &page.jobs {
-        let next = job.next_attempt_ms.map(|at_ms| match u64::try_from(at_ms.saturating_sub(now_ms)) {
-            Ok(wait_ms @ 1_000..) => format!("in {}", HumanDuration(Duration::from_millis(wait_ms))),
-            Ok(_) | Err(_) => "now".to_owned(),
-        });
+        let next =
+            job.next_attempt_ms
+                .map(|at_ms| match u64::try_from(at_ms.saturating_sub(now_ms)) {
+                    Ok(wait_ms @ 1_000..) => {
+                        format!("in {}", HumanDuration(Duration::from_millis(wait_ms)))
+                    }
+                    Ok(_) | Err(_) => "now".to_owned(),
+                });
         jobs.add_row([
             JobId::new(job.partition, job.offset).to_string(),
             job.state.as_str().to_owned(),
@@ -93,7 +100,10 @@ fn shown(page: &JobList, now_ms: i64) -> String {
             or_dash(job.last_error.as_deref().map(escaped)),
         ]);
     }
-    let more = page.next.as_ref().map(|next| format!("\nmore jobs follow: add --after {next}"));
+    let more = page
+        .next
+        .as_ref()
+        .map(|next| format!("\nmore jobs follow: add --after {next}"));
     format!("{jobs}{}", more.unwrap_or_default())
 }
 
@@ -102,10 +112,18 @@ pub(super) async fn retry(args: RetryArgs) -> Result<(), Failure> {
     let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
     let selected = args.jobs.len();
     let request = RetryRequest::new(args.topic.as_str(), (selected > 0).then_some(args.jobs));
-    let retried = known(&admin, admin.retry_jobs(args.group.as_str(), &request).await).await?;
+    let retried = known(
+        &admin,
+        admin.retry_jobs(args.group.as_str(), &request).await,
+    )
+    .await?;
     args.output.print(&retried, |result| {
         let is_partial = usize::try_from(result.retried).is_ok_and(|retried| retried < selected);
-        let others = if is_partial { "; the other selected jobs are not waiting for a retry" } else { "" };
+        let others = if is_partial {
+            "; the other selected jobs are not waiting for a retry"
+        } else {
+            ""
+        };
         format!("{} job(s) are due now{others}", result.retried)
     });
     Ok(())

@@ -29,11 +29,17 @@ pub(crate) struct PauseArgs {
 
 /// Pauses or resumes a group in one topic.
 pub(super) async fn run(args: PauseArgs, paused: bool) -> Result<(), Failure> {
-    let (admin, group) = (args.connection.client(RETRY_DEADLINE).await?.admin(), args.group.as_str());
+    let (admin, group) = (
+        args.connection.client(RETRY_DEADLINE).await?.admin(),
+        args.group.as_str(),
+    );
     let (topic, is_new) = match &args.topic {
         Some(topic) => {
             let found = admin.group_status(group).await;
-            (topic.to_string(), found.is_err_and(|error| error.code() == Some(ErrorCode::GroupNotFound)))
+            (
+                topic.to_string(),
+                found.is_err_and(|error| error.code() == Some(ErrorCode::GroupNotFound)),
+            )
         }
         None => (only_queue(&admin, group).await?, false),
     };
@@ -41,11 +47,16 @@ pub(super) async fn run(args: PauseArgs, paused: bool) -> Result<(), Failure> {
     request.paused = Some(paused);
     let work = admin.configure_group(group, &request).await?;
     if is_new {
-        say(&format!("[WARN] group {group} did not exist, and was created"));
+        say(&format!(
+            "[WARN] group {group} did not exist, and was created"
+        ));
     }
     args.output.print(&work, |work| match paused {
         true => {
-            format!("paused group {group} in topic {}; {} job(s) are still in flight", work.topic, work.out)
+            format!(
+                "paused group {group} in topic {}; {} job(s) are still in flight",
+                work.topic, work.out
+            )
         }
         false => format!("resumed group {group} in topic {}", work.topic),
     });
@@ -56,7 +67,9 @@ pub(super) async fn run(args: PauseArgs, paused: bool) -> Result<(), Failure> {
 async fn only_queue(admin: &Admin, group: &str) -> Result<String, Failure> {
     let status = match admin.group_status(group).await {
         Err(error) if error.code() == Some(ErrorCode::Forbidden) => {
-            return Err(Failure::from(error).hint("add --topic, so that the group need not be read"));
+            return Err(
+                Failure::from(error).hint("add --topic, so that the group need not be read")
+            );
         }
         status => known(admin, status).await?,
     };
@@ -66,7 +79,11 @@ async fn only_queue(admin: &Admin, group: &str) -> Result<String, Failure> {
             "group {group} has no work queue, and only work queues can be paused"
         ))
         .hint("to pause a consumer group, stop its consumers")),
-        all => Err(Failure::usage(format!("group {group} has several work queues"))
-            .hint(format!("add --topic with one of: {}", list(all.iter().map(|work| &work.topic))))),
+        all => Err(
+            Failure::usage(format!("group {group} has several work queues")).hint(format!(
+                "add --topic with one of: {}",
+                list(all.iter().map(|work| &work.topic))
+            )),
+        ),
     }
 }

@@ -78,8 +78,13 @@ pub(super) async fn list(args: DeadLettersArgs) -> Result<(), Failure> {
     let mut left = args.limit;
     loop {
         query.limit = Some(left.min(POLL_RECORDS_MAX));
-        let mut page =
-            known(&admin, admin.dead_letters(args.group.as_str(), &args.topic, &query).await).await?;
+        let mut page = known(
+            &admin,
+            admin
+                .dead_letters(args.group.as_str(), &args.topic, &query)
+                .await,
+        )
+        .await?;
         left = left.saturating_sub(u32::try_from(page.dead_letters.len()).unwrap_or(u32::MAX));
         letters.append(&mut page.dead_letters);
         if left == 0 || page.next.is_none() {
@@ -93,9 +98,20 @@ pub(super) async fn list(args: DeadLettersArgs) -> Result<(), Failure> {
 
 fn listing(page: &DeadLetterPage) -> String {
     if page.dead_letters.is_empty() {
-        return format!("group {} has no dead letters of topic {} to redrive", page.group, page.topic);
+        return format!(
+            "group {} has no dead letters of topic {} to redrive",
+            page.group, page.topic
+        );
     }
-    let mut rows = table(&["id", "dead-lettered", "attempts", "redriven", "key", "value", "reason"]);
+    let mut rows = table(&[
+        "id",
+        "dead-lettered",
+        "attempts",
+        "redriven",
+        "key",
+        "value",
+        "reason",
+    ]);
     for letter in &page.dead_letters {
         rows.add_row([
             format!("{}:{}", letter.partition, letter.offset),
@@ -107,9 +123,15 @@ fn listing(page: &DeadLetterPage) -> String {
             escaped(&letter.reason).into_owned(),
         ]);
     }
-    let more =
-        page.next.as_ref().map(|next| format!("\n\nthere may be more: raise --limit, or add --after {next}"));
-    format!("dead letters in topic {}:\n\n{rows}{}", page.dead_letter_topic, more.unwrap_or_default())
+    let more = page
+        .next
+        .as_ref()
+        .map(|next| format!("\n\nthere may be more: raise --limit, or add --after {next}"));
+    format!(
+        "dead letters in topic {}:\n\n{rows}{}",
+        page.dead_letter_topic,
+        more.unwrap_or_default()
+    )
 }
 
 fn cell(text: &str) -> String {
@@ -120,24 +142,38 @@ fn cell(text: &str) -> String {
 }
 
 pub(super) async fn run(args: RedriveArgs) -> Result<(), Failure> {
-    let (admin, group) = (args.connection.client(RETRY_DEADLINE).await?.admin(), args.group.as_str());
+    let (admin, group) = (
+        args.connection.client(RETRY_DEADLINE).await?.admin(),
+        args.group.as_str(),
+    );
     let result = if args.ids.is_empty() {
         admin.redrive(group, &args.topic).await
     } else {
         admin.redrive_selected(group, &args.topic, &args.ids).await
     };
     let total = known(&admin, result).await.map_err(|failure| {
-        failure.hint("the command can be repeated safely: jobs that it has returned are not returned again")
+        failure.hint(
+            "the command can be repeated safely: jobs that it has returned are not returned again",
+        )
     })?;
     args.output.print(&total, report);
     match total.skipped.len() {
         0 => Ok(()),
-        count => Err(Failure::local(format!("{count} of the dead letters could not be redriven"))),
+        count => Err(Failure::local(format!(
+            "{count} of the dead letters could not be redriven"
+        ))),
     }
 }
 
 fn report(total: &Redriven) -> String {
-    let Redriven { group, topic, redriven, already_redriven, skipped, .. } = total;
+    let Redriven {
+        group,
+        topic,
+        redriven,
+        already_redriven,
+        skipped,
+        ..
+    } = total;
     let counts = format!(
         "group {group}, topic {topic}: {redriven} redriven, {already_redriven} already redriven, {} skipped",
         skipped.len()
@@ -147,7 +183,10 @@ fn report(total: &Redriven) -> String {
     }
     let mut rows = table(&["id", "skipped because"]);
     for one in skipped {
-        rows.add_row([format!("{}:{}", one.partition, one.offset), one.reason.clone()]);
+        rows.add_row([
+            format!("{}:{}", one.partition, one.offset),
+            one.reason.clone(),
+        ]);
     }
     format!("{counts}\n\n{rows}")
 }

@@ -46,7 +46,9 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), Failure> {
     };
     let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
     let reset = admin.reset_group(args.group.as_str(), &request).await;
-    let beyond = reset.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::OffsetOutOfRange));
+    let beyond = reset
+        .as_ref()
+        .is_err_and(|error| error.code() == Some(ErrorCode::OffsetOutOfRange));
     let reset = known(&admin, reset).await;
     if let (true, Start::Offset(offset)) = (beyond, args.to)
         && let Some(meant) = meant_as(offset)
@@ -59,7 +61,10 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), Failure> {
 
 fn shown(reset: &GroupReset) -> String {
     if reset.partitions.is_empty() {
-        return format!("group {} has no committed offsets to reset; specify --topic", reset.group_id);
+        return format!(
+            "group {} has no committed offsets to reset; specify --topic",
+            reset.group_id
+        );
     }
     let mut places = table(&["topic", "partition", "committed before", "next"]);
     for place in &reset.partitions {
@@ -70,6 +75,10 @@ fn shown(reset: &GroupReset) -> String {
             place.next_offset.to_string(),
         ]);
     }
-    let would = if reset.dry_run { "would resume" } else { "resumes" };
+    let would = if reset.dry_run {
+        "would resume"
+    } else {
+        "resumes"
+    };
     format!("group {} {would} here:\n\n{places}", reset.group_id)
 }

@@ -103,12 +103,18 @@ pub(super) fn topic_name(text: &str) -> Result<TopicName, InvalidName> {
 fn ack_wait(text: &str) -> Result<Duration, String> {
     let (least, most) = WORK_ACK_WAIT_MS;
     let fits = |wait: &Duration| (u128::from(least)..=u128::from(most)).contains(&wait.as_millis());
-    time(text).ok().filter(fits).ok_or_else(|| "use 1s to 12h".to_owned())
+    time(text)
+        .ok()
+        .filter(fits)
+        .ok_or_else(|| "use 1s to 12h".to_owned())
 }
 
 fn backoff_ms(text: &str) -> Result<u64, &'static str> {
-    let ms = time_or_zero(text).ok().and_then(|delay| u64::try_from(delay.as_millis()).ok());
-    ms.filter(|ms| *ms <= WORK_DELAY_MS_MAX).ok_or("use a time from 0 to 1d, such as 500ms or 5m")
+    let ms = time_or_zero(text)
+        .ok()
+        .and_then(|delay| u64::try_from(delay.as_millis()).ok());
+    ms.filter(|ms| *ms <= WORK_DELAY_MS_MAX)
+        .ok_or("use a time from 0 to 1d, such as 500ms or 5m")
 }
 
 fn multiplier(text: &str) -> Result<Multiplier, String> {
@@ -145,9 +151,12 @@ fn condition(text: &str) -> Result<Filter, String> {
     if text == "none" {
         return Ok(Filter(None));
     }
-    let wrong = || "use header:NAME=TEXT, header:NAME^=TEXT, key=TEXT, key^=TEXT or none".to_owned();
+    let wrong =
+        || "use header:NAME=TEXT, header:NAME^=TEXT, key=TEXT, key^=TEXT or none".to_owned();
     let (what, wanted) = text.split_once('=').ok_or_else(wrong)?;
-    let (what, is_prefix) = what.strip_suffix('^').map_or((what, false), |what| (what, true));
+    let (what, is_prefix) = what
+        .strip_suffix('^')
+        .map_or((what, false), |what| (what, true));
     if let Some(reason) = misleading(what, wanted) {
         return Err(format!("{reason}; {}", wrong()));
     }
@@ -157,20 +166,35 @@ fn condition(text: &str) -> Result<Filter, String> {
         header => header.map(str::to_owned),
     };
     let wanted = wanted.to_owned();
-    let (equals, prefix) = if is_prefix { (None, Some(wanted)) } else { (Some(wanted), None) };
-    Ok(Filter(Some(Condition { header, equals, prefix })))
+    let (equals, prefix) = if is_prefix {
+        (None, Some(wanted))
+    } else {
+        (Some(wanted), None)
+    };
+    Ok(Filter(Some(Condition {
+        header,
+        equals,
+        prefix,
+    })))
 }
 
 /// Changes settings and shows them.
 pub(super) async fn run(args: SetArgs) -> Result<(), Failure> {
     let mut request = WorkSettings::new(args.topic.as_str());
     request.max_attempts = args.max_attempts;
-    request.ack_wait_ms = args.ack_wait.map(|wait| u64::try_from(wait.as_millis()).unwrap_or(u64::MAX));
-    request.dead_letter_topic =
-        args.dead_letter_topic.map(|name| if name == "none" { String::new() } else { name });
+    request.ack_wait_ms = args
+        .ack_wait
+        .map(|wait| u64::try_from(wait.as_millis()).unwrap_or(u64::MAX));
+    request.dead_letter_topic = args
+        .dead_letter_topic
+        .map(|name| if name == "none" { String::new() } else { name });
     request.ordered = args.ordered;
-    request.filter =
-        (!args.filters.is_empty()).then(|| args.filters.into_iter().filter_map(|filter| filter.0).collect());
+    request.filter = (!args.filters.is_empty()).then(|| {
+        args.filters
+            .into_iter()
+            .filter_map(|filter| filter.0)
+            .collect()
+    });
     request.from = args.from.map(|from| match from {
         From::Earliest => BeginAt::Earliest,
         From::Latest => BeginAt::Latest,
@@ -181,17 +205,25 @@ pub(super) async fn run(args: SetArgs) -> Result<(), Failure> {
     request.backoff_multiplier = args.backoff_multiplier;
     request.backoff_max_ms = args.backoff_max;
     if request == WorkSettings::new(args.topic.as_str()) {
-        return Err(Failure::usage("no setting was specified").hint("see `pubsub group set --help`"));
+        return Err(
+            Failure::usage("no setting was specified").hint("see `pubsub group set --help`")
+        );
     }
     let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
-    args.output.print(&admin.configure_group(args.group.as_str(), &request).await?, shown);
+    args.output.print(
+        &admin.configure_group(args.group.as_str(), &request).await?,
+        shown,
+    );
     Ok(())
 }
 
 /// Returns how a group takes single records of a topic, and how far it is, for people.
 pub(super) fn shown(work: &WorkStatus) -> String {
-    let filter: Vec<String> =
-        work.filter.iter().map(|condition| escaped(&text_of(condition)).into_owned()).collect();
+    let filter: Vec<String> = work
+        .filter
+        .iter()
+        .map(|condition| escaped(&text_of(condition)).into_owned())
+        .collect();
     let expired = if work.expired == 0 {
         String::new()
     } else {
@@ -246,8 +278,16 @@ pub(super) fn shown(work: &WorkStatus) -> String {
         } else {
             "in any order"
         },
-        if filter.is_empty() { "all records".to_owned() } else { filter.join(" and ") },
-        if work.dead_letters.is_own() { "own" } else { "all" },
+        if filter.is_empty() {
+            "all records".to_owned()
+        } else {
+            filter.join(" and ")
+        },
+        if work.dead_letters.is_own() {
+            "own"
+        } else {
+            "all"
+        },
         match work.from {
             BeginAt::Earliest => "with the oldest record",
             BeginAt::Latest => "with new records only",
@@ -272,7 +312,10 @@ fn delivery(work: &WorkStatus) -> String {
 
 /// Returns a condition as it is written.
 fn text_of(condition: &Condition) -> String {
-    let what = condition.header.as_ref().map_or("key".to_owned(), |name| format!("header:{name}"));
+    let what = condition
+        .header
+        .as_ref()
+        .map_or("key".to_owned(), |name| format!("header:{name}"));
     match (&condition.equals, &condition.prefix) {
         (Some(text), _) => format!("{what}={text}"),
         (None, prefix) => format!("{what}^={}", prefix.as_deref().unwrap_or_default()),
@@ -286,13 +329,22 @@ mod tests {
 
     #[test]
     fn a_condition_is_read_and_shown_in_the_same_way() {
-        for text in ["key=a=b", "key^=eu-", "header:kind=order", "header:kind^=", "header:a:b=c"] {
+        for text in [
+            "key=a=b",
+            "key^=eu-",
+            "header:kind=order",
+            "header:kind^=",
+            "header:a:b=c",
+        ] {
             let Filter(read) = condition(text).unwrap();
             assert_eq!(text_of(&read.unwrap()), text);
         }
         assert_eq!(condition("none"), Ok(Filter(None)));
         for text in ["kind=order", "header:=a", "key", "value=1", ""] {
-            assert!(condition(text).unwrap_err().contains("header:NAME=TEXT"), "{text}");
+            assert!(
+                condition(text).unwrap_err().contains("header:NAME=TEXT"),
+                "{text}"
+            );
         }
     }
 

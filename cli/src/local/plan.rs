@@ -66,7 +66,11 @@ impl LocalPlan {
     /// # Errors
     /// Names the option whose value leads past the last port.
     pub(crate) fn ports(&self) -> Result<Vec<(u16, String, &'static str)>, String> {
-        let mut ports = vec![(self.discovery_port, "discovery".to_owned(), "--discovery-port")];
+        let mut ports = vec![(
+            self.discovery_port,
+            "discovery".to_owned(),
+            "--discovery-port",
+        )];
         for id in 1..=self.brokers {
             ports.push((
                 self.port(self.port_base, id, "--port-base")?,
@@ -74,7 +78,11 @@ impl LocalPlan {
                 "--port-base",
             ));
             let election = self.port(self.election_port_base, id, "--election-port-base")?;
-            ports.push((election, format!("peers of broker {id}"), "--election-port-base"));
+            ports.push((
+                election,
+                format!("peers of broker {id}"),
+                "--election-port-base",
+            ));
             if let Some(base) = self.kafka_port_base {
                 let port = self.port(base, id, KAFKA_OPTION)?;
                 ports.push((port, format!("Kafka clients of broker {id}"), KAFKA_OPTION));
@@ -106,7 +114,12 @@ impl LocalPlan {
     pub(crate) fn busy_ports(&self) -> Result<Vec<BusyPort>, String> {
         let busy = |(port, purpose, option): (u16, String, &'static str)| {
             let error = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).err()?;
-            Some(BusyPort { port, purpose, option, reason: error.to_string() })
+            Some(BusyPort {
+                port,
+                purpose,
+                option,
+                reason: error.to_string(),
+            })
         };
         Ok(self.ports()?.into_iter().filter_map(busy).collect())
     }
@@ -132,14 +145,19 @@ impl LocalPlan {
     }
 
     fn voters(&self) -> String {
-        (1..=self.founders).map(|id| id.to_string()).collect::<Vec<_>>().join(",")
+        (1..=self.founders)
+            .map(|id| id.to_string())
+            .collect::<Vec<_>>()
+            .join(",")
     }
 
     /// Returns discovery's process.
     pub(crate) fn discovery(&self) -> ChildPlan {
         ChildPlan {
             name: "discovery".to_owned(),
-            args: ["run-discovery", "--stop-on-stdin-eof"].map(OsString::from).to_vec(),
+            args: ["run-discovery", "--stop-on-stdin-eof"]
+                .map(OsString::from)
+                .to_vec(),
             env: vec![
                 ("DISCOVERY_HOST", "127.0.0.1".to_owned()),
                 ("DISCOVERY_PORT", self.discovery_port.to_string()),
@@ -152,7 +170,8 @@ impl LocalPlan {
 
     /// Returns a broker's address for Kafka clients, if it has one.
     pub(crate) fn kafka_address(&self, id: u32) -> Option<String> {
-        self.kafka_port_base.map(|base| format!("127.0.0.1:{}", u32::from(base) + id))
+        self.kafka_port_base
+            .map(|base| format!("127.0.0.1:{}", u32::from(base) + id))
     }
 
     /// Returns the process of one broker.
@@ -161,11 +180,20 @@ impl LocalPlan {
         let mut env = vec![
             ("BROKER_ID", id.to_string()),
             ("BROKER_HTTP_HOST", "127.0.0.1".to_owned()),
-            ("BROKER_HTTP_PORT", (u32::from(self.port_base) + id).to_string()),
+            (
+                "BROKER_HTTP_PORT",
+                (u32::from(self.port_base) + id).to_string(),
+            ),
             ("BROKER_API_BASE", self.broker_url(id)),
             ("ELECTION_HOST", "127.0.0.1".to_owned()),
-            ("ELECTION_PORT", (u32::from(self.election_port_base) + id).to_string()),
-            ("DISCOVERY_URL", format!("http://127.0.0.1:{}", self.discovery_port)),
+            (
+                "ELECTION_PORT",
+                (u32::from(self.election_port_base) + id).to_string(),
+            ),
+            (
+                "DISCOVERY_URL",
+                format!("http://127.0.0.1:{}", self.discovery_port),
+            ),
             ("PUBSUB_DATA_DIR", path_text(&self.data.join(&name))),
             ("VOTERS", self.voters()),
         ];
@@ -173,17 +201,25 @@ impl LocalPlan {
             env.push(("PUBSUB_KAFKA_PORT", (u32::from(base) + id).to_string()));
             // Another program may take the port before the broker does.
             env.push(("PUBSUB_KAFKA_IF_FREE", "true".to_owned()));
-            env.push((AUTO_CREATE, std::env::var(AUTO_CREATE).unwrap_or_else(|_| "true".to_owned())));
+            env.push((
+                AUTO_CREATE,
+                std::env::var(AUTO_CREATE).unwrap_or_else(|_| "true".to_owned()),
+            ));
         }
         if id > 1 {
             // Outside clients use one address, and only one process can listen there.
             env.extend(
-                ["PUBSUB_KAFKA_OUTSIDE_PORT", "PUBSUB_KAFKA_OUTSIDE_ADVERTISED"]
-                    .map(|name| (name, String::new())),
+                [
+                    "PUBSUB_KAFKA_OUTSIDE_PORT",
+                    "PUBSUB_KAFKA_OUTSIDE_ADVERTISED",
+                ]
+                .map(|name| (name, String::new())),
             );
         }
         ChildPlan {
-            args: ["run-broker", "--stop-on-stdin-eof"].map(OsString::from).to_vec(),
+            args: ["run-broker", "--stop-on-stdin-eof"]
+                .map(OsString::from)
+                .to_vec(),
             env,
             log: self.log_dir().join(format!("{name}.log")),
             url: self.broker_url(id),
@@ -223,11 +259,29 @@ mod tests {
 
     #[test]
     fn brokers_get_the_ports_that_users_know() {
-        let ports: Vec<u16> = plan().ports().unwrap().into_iter().map(|(port, ..)| port).collect();
+        let ports: Vec<u16> = plan()
+            .ports()
+            .unwrap()
+            .into_iter()
+            .map(|(port, ..)| port)
+            .collect();
         assert_eq!(ports, [9090, 8081, 5001, 8082, 5002, 8083, 5003]);
-        let spoken = LocalPlan { kafka_port_base: Some(9091), ..plan() };
-        assert!(spoken.broker(1).env.contains(&("PUBSUB_KAFKA_PORT", "9092".to_owned())));
-        assert!(spoken.broker(2).env.contains(&(AUTO_CREATE, "true".to_owned())));
+        let spoken = LocalPlan {
+            kafka_port_base: Some(9091),
+            ..plan()
+        };
+        assert!(
+            spoken
+                .broker(1)
+                .env
+                .contains(&("PUBSUB_KAFKA_PORT", "9092".to_owned()))
+        );
+        assert!(
+            spoken
+                .broker(2)
+                .env
+                .contains(&(AUTO_CREATE, "true".to_owned()))
+        );
         assert_eq!(spoken.kafka_address(1).unwrap(), "127.0.0.1:9092");
         let broker = plan().broker(2);
         assert_eq!(broker.url, "http://127.0.0.1:8082");
@@ -235,22 +289,43 @@ mod tests {
         let outside = ("PUBSUB_KAFKA_OUTSIDE_PORT", String::new());
         assert!(broker.env.contains(&outside) && !plan().broker(1).env.contains(&outside));
         assert!(broker.env.contains(&("VOTERS", "1,2,3".to_owned())));
-        assert!(broker.env.contains(&("PUBSUB_DATA_DIR", "/data/broker-2".to_owned())));
+        assert!(
+            broker
+                .env
+                .contains(&("PUBSUB_DATA_DIR", "/data/broker-2".to_owned()))
+        );
     }
 
     #[test]
     fn ports_that_collide_or_do_not_exist_are_refused_with_the_option_to_change() {
-        let past = LocalPlan { port_base: 65_534, ..plan() };
+        let past = LocalPlan {
+            port_base: 65_534,
+            ..plan()
+        };
         assert!(past.ports().unwrap_err().contains("--port-base"));
-        let collide = LocalPlan { election_port_base: 8080, ..plan() };
-        assert!(collide.ports().unwrap_err().contains("--election-port-base"));
+        let collide = LocalPlan {
+            election_port_base: 8080,
+            ..plan()
+        };
+        assert!(
+            collide
+                .ports()
+                .unwrap_err()
+                .contains("--election-port-base")
+        );
     }
 
     #[test]
     fn a_busy_port_is_found_before_anything_starts() {
         let holder = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let port = holder.local_addr().unwrap().port();
-        let busy = LocalPlan { discovery_port: port, brokers: 0, ..plan() }.busy_ports().unwrap();
+        let busy = LocalPlan {
+            discovery_port: port,
+            brokers: 0,
+            ..plan()
+        }
+        .busy_ports()
+        .unwrap();
         assert_eq!(busy.len(), 1);
         assert_eq!((busy[0].port, busy[0].option), (port, "--discovery-port"));
     }
@@ -258,6 +333,13 @@ mod tests {
     #[test]
     fn the_hints_name_brokers_only_when_they_are_not_the_default_ones() {
         assert_eq!(plan().client_options(), "");
-        assert_eq!(LocalPlan { brokers: 1, ..plan() }.client_options(), " --brokers http://127.0.0.1:8081");
+        assert_eq!(
+            LocalPlan {
+                brokers: 1,
+                ..plan()
+            }
+            .client_options(),
+            " --brokers http://127.0.0.1:8081"
+        );
     }
 }

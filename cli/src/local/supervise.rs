@@ -72,14 +72,28 @@ pub(crate) async fn supervise(plan: ChildPlan, supervision: Supervision) {
         let mut child = match start(&plan, &supervision) {
             Ok(child) => child,
             Err(error) => {
-                tell(&supervision, ChildEvent::Broken { name, reason: format!("{error:#}") }).await;
+                tell(
+                    &supervision,
+                    ChildEvent::Broken {
+                        name,
+                        reason: format!("{error:#}"),
+                    },
+                )
+                .await;
                 return;
             }
         };
         // Waiting for a child closes its input, so the open end must live here.
         let lifeline = child.stdin.take();
         let pid = child.id().unwrap_or_default();
-        tell(&supervision, ChildEvent::Started { name: name.clone(), pid }).await;
+        tell(
+            &supervision,
+            ChildEvent::Started {
+                name: name.clone(),
+                pid,
+            },
+        )
+        .await;
         let how = tokio::select! {
             status = child.wait() => match status {
                 Ok(status) => describe(status),
@@ -92,8 +106,16 @@ pub(crate) async fn supervise(plan: ChildPlan, supervision: Supervision) {
         };
         drop(lifeline);
         let restarts = supervision.restart;
-        tell(&supervision, ChildEvent::Died { name: name.clone(), how, log: plan.log.clone(), restarts })
-            .await;
+        tell(
+            &supervision,
+            ChildEvent::Died {
+                name: name.clone(),
+                how,
+                log: plan.log.clone(),
+                restarts,
+            },
+        )
+        .await;
         if !restarts {
             return;
         }
@@ -136,12 +158,18 @@ fn start(plan: &ChildPlan, supervision: &Supervision) -> anyhow::Result<Child> {
 }
 
 async fn stop(child: &mut Child) {
-    let pid = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
+    let pid = child
+        .id()
+        .and_then(|id| i32::try_from(id).ok())
+        .and_then(Pid::from_raw);
     if let Some(pid) = pid {
         // It may have ended by itself a moment ago, which is what was wanted.
         let _ = kill_process(pid, Signal::TERM);
     }
-    if tokio::time::timeout(STOP_TIMEOUT, child.wait()).await.is_err() {
+    if tokio::time::timeout(STOP_TIMEOUT, child.wait())
+        .await
+        .is_err()
+    {
         // As above.
         let _ = child.kill().await;
     }
@@ -192,7 +220,11 @@ mod tests {
             stop: CancellationToken::new(),
             events: sender,
         };
-        Scene { supervision, events, folder: tempfile::tempdir().unwrap() }
+        Scene {
+            supervision,
+            events,
+            folder: tempfile::tempdir().unwrap(),
+        }
     }
 
     fn child(scene: &Scene, script: &str) -> ChildPlan {
@@ -210,8 +242,14 @@ mod tests {
         let mut scene = scene(false);
         let plan = child(&scene, "echo $GREETING; kill -9 $$");
         let running = tokio::spawn(supervise(plan, scene.supervision.clone()));
-        assert!(matches!(scene.events.recv().await, Some(ChildEvent::Started { .. })));
-        let Some(ChildEvent::Died { how, log, restarts, .. }) = scene.events.recv().await else {
+        assert!(matches!(
+            scene.events.recv().await,
+            Some(ChildEvent::Started { .. })
+        ));
+        let Some(ChildEvent::Died {
+            how, log, restarts, ..
+        }) = scene.events.recv().await
+        else {
             panic!("not told")
         };
         assert!(how.contains("SIGKILL"), "{how}");
@@ -227,7 +265,10 @@ mod tests {
         let plan = child(&scene, script);
         let log = plan.log.clone();
         let running = tokio::spawn(supervise(plan, scene.supervision.clone()));
-        assert!(matches!(scene.events.recv().await, Some(ChildEvent::Started { .. })));
+        assert!(matches!(
+            scene.events.recv().await,
+            Some(ChildEvent::Started { .. })
+        ));
         while std::fs::read_to_string(&log).unwrap_or_default() != "up\n" {
             tokio::task::yield_now().await;
         }
@@ -254,6 +295,9 @@ mod tests {
         scene.supervision.executable = PathBuf::from("/does/not/exist");
         let plan = child(&scene, "");
         supervise(plan, scene.supervision.clone()).await;
-        assert!(matches!(scene.events.recv().await, Some(ChildEvent::Broken { .. })));
+        assert!(matches!(
+            scene.events.recv().await,
+            Some(ChildEvent::Broken { .. })
+        ));
     }
 }

@@ -17,14 +17,21 @@ pub(super) struct Failed {
 }
 
 /// Counts what became of the records that were on their way when the first one failed. Returns the gravest failure.
-pub(super) async fn settle(first: Failed, outcomes: &mut mpsc::Receiver<Sent>, report: &Report) -> Failure {
+pub(super) async fn settle(
+    first: Failed,
+    outcomes: &mut mpsc::Receiver<Sent>,
+    report: &Report,
+) -> Failure {
     report.stopped_at(first.line);
     let mut failed = vec![first];
     while let Err(next) = count(outcomes, report).await {
         failed.push(next);
     }
     // Of several that are as grave, the first.
-    let gravest = failed.iter().rev().max_by_key(|failed| gravity(&failed.error));
+    let gravest = failed
+        .iter()
+        .rev()
+        .max_by_key(|failed| gravity(&failed.error));
     let mut error = gravest.expect("there is a first one").error.clone();
     let line = line_of(&mut error, &failed);
     let failure = match error {
@@ -49,14 +56,29 @@ fn gravity(error: &PublishError) -> u8 {
 /// Returns the line of the record for which a broker refused a whole batch. The error then names the place within that record.
 fn line_of(error: &mut PublishError, failed: &[Failed]) -> Option<u64> {
     let text = error.to_string();
-    let PublishError::No(CallError::Refused { problem, .. }) = error else { return None };
-    let mut batch = failed.iter().filter(|failed| failed.error.to_string() == text);
+    let PublishError::No(CallError::Refused { problem, .. }) = error else {
+        return None;
+    };
+    let mut batch = failed
+        .iter()
+        .filter(|failed| failed.error.to_string() == text);
     if problem.code == ErrorCode::RecordTooLarge {
-        return batch.max_by_key(|failed| failed.bytes).map(|failed| failed.line);
+        return batch
+            .max_by_key(|failed| failed.bytes)
+            .map(|failed| failed.line);
     }
-    let Detail::Fields(fields) = &mut problem.detail else { return None };
-    let [field] = fields.as_mut_slice() else { return None };
-    let ["body", "records", index] = field.loc.get(..3)?.iter().map(String::as_str).collect::<Vec<_>>()[..]
+    let Detail::Fields(fields) = &mut problem.detail else {
+        return None;
+    };
+    let [field] = fields.as_mut_slice() else {
+        return None;
+    };
+    let ["body", "records", index] = field
+        .loc
+        .get(..3)?
+        .iter()
+        .map(String::as_str)
+        .collect::<Vec<_>>()[..]
     else {
         return None;
     };
@@ -74,21 +96,42 @@ mod tests {
 
     #[test]
     fn a_cause_outweighs_what_followed_from_it_and_a_doubt_outweighs_both() {
-        let no = CallError::Unavailable { tries: 1, waited: Duration::ZERO, last: String::new() };
-        let unknown = CallError::Unknown { last: String::new(), request_id: String::new() };
-        let failures = [PublishError::Closed, PublishError::No(no), PublishError::Unknown(unknown)];
+        let no = CallError::Unavailable {
+            tries: 1,
+            waited: Duration::ZERO,
+            last: String::new(),
+        };
+        let unknown = CallError::Unknown {
+            last: String::new(),
+            request_id: String::new(),
+        };
+        let failures = [
+            PublishError::Closed,
+            PublishError::No(no),
+            PublishError::Unknown(unknown),
+        ];
         assert!(failures.is_sorted_by(|one, other| gravity(one) < gravity(other)));
     }
 
     /// Has lines 5 to 7 refused for one reason, and line 8 for another.
     fn refused(problem: Problem) -> (Option<u64>, String) {
         let refused = |problem| {
-            PublishError::No(CallError::Refused { broker: String::new(), problem: Box::new(problem) })
+            PublishError::No(CallError::Refused {
+                broker: String::new(),
+                problem: Box::new(problem),
+            })
         };
         let mut error = refused(problem);
-        let failed =
-            [(5, 10), (6, 30), (7, 20)].map(|(line, bytes)| Failed { line, bytes, error: error.clone() });
-        let other = Failed { line: 8, bytes: 99, error: refused(Problem::new(ErrorCode::StorageFull, "")) };
+        let failed = [(5, 10), (6, 30), (7, 20)].map(|(line, bytes)| Failed {
+            line,
+            bytes,
+            error: error.clone(),
+        });
+        let other = Failed {
+            line: 8,
+            bytes: 99,
+            error: refused(Problem::new(ErrorCode::StorageFull, "")),
+        };
         let failed = Vec::from_iter(failed.into_iter().chain([other]));
         (line_of(&mut error, &failed), error.to_string())
     }
@@ -96,12 +139,23 @@ mod tests {
     #[test]
     fn the_line_is_named_for_which_a_batch_was_refused() {
         let mut problem = Problem::new(ErrorCode::ValidationFailed, "");
-        let loc = ["body", "records", "2", "value"].map(str::to_owned).to_vec();
-        problem.detail =
-            Detail::Fields(vec![FieldError { kind: "value_error".to_owned(), loc, msg: "odd".to_owned() }]);
+        let loc = ["body", "records", "2", "value"]
+            .map(str::to_owned)
+            .to_vec();
+        problem.detail = Detail::Fields(vec![FieldError {
+            kind: "value_error".to_owned(),
+            loc,
+            msg: "odd".to_owned(),
+        }]);
         let (line, text) = refused(problem);
-        assert!(line == Some(7) && text.contains(": value: odd"), "{line:?} {text}");
-        assert_eq!(refused(Problem::new(ErrorCode::RecordTooLarge, "")).0, Some(6));
+        assert!(
+            line == Some(7) && text.contains(": value: odd"),
+            "{line:?} {text}"
+        );
+        assert_eq!(
+            refused(Problem::new(ErrorCode::RecordTooLarge, "")).0,
+            Some(6)
+        );
         assert_eq!(refused(Problem::new(ErrorCode::TopicNotFound, "")).0, None);
     }
 }

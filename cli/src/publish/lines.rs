@@ -69,7 +69,8 @@ impl Lines {
         let source: Box<dyn Read + Send> = match file {
             None => Box::new(std::io::stdin()),
             Some(path) => {
-                let unread = |why: String| Failure::usage(format!("can't read {}: {why}", path.display()));
+                let unread =
+                    |why: String| Failure::usage(format!("can't read {}: {why}", path.display()));
                 if path.is_dir() {
                     return Err(unread("it is a directory, not a file".to_owned()));
                 }
@@ -83,14 +84,25 @@ impl Lines {
             .name("lines".to_owned())
             .spawn(move || read(source, reading, &sender, &found_array))
             .map_err(|error| Failure::local(format!("can't start a thread: {error}")))?;
-        Ok(Self { chunks, current: Vec::new().into_iter(), is_array })
+        Ok(Self {
+            chunks,
+            current: Vec::new().into_iter(),
+            is_array,
+        })
     }
 
     /// Returns command-line arguments as lines, starting at number `from_line`.
     pub(super) fn of(values: Vec<OsString>, from_line: u64) -> Self {
-        let lines = (1..).zip(values).map(|(number, value)| Line { number, bytes: value.into_vec() });
+        let lines = (1..).zip(values).map(|(number, value)| Line {
+            number,
+            bytes: value.into_vec(),
+        });
         let lines: Vec<Line> = lines.filter(|line| line.number >= from_line).collect();
-        Self { chunks: mpsc::channel(1).1, current: lines.into_iter(), is_array: Arc::default() }
+        Self {
+            chunks: mpsc::channel(1).1,
+            current: lines.into_iter(),
+            is_array: Arc::default(),
+        }
     }
 
     /// Returns whether the input turned out to be a JSON array.
@@ -114,17 +126,29 @@ impl Lines {
 
 fn read(source: impl Read, reading: Reading, chunks: &mpsc::Sender<Chunk>, is_array: &AtomicBool) {
     let mut source = Source::new(source, reading);
-    match if reading.arrays { source.begins_array() } else { Ok(false) } {
+    match if reading.arrays {
+        source.begins_array()
+    } else {
+        Ok(false)
+    } {
         Ok(false) => hand_over(|| (source.next(), source.waits()), reading, chunks, true),
         Ok(true) => {
             is_array.store(true, Ordering::Relaxed);
             let (bytes, encoding) = source.into_bytes();
             let mut elements = Elements::new(bytes, encoding);
-            hand_over(|| (elements.next(), elements.waits()), reading, chunks, false);
+            hand_over(
+                || (elements.next(), elements.waits()),
+                reading,
+                chunks,
+                false,
+            );
         }
         Err(error) => {
             // A receiver that is gone does not need it.
-            let _ = chunks.blocking_send(Err(Bad { line: 1, refusal: Refusal::new(error.to_string()) }));
+            let _ = chunks.blocking_send(Err(Bad {
+                line: 1,
+                refusal: Refusal::new(error.to_string()),
+            }));
         }
     }
 }
@@ -151,19 +175,29 @@ fn hand_over(
             Err(refusal) => {
                 // The lines before the bad one are good, and come first. Who stopped listening needs neither.
                 let _ = chunks.blocking_send(Ok(lines));
-                let _ = chunks.blocking_send(Err(Bad { line: number, refusal }));
+                let _ = chunks.blocking_send(Err(Bad {
+                    line: number,
+                    refusal,
+                }));
                 return;
             }
         };
         let end = line.is_none();
         if let Some(line) = line.filter(|_| !is_before(number)) {
             bytes += line.len();
-            lines.push(Line { number, bytes: line });
+            lines.push(Line {
+                number,
+                bytes: line,
+            });
         }
         // What can be read without waiting is collected; nobody who types has to fill a chunk.
         if end || waits || lines.len() >= CHUNK_LINES || bytes >= CHUNK_BYTES {
             bytes = 0;
-            if chunks.blocking_send(Ok(std::mem::take(&mut lines))).is_err() || end {
+            if chunks
+                .blocking_send(Ok(std::mem::take(&mut lines)))
+                .is_err()
+                || end
+            {
                 return;
             }
         }
@@ -177,15 +211,25 @@ mod tests {
     use super::*;
     use encoding_rs::{UTF_16LE, WINDOWS_1252};
 
-    const TEXT: Reading =
-        Reading { whole: false, binary: false, encoding: None, from_line: 1, arrays: false };
+    const TEXT: Reading = Reading {
+        whole: false,
+        binary: false,
+        encoding: None,
+        from_line: 1,
+        arrays: false,
+    };
 
     async fn read_all(bytes: &[u8], reading: Reading) -> Result<Vec<Line>, Bad> {
         let (sender, chunks) = mpsc::channel(CHUNKS_MAX);
         let bytes = bytes.to_vec();
-        let thread =
-            std::thread::spawn(move || read(bytes.as_slice(), reading, &sender, &AtomicBool::default()));
-        let mut lines = Lines { chunks, current: Vec::new().into_iter(), is_array: Arc::default() };
+        let thread = std::thread::spawn(move || {
+            read(bytes.as_slice(), reading, &sender, &AtomicBool::default())
+        });
+        let mut lines = Lines {
+            chunks,
+            current: Vec::new().into_iter(),
+            is_array: Arc::default(),
+        };
         let mut found = Vec::new();
         while let Some(line) = lines.next().await? {
             found.push(line);
@@ -196,7 +240,10 @@ mod tests {
 
     async fn texts(bytes: &[u8], reading: Reading) -> Vec<String> {
         let lines = read_all(bytes, reading).await.unwrap();
-        lines.into_iter().map(|line| String::from_utf8(line.bytes).unwrap()).collect()
+        lines
+            .into_iter()
+            .map(|line| String::from_utf8(line.bytes).unwrap())
+            .collect()
     }
 
     fn utf16(text: &str, unit: fn(u16) -> [u8; 2]) -> Vec<u8> {
@@ -207,9 +254,14 @@ mod tests {
     async fn every_line_comes_once_and_in_order() {
         let text: String = (1..=10_000).map(|number| format!("{number}\n")).collect();
         for from_line in [1, 2_500, 10_001] {
-            let found = read_all(text.as_bytes(), Reading { from_line, ..TEXT }).await.unwrap();
+            let found = read_all(text.as_bytes(), Reading { from_line, ..TEXT })
+                .await
+                .unwrap();
             let expected = (from_line..=10_000)
-                .map(|number| Line { number, bytes: number.to_string().into_bytes() })
+                .map(|number| Line {
+                    number,
+                    bytes: number.to_string().into_bytes(),
+                })
                 .collect::<Vec<_>>();
             assert!(found == expected, "from line {from_line}");
         }
@@ -224,8 +276,16 @@ mod tests {
                 for mark in ["", "\u{feff}"] {
                     let text = format!("{mark}{text}");
                     assert_eq!(texts(text.as_bytes(), TEXT).await, expected, "{text:?}");
-                    assert_eq!(texts(&utf16(&text, u16::to_le_bytes), TEXT).await, expected, "{text:?} LE");
-                    assert_eq!(texts(&utf16(&text, u16::to_be_bytes), TEXT).await, expected, "{text:?} BE");
+                    assert_eq!(
+                        texts(&utf16(&text, u16::to_le_bytes), TEXT).await,
+                        expected,
+                        "{text:?} LE"
+                    );
+                    assert_eq!(
+                        texts(&utf16(&text, u16::to_be_bytes), TEXT).await,
+                        expected,
+                        "{text:?} BE"
+                    );
                 }
             }
         }
@@ -241,31 +301,71 @@ mod tests {
 
     #[tokio::test]
     async fn marks_of_files_that_were_joined_are_left_out() {
-        assert_eq!(texts("\u{feff}a\n\u{feff}b\n".as_bytes(), TEXT).await, ["a", "b"]);
+        assert_eq!(
+            texts("\u{feff}a\n\u{feff}b\n".as_bytes(), TEXT).await,
+            ["a", "b"]
+        );
     }
 
     #[tokio::test]
     async fn an_encoding_can_be_named_but_a_mark_knows_better() {
-        let reading = Reading { encoding: Some(WINDOWS_1252), ..TEXT };
+        let reading = Reading {
+            encoding: Some(WINDOWS_1252),
+            ..TEXT
+        };
         assert_eq!(texts(b"gr\xfc\xdfe \x80\n", reading).await, ["grüße €"]);
-        assert_eq!(texts("\u{feff}grüße\n".as_bytes(), reading).await, ["grüße"]);
-        let reading = Reading { encoding: Some(UTF_16LE), ..TEXT };
-        assert_eq!(texts(&utf16("мир\nда", u16::to_le_bytes), reading).await, ["мир", "да"]);
+        assert_eq!(
+            texts("\u{feff}grüße\n".as_bytes(), reading).await,
+            ["grüße"]
+        );
+        let reading = Reading {
+            encoding: Some(UTF_16LE),
+            ..TEXT
+        };
+        assert_eq!(
+            texts(&utf16("мир\nда", u16::to_le_bytes), reading).await,
+            ["мир", "да"]
+        );
     }
 
     #[tokio::test]
     async fn the_elements_of_an_array_are_lines() {
-        let arrays = Reading { arrays: true, ..TEXT };
+        let arrays = Reading {
+            arrays: true,
+            ..TEXT
+        };
         let elements = [r#"{"value": "ü],\"\\"}"#, "{\n \"value\": [1, {}]}"];
         let text = format!("\u{feff}\n [{},\n{}]\n[]\n", elements[0], elements[1]);
         assert_eq!(texts(text.as_bytes(), arrays).await, elements);
-        assert_eq!(texts(&utf16(&text, u16::to_le_bytes), arrays).await, elements);
-        assert_eq!(texts(text.as_bytes(), Reading { from_line: 2, ..arrays }).await, elements[1..]);
+        assert_eq!(
+            texts(&utf16(&text, u16::to_le_bytes), arrays).await,
+            elements
+        );
+        assert_eq!(
+            texts(
+                text.as_bytes(),
+                Reading {
+                    from_line: 2,
+                    ..arrays
+                }
+            )
+            .await,
+            elements[1..]
+        );
         assert_eq!(texts(b"\n{}\n{}", arrays).await, ["", "{}", "{}"]);
-        for (bad, line) in
-            [(&b"[{},"[..], 2), (b"[{},]", 2), (b"[,{}]", 1), (b"[{}] x", 2), (b"[{},\xff]", 2)]
-        {
-            assert_eq!(read_all(bad, arrays).await.unwrap_err().line, line, "{}", bad.escape_ascii());
+        for (bad, line) in [
+            (&b"[{},"[..], 2),
+            (b"[{},]", 2),
+            (b"[,{}]", 1),
+            (b"[{}] x", 2),
+            (b"[{},\xff]", 2),
+        ] {
+            assert_eq!(
+                read_all(bad, arrays).await.unwrap_err().line,
+                line,
+                "{}",
+                bad.escape_ascii()
+            );
         }
     }
 
@@ -273,28 +373,63 @@ mod tests {
     async fn an_array_may_be_larger_than_a_line() {
         let element = format!("\"{}\"", "x".repeat(LINE_BYTES_MAX / 8));
         let text = format!("[{}]", [element.as_str(); 9].join(","));
-        assert!(texts(text.as_bytes(), Reading { arrays: true, ..TEXT }).await == [element.as_str(); 9]);
+        assert!(
+            texts(
+                text.as_bytes(),
+                Reading {
+                    arrays: true,
+                    ..TEXT
+                }
+            )
+            .await
+                == [element.as_str(); 9]
+        );
     }
 
     #[tokio::test]
     async fn bytes_are_left_as_they_are() {
         let bytes = b"\xef\xbb\xbfa\r\n\xff\0\n\nb\r";
-        let found = read_all(bytes, Reading { binary: true, ..TEXT }).await.unwrap();
-        let joined = found.into_iter().map(|line| line.bytes).collect::<Vec<_>>().join(&b'\n');
+        let found = read_all(
+            bytes,
+            Reading {
+                binary: true,
+                ..TEXT
+            },
+        )
+        .await
+        .unwrap();
+        let joined = found
+            .into_iter()
+            .map(|line| line.bytes)
+            .collect::<Vec<_>>()
+            .join(&b'\n');
         assert_eq!(joined, bytes);
     }
 
     #[tokio::test]
     async fn a_whole_file_is_one_line_with_its_line_ends() {
-        let whole = Reading { whole: true, ..TEXT };
-        assert_eq!(texts("\u{feff}a\r\nb\n".as_bytes(), whole).await, ["a\r\nb\n"]);
-        assert_eq!(texts(&utf16("\u{feff}a\nb", u16::to_be_bytes), whole).await, ["a\nb"]);
+        let whole = Reading {
+            whole: true,
+            ..TEXT
+        };
+        assert_eq!(
+            texts("\u{feff}a\r\nb\n".as_bytes(), whole).await,
+            ["a\r\nb\n"]
+        );
+        assert_eq!(
+            texts(&utf16("\u{feff}a\nb", u16::to_be_bytes), whole).await,
+            ["a\nb"]
+        );
         assert_eq!(texts(b"", whole).await, [""]);
     }
 
     #[tokio::test]
     async fn what_is_no_text_or_too_long_is_an_error_that_names_the_line() {
-        let lone_surrogate = [&utf16("\u{feff}good\n", u16::to_le_bytes)[..], &[0, 0xd8, b'\n', 0]].concat();
+        let lone_surrogate = [
+            &utf16("\u{feff}good\n", u16::to_le_bytes)[..],
+            &[0, 0xd8, b'\n', 0],
+        ]
+        .concat();
         let long = [b"good\n", vec![b'x'; LINE_BYTES_MAX + 10].as_slice()].concat();
         for bytes in [lone_surrogate, long] {
             assert_eq!(read_all(&bytes, TEXT).await.unwrap_err().line, 2);
@@ -304,6 +439,16 @@ mod tests {
     #[tokio::test]
     async fn a_line_that_is_too_long_can_be_passed_over() {
         let text = ["good", "x".repeat(3 * LINE_BYTES_MAX).as_str(), "better"].join("\n");
-        assert_eq!(texts(text.as_bytes(), Reading { from_line: 3, ..TEXT }).await, ["better"]);
+        assert_eq!(
+            texts(
+                text.as_bytes(),
+                Reading {
+                    from_line: 3,
+                    ..TEXT
+                }
+            )
+            .await,
+            ["better"]
+        );
     }
 }

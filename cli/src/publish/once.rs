@@ -16,27 +16,43 @@ pub(super) async fn publish(
     quiet: bool,
 ) -> Result<(), Failure> {
     let (mut records, mut total_bytes) = (Vec::new(), 0);
-    while let Some(Line { number: line, bytes }) = lines.next().await.map_err(failure_at)? {
-        let parsed = recipe.record(&bytes).map_err(|refusal| failure_at(Bad { line, refusal }))?;
+    while let Some(Line {
+        number: line,
+        bytes,
+    }) = lines.next().await.map_err(failure_at)?
+    {
+        let parsed = recipe
+            .record(&bytes)
+            .map_err(|refusal| failure_at(Bad { line, refusal }))?;
         let Some((_, record)) = parsed else { continue };
         total_bytes += record.bytes();
         records.push(record);
         if total_bytes > BODY_BYTES_MAX || records.len() > JSON_RECORDS_MAX {
-            let text = "with --idempotency-key the input must fit into one request; nothing was published";
+            let text =
+                "with --idempotency-key the input must fit into one request; nothing was published";
             return Err(Failure::local(text)
                 .at_line(line)
                 .hint("split the input, and give each part its own key"));
         }
     }
-    let published = producer.publish_once(key, &records).await.map_err(|error| match error {
-        PublishError::No(error) => error.into(),
-        PublishError::Unknown(error) => {
-            Failure::from(error).hint("run the same command again; it is safe to repeat")
-        }
-        PublishError::TooLarge { .. } | PublishError::Closed => Failure::local(error.to_string()),
-    })?;
+    let published = producer
+        .publish_once(key, &records)
+        .await
+        .map_err(|error| match error {
+            PublishError::No(error) => error.into(),
+            PublishError::Unknown(error) => {
+                Failure::from(error).hint("run the same command again; it is safe to repeat")
+            }
+            PublishError::TooLarge { .. } | PublishError::Closed => {
+                Failure::local(error.to_string())
+            }
+        })?;
     if !quiet {
-        let note = if published.duplicate { " (duplicate: they were already stored)" } else { "" };
+        let note = if published.duplicate {
+            " (duplicate: they were already stored)"
+        } else {
+            ""
+        };
         say(&format!("acked {} records{note}", records.len()));
     }
     if let Some(id) = &published.delay_id {

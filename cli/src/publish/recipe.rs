@@ -33,14 +33,19 @@ pub(super) struct Refusal {
 
 impl Refusal {
     pub(super) fn new(reason: impl Into<String>) -> Self {
-        Self { reason: reason.into(), hint: None }
+        Self {
+            reason: reason.into(),
+            hint: None,
+        }
     }
 
     /// A line is not in the encoding that it should be in.
     pub(super) fn no_text(encoding: &str) -> Self {
-        let hint =
-            "use --bytes for binary data, or --encoding (such as windows-1252) for text in another encoding";
-        Self { reason: format!("not {encoding} text"), hint: Some(hint) }
+        let hint = "use --bytes for binary data, or --encoding (such as windows-1252) for text in another encoding";
+        Self {
+            reason: format!("not {encoding} text"),
+            hint: Some(hint),
+        }
     }
 
     fn no_json(error: &RecordError) -> Self {
@@ -53,13 +58,18 @@ impl Refusal {
             "to publish the lines as text, omit --json; to convert CSV to JSON, use \
              `mlr --icsv --ojsonl cat FILE`"
         };
-        Self { reason: format!("invalid JSON payload: {}", at_column(error)), hint: Some(hint) }
+        Self {
+            reason: format!("invalid JSON payload: {}", at_column(error)),
+            hint: Some(hint),
+        }
     }
 }
 
 /// Returns an error's text with its place within the line; which line that is, is told before.
 fn at_column(error: impl ToString) -> String {
-    error.to_string().replace(" at line 1 column ", " at column ")
+    error
+        .to_string()
+        .replace(" at line 1 column ", " at column ")
 }
 
 /// Makes records of lines.
@@ -74,7 +84,10 @@ pub(super) struct Recipe {
 
 /// Returns the trace context in the environment. An invalid one is ignored, as the specification requires.
 pub(super) fn inherited_trace() -> Option<TraceContext> {
-    TraceContext::new(&std::env::var("TRACEPARENT").ok()?, std::env::var("TRACESTATE").ok().as_deref())
+    TraceContext::new(
+        &std::env::var("TRACEPARENT").ok()?,
+        std::env::var("TRACESTATE").ok().as_deref(),
+    )
 }
 
 impl Recipe {
@@ -85,12 +98,18 @@ impl Recipe {
         let is_blank = line.trim_ascii().is_empty();
         let record = match self.content {
             Content::Json | Content::Record { .. } if is_blank => return Ok(None),
-            Content::Record { keep_partition } => return record_of(text()?, keep_partition).map(Some),
-            Content::Json => NewRecord::json_text(text()?).map_err(|error| Refusal::no_json(&error))?,
+            Content::Record { keep_partition } => {
+                return record_of(text()?, keep_partition).map(Some);
+            }
+            Content::Json => {
+                NewRecord::json_text(text()?).map_err(|error| Refusal::no_json(&error))?
+            }
             Content::Text => NewRecord::text(text()?),
             Content::Bytes => NewRecord::binary(line),
         };
-        let record = record.headers(&self.headers).map_err(|error| Refusal::new(error.to_string()))?;
+        let record = record
+            .headers(&self.headers)
+            .map_err(|error| Refusal::new(error.to_string()))?;
         let record = match &self.key {
             Some(key) => record.key(key),
             None => record,
@@ -128,7 +147,11 @@ impl Printed<'_> {
     /// Returns a record with the value as it was before it was printed, unless it has been edited.
     fn json_value(&self) -> Result<NewRecord, RecordError> {
         let printed = self.value.get();
-        if let Some(original) = self.value_text.as_deref().filter(|text| one_line(text) == printed) {
+        if let Some(original) = self
+            .value_text
+            .as_deref()
+            .filter(|text| one_line(text) == printed)
+        {
             return NewRecord::json_verbatim(original);
         }
         // Printing adds escapes, which could make a text too large.
@@ -157,12 +180,16 @@ fn record_of(line: &str, keep_partition: bool) -> Result<(Option<u32>, NewRecord
     })?;
     let decoded = |field: &str, text: &str| {
         let no_base64 = |error| {
-            Refusal::new(format!("{field} is not valid base64, although {field}_encoding is base64: {error}"))
+            Refusal::new(format!(
+                "{field} is not valid base64, although {field}_encoding is base64: {error}"
+            ))
         };
         BASE64_STANDARD.decode(text).map_err(no_base64)
     };
     let record = match printed.value_encoding {
-        None => printed.json_value().map_err(|error| Refusal::new(error.to_string()))?,
+        None => printed
+            .json_value()
+            .map_err(|error| Refusal::new(error.to_string()))?,
         Some(Encoding::Base64) => {
             let text = serde_json::from_str::<String>(printed.value.get())
                 .map_err(|_| Refusal::new("value must be a string when value_encoding is set"))?;
@@ -170,9 +197,9 @@ fn record_of(line: &str, keep_partition: bool) -> Result<(Option<u32>, NewRecord
         }
     };
     let record = match printed.headers {
-        Some(headers) => {
-            record.headers_text(headers.get()).map_err(|_| Refusal::new("headers must be a JSON object"))?
-        }
+        Some(headers) => record
+            .headers_text(headers.get())
+            .map_err(|_| Refusal::new("headers must be a JSON object"))?,
         None => record,
     };
     let record = match (printed.key, printed.key_encoding) {
@@ -185,9 +212,9 @@ fn record_of(line: &str, keep_partition: bool) -> Result<(Option<u32>, NewRecord
         None => record,
     };
     match printed.partition {
-        None if keep_partition => {
-            Err(Refusal::new("the record has no partition, which --keep-partitions requires"))
-        }
+        None if keep_partition => Err(Refusal::new(
+            "the record has no partition, which --keep-partitions requires",
+        )),
         partition => Ok((partition.filter(|_| keep_partition), record)),
     }
 }
@@ -198,29 +225,57 @@ mod tests {
     use super::*;
 
     fn sent(content: Content, line: &str) -> String {
-        let recipe = Recipe { content, key: Some("k".to_owned()), headers: BTreeMap::new(), trace: None };
+        let recipe = Recipe {
+            content,
+            key: Some("k".to_owned()),
+            headers: BTreeMap::new(),
+            trace: None,
+        };
         serde_json::to_string(&recipe.record(line.as_bytes()).unwrap().unwrap().1.wire()).unwrap()
     }
 
     fn refused(content: Content, line: &str) -> Refusal {
-        let recipe = Recipe { content, key: None, headers: BTreeMap::new(), trace: None };
+        let recipe = Recipe {
+            content,
+            key: None,
+            headers: BTreeMap::new(),
+            trace: None,
+        };
         recipe.record(line.as_bytes()).unwrap_err()
     }
 
-    const RECORD: Content = Content::Record { keep_partition: false };
+    const RECORD: Content = Content::Record {
+        keep_partition: false,
+    };
 
     #[test]
     fn a_line_is_a_string_unless_it_is_said_to_be_json() {
         assert_eq!(sent(Content::Text, "17"), r#"{"key":"k","value":"17"}"#);
         assert_eq!(sent(Content::Json, "17"), r#"{"key":"k","value":17}"#);
-        assert_eq!(sent(Content::Text, r#"say "hi""#), r#"{"key":"k","value":"say \"hi\""}"#);
-        assert_eq!(sent(Content::Bytes, "hi"), r#"{"key":"k","value":"aGk=","value_encoding":"base64"}"#);
+        assert_eq!(
+            sent(Content::Text, r#"say "hi""#),
+            r#"{"key":"k","value":"say \"hi\""}"#
+        );
+        assert_eq!(
+            sent(Content::Bytes, "hi"),
+            r#"{"key":"k","value":"aGk=","value_encoding":"base64"}"#
+        );
     }
 
     #[test]
     fn what_is_no_json_is_refused_with_what_to_do() {
-        assert!(refused(Content::Json, "[").hint.unwrap().contains("--whole"));
-        assert!(refused(Content::Json, "name,age").hint.unwrap().contains("CSV"));
+        assert!(
+            refused(Content::Json, "[")
+                .hint
+                .unwrap()
+                .contains("--whole")
+        );
+        assert!(
+            refused(Content::Json, "name,age")
+                .hint
+                .unwrap()
+                .contains("CSV")
+        );
     }
 
     #[test]
@@ -230,21 +285,41 @@ mod tests {
             sent(RECORD, line),
             r#"{"key":"/w==","key_encoding":"base64","value":1.10,"headers":{"n":1.0}}"#
         );
-        assert_eq!(sent(RECORD, r#"{"key":null,"value":null,"headers":{}}"#), r#"{"value":null}"#);
+        assert_eq!(
+            sent(RECORD, r#"{"key":null,"value":null,"headers":{}}"#),
+            r#"{"value":null}"#
+        );
         let partition = |keep_partition| record_of(line, keep_partition).unwrap().0;
         assert_eq!([partition(true), partition(false)], [Some(3), None]);
-        assert!(record_of(r#"{"value":1}"#, true).unwrap_err().reason.contains("--keep-partitions"));
+        assert!(
+            record_of(r#"{"value":1}"#, true)
+                .unwrap_err()
+                .reason
+                .contains("--keep-partitions")
+        );
     }
 
     #[test]
     fn what_is_wrong_with_a_record_is_named() {
         for (line, named) in [
             (r#"{"vaule":1}"#, "`vaule`; did you mean `value`?"),
-            (r#"{"value":1,"key_encodign":"base64"}"#, "did you mean `key_encoding`?"),
+            (
+                r#"{"value":1,"key_encodign":"base64"}"#,
+                "did you mean `key_encoding`?",
+            ),
             (r#"{"key":"a"}"#, "missing field `value`"),
-            (r#"{"key":"?","key_encoding":"base64","value":1}"#, "key is not valid base64"),
-            (r#"{"value":1,"value_encoding":"base64"}"#, "value must be a string"),
-            (r#"{"value":1,"headers":[]}"#, "headers must be a JSON object"),
+            (
+                r#"{"key":"?","key_encoding":"base64","value":1}"#,
+                "key is not valid base64",
+            ),
+            (
+                r#"{"value":1,"value_encoding":"base64"}"#,
+                "value must be a string",
+            ),
+            (
+                r#"{"value":1,"headers":[]}"#,
+                "headers must be a JSON object",
+            ),
             (r#"[{"value":1}]"#, "invalid record"),
         ] {
             let reason = refused(RECORD, line).reason;

@@ -38,7 +38,11 @@ impl Report {
     /// Starts the clock. The first line that is published is `from_line`.
     pub(super) fn new(quiet: bool, from_line: u64) -> Self {
         let now = Instant::now();
-        let target = if quiet { ProgressDrawTarget::hidden() } else { ProgressDrawTarget::stderr() };
+        let target = if quiet {
+            ProgressDrawTarget::hidden()
+        } else {
+            ProgressDrawTarget::stderr()
+        };
         let bar = ProgressBar::with_draw_target(None, target);
         bar.set_style(
             ProgressStyle::with_template("{spinner} {pos} acknowledged, {per_sec}, {elapsed}{msg}")
@@ -54,7 +58,12 @@ impl Report {
             next_line: from_line,
             behind: None,
         };
-        Self { quiet, bar, started: now, counts: RefCell::new(counts) }
+        Self {
+            quiet,
+            bar,
+            started: now,
+            counts: RefCell::new(counts),
+        }
     }
 
     /// Counts one acknowledged record, in the order of lines.
@@ -74,7 +83,8 @@ impl Report {
             counts.redrawn = now;
             self.bar.set_position(counts.acked);
             if counts.retried > 0 {
-                self.bar.set_message(format!(", {} retried", counts.retried));
+                self.bar
+                    .set_message(format!(", {} retried", counts.retried));
             }
         }
     }
@@ -134,7 +144,10 @@ mod tests {
     async fn the_summary_tells_retries_possible_duplicates_and_the_longest_pause() {
         let report = Report::new(true, 1);
         let delivery = |retries, perhaps_twice| Delivery {
-            placed: Placed { partition: 0, offset: 0 },
+            placed: Placed {
+                partition: 0,
+                offset: 0,
+            },
             due_ms: None,
             retries,
             perhaps_twice,
@@ -152,7 +165,10 @@ mod tests {
     #[test]
     fn a_failure_says_how_much_was_published_and_how_to_go_on() {
         let delivery = Delivery {
-            placed: Placed { partition: 0, offset: 0 },
+            placed: Placed {
+                partition: 0,
+                offset: 0,
+            },
             due_ms: None,
             retries: 0,
             perhaps_twice: false,
@@ -162,7 +178,11 @@ mod tests {
         assert!(!told().contains("published"));
         report.acked(&delivery, 1);
         report.acked(&delivery, 3);
-        assert!(told().contains("2 record(s) were published; continue with --from-line 4"), "{}", told());
+        assert!(
+            told().contains("2 record(s) were published; continue with --from-line 4"),
+            "{}",
+            told()
+        );
         report.stopped_at(5);
         report.acked(&delivery, 6);
         assert!(told().contains("1 of them after line 5"), "{}", told());

@@ -24,7 +24,10 @@ const READS_MAX: u32 = 30;
 /// Returns a position (−1: none) in the offsets of the restored partition.
 pub(super) fn moved(committed: i64, log: &SavedLog) -> i64 {
     let signed = |offset: Offset| i64::try_from(offset).unwrap_or(i64::MAX);
-    committed.min(signed(log.end) - 1).saturating_sub(signed(log.start)).max(-1)
+    committed
+        .min(signed(log.end) - 1)
+        .saturating_sub(signed(log.start))
+        .max(-1)
 }
 
 /// Fills one partition.
@@ -48,7 +51,16 @@ impl<'a> Fill<'a> {
         bar: &'a ProgressBar,
     ) -> Self {
         let (producer, batch) = (Uuid::new_v4(), BatchBuilder::new());
-        Self { origin, topic: &topic.name, log, to, bar, producer, batch, next: 0 }
+        Self {
+            origin,
+            topic: &topic.name,
+            log,
+            to,
+            bar,
+            producer,
+            batch,
+            next: 0,
+        }
     }
 
     /// Publishes what the partition lacks.
@@ -61,7 +73,10 @@ impl<'a> Fill<'a> {
         let mut stored = self.origin.log(self.log, 0)?;
         while let Some(batch) = stored.batch().await? {
             let wanted = self.log.start..self.log.end;
-            for record in batch.records().filter(|record| wanted.contains(&record.offset)) {
+            for record in batch
+                .records()
+                .filter(|record| wanted.contains(&record.offset))
+            {
                 let place = record.offset - self.log.start;
                 if place + 1 == there && last.as_ref() != Some(&Content::of(&record)) {
                     return Err(self.other_records());
@@ -70,8 +85,10 @@ impl<'a> Fill<'a> {
                     continue;
                 }
                 self.leave_out(place).await?;
-                self.batch.push(record.key, record.headers, record.kind, record.value);
-                let full = usize::try_from(self.batch.count()).is_ok_and(|count| count >= BATCH_RECORDS_MAX);
+                self.batch
+                    .push(record.key, record.headers, record.kind, record.value);
+                let full = usize::try_from(self.batch.count())
+                    .is_ok_and(|count| count >= BATCH_RECORDS_MAX);
                 if full || self.batch.len() >= BATCH_BYTES {
                     self.send().await?;
                 }
@@ -90,7 +107,9 @@ impl<'a> Fill<'a> {
 
     /// Returns the newest of the first `there` records that the partition holds already.
     async fn last_of(&self, there: Offset) -> Result<Option<Content>, Failure> {
-        let Some(last) = there.checked_sub(1) else { return Ok(None) };
+        let Some(last) = there.checked_sub(1) else {
+            return Ok(None);
+        };
         // What a run before sent last may not be committed yet; each read waits a second for it.
         for _ in 0..READS_MAX {
             let page = self.to.read(Some(last)).await?;
@@ -126,7 +145,11 @@ impl<'a> Fill<'a> {
     fn place(&self) -> Producer {
         let first_sequence = u32::try_from(self.next % TERM_RECORDS).expect("below 2^31");
         let epoch = u16::try_from(self.next / TERM_RECORDS).unwrap_or(u16::MAX);
-        Producer { id: self.producer, epoch, first_sequence }
+        Producer {
+            id: self.producer,
+            epoch,
+            first_sequence,
+        }
     }
 
     /// Leaves a gap where compaction had taken the records before `place`.
@@ -146,7 +169,9 @@ impl<'a> Fill<'a> {
         let batch = batch.map_err(|error| Failure::local(error.to_string()))?;
         match self.to.append(&batch, self.next).await {
             Ok(_) => {}
-            Err(error) if error.code() == Some(ErrorCode::UnexpectedEnd) => return Err(self.other_records()),
+            Err(error) if error.code() == Some(ErrorCode::UnexpectedEnd) => {
+                return Err(self.other_records());
+            }
             Err(error) => return Err(error.into()),
         }
         self.next = self.next.saturating_add(u64::from(batch.count()));
@@ -179,9 +204,16 @@ mod tests {
 
     #[test]
     fn positions_follow_the_records() {
-        let log = |start, end| SavedLog { start, end, ..SavedLog::default() };
+        let log = |start, end| SavedLog {
+            start,
+            end,
+            ..SavedLog::default()
+        };
         assert_eq!([-1, 0, 9].map(|at| moved(at, &log(0, 10))), [-1, 0, 9]);
-        assert_eq!([-1, 3, 99, 100, 149].map(|at| moved(at, &log(100, 150))), [-1, -1, -1, 0, 49]);
+        assert_eq!(
+            [-1, 3, 99, 100, 149].map(|at| moved(at, &log(100, 150))),
+            [-1, -1, -1, 0, 49]
+        );
         assert_eq!(moved(149, &log(150, 150)), -1, "all of it was deleted");
     }
 }

@@ -56,7 +56,11 @@ impl Import<'_> {
             if attempts == 0 {
                 self.warn_of_deleted(&state);
             }
-            attempts = if state.log_end > reached { 1 } else { attempts + 1 };
+            attempts = if state.log_end > reached {
+                1
+            } else {
+                attempts + 1
+            };
             reached = reached.max(state.log_end);
             match self.send_from(&state).await {
                 Ok(()) => return Ok(()),
@@ -71,17 +75,25 @@ impl Import<'_> {
     async fn committed(&self) -> Result<ExportPage, Failure> {
         let mut first_end = None;
         for _ in 0..COMMIT_WAITS_MAX {
-            let mut state = self.backup.export(self.topic, self.log.partition, Offset::MAX).await?;
+            let mut state = self
+                .backup
+                .export(self.topic, self.log.partition, Offset::MAX)
+                .await?;
             // After a finished restore, producers may keep the log end ahead for ever, as does a transaction's marker.
-            let enough = state.log_end.min(*first_end.get_or_insert(state.log_end)).min(self.log.end);
+            let enough = state
+                .log_end
+                .min(*first_end.get_or_insert(state.log_end))
+                .min(self.log.end);
             if state.high_watermark >= enough {
                 state.log_end = state.high_watermark;
                 return Ok(state);
             }
             tokio::time::sleep(COMMIT_WAIT).await;
         }
-        let text =
-            format!("the records restored to partition {} were not replicated in time", self.log.partition);
+        let text = format!(
+            "the records restored to partition {} were not replicated in time",
+            self.log.partition
+        );
         Err(Failure::local(text).hint("`pubsub cluster status` shows which brokers are missing"))
     }
 
@@ -97,7 +109,10 @@ impl Import<'_> {
         let mut from = expected.as_ref().map_or(0, |(offset, _)| *offset);
         let (wanted, mut found) = (from..end, Vec::new());
         while from < end && found.len() < 2 {
-            let page = self.backup.export(self.topic, self.log.partition, from).await?;
+            let page = self
+                .backup
+                .export(self.topic, self.log.partition, from)
+                .await?;
             for batch in page.batches.iter().take(2) {
                 found.extend(contents(batch, &wanted)?);
             }
@@ -124,14 +139,21 @@ impl Import<'_> {
 
     async fn last_saved_before(&self, end: Offset) -> Result<Option<(Offset, Content)>, Failure> {
         let (mut file, mut last) = (self.origin.log(self.log, end)?, None);
-        while let Some(batch) = file.batch().await?.filter(|batch| batch.base_offset() < end) {
+        while let Some(batch) = file
+            .batch()
+            .await?
+            .filter(|batch| batch.base_offset() < end)
+        {
             last = Some(batch);
         }
         last.map_or(Ok(None), |batch| Ok(contents(&batch, &(0..end))?.pop()))
     }
 
     fn other_records(&self) -> Failure {
-        let text = format!("partition {} contains records that differ from the backup", self.log.partition);
+        let text = format!(
+            "partition {} contains records that differ from the backup",
+            self.log.partition
+        );
         Failure::local(text).hint("restore into a cluster without this topic")
     }
 
@@ -148,7 +170,9 @@ impl Import<'_> {
         let mut file = self.origin.log(self.log, from)?;
         let (mut batches, mut bytes, mut next) = (Vec::new(), 0, from);
         while let Some(batch) = file.batch().await? {
-            let Some(batch) = self.within(batch, next..self.log.end)? else { continue };
+            let Some(batch) = self.within(batch, next..self.log.end)? else {
+                continue;
+            };
             // A large batch may fill a request by itself.
             if batch.is_large() && !batches.is_empty() {
                 self.send(from..next, &std::mem::take(&mut batches)).await?;
@@ -177,7 +201,10 @@ impl Import<'_> {
             return Err(self.other_records());
         }
         let mut part = BatchBuilder::new();
-        for record in batch.records().filter(|record| kept.contains(&record.offset)) {
+        for record in batch
+            .records()
+            .filter(|record| kept.contains(&record.offset))
+        {
             part.push(record.key, record.headers, record.kind, record.value);
         }
         let part = part.build(kept.start, batch.leader_epoch(), batch.base_timestamp_ms());
@@ -185,7 +212,11 @@ impl Import<'_> {
     }
 
     async fn send(&mut self, span: Range<Offset>, batches: &[Batch]) -> Result<(), Interruption> {
-        match self.backup.import(self.topic, self.log.partition, span.clone(), batches).await {
+        match self
+            .backup
+            .import(self.topic, self.log.partition, span.clone(), batches)
+            .await
+        {
             Ok(()) => {
                 self.show(span.end);
                 Ok(())
@@ -199,13 +230,24 @@ impl Import<'_> {
     }
 
     fn show(&mut self, reached: Offset) {
-        let done = reached.min(self.log.end).saturating_sub(self.log.start).max(self.shown);
-        self.bar.inc(done - std::mem::replace(&mut self.shown, done));
+        let done = reached
+            .min(self.log.end)
+            .saturating_sub(self.log.start)
+            .max(self.shown);
+        self.bar
+            .inc(done - std::mem::replace(&mut self.shown, done));
     }
 }
 
 fn contents(batch: &Batch, wanted: &Range<Offset>) -> Result<Vec<(Offset, Content)>, Failure> {
-    let dense = batch.dense().map_err(|error| Failure::local(format!("{batch:?} is corrupt: {error}")))?;
-    let records = dense.iter().flat_map(Batch::records).filter(|record| wanted.contains(&record.offset));
-    Ok(records.map(|record| (record.offset, Content::of(&record))).collect())
+    let dense = batch
+        .dense()
+        .map_err(|error| Failure::local(format!("{batch:?} is corrupt: {error}")))?;
+    let records = dense
+        .iter()
+        .flat_map(Batch::records)
+        .filter(|record| wanted.contains(&record.offset));
+    Ok(records
+        .map(|record| (record.offset, Content::of(&record)))
+        .collect())
 }

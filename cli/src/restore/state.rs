@@ -31,11 +31,22 @@ fn skipped(error: CallError) -> Failure {
 }
 
 /// Adds the error of one group, so that the topic's other groups continue.
-pub(super) fn add_group_failure(failures: &mut Failures, topic: &str, group: &str, error: CallError) {
-    let is_active = matches!(error.code(), Some(ErrorCode::MemberFenced | ErrorCode::GroupNotEmpty));
+pub(super) fn add_group_failure(
+    failures: &mut Failures,
+    topic: &str,
+    group: &str,
+    error: CallError,
+) {
+    let is_active = matches!(
+        error.code(),
+        Some(ErrorCode::MemberFenced | ErrorCode::GroupNotEmpty)
+    );
     let failure = skipped(error);
-    let failure =
-        if is_active { failure.hint(format!("stop the consumers of group {group}")) } else { failure };
+    let failure = if is_active {
+        failure.hint(format!("stop the consumers of group {group}"))
+    } else {
+        failure
+    };
     failures.add_of_group(topic, group, failure);
 }
 
@@ -46,14 +57,20 @@ pub(super) async fn import_progress(
     topic: &SavedTopic,
     failures: &mut Failures,
 ) -> Result<(), Failure> {
-    let Some(file) = &topic.progress else { return Ok(()) };
+    let Some(file) = &topic.progress else {
+        return Ok(());
+    };
     // Read first: a download would stall the imports that are under way.
     let (mut lines, mut all) = (origin.lines(file)?, Vec::new());
     while let Some(progress) = lines.line::<Progress>().await? {
         all.push(progress);
     }
     let imports = all.into_iter().map(|progress| async move {
-        let Some(log) = topic.logs.iter().find(|log| log.partition == progress.partition) else {
+        let Some(log) = topic
+            .logs
+            .iter()
+            .find(|log| log.partition == progress.partition)
+        else {
             return Ok(None);
         };
         let progress = progress.before(log.end);
@@ -66,10 +83,14 @@ pub(super) async fn import_progress(
     let mut imports = futures::stream::iter(imports).buffer_unordered(PROGRESS_AT_ONCE);
     while let Some(imported) = imports.next().await {
         match imported? {
-            Some((Some(group), error)) => add_group_failure(failures, &topic.name, group.as_str(), error),
+            Some((Some(group), error)) => {
+                add_group_failure(failures, &topic.name, group.as_str(), error)
+            }
             Some((None, error)) => {
-                failures
-                    .add_about(format!("topic {}, consumers without a group", topic.name), skipped(error));
+                failures.add_about(
+                    format!("topic {}, consumers without a group", topic.name),
+                    skipped(error),
+                );
             }
             None => {}
         }
@@ -89,11 +110,27 @@ pub(super) async fn commit_offsets(
         Err(error) if error.code() == Some(ErrorCode::GroupNotFound) => Vec::new(),
         Err(error) => return Err(error),
     };
-    for position in saved.positions.iter().filter(|position| position.topic == topic.name) {
-        let Some(log) = topic.logs.iter().find(|log| log.partition == position.partition) else { continue };
+    for position in saved
+        .positions
+        .iter()
+        .filter(|position| position.topic == topic.name)
+    {
+        let Some(log) = topic
+            .logs
+            .iter()
+            .find(|log| log.partition == position.partition)
+        else {
+            continue;
+        };
         let last = i64::try_from(log.end).unwrap_or(i64::MAX) - 1;
-        let offset = if renumbered { moved(position.committed, log) } else { position.committed.min(last) };
-        let same = before.iter().find(|at| at.topic == topic.name && at.partition == log.partition);
+        let offset = if renumbered {
+            moved(position.committed, log)
+        } else {
+            position.committed.min(last)
+        };
+        let same = before
+            .iter()
+            .find(|at| at.topic == topic.name && at.partition == log.partition);
         if same.is_some_and(|at| at.committed >= offset) {
             continue;
         }
@@ -118,18 +155,25 @@ pub(super) async fn import_delayed(
     origin: Origin<'_>,
     topic: &SavedTopic,
 ) -> Result<(), Failure> {
-    let Some(file) = &topic.delayed else { return Ok(()) };
+    let Some(file) = &topic.delayed else {
+        return Ok(());
+    };
     let mut request = DelayedImport::new(&file.sha256, 0, Vec::new());
     let (mut lines, mut bytes) = (origin.lines(file)?, 0);
     while let Some(next) = lines.line::<DelayedBatch>().await? {
         if let Some(last) = request.delayed.last() {
             let same = last.partition == next.partition;
             let count = request.delayed.len();
-            if !same || count == DELAY_DELIVERY_REQUESTS_MAX || bytes + next.batch.len() > DELAYED_BYTES_MAX {
+            if !same
+                || count == DELAY_DELIVERY_REQUESTS_MAX
+                || bytes + next.batch.len() > DELAYED_BYTES_MAX
+            {
                 backup.import_delayed(&topic.name, &request).await?;
                 let sent = request.sequence + u32::try_from(count).expect("bounded above");
-                (request, bytes) =
-                    (DelayedImport::new(&file.sha256, if same { sent } else { 0 }, Vec::new()), 0);
+                (request, bytes) = (
+                    DelayedImport::new(&file.sha256, if same { sent } else { 0 }, Vec::new()),
+                    0,
+                );
             }
         }
         bytes += next.batch.len();
@@ -147,17 +191,22 @@ pub(super) async fn create_grants(
     origin: Origin<'_>,
     file: &SavedFile,
 ) -> Result<usize, Failure> {
-    let existing = admin.grant_specs().await.map_err(|error| match error.code() {
-        Some(ErrorCode::Forbidden) => {
-            Failure::from(error).hint("restore as an administrator, or add --no-grants")
-        }
-        _ => error.into(),
-    })?;
+    let existing = admin
+        .grant_specs()
+        .await
+        .map_err(|error| match error.code() {
+            Some(ErrorCode::Forbidden) => {
+                Failure::from(error).hint("restore as an administrator, or add --no-grants")
+            }
+            _ => error.into(),
+        })?;
     let (mut lines, mut restored) = (origin.lines(file)?, 0);
     while let Some((name, grant)) = lines.line::<(String, GrantSpec)>().await? {
         match existing.get(&name) {
             Some(other) if *other != grant => {
-                say(&format!("[WARN] grant {name} exists and differs from the backup: it was not changed"));
+                say(&format!(
+                    "[WARN] grant {name} exists and differs from the backup: it was not changed"
+                ));
                 continue;
             }
             Some(_) => {}
@@ -182,8 +231,12 @@ pub(super) async fn create_tenants(
     unfinished: &[&str],
     failures: &mut Failures,
 ) -> Result<usize, Failure> {
-    let existing: BTreeMap<_, _> =
-        admin.tenants().await?.into_iter().map(|it| (it.name, it.tenant)).collect();
+    let existing: BTreeMap<_, _> = admin
+        .tenants()
+        .await?
+        .into_iter()
+        .map(|it| (it.name, it.tenant))
+        .collect();
     let (mut lines, mut restored) = (origin.lines(file)?, 0);
     while let Some((name, mut tenant)) = lines.line::<(String, Tenant)>().await? {
         if let Some(other) = existing.get(&name) {
@@ -192,18 +245,27 @@ pub(super) async fn create_tenants(
             if *other == tenant {
                 restored += 1;
             } else {
-                say(&format!("[WARN] tenant {name} exists and differs from the backup: it was not changed"));
+                say(&format!(
+                    "[WARN] tenant {name} exists and differs from the backup: it was not changed"
+                ));
             }
             continue;
         }
-        if let Some(topic) = unfinished.iter().find(|topic| source_topic(topic).starts_with(&tenant.prefix)) {
-            say(&format!("[WARN] tenant {name} is not created until its topic {topic} is restored"));
+        if let Some(topic) = unfinished
+            .iter()
+            .find(|topic| source_topic(topic).starts_with(&tenant.prefix))
+        {
+            say(&format!(
+                "[WARN] tenant {name} is not created until its topic {topic} is restored"
+            ));
             continue;
         }
         match admin.set_tenant(&name, &tenant).await {
             Ok(_) => restored += 1,
             Err(error) if error.code() == Some(ErrorCode::Forbidden) => {
-                return Err(Failure::from(error).hint("restore as an administrator, or add --no-grants"));
+                return Err(
+                    Failure::from(error).hint("restore as an administrator, or add --no-grants")
+                );
             }
             Err(error @ CallError::Refused { .. }) => {
                 failures.add_about(format!("tenant {name}"), error.into())

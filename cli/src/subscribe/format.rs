@@ -55,9 +55,18 @@ impl Printer {
     /// Makes a printer for times of the system's zone. Without a format it is the one for where the output goes.
     pub(crate) fn new(format: Option<Format>) -> Self {
         let terminal = std::io::stdout().is_terminal();
-        let default_format = if terminal { Format::Seed } else { Format::Value };
+        let default_format = if terminal {
+            Format::Seed
+        } else {
+            Format::Value
+        };
         let format = format.unwrap_or(default_format);
-        Self { format, zone: TimeZone::system(), headed: false, terminal }
+        Self {
+            format,
+            zone: TimeZone::system(),
+            headed: false,
+            terminal,
+        }
     }
 
     /// Prints one record and the end of its line.
@@ -76,23 +85,43 @@ impl Printer {
             }
             Format::Json => {
                 // Of a text, only the characters matter.
-                let is_changed = value != record.value.get() && !kafka.is_some_and(|form| form.text);
-                let exact = Exact { record, kafka, value_text: is_changed.then(|| record.value.get()) };
+                let is_changed =
+                    value != record.value.get() && !kafka.is_some_and(|form| form.text);
+                let exact = Exact {
+                    record,
+                    kafka,
+                    value_text: is_changed.then(|| record.value.get()),
+                };
                 writeln!(out, "{}", one_line(&serde_json::to_string(&exact)?))
             }
             Format::Table => {
                 if !self.headed {
                     self.headed = true;
-                    writeln!(out, "{:>4} {:>10}  {:<19}  {:<16}  VALUE", "PART", "OFFSET", "TIME", "KEY")?;
+                    writeln!(
+                        out,
+                        "{:>4} {:>10}  {:<19}  {:<16}  VALUE",
+                        "PART", "OFFSET", "TIME", "KEY"
+                    )?;
                 }
                 let key = record.key.as_deref().map_or("-".into(), escaped);
                 let time = self.time(record.ts_ms);
-                writeln!(out, "{:>4} {:>10}  {time}  {key:<16}  {value}", record.partition, record.offset)
+                writeln!(
+                    out,
+                    "{:>4} {:>10}  {time}  {key:<16}  {value}",
+                    record.partition, record.offset
+                )
             }
             Format::Seed => {
-                let key = record.key.as_ref().map_or("None".to_owned(), |key| format!("'{}'", escaped(key)));
+                let key = record
+                    .key
+                    .as_ref()
+                    .map_or("None".to_owned(), |key| format!("'{}'", escaped(key)));
                 let (time, headers) = (self.time(record.ts_ms), one_line(record.headers.get()));
-                write!(out, "[{time}] offset={} key={key} headers={headers} value={value}", record.offset)?;
+                write!(
+                    out,
+                    "[{time}] offset={} key={key} headers={headers} value={value}",
+                    record.offset
+                )?;
                 match replica {
                     Some(id) => writeln!(out, " [replica={id}]"),
                     None => writeln!(out),
@@ -105,23 +134,36 @@ impl Printer {
     /// line is written as JSON or base64.
     fn value_bytes(&self, record: &ReadRecord) -> Vec<u8> {
         let json = record.value.get();
-        let text = json.starts_with('"').then(|| serde_json::from_str::<String>(json).ok()).flatten();
-        let Some(text) = text else { return one_line(json).into_owned().into_bytes() };
+        let text = json
+            .starts_with('"')
+            .then(|| serde_json::from_str::<String>(json).ok())
+            .flatten();
+        let Some(text) = text else {
+            return one_line(json).into_owned().into_bytes();
+        };
         if record.value_encoding.is_some() {
             let bytes = BASE64_STANDARD.decode(&text).ok();
             let is_safe = |bytes: &Vec<u8>| {
-                let disturbs = self.terminal && String::from_utf8_lossy(bytes).contains(char::is_control);
+                let disturbs =
+                    self.terminal && String::from_utf8_lossy(bytes).contains(char::is_control);
                 !disturbs && !bytes.contains(&b'\n')
             };
             return bytes.filter(is_safe).unwrap_or_else(|| text.into_bytes());
         }
         let control = |c: char| c == '\n' || (self.terminal && c != '\t' && c.is_control());
-        if text.contains(control) { one_line(json).into_owned().into_bytes() } else { text.into_bytes() }
+        if text.contains(control) {
+            one_line(json).into_owned().into_bytes()
+        } else {
+            text.into_bytes()
+        }
     }
 
     fn time(&self, ms: i64) -> String {
         match Timestamp::from_millisecond(ms) {
-            Ok(time) => time.to_zoned(self.zone.clone()).strftime("%Y-%m-%d %H:%M:%S").to_string(),
+            Ok(time) => time
+                .to_zoned(self.zone.clone())
+                .strftime("%Y-%m-%d %H:%M:%S")
+                .to_string(),
             Err(_) => format!("{ms} ms"),
         }
     }
@@ -132,7 +174,11 @@ pub(crate) fn one_line(json: &str) -> Cow<'_, str> {
     if !json.contains(char::is_control) {
         return Cow::Borrowed(json);
     }
-    let laid_out = json.split(['\n', '\r']).map(str::trim_start).collect::<String>().replace('\t', " ");
+    let laid_out = json
+        .split(['\n', '\r'])
+        .map(str::trim_start)
+        .collect::<String>()
+        .replace('\t', " ");
     Cow::Owned(escaped(&laid_out).into_owned())
 }
 
@@ -147,9 +193,16 @@ mod tests {
 
     fn printed_to(terminal: bool, format: Format, json: &str) -> String {
         let record: ReadRecord = serde_json::from_str(json).unwrap();
-        let mut printer = Printer { format, zone: TimeZone::UTC, headed: true, terminal };
+        let mut printer = Printer {
+            format,
+            zone: TimeZone::UTC,
+            headed: true,
+            terminal,
+        };
         let mut out = Vec::new();
-        printer.print(&mut out, &record, None, Some(BrokerId(2))).unwrap();
+        printer
+            .print(&mut out, &record, None, Some(BrokerId(2)))
+            .unwrap();
         String::from_utf8(out).unwrap()
     }
 
@@ -171,7 +224,9 @@ mod tests {
             printed(Format::Seed, RECORD),
             "[2023-11-14 22:13:20] offset=7 key='k' headers={\"a\":\"b\"} value=\"say \\\"hi\\\"\" [replica=2]\n"
         );
-        assert!(printed(Format::Seed, NUMBER).contains("key=None headers={} value=9007199254740993"));
+        assert!(
+            printed(Format::Seed, NUMBER).contains("key=None headers={} value=9007199254740993")
+        );
     }
 
     #[test]
@@ -188,7 +243,10 @@ mod tests {
             );
             for format in [Format::Value, Format::Json, Format::Table, Format::Seed] {
                 let line = printed(format, &record);
-                assert!(line.ends_with('\n') && !line.trim_end().contains(char::is_control), "{line:?}");
+                assert!(
+                    line.ends_with('\n') && !line.trim_end().contains(char::is_control),
+                    "{line:?}"
+                );
                 assert!(line.contains(shown), "{line:?}");
             }
             assert!(printed(Format::Seed, &record).contains(r"key='k\n\u001b\t1'"));
@@ -197,8 +255,7 @@ mod tests {
 
     #[test]
     fn what_controls_a_terminal_reaches_only_pipes_and_files() {
-        let coloured =
-            r#"{"partition":0,"offset":0,"ts_ms":0,"key":null,"value":"\u001b[31m\tred\u009b","headers":{}}"#;
+        let coloured = r#"{"partition":0,"offset":0,"ts_ms":0,"key":null,"value":"\u001b[31m\tred\u009b","headers":{}}"#;
         assert_eq!(printed(Format::Value, coloured), "\u{1b}[31m\tred\u{9b}\n");
         let shown = printed_to(true, Format::Value, coloured);
         assert_eq!(shown, "\"\\u001b[31m\\tred\\u009b\"\n");

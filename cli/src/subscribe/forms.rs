@@ -40,13 +40,24 @@ struct Page {
 impl Forms {
     pub(super) fn new(client: &Client, topic: &str) -> Self {
         let (backup, topic) = (Backup::new(client), topic.to_owned());
-        Self { backup, topic, pages: BTreeMap::new(), is_unsupported: false }
+        Self {
+            backup,
+            topic,
+            pages: BTreeMap::new(),
+            is_unsupported: false,
+        }
     }
 
     /// Returns the form of a record that a Kafka client published. Like a poll, it waits for as long as no broker responds.
     pub(super) async fn of(&mut self, record: &ReadRecord) -> Result<Option<KafkaForm>, Failure> {
-        let ReadRecord { partition, offset, .. } = *record;
-        if !self.pages.get(&partition).is_some_and(|page| page.span.contains(&offset)) {
+        let ReadRecord {
+            partition, offset, ..
+        } = *record;
+        if !self
+            .pages
+            .get(&partition)
+            .is_some_and(|page| page.span.contains(&offset))
+        {
             let page = self.read(partition, offset).await?;
             let batches = self.pages.values().flat_map(|page| &page.batches);
             if batches.map(|batch| batch.bytes().len()).sum::<usize>() > KEPT_BYTES_MAX {
@@ -54,13 +65,19 @@ impl Forms {
             }
             self.pages.insert(partition, page);
         }
-        let Page { batches, decoded, .. } = self.pages.entry(partition).or_default();
+        let Page {
+            batches, decoded, ..
+        } = self.pages.entry(partition).or_default();
         let batch = batches.get(batches.partition_point(|batch| batch.end_offset() <= offset));
-        let Some(batch) = batch.filter(|batch| batch.base_offset() <= offset) else { return Ok(None) };
+        let Some(batch) = batch.filter(|batch| batch.base_offset() <= offset) else {
+            return Ok(None);
+        };
         if !decoded.contains_key(&offset) {
             let forms = batch.kafka_forms(offset..offset + u64::from(POLL_RECORDS_MAX));
             let corrupt = |error| {
-                Failure::local(format!("cannot read offset {offset} of partition {partition}: {error}"))
+                Failure::local(format!(
+                    "cannot read offset {offset} of partition {partition}: {error}"
+                ))
             };
             *decoded = forms.map_err(corrupt)?.into_iter().collect();
         }
@@ -80,10 +97,17 @@ impl Forms {
                         ));
                     }
                     page.batches.retain(Batch::is_kafka);
-                    return Ok(Page { span: from..page.next, batches: page.batches, ..Page::default() });
+                    return Ok(Page {
+                        span: from..page.next,
+                        batches: page.batches,
+                        ..Page::default()
+                    });
                 }
                 Err(error)
-                    if matches!(error.code(), Some(ErrorCode::RouteNotFound | ErrorCode::Unsupported)) =>
+                    if matches!(
+                        error.code(),
+                        Some(ErrorCode::RouteNotFound | ErrorCode::Unsupported)
+                    ) =>
                 {
                     say(
                         "[WARN] until all brokers are upgraded, records from Kafka producers are printed without the \
@@ -96,6 +120,9 @@ impl Forms {
                 Err(error) => return Err(error.into()),
             }
         }
-        Ok(Page { span: 0..Offset::MAX, ..Page::default() })
+        Ok(Page {
+            span: 0..Offset::MAX,
+            ..Page::default()
+        })
     }
 }

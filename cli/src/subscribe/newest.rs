@@ -20,7 +20,10 @@ pub(super) struct Newest {
 impl Newest {
     /// Keeps the newest `count` records.
     pub(super) fn new(count: u32) -> Self {
-        Self { count: usize::try_from(count).expect("it was bounded"), records: BTreeMap::new() }
+        Self {
+            count: usize::try_from(count).expect("it was bounded"),
+            records: BTreeMap::new(),
+        }
     }
 
     /// Adds records.
@@ -54,8 +57,11 @@ mod tests {
         let mut newest = Newest::new(3);
         newest.add(vec![record(0, 0, 10), record(0, 1, 40), record(0, 2, 50)]);
         newest.add(vec![record(1, 0, 20), record(1, 1, 45)]);
-        let places: Vec<_> =
-            newest.into_records().iter().map(|(_, record)| (record.partition, record.offset)).collect();
+        let places: Vec<_> = newest
+            .into_records()
+            .iter()
+            .map(|(_, record)| (record.partition, record.offset))
+            .collect();
         assert_eq!(places, [(0, 1), (1, 1), (0, 2)]);
     }
 }

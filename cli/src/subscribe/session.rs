@@ -178,13 +178,19 @@ impl<'a> Session<'a> {
                 "waiting as a standby: other members of the group own all partitions of {topic}"
             ));
         } else {
-            self.info(&format!("consuming topic={topic} partitions={partitions:?}"));
+            self.info(&format!(
+                "consuming topic={topic} partitions={partitions:?}"
+            ));
         }
         let first = self.partitions.as_ref().is_none_or(Vec::is_empty);
         self.partitions = Some(partitions);
         if first && !self.consumer.resumed().is_empty() {
-            let places: Vec<_> =
-                self.consumer.resumed().iter().map(|(partition, at)| format!("{partition}:{at}")).collect();
+            let places: Vec<_> = self
+                .consumer
+                .resumed()
+                .iter()
+                .map(|(partition, at)| format!("{partition}:{at}"))
+                .collect();
             self.info(&format!(
                 "--from is ignored: the group resumes at its committed offsets, {} (partition:offset)",
                 places.join(", ")
@@ -215,8 +221,13 @@ impl<'a> Session<'a> {
         }
         for (partition, end) in ends {
             // The newest records of one key may be anywhere.
-            if let Some(count) = self.args.last.filter(|_| self.newest.is_some() && self.args.key.is_none()) {
-                self.consumer.seek(partition, end.saturating_sub(count.into()));
+            if let Some(count) = self
+                .args
+                .last
+                .filter(|_| self.newest.is_some() && self.args.key.is_none())
+            {
+                self.consumer
+                    .seek(partition, end.saturating_sub(count.into()));
             }
             self.ends.entry(partition).or_insert(end);
         }
@@ -226,7 +237,9 @@ impl<'a> Session<'a> {
     /// Returns the partitions that do not reach the offset at which reading is to begin.
     fn too_short(&self, offset: Offset, ends: &BTreeMap<u32, Offset>) -> Vec<u32> {
         let begins_there = |partition: &u32| self.consumer.position(*partition) == offset;
-        let short = ends.iter().filter(|(partition, end)| offset > **end && begins_there(partition));
+        let short = ends
+            .iter()
+            .filter(|(partition, end)| offset > **end && begins_there(partition));
         short.map(|(partition, _)| *partition).collect()
     }
 
@@ -247,8 +260,8 @@ impl<'a> Session<'a> {
             "topic {} has no offset {offset} yet: the next record gets offset {end}",
             self.args.topic
         );
-        let hint =
-            start::meant_as(offset).unwrap_or_else(|| "use --from latest to read new records".to_owned());
+        let hint = start::meant_as(offset)
+            .unwrap_or_else(|| "use --from latest to read new records".to_owned());
         Err(Failure::usage(text).hint(hint))
     }
 
@@ -256,7 +269,9 @@ impl<'a> Session<'a> {
     fn is_at_end(&self) -> bool {
         let partitions = self.consumer.partitions();
         let read = |partition: &u32| {
-            self.ends.get(partition).is_some_and(|end| self.consumer.position(*partition) >= *end)
+            self.ends
+                .get(partition)
+                .is_some_and(|end| self.consumer.position(*partition) >= *end)
         };
         !partitions.is_empty() && partitions.iter().all(read)
     }
@@ -264,7 +279,10 @@ impl<'a> Session<'a> {
     /// Says what a poll was like, apart from its records.
     fn tell(&self, batch: &Batch) {
         if batch.retries > 0 {
-            self.warn(&format!("poll failed {} time(s); reading from {} now", batch.retries, batch.broker));
+            self.warn(&format!(
+                "poll failed {} time(s); reading from {} now",
+                batch.retries, batch.broker
+            ));
         }
         if batch.records.is_empty() && self.args.show_idle {
             say(&format!(
@@ -277,9 +295,14 @@ impl<'a> Session<'a> {
     }
 
     async fn print(&mut self, batch: Batch) -> Result<(), Failure> {
-        let ends = if self.args.until_end { Some(&self.ends) } else { None };
+        let ends = if self.args.until_end {
+            Some(&self.ends)
+        } else {
+            None
+        };
         let wanted = |offset: Offset, partition: u32| {
-            ends.and_then(|ends| ends.get(&partition)).is_none_or(|end| offset < *end)
+            ends.and_then(|ends| ends.get(&partition))
+                .is_none_or(|end| offset < *end)
         };
         let replica = batch.replica;
         let mut records: Vec<Received> = batch
@@ -287,7 +310,8 @@ impl<'a> Session<'a> {
             .into_iter()
             .filter(|record| wanted(record.offset, record.partition))
             .filter(|record| {
-                self.args.key.is_none() || (record.key == self.args.key && record.key_encoding.is_none())
+                self.args.key.is_none()
+                    || (record.key == self.args.key && record.key_encoding.is_none())
             })
             .map(|record| (replica, record))
             .collect();
@@ -315,8 +339,11 @@ impl<'a> Session<'a> {
         }
         let unprinted = |error: std::io::Error| Failure::local(format!("can't print: {error}"));
         for ((replica, record), form) in records.iter().zip(&forms) {
-            let print = |out: &mut Vec<u8>| self.printer.print(out, record, form.as_ref(), *replica);
-            self.sink.add(record.partition, record.offset, print).map_err(unprinted)?;
+            let print =
+                |out: &mut Vec<u8>| self.printer.print(out, record, form.as_ref(), *replica);
+            self.sink
+                .add(record.partition, record.offset, print)
+                .map_err(unprinted)?;
         }
         let mut writing = self.sink.flush();
         let written = loop {
@@ -345,11 +372,13 @@ impl<'a> Session<'a> {
         match self.args.max {
             Some(max) => {
                 let missing = self.left;
-                Err(Failure::interrupted(format!("interrupted; {missing} of {max} records were not printed")))
+                Err(Failure::interrupted(format!(
+                    "interrupted; {missing} of {max} records were not printed"
+                )))
             }
-            None if self.args.until_end => {
-                Err(Failure::interrupted("interrupted before the end of the topic"))
-            }
+            None if self.args.until_end => Err(Failure::interrupted(
+                "interrupted before the end of the topic",
+            )),
             None => {
                 self.info("stopping consumer");
                 Ok(())
@@ -407,7 +436,10 @@ impl<'a> Session<'a> {
                 Err(ConsumeError::TakenOver) => {}
                 Err(error) => self.warn(&format!("commit failed: {error}")),
             }
-            let goes_on = committed.as_ref().err().is_none_or(ConsumeError::is_refusal);
+            let goes_on = committed
+                .as_ref()
+                .err()
+                .is_none_or(ConsumeError::is_refusal);
             outcome = outcome.and(committed);
             if !goes_on {
                 break;
@@ -421,7 +453,8 @@ impl<'a> Session<'a> {
 fn passes(error: &ConsumeError) -> bool {
     matches!(
         error,
-        ConsumeError::Busy | ConsumeError::Call(CallError::Unavailable { .. } | CallError::Unknown { .. })
+        ConsumeError::Busy
+            | ConsumeError::Call(CallError::Unavailable { .. } | CallError::Unknown { .. })
     )
 }
 
@@ -431,9 +464,14 @@ mod tests {
 
     #[test]
     fn an_answer_that_was_lost_does_not_end_reading() {
-        let lost = CallError::Unknown { last: "no answer in time".to_owned(), request_id: "r-1".to_owned() };
+        let lost = CallError::Unknown {
+            last: "no answer in time".to_owned(),
+            request_id: "r-1".to_owned(),
+        };
         assert!(passes(&ConsumeError::Call(lost)));
         assert!(passes(&ConsumeError::Busy));
-        assert!(!passes(&ConsumeError::Fenced { partition: 0 }) && !passes(&ConsumeError::TakenOver));
+        assert!(
+            !passes(&ConsumeError::Fenced { partition: 0 }) && !passes(&ConsumeError::TakenOver)
+        );
     }
 }

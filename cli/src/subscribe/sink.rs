@@ -56,18 +56,27 @@ impl Sink {
         let before = self.buffer.len();
         print(&mut self.buffer)?;
         self.added += wide(self.buffer.len() - before);
-        self.marks.push_back(Mark { end: self.added, partition, offset });
+        self.marks.push_back(Mark {
+            end: self.added,
+            partition,
+            offset,
+        });
         Ok(())
     }
 
     /// Writes what was added. It takes another thread, so that a full pipe blocks neither signals nor commits.
     pub(super) fn flush(&mut self) -> JoinHandle<std::io::Result<()>> {
         let (bytes, written) = (std::mem::take(&mut self.buffer), Arc::clone(&self.written));
-        let step = if self.tracks_pipe { PIPE_WRITE_BYTES } else { usize::MAX };
+        let step = if self.tracks_pipe {
+            PIPE_WRITE_BYTES
+        } else {
+            usize::MAX
+        };
         tokio::task::spawn_blocking(move || {
             let mut rest = bytes.as_slice();
             while !rest.is_empty() {
-                let count = retry_on_intr(|| write(std::io::stdout(), &rest[..rest.len().min(step)]))?;
+                let count =
+                    retry_on_intr(|| write(std::io::stdout(), &rest[..rest.len().min(step)]))?;
                 written.fetch_add(wide(count), Ordering::SeqCst);
                 rest = &rest[count..];
             }
@@ -79,10 +88,17 @@ impl Sink {
     pub(super) fn take_delivered(&mut self) -> Vec<(u32, Offset)> {
         // In this order, a concurrent write or another writer of the same pipe can only make the result too small.
         let written = self.written.load(Ordering::SeqCst);
-        let in_pipe = if self.tracks_pipe { ioctl_fionread(std::io::stdout()).unwrap_or(0) } else { 0 };
+        let in_pipe = if self.tracks_pipe {
+            ioctl_fionread(std::io::stdout()).unwrap_or(0)
+        } else {
+            0
+        };
         let delivered = written.saturating_sub(in_pipe);
         let count = self.marks.partition_point(|mark| mark.end <= delivered);
-        self.marks.drain(..count).map(|mark| (mark.partition, mark.offset)).collect()
+        self.marks
+            .drain(..count)
+            .map(|mark| (mark.partition, mark.offset))
+            .collect()
     }
 
     /// Returns the number of records that are not delivered yet.

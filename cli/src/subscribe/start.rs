@@ -55,27 +55,38 @@ pub(crate) fn text_of(place: Start) -> String {
 /// Returns how an offset that no topic reaches was probably meant.
 pub(crate) fn meant_as(offset: u64) -> Option<String> {
     if let Some((_, ms)) = time_meant(offset.into()) {
-        return Some(format!("if you meant the time {}, use timestamp:{ms}", shown(ms)));
+        return Some(format!(
+            "if you meant the time {}, use timestamp:{ms}",
+            shown(ms)
+        ));
     }
     let date = Date::strptime("%Y%m%d", offset.to_string()).ok()?;
-    (1970..2100).contains(&date.year()).then(|| format!("if you meant a date, use {date}"))
+    (1970..2100)
+        .contains(&date.year())
+        .then(|| format!("if you meant a date, use {date}"))
 }
 
 /// Returns a time in this machine's zone, as people read it.
 pub(crate) fn shown(ms: i64) -> String {
     match Timestamp::from_millisecond(ms) {
-        Ok(time) => time.to_zoned(TimeZone::system()).strftime("%Y-%m-%d %H:%M:%S %Z").to_string(),
+        Ok(time) => time
+            .to_zoned(TimeZone::system())
+            .strftime("%Y-%m-%d %H:%M:%S %Z")
+            .to_string(),
         Err(_) => format!("{ms} ms"),
     }
 }
 
 fn milliseconds(text: &str) -> Result<i64, String> {
-    let number: i64 = text.parse().map_err(|_| "use timestamp:<milliseconds since 1970>".to_owned())?;
+    let number: i64 = text
+        .parse()
+        .map_err(|_| "use timestamp:<milliseconds since 1970>".to_owned())?;
     match time_meant(number.into()) {
         None | Some((Unit::Milliseconds, _)) => Ok(number),
-        Some((Unit::Seconds | Unit::Microseconds | Unit::Nanoseconds, ms)) => {
-            Err(format!("the timestamp must be in milliseconds: for {} use timestamp:{ms}", shown(ms)))
-        }
+        Some((Unit::Seconds | Unit::Microseconds | Unit::Nanoseconds, ms)) => Err(format!(
+            "the timestamp must be in milliseconds: for {} use timestamp:{ms}",
+            shown(ms)
+        )),
     }
 }
 
@@ -89,8 +100,17 @@ fn ago(text: &str) -> Option<Timestamp> {
 fn time(text: &str, zone: TimeZone) -> Option<Timestamp> {
     let zoned = || text.parse::<Zoned>().ok().map(|time| time.timestamp());
     // What follows a local time in brackets would be passed over.
-    let local = || text.parse::<DateTime>().ok().filter(|_| !text.contains('['))?.to_zoned(zone).ok();
-    text.parse().ok().or_else(zoned).or_else(|| Some(local()?.timestamp()))
+    let local = || {
+        text.parse::<DateTime>()
+            .ok()
+            .filter(|_| !text.contains('['))?
+            .to_zoned(zone)
+            .ok()
+    };
+    text.parse()
+        .ok()
+        .or_else(zoned)
+        .or_else(|| Some(local()?.timestamp()))
 }
 
 #[cfg(test)]
@@ -104,8 +124,20 @@ mod tests {
         assert_eq!(place("latest"), Ok(Start::Latest));
         assert_eq!(place("250"), Ok(Start::Offset(250)));
         assert_eq!(place("timestamp:1500"), Ok(Start::Timestamp(1_500)));
-        assert_eq!(place("1970-01-01T02:00:01.5+02:00"), Ok(Start::Timestamp(1_500)));
-        for text in ["-1", "", "timestamp:", "m", "10 m", "10w", "soon", "2026-13-01"] {
+        assert_eq!(
+            place("1970-01-01T02:00:01.5+02:00"),
+            Ok(Start::Timestamp(1_500))
+        );
+        for text in [
+            "-1",
+            "",
+            "timestamp:",
+            "m",
+            "10 m",
+            "10w",
+            "soon",
+            "2026-13-01",
+        ] {
             assert!(place(text).is_err(), "{text}");
         }
     }
@@ -114,19 +146,33 @@ mod tests {
     fn a_time_without_a_zone_is_local_and_a_date_is_its_beginning() {
         let berlin = || TimeZone::fixed(jiff::tz::offset(2));
         let at = |text: &str| time(text, berlin()).map(|time| time.to_string());
-        assert_eq!(at("2026-05-01 09:00").as_deref(), Some("2026-05-01T07:00:00Z"));
-        assert_eq!(at("2026-05-01T09:00:00").as_deref(), Some("2026-05-01T07:00:00Z"));
+        assert_eq!(
+            at("2026-05-01 09:00").as_deref(),
+            Some("2026-05-01T07:00:00Z")
+        );
+        assert_eq!(
+            at("2026-05-01T09:00:00").as_deref(),
+            Some("2026-05-01T07:00:00Z")
+        );
         assert_eq!(at("2026-05-01").as_deref(), Some("2026-04-30T22:00:00Z"));
-        assert_eq!(at("2026-05-01T09:00:00Z").as_deref(), Some("2026-05-01T09:00:00Z"));
+        assert_eq!(
+            at("2026-05-01T09:00:00Z").as_deref(),
+            Some("2026-05-01T09:00:00Z")
+        );
         assert_eq!(at("2026-05-01T09:00[Asia/Nowhere]"), None);
     }
 
     #[test]
     fn how_long_ago_counts_from_now() {
         for (text, seconds) in [("90s", 90), ("10m", 600), ("2h", 7_200), ("3d", 259_200)] {
-            let Ok(Start::Timestamp(ms)) = place(text) else { panic!("{text}") };
+            let Ok(Start::Timestamp(ms)) = place(text) else {
+                panic!("{text}")
+            };
             let passed = Timestamp::now().as_millisecond() - ms;
-            assert!((seconds * 1_000..seconds * 1_000 + 60_000).contains(&passed), "{text}: {passed} ms");
+            assert!(
+                (seconds * 1_000..seconds * 1_000 + 60_000).contains(&passed),
+                "{text}: {passed} ms"
+            );
         }
     }
 
@@ -136,7 +182,10 @@ mod tests {
             let said = place(&format!("timestamp:{number}")).unwrap_err();
             assert!(said.contains("use timestamp:1797646553000"), "{said}");
         }
-        assert_eq!(place("timestamp:1797646553000"), Ok(Start::Timestamp(1_797_646_553_000)));
+        assert_eq!(
+            place("timestamp:1797646553000"),
+            Ok(Start::Timestamp(1_797_646_553_000))
+        );
     }
 
     #[test]
@@ -145,7 +194,10 @@ mod tests {
             let said = meant_as(number).unwrap();
             assert!(said.contains("use timestamp:1797646553000"), "{said}");
         }
-        assert_eq!(meant_as(20_260_501).as_deref(), Some("if you meant a date, use 2026-05-01"));
+        assert_eq!(
+            meant_as(20_260_501).as_deref(),
+            Some("if you meant a date, use 2026-05-01")
+        );
         assert_eq!(meant_as(5_000), None);
     }
 }

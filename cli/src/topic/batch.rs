@@ -33,8 +33,9 @@ pub(crate) struct CreateAllArgs {
 
 /// Runs the command.
 pub(super) async fn run(args: CreateAllArgs) -> Result<(), Failure> {
-    let unread =
-        |error: std::io::Error| Failure::usage(format!("can't read {}: {error}", args.file.display()));
+    let unread = |error: std::io::Error| {
+        Failure::usage(format!("can't read {}: {error}", args.file.display()))
+    };
     let mut bytes = Vec::new();
     if args.file.as_os_str() == "-" {
         std::io::stdin().read_to_end(&mut bytes).map_err(unread)?;
@@ -42,7 +43,10 @@ pub(super) async fn run(args: CreateAllArgs) -> Result<(), Failure> {
         bytes = std::fs::read(&args.file).map_err(unread)?;
     }
     let wrong = |why: &str| {
-        Failure::usage(format!("the input {} is not a list of topics: {why}", args.file.display()))
+        Failure::usage(format!(
+            "the input {} is not a list of topics: {why}",
+            args.file.display()
+        ))
     };
     // A byte-order mark is obeyed: some systems write UTF-16.
     let (text, encoding, is_damaged) = UTF_8.decode(&bytes);
@@ -59,7 +63,10 @@ pub(super) async fn run(args: CreateAllArgs) -> Result<(), Failure> {
             list(&declared.left_out)
         ));
     }
-    let guard = Guard { take_ownership: args.take_ownership, ..Guard::default() };
+    let guard = Guard {
+        take_ownership: args.take_ownership,
+        ..Guard::default()
+    };
     let created = args
         .connection
         .client(RETRY_DEADLINE)
@@ -68,8 +75,18 @@ pub(super) async fn run(args: CreateAllArgs) -> Result<(), Failure> {
         .create_topics_with_options(&declared.topics, &guard)
         .await?;
     args.output.print(&created, shown);
-    let refused = created.results.iter().filter(|result| result.problem.is_some()).count();
-    if refused == 0 { Ok(()) } else { Err(Failure::local(format!("{refused} topic(s) were not created"))) }
+    let refused = created
+        .results
+        .iter()
+        .filter(|result| result.problem.is_some())
+        .count();
+    if refused == 0 {
+        Ok(())
+    } else {
+        Err(Failure::local(format!(
+            "{refused} topic(s) were not created"
+        )))
+    }
 }
 
 fn shown(created: &TopicsCreated) -> String {

@@ -35,7 +35,10 @@ pub(super) async fn run(args: ElectArgs) -> Result<(), Failure> {
     let client = args.connection.client(RETRY_DEADLINE).await?;
     let unclean = args.unclean && args.yes_lose_records;
     let broker = args.broker_id.map(BrokerId);
-    let topic = client.admin().elect(&checked(&args.name)?, args.partition, broker, unclean).await?;
+    let topic = client
+        .admin()
+        .elect(&checked(&args.name)?, args.partition, broker, unclean)
+        .await?;
     args.output.print(&topic, describe);
     Ok(())
 }

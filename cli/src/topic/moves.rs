@@ -8,7 +8,9 @@ use crate::signals::say;
 use clap::Args;
 use pubsub_client::Client;
 use pubsub_core::ids::BrokerId;
-use pubsub_core::wire::admin::{PartitionDescription, PartitionMove, ReassignRequest, TopicDescription};
+use pubsub_core::wire::admin::{
+    PartitionDescription, PartitionMove, ReassignRequest, TopicDescription,
+};
 use std::time::Duration;
 
 /// Between two looks at a move.
@@ -23,7 +25,12 @@ pub(crate) struct MoveArgs {
     #[arg(long, default_value_t = 0)]
     partition: u32,
     /// The brokers that should hold the partition's replicas, preferred leader first
-    #[arg(long, value_delimiter = ',', value_name = "ID,ID,…", required_unless_present = "cancel")]
+    #[arg(
+        long,
+        value_delimiter = ',',
+        value_name = "ID,ID,…",
+        required_unless_present = "cancel"
+    )]
     to: Vec<u32>,
     /// Cancel all reassignments of the topic that are in progress
     #[arg(long, conflicts_with = "to")]
@@ -45,16 +52,27 @@ pub(super) async fn run(args: MoveArgs) -> Result<(), Failure> {
     let topic = if args.cancel {
         client.admin().cancel_moves(&name).await?
     } else {
-        let moves = vec![PartitionMove { partition: args.partition, replicas: replicas.clone() }];
-        client.admin().reassign(&name, &ReassignRequest { moves }).await?
+        let moves = vec![PartitionMove {
+            partition: args.partition,
+            replicas: replicas.clone(),
+        }];
+        client
+            .admin()
+            .reassign(&name, &ReassignRequest { moves })
+            .await?
     };
-    let topic = if args.no_wait { topic } else { until_over(&client, topic).await? };
+    let topic = if args.no_wait {
+        topic
+    } else {
+        until_over(&client, topic).await?
+    };
     args.output.print(&topic, describe);
     if args.no_wait || args.cancel {
         return Ok(());
     }
-    let asked =
-        |partition: &PartitionDescription| partition.id != args.partition || partition.replicas == replicas;
+    let asked = |partition: &PartitionDescription| {
+        partition.id != args.partition || partition.replicas == replicas
+    };
     expect(&topic, asked, &format!("brokers {}", list(&replicas)))
 }
 
@@ -65,10 +83,16 @@ pub(super) fn expect(
     asked: impl Fn(&PartitionDescription) -> bool,
     wanted: &str,
 ) -> Result<(), Failure> {
-    let Some(other) = topic.partitions.iter().find(|partition| !asked(partition)) else { return Ok(()) };
+    let Some(other) = topic.partitions.iter().find(|partition| !asked(partition)) else {
+        return Ok(());
+    };
     let (name, id, replicas) = (&topic.name, other.id, list(&other.replicas));
-    Err(Failure::local(format!("partition {id} of topic {name} is on brokers {replicas}, not on {wanted}"))
-        .hint("the reassignment may have been canceled or replaced; repeat it with `pubsub topic move`"))
+    Err(Failure::local(format!(
+        "partition {id} of topic {name} is on brokers {replicas}, not on {wanted}"
+    ))
+    .hint(
+        "the reassignment may have been canceled or replaced; repeat it with `pubsub topic move`",
+    ))
 }
 
 fn moves(partition: &PartitionDescription) -> bool {
@@ -91,15 +115,26 @@ pub(super) async fn until_over(
         topic = client.admin().topic(&topic.name).await?;
     }
     if !said.is_empty() {
-        say(&format!("topic {}: the reassignment is complete", topic.name));
+        say(&format!(
+            "topic {}: the reassignment is complete",
+            topic.name
+        ));
     }
     Ok(topic)
 }
 
 fn progress(topic: &TopicDescription) -> String {
-    let moving: Vec<_> = topic.partitions.iter().filter(|partition| moves(partition)).collect();
+    let moving: Vec<_> = topic
+        .partitions
+        .iter()
+        .filter(|partition| moves(partition))
+        .collect();
     let behind = |partition: &&PartitionDescription| {
-        partition.adding.iter().filter(|id| !partition.isr.contains(id)).count()
+        partition
+            .adding
+            .iter()
+            .filter(|id| !partition.isr.contains(id))
+            .count()
     };
     let waits: usize = moving.iter().map(behind).sum();
     let what = if waits == 0 {
@@ -117,8 +152,19 @@ fn progress(topic: &TopicDescription) -> String {
 
 /// Returns what moves of a partition: `+4 -2`, or a dash.
 pub(super) fn change(partition: &PartitionDescription) -> String {
-    let signed =
-        |sign: char, ids: &[BrokerId]| ids.iter().map(move |id| format!("{sign}{id}")).collect::<Vec<_>>();
-    let both = [signed('+', &partition.adding), signed('-', &partition.removing)].concat();
-    if both.is_empty() { "-".to_owned() } else { both.join(" ") }
+    let signed = |sign: char, ids: &[BrokerId]| {
+        ids.iter()
+            .map(move |id| format!("{sign}{id}"))
+            .collect::<Vec<_>>()
+    };
+    let both = [
+        signed('+', &partition.adding),
+        signed('-', &partition.removing),
+    ]
+    .concat();
+    if both.is_empty() {
+        "-".to_owned()
+    } else {
+        both.join(" ")
+    }
 }

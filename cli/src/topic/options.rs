@@ -24,10 +24,16 @@ impl OptionArgs {
     pub(super) fn options(&self) -> TopicOptions {
         let mut options = TopicOptions::default().with_partitioner(self.partitioner);
         options.dedup_window_ms = self.dedup_window.map(|window| window.0);
-        options.kafka_settings.extend(self.kafka_setting.iter().map(|text| match text.split_once('=') {
-            Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
-            None => (text.clone(), None),
-        }));
+        options
+            .kafka_settings
+            .extend(
+                self.kafka_setting
+                    .iter()
+                    .map(|text| match text.split_once('=') {
+                        Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
+                        None => (text.clone(), None),
+                    }),
+            );
         options
     }
 }
@@ -48,9 +54,18 @@ fn window(text: &str) -> Result<Limit, String> {
 /// Returns a line for each option that a topic sets.
 pub(super) fn describe(config: &TopicConfig) -> String {
     let partitioner = Some(config.partitioner).filter(|partitioner| !partitioner.is_default());
-    let partitioner = partitioner.map(|partitioner| format!("partitioner      {}\n", partitioner.name()));
-    let window = config.dedup_window_ms.map(|ms| format!("dedup window     {ms} ms\n"));
-    let settings =
-        config.kafka_settings.iter().map(|(name, value)| format!("Kafka setting    {name}={value}\n"));
-    partitioner.into_iter().chain(window).chain(settings).collect()
+    let partitioner =
+        partitioner.map(|partitioner| format!("partitioner      {}\n", partitioner.name()));
+    let window = config
+        .dedup_window_ms
+        .map(|ms| format!("dedup window     {ms} ms\n"));
+    let settings = config
+        .kafka_settings
+        .iter()
+        .map(|(name, value)| format!("Kafka setting    {name}={value}\n"));
+    partitioner
+        .into_iter()
+        .chain(window)
+        .chain(settings)
+        .collect()
 }

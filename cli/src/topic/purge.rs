@@ -40,10 +40,10 @@ fn bound(text: &str) -> Result<PurgeRequest, String> {
         Ok(Start::Offset(offset)) => Ok(PurgeRequest::before_offset(offset)),
         Ok(Start::Timestamp(ms)) => Ok(PurgeRequest::before_ms(ms)),
         Err(why) if text.starts_with("timestamp:") => Err(why),
-        Ok(Start::Earliest | Start::Latest | Start::Committed) | Err(_) => {
-            Err("use an offset, a duration such as 10m or 7d, or a time such as 2026-05-01T09:00:00"
-                .to_owned())
-        }
+        Ok(Start::Earliest | Start::Latest | Start::Committed) | Err(_) => Err(
+            "use an offset, a duration such as 10m or 7d, or a time such as 2026-05-01T09:00:00"
+                .to_owned(),
+        ),
     }
 }
 
@@ -55,12 +55,22 @@ pub(super) async fn run(args: PurgeArgs) -> Result<(), Failure> {
         (None, Some(ms)) => format!("the records before {}", shown(ms)),
         (None, None) => "all records".to_owned(),
     };
-    let partition = args.partition.map(|partition| format!("partition {partition} of ")).unwrap_or_default();
+    let partition = args
+        .partition
+        .map(|partition| format!("partition {partition} of "))
+        .unwrap_or_default();
     let what = format!("{records} of {partition}topic {name}");
-    if !args.yes && std::io::stdin().is_terminal() && !confirmed(&format!("delete {what}"), &name)? {
+    if !args.yes && std::io::stdin().is_terminal() && !confirmed(&format!("delete {what}"), &name)?
+    {
         return Err(Failure::local("nothing was deleted"));
     }
-    let purged = args.connection.client(RETRY_DEADLINE).await?.admin().purge_topic(&name, &request).await?;
+    let purged = args
+        .connection
+        .client(RETRY_DEADLINE)
+        .await?
+        .admin()
+        .purge_topic(&name, &request)
+        .await?;
     args.output.print(&purged, |purged| report(&what, purged));
     Ok(())
 }

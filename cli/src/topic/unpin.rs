@@ -18,7 +18,13 @@ pub(crate) struct UnpinArgs {
 }
 
 pub(super) async fn run(args: UnpinArgs) -> Result<(), Failure> {
-    let topic = args.connection.client(RETRY_DEADLINE).await?.admin().unpin(&checked(&args.name)?).await?;
+    let topic = args
+        .connection
+        .client(RETRY_DEADLINE)
+        .await?
+        .admin()
+        .unpin(&checked(&args.name)?)
+        .await?;
     args.output.print(&topic, describe);
     Ok(())
 }

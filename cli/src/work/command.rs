@@ -58,18 +58,32 @@ impl Command {
         let places: Vec<PathBuf> = if Path::new(program).components().count() > 1 {
             vec![program.into()]
         } else {
-            std::env::split_paths(&search).map(|directory| directory.join(program)).collect()
+            std::env::split_paths(&search)
+                .map(|directory| directory.join(program))
+                .collect()
         };
-        let files: Vec<_> =
-            places.iter().filter_map(|place| place.metadata().ok()).filter(|found| found.is_file()).collect();
+        let files: Vec<_> = places
+            .iter()
+            .filter_map(|place| place.metadata().ok())
+            .filter(|found| found.is_file())
+            .collect();
         let name = program.display();
         if files.is_empty() {
             return Err(format!("can't run {name}: there is no such command"));
         }
-        if files.iter().all(|found| found.permissions().mode() & 0o111 == 0) {
-            return Err(format!("can't run {name}: the file is not executable, see `chmod +x`"));
+        if files
+            .iter()
+            .all(|found| found.permissions().mode() & 0o111 == 0)
+        {
+            return Err(format!(
+                "can't run {name}: the file is not executable, see `chmod +x`"
+            ));
         }
-        Ok(Self { program: program.to_owned(), arguments: arguments.to_vec(), time_limit })
+        Ok(Self {
+            program: program.to_owned(),
+            arguments: arguments.to_vec(),
+            time_limit,
+        })
     }
 
     /// Runs it for a record, until it ends, takes too long, or `stopped` completes.
@@ -85,7 +99,8 @@ impl Command {
             Ok(child) => child,
             Err(error) if error.kind() == ErrorKind::ArgumentListTooLong => {
                 return Outcome::FailedPermanently(
-                    "the record's key and headers are too long for environment variables".to_owned(),
+                    "the record's key and headers are too long for environment variables"
+                        .to_owned(),
                 );
             }
             Err(error) => return Outcome::CannotRun(format!("can't run {name}: {error}")),
@@ -93,9 +108,17 @@ impl Command {
         let (ended, cut, last_line) = self.follow(child, value(&taken.record), stopped).await;
         let status = match ended {
             Ok(status) => status,
-            Err(error) => return Outcome::Failed(format!("can't get the exit status of {name}: {error}")),
+            Err(error) => {
+                return Outcome::Failed(format!("can't get the exit status of {name}: {error}"));
+            }
         };
-        let or = |text: String| if last_line.is_empty() { text } else { last_line.clone() };
+        let or = |text: String| {
+            if last_line.is_empty() {
+                text
+            } else {
+                last_line.clone()
+            }
+        };
         match (status.code(), cut) {
             (Some(0), _) => Outcome::Done,
             (_, Some(Cut::Interrupted)) => Outcome::Stopped,
@@ -113,14 +136,20 @@ impl Command {
             )),
             (Some(code), None) => Outcome::Failed(or(format!("exit code {code}"))),
             (None, None) => {
-                let said = if last_line.is_empty() { String::new() } else { format!(": {last_line}") };
+                let said = if last_line.is_empty() {
+                    String::new()
+                } else {
+                    format!(": {last_line}")
+                };
                 Outcome::Failed(format!("the command was killed, {status}{said}"))
             }
         }
     }
 
     fn start(&self, topic: &str, group: &str, taken: &TakenRecord) -> std::io::Result<Child> {
-        let TakenRecord { attempt, record, .. } = taken;
+        let TakenRecord {
+            attempt, record, ..
+        } = taken;
         let mut command = tokio::process::Command::new(&self.program);
         command
             .args(&self.arguments)
@@ -143,7 +172,9 @@ impl Command {
         match &record.key {
             // No variable can hold the character 0.
             Some(key) if record.key_encoding.is_none() && key.contains('\0') => {
-                command.env("PUBSUB_KEY", BASE64_STANDARD.encode(key)).env("PUBSUB_KEY_ENCODING", "base64");
+                command
+                    .env("PUBSUB_KEY", BASE64_STANDARD.encode(key))
+                    .env("PUBSUB_KEY_ENCODING", "base64");
             }
             Some(key) => {
                 command.env("PUBSUB_KEY", key);
@@ -167,7 +198,10 @@ impl Command {
         input: Vec<u8>,
         stopped: impl Future<Output = ()>,
     ) -> (std::io::Result<ExitStatus>, Option<Cut>, String) {
-        let group = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
+        let group = child
+            .id()
+            .and_then(|id| i32::try_from(id).ok())
+            .and_then(Pid::from_raw);
         let signal = |signal: Signal| {
             // It may have ended just now.
             let _ = group.map(|group| kill_process_group(group, signal));
@@ -257,14 +291,21 @@ mod tests {
     use super::*;
 
     fn record(members: &str) -> TakenRecord {
-        let text = format!(r#"{{"partition":0,"offset":7,"ts_ms":5,"headers":{{"a":"$(b)"}},{members}}}"#);
-        TakenRecord { receipt: "0:7:1".to_owned(), attempt: 2, record: serde_json::from_str(&text).unwrap() }
+        let text =
+            format!(r#"{{"partition":0,"offset":7,"ts_ms":5,"headers":{{"a":"$(b)"}},{members}}}"#);
+        TakenRecord {
+            receipt: "0:7:1".to_owned(),
+            attempt: 2,
+            record: serde_json::from_str(&text).unwrap(),
+        }
     }
 
     async fn run(script: &str, taken: &TakenRecord) -> Outcome {
         let arguments = ["-c", script].map(OsString::from);
         let command = Command::find(OsStr::new("sh"), &arguments, Duration::from_secs(60)).unwrap();
-        command.run("orders", "mailers", taken, std::future::pending()).await
+        command
+            .run("orders", "mailers", taken, std::future::pending())
+            .await
     }
 
     #[tokio::test]
@@ -277,8 +318,14 @@ mod tests {
                 "echo first >&2; echo ' smtp 421' >&2; echo >&2; exit 1",
                 Outcome::Failed("smtp 421".to_owned()),
             ),
-            ("printf 'no address' >&2; exit 100", Outcome::FailedPermanently("no address".to_owned())),
-            ("kill -9 $$", Outcome::Failed("the command was killed, signal: 9 (SIGKILL)".to_owned())),
+            (
+                "printf 'no address' >&2; exit 100",
+                Outcome::FailedPermanently("no address".to_owned()),
+            ),
+            (
+                "kill -9 $$",
+                Outcome::Failed("the command was killed, signal: 9 (SIGKILL)".to_owned()),
+            ),
         ] {
             assert_eq!(run(script, &taken).await, outcome, "{script}");
         }
@@ -309,7 +356,10 @@ $HOME.' ] && [ "$PUBSUB_KEY $PUBSUB_HEADERS" = '`k` {"a":"$(b)"}' ] &&
         let mut taken = record(r#""key":null,"value":1"#);
         let headers = format!(r#"{{"a":"{}"}}"#, "x".repeat(1 << 20));
         taken.record.headers = serde_json::value::RawValue::from_string(headers).unwrap();
-        assert!(matches!(run("true", &taken).await, Outcome::FailedPermanently(_)));
+        assert!(matches!(
+            run("true", &taken).await,
+            Outcome::FailedPermanently(_)
+        ));
     }
 
     #[tokio::test]
@@ -332,13 +382,20 @@ $HOME.' ] && [ "$PUBSUB_KEY $PUBSUB_HEADERS" = '`k` {"a":"$(b)"}' ] &&
             Outcome::Failed("the command was stopped at its time limit of 0.01 s".to_owned())
         );
         let long = command(Duration::from_secs(600));
-        assert_eq!(long.run("t", "g", &taken, std::future::ready(())).await, Outcome::Stopped);
+        assert_eq!(
+            long.run("t", "g", &taken, std::future::ready(())).await,
+            Outcome::Stopped
+        );
     }
 
     #[test]
     fn a_command_that_is_not_there_is_noticed_before_a_record_is_taken() {
-        let find = |program: &str| Command::find(OsStr::new(program), &[], Duration::ZERO).unwrap_err();
-        assert_eq!(find("no-such-command"), "can't run no-such-command: there is no such command");
+        let find =
+            |program: &str| Command::find(OsStr::new(program), &[], Duration::ZERO).unwrap_err();
+        assert_eq!(
+            find("no-such-command"),
+            "can't run no-such-command: there is no such command"
+        );
         assert!(find("./no/such/file").contains("no such command"));
         assert!(find("/etc/passwd").contains("not executable"));
     }

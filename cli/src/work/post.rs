@@ -63,7 +63,9 @@ impl Endpoint {
     /// # Errors
     /// A message for an invalid URL, secret or certificate.
     pub(super) fn new(args: &PostArgs, time_limit: Duration) -> Result<Option<Self>, String> {
-        let Some(url) = &args.post else { return Ok(None) };
+        let Some(url) = &args.post else {
+            return Ok(None);
+        };
         let invalid = "--post needs a URL that starts with http:// or https://";
         let url = Url::parse(url).map_err(|error| format!("{invalid}: {error}"))?;
         if !matches!(url.scheme(), "http" | "https") {
@@ -71,7 +73,13 @@ impl Endpoint {
         }
         let secrets = Secrets::load(args.webhook_secret_file.as_deref())?;
         let http = http_client(&url, args.post_ca_file.as_deref(), time_limit)?;
-        Ok(Some(Self { url, http, secrets, time_limit, failing_since: Cell::new(None) }))
+        Ok(Some(Self {
+            url,
+            http,
+            secrets,
+            time_limit,
+            failing_since: Cell::new(None),
+        }))
     }
 
     /// Returns the scheme, host and port.
@@ -83,8 +91,17 @@ impl Endpoint {
     ///
     /// # Cancel safety
     /// Dropping the future abandons the request, which the endpoint may still process.
-    pub(super) async fn post(&self, topic: &str, group: &str, taken: &TakenRecord) -> (Outcome, Details) {
-        let Event { delivery_id, mut headers, body } = match Event::new(topic, group, taken) {
+    pub(super) async fn post(
+        &self,
+        topic: &str,
+        group: &str,
+        taken: &TakenRecord,
+    ) -> (Outcome, Details) {
+        let Event {
+            delivery_id,
+            mut headers,
+            body,
+        } = match Event::new(topic, group, taken) {
             Ok(event) => event,
             Err(reason) => return (Outcome::FailedPermanently(reason), Details::default()),
         };
@@ -99,21 +116,36 @@ impl Endpoint {
         }
         match request.body(body).send().await {
             Ok(response) => self.responded(response).await,
-            Err(error) => {
-                (self.failed(error), Details { pause: self.pause_after_failure(), ..Details::default() })
-            }
+            Err(error) => (
+                self.failed(error),
+                Details {
+                    pause: self.pause_after_failure(),
+                    ..Details::default()
+                },
+            ),
         }
     }
 
     async fn responded(&self, response: Response) -> (Outcome, Details) {
         let status = response.status();
-        let reason = format!("HTTP {} {}", status.as_u16(), status.canonical_reason().unwrap_or_default());
+        let reason = format!(
+            "HTTP {} {}",
+            status.as_u16(),
+            status.canonical_reason().unwrap_or_default()
+        );
         let reason = reason.trim_end().to_owned();
-        let retry_after = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok());
-        let retry_after = retry_after.and_then(|text| response::retry_after(text, SystemTime::now()));
+        let retry_after = response
+            .headers()
+            .get(RETRY_AFTER)
+            .and_then(|value| value.to_str().ok());
+        let retry_after =
+            retry_after.and_then(|text| response::retry_after(text, SystemTime::now()));
         let body = start_of_body(response).await;
-        let mut details =
-            Details { excerpt: response::excerpt(&body, &self.url), retry_after, ..Details::default() };
+        let mut details = Details {
+            excerpt: response::excerpt(&body, &self.url),
+            retry_after,
+            ..Details::default()
+        };
         let outcome = match Class::of(status.as_u16()) {
             Class::Accepted => Outcome::Done,
             Class::Rejected => Outcome::FailedPermanently(reason),
@@ -173,12 +205,20 @@ fn http_client(url: &Url, ca_file: Option<&Path>, time_limit: Duration) -> Resul
         .pool_idle_timeout(IDLE_TIMEOUT)
         .user_agent(concat!("pubsub/", env!("CARGO_PKG_VERSION")))
         .build()
-        .map_err(|error| format!("can't set up the HTTP client: {:#}", anyhow::Error::from(error)))
+        .map_err(|error| {
+            format!(
+                "can't set up the HTTP client: {:#}",
+                anyhow::Error::from(error)
+            )
+        })
 }
 
 fn certificates(file: &Path) -> Result<Vec<Certificate>, String> {
-    let pem = std::fs::read(file).map_err(|error| format!("can't read {}: {error}", file.display()))?;
-    let found = Certificate::from_pem_bundle(&pem).ok().filter(|found| !found.is_empty());
+    let pem =
+        std::fs::read(file).map_err(|error| format!("can't read {}: {error}", file.display()))?;
+    let found = Certificate::from_pem_bundle(&pem)
+        .ok()
+        .filter(|found| !found.is_empty());
     found.ok_or_else(|| format!("{} contains no valid PEM certificates", file.display()))
 }
 

@@ -67,8 +67,15 @@ impl<'a> Shift<'a> {
 
     /// Works until there is a reason to end.
     pub(super) async fn work(self, worker: &Worker) -> Result<(), Failure> {
-        let WorkArgs { topic, group, workers, .. } = self.args;
-        self.tell(&format!("[info] working on topic={topic} group={group} workers={workers}"));
+        let WorkArgs {
+            topic,
+            group,
+            workers,
+            ..
+        } = self.args;
+        self.tell(&format!(
+            "[info] working on topic={topic} group={group} workers={workers}"
+        ));
         let (interrupted, tasks) = (Cell::new(false), self.tasks());
         let stop = async {
             tokio::select! {
@@ -88,8 +95,11 @@ impl<'a> Shift<'a> {
                 return Err(Failure::interrupted(text));
             }
         };
-        let (done, failed, failed_permanently) =
-            (self.done.get(), self.failed.get(), self.failed_permanently.get());
+        let (done, failed, failed_permanently) = (
+            self.done.get(),
+            self.failed.get(),
+            self.failed_permanently.get(),
+        );
         if ended.is_ok() || done + failed + failed_permanently > 0 {
             self.tell(&format!(
                 "[info] {tasks}: {done} done, {failed} failed, {failed_permanently} failed permanently"
@@ -97,14 +107,18 @@ impl<'a> Shift<'a> {
         }
         ended?;
         // A reader that leaves after the last command has missed nothing.
-        if let Some(broken) =
-            self.broken.take().filter(|_| self.args.max != Some(done + failed + failed_permanently))
+        if let Some(broken) = self
+            .broken
+            .take()
+            .filter(|_| self.args.max != Some(done + failed + failed_permanently))
         {
             return Err(broken);
         }
         let was_to_end = self.args.until_empty || self.args.max.is_some();
         if interrupted.get() && was_to_end {
-            return Err(Failure::interrupted("interrupted before all records were processed"));
+            return Err(Failure::interrupted(
+                "interrupted before all records were processed",
+            ));
         }
         Ok(())
     }
@@ -118,7 +132,11 @@ impl<'a> Shift<'a> {
     async fn hurried(&self) {
         self.interrupted.notified().await;
         // A timeout and a signal mean the same here.
-        let _ = tokio::time::timeout(self.args.grace_period.unwrap_or(Duration::MAX), stop_signal()).await;
+        let _ = tokio::time::timeout(
+            self.args.grace_period.unwrap_or(Duration::MAX),
+            stop_signal(),
+        )
+        .await;
         self.tell(&format!("[info] stopping the running {}", self.tasks()));
         self.stops.send_replace(true);
         stop_signal().await;
@@ -134,9 +152,13 @@ impl<'a> Shift<'a> {
             Target::Command(command) => {
                 let outcome = command.run(topic, group, taken, stopped).await;
                 // Commands share this process's standard output. If that is broken, the failure is not the record's.
-                let has_failed = matches!(outcome, Outcome::Failed(_) | Outcome::FailedPermanently(_));
+                let has_failed =
+                    matches!(outcome, Outcome::Failed(_) | Outcome::FailedPermanently(_));
                 let fault = has_failed.then(output::fault).flatten();
-                (fault.map_or(outcome, Outcome::CannotRun), Details::default())
+                (
+                    fault.map_or(outcome, Outcome::CannotRun),
+                    Details::default(),
+                )
             }
             Target::Endpoint(endpoint) => {
                 let (outcome, details) = tokio::select! {
@@ -154,10 +176,23 @@ impl<'a> Shift<'a> {
     }
 
     async fn handle(&self, taken: TakenRecord) -> Result<(), Failed> {
-        let (outcome, Details { excerpt, retry_after, pause }) = self.process(&taken).await;
-        let stored =
-            |reason: String| if excerpt.is_empty() { reason } else { format!("{reason}: {excerpt}") };
-        let (partition, offset, attempt) = (taken.record.partition, taken.record.offset, taken.attempt);
+        let (
+            outcome,
+            Details {
+                excerpt,
+                retry_after,
+                pause,
+            },
+        ) = self.process(&taken).await;
+        let stored = |reason: String| {
+            if excerpt.is_empty() {
+                reason
+            } else {
+                format!("{reason}: {excerpt}")
+            }
+        };
+        let (partition, offset, attempt) =
+            (taken.record.partition, taken.record.offset, taken.attempt);
         let told = |what: &str, reason: &str| {
             self.tell(&format!(
                 "[WARN] partition {partition} offset {offset} attempt {attempt}: {what}: {reason}"
@@ -179,13 +214,16 @@ impl<'a> Shift<'a> {
             }
             Outcome::FailedPermanently(reason) => {
                 told("failed permanently", &reason);
-                self.failed_permanently.set(self.failed_permanently.get() + 1);
+                self.failed_permanently
+                    .set(self.failed_permanently.get() + 1);
                 Err(Failed::permanent(stored(reason)))
             }
             Outcome::Stopped => Err(Failed::release("the worker was interrupted")),
             Outcome::Unreachable(reason) => {
                 if !self.unreachable.replace(true) {
-                    self.tell(&format!("[WARN] {reason}; retrying without counting attempts"));
+                    self.tell(&format!(
+                        "[WARN] {reason}; retrying without counting attempts"
+                    ));
                 }
                 Err(Failed::release(reason).with_pause(pause))
             }

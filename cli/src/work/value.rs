@@ -7,11 +7,14 @@ use pubsub_core::wire::client::ReadRecord;
 /// Returns the value as it was published: the text of a string, the bytes of bytes, else JSON.
 pub(super) fn value(record: &ReadRecord) -> Vec<u8> {
     let json = record.value.get();
-    let text = json.starts_with('"').then(|| serde_json::from_str::<String>(json).ok()).flatten();
+    let text = json
+        .starts_with('"')
+        .then(|| serde_json::from_str::<String>(json).ok())
+        .flatten();
     match text {
-        Some(text) if record.value_encoding.is_some() => {
-            BASE64_STANDARD.decode(&text).unwrap_or_else(|_| text.into_bytes())
-        }
+        Some(text) if record.value_encoding.is_some() => BASE64_STANDARD
+            .decode(&text)
+            .unwrap_or_else(|_| text.into_bytes()),
         Some(text) => text.into_bytes(),
         None => json.to_owned().into_bytes(),
     }

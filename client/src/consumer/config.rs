@@ -72,11 +72,17 @@ impl ConsumerConfig {
 
     /// Reads as one of a group's workers, behind what the group has committed.
     pub fn worker(topic: &str, group: &str) -> Self {
-        Self { group: Some(group.to_owned()), ..Self::anonymous(topic) }
+        Self {
+            group: Some(group.to_owned()),
+            ..Self::anonymous(topic)
+        }
     }
 
     /// As [`ConsumerConfig::worker`], under a name that no other worker of the group has.
     pub fn group(topic: &str, group: &str, consumer: &str) -> Self {
-        Self { consumer: Some(consumer.to_owned()), ..Self::worker(topic, group) }
+        Self {
+            consumer: Some(consumer.to_owned()),
+            ..Self::worker(topic, group)
+        }
     }
 }

@@ -30,8 +30,17 @@ struct Work {
 impl Heartbeat {
     /// Is silent until the consumer is a member; each piece of work may then take up to `work_max`.
     pub(super) fn new(work_max: Duration) -> Self {
-        let work = Work { renewal: None, since: Instant::now(), max: work_max, taken_over: false };
-        Self { work: Arc::new(Mutex::new(work)), task: JoinSet::new(), every: Duration::ZERO }
+        let work = Work {
+            renewal: None,
+            since: Instant::now(),
+            max: work_max,
+            taken_over: false,
+        };
+        Self {
+            work: Arc::new(Mutex::new(work)),
+            task: JoinSet::new(),
+            every: Duration::ZERO,
+        }
     }
 
     /// Sends `renewal` three times a session from now on.
@@ -97,7 +106,9 @@ impl Consumer {
 
 impl Work {
     fn due(&self) -> Option<Request> {
-        self.renewal.clone().filter(|_| self.since.elapsed() < self.max)
+        self.renewal
+            .clone()
+            .filter(|_| self.since.elapsed() < self.max)
     }
 }
 

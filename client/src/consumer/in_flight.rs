@@ -41,17 +41,33 @@ impl InFlight {
     }
 
     /// Asks a partition for records from an offset on.
-    pub(super) fn poll(&mut self, transport: &Transport, request: Request, partition: u32, from: Offset) {
+    pub(super) fn poll(
+        &mut self,
+        transport: &Transport,
+        request: Request,
+        partition: u32,
+        from: Offset,
+    ) {
         self.polled.push(partition);
         let (transport, asked_at) = (transport.clone(), Instant::now());
         self.tasks.spawn(async move {
             let result = transport.send(request).await;
-            Done::Polled { partition, from, asked_at, result }
+            Done::Polled {
+                partition,
+                from,
+                asked_at,
+                result,
+            }
         });
     }
 
     /// Asks after a while which partitions there are, unless that is under way.
-    pub(super) fn poll_subscription(&mut self, transport: &Transport, request: Request, after: Duration) {
+    pub(super) fn poll_subscription(
+        &mut self,
+        transport: &Transport,
+        request: Request,
+        after: Duration,
+    ) {
         if std::mem::replace(&mut self.polls_subscription, true) {
             return;
         }
@@ -67,7 +83,11 @@ impl InFlight {
     /// # Cancel safety
     /// Safe: the outcome is returned by the next call.
     pub(super) async fn next(&mut self) -> Option<Done> {
-        let outcome = self.tasks.join_next().await?.expect("asking does not panic");
+        let outcome = self
+            .tasks
+            .join_next()
+            .await?
+            .expect("asking does not panic");
         match &outcome {
             Done::Polled { partition, .. } => self.polled.retain(|polled| polled != partition),
             Done::SubscriptionPolled(_) => self.polls_subscription = false,

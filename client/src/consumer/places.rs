@@ -29,7 +29,14 @@ struct Position {
 
 impl Position {
     fn at(next: Offset, committed: i64) -> Self {
-        Self { next, finished: None, committed, tried: None, start: next, keep: false }
+        Self {
+            next,
+            finished: None,
+            committed,
+            tried: None,
+            start: next,
+            keep: false,
+        }
     }
 
     fn committed(&mut self, offset: i64) {
@@ -100,7 +107,9 @@ impl Places {
     /// Returns where a partition that was just given is taken up; `first` says that the consumer has just subscribed.
     pub(super) fn beginning(&self, given: &SubscribedPartition, first: bool) -> Beginning {
         let place = self.by_partition.get(&given.partition);
-        let known = |place: &Position| [Some(place.committed), place.tried].contains(&Some(given.committed));
+        let known = |place: &Position| {
+            [Some(place.committed), place.tried].contains(&Some(given.committed))
+        };
         if place.is_some_and(|place| !self.grouped || known(place)) {
             return Beginning::Kept;
         }
@@ -112,9 +121,17 @@ impl Places {
             Start::Timestamp(ms) if open => Beginning::Since(ms),
             Start::Offset(offset) if first => Beginning::At(offset),
             Start::Earliest if first => Beginning::At(0),
-            Start::Committed | Start::Latest | Start::Timestamp(_) | Start::Offset(_) | Start::Earliest => {
+            Start::Committed
+            | Start::Latest
+            | Start::Timestamp(_)
+            | Start::Offset(_)
+            | Start::Earliest => {
                 // What is in a partition that was added is newer than a reader without a group.
-                Beginning::At(if first || self.grouped { behind(given.committed) } else { 0 })
+                Beginning::At(if first || self.grouped {
+                    behind(given.committed)
+                } else {
+                    0
+                })
             }
         }
     }
@@ -127,7 +144,8 @@ impl Places {
     /// Returns where the group goes on in a partition that was just given, if a start was configured and does not count.
     pub(super) fn resumes(&self, given: &SubscribedPartition) -> Option<Offset> {
         let new = !self.by_partition.contains_key(&given.partition);
-        let passed_over = self.keeps_starts() && self.start != Start::Committed && !has_no_position(given);
+        let passed_over =
+            self.keeps_starts() && self.start != Start::Committed && !has_no_position(given);
         (new && passed_over).then(|| behind(given.committed))
     }
 
@@ -144,14 +162,19 @@ impl Places {
             place.committed(committed);
         }
         // Such a start means something else later on, or counts no more, and must be the same for a member that takes over.
-        let moves = matches!(self.start, Start::Latest | Start::Timestamp(_) | Start::Offset(_));
+        let moves = matches!(
+            self.start,
+            Start::Latest | Start::Timestamp(_) | Start::Offset(_)
+        );
         place.keep = keeps_starts && moves && has_no_position(given);
     }
 
     /// Returns the starts that are to be committed: partition and the offset before (−1: none).
     pub(super) fn unkept_starts(&self) -> Vec<(u32, i64)> {
         let unkept = self.by_partition.iter().filter(|(_, place)| place.keep);
-        unkept.map(|(partition, place)| (*partition, signed(place.start) - 1)).collect()
+        unkept
+            .map(|(partition, place)| (*partition, signed(place.start) - 1))
+            .collect()
     }
 
     /// Takes note that a start can't be committed.
@@ -163,7 +186,9 @@ impl Places {
 
     /// Returns the offset to read next.
     pub(super) fn next(&self, partition: u32) -> Offset {
-        self.by_partition.get(&partition).map_or(0, |place| place.next)
+        self.by_partition
+            .get(&partition)
+            .map_or(0, |place| place.next)
     }
 
     /// Takes what was read from [`Self::next`] on, and returns what of it is handed out: each record once, in order.
@@ -173,7 +198,10 @@ impl Places {
         mut records: Vec<ReadRecord>,
         next_offset: Offset,
     ) -> Vec<ReadRecord> {
-        let place = self.by_partition.entry(partition).or_insert(Position::at(0, -1));
+        let place = self
+            .by_partition
+            .entry(partition)
+            .or_insert(Position::at(0, -1));
         records.retain(|record| {
             let fresh = record.partition == partition && record.offset >= place.next;
             if fresh {
@@ -189,15 +217,30 @@ impl Places {
 
     /// Reads on from `offset`.
     pub(super) fn seek(&mut self, partition: u32, offset: Offset) {
-        let place = self.by_partition.entry(partition).or_insert(Position::at(offset, -1));
-        *place = Position { next: offset, finished: None, start: offset, ..*place };
+        let place = self
+            .by_partition
+            .entry(partition)
+            .or_insert(Position::at(offset, -1));
+        *place = Position {
+            next: offset,
+            finished: None,
+            start: offset,
+            ..*place
+        };
     }
 
     /// Returns what was handed out and is not committed: partition and last record.
     pub(super) fn due(&self) -> Vec<(u32, i64)> {
-        let finished =
-            |place: &Position| place.finished.map(signed).filter(|offset| *offset > place.committed);
-        self.by_partition.iter().filter_map(|(no, place)| Some((*no, finished(place)?))).collect()
+        let finished = |place: &Position| {
+            place
+                .finished
+                .map(signed)
+                .filter(|offset| *offset > place.committed)
+        };
+        self.by_partition
+            .iter()
+            .filter_map(|(no, place)| Some((*no, finished(place)?)))
+            .collect()
     }
 
     /// Takes note that a commit is about to be asked for.
@@ -217,7 +260,10 @@ impl Places {
     /// Takes note that it was refused: the partition is another's. What is not committed is read again, there or here.
     pub(super) fn fenced(&mut self, partition: u32) {
         if let Some(place) = self.by_partition.get_mut(&partition) {
-            *place = Position { start: place.start, ..Position::at(place.start, place.committed) };
+            *place = Position {
+                start: place.start,
+                ..Position::at(place.start, place.committed)
+            };
         }
     }
 }
@@ -256,17 +302,24 @@ mod tests {
 
     /// A partition that somebody began to read at its first record.
     fn begun() -> SubscribedPartition {
-        SubscribedPartition { has_position: true, ..given(-1) }
+        SubscribedPartition {
+            has_position: true,
+            ..given(-1)
+        }
     }
 
     fn record(offset: Offset) -> ReadRecord {
-        let text =
-            format!(r#"{{"partition":0,"offset":{offset},"ts_ms":0,"key":null,"value":0,"headers":{{}}}}"#);
+        let text = format!(
+            r#"{{"partition":0,"offset":{offset},"ts_ms":0,"key":null,"value":0,"headers":{{}}}}"#
+        );
         serde_json::from_str(&text).expect("it is a record")
     }
 
     fn member(start: Start) -> Places {
-        Places::new(&ConsumerConfig { start, ..ConsumerConfig::group("t", "g", "c") })
+        Places::new(&ConsumerConfig {
+            start,
+            ..ConsumerConfig::group("t", "g", "c")
+        })
     }
 
     /// A member that was given a partition of which `committed` was finished, and has handed out the records below `end`.
@@ -284,27 +337,50 @@ mod tests {
             (Start::Offset(7), Beginning::At(7), Beginning::At(0)),
             (Start::Committed, Beginning::At(0), Beginning::At(0)),
             (Start::Latest, Beginning::Latest, Beginning::Latest),
-            (Start::Timestamp(5), Beginning::Since(5), Beginning::Since(5)),
+            (
+                Start::Timestamp(5),
+                Beginning::Since(5),
+                Beginning::Since(5),
+            ),
         ];
         for (start, first, later) in cases {
             let places = member(start);
             assert_eq!(places.beginning(&given(-1), FIRST), first, "{start:?}");
             assert_eq!(places.beginning(&given(-1), RENEWED), later, "{start:?}");
             for when in [FIRST, RENEWED] {
-                assert_eq!(places.beginning(&given(3), when), Beginning::At(4), "{start:?}");
+                assert_eq!(
+                    places.beginning(&given(3), when),
+                    Beginning::At(4),
+                    "{start:?}"
+                );
                 let set = places.beginning(&begun(), when);
-                assert_eq!(set, Beginning::At(0), "{start:?}: the group is at the first record");
+                assert_eq!(
+                    set,
+                    Beginning::At(0),
+                    "{start:?}: the group is at the first record"
+                );
             }
             let resumes = (start != Start::Committed).then_some(4);
-            assert_eq!((places.resumes(&given(3)), places.resumes(&given(-1))), (resumes, None), "{start:?}");
+            assert_eq!(
+                (places.resumes(&given(3)), places.resumes(&given(-1))),
+                (resumes, None),
+                "{start:?}"
+            );
         }
     }
 
     #[test]
     fn who_reads_again_begins_at_the_configured_start_once() {
-        for (start, first) in [(Start::Earliest, Beginning::At(0)), (Start::Latest, Beginning::Latest)] {
+        for (start, first) in [
+            (Start::Earliest, Beginning::At(0)),
+            (Start::Latest, Beginning::Latest),
+        ] {
             let group = ConsumerConfig::worker("t", "g");
-            let places = Places::new(&ConsumerConfig { start, commit_start: false, ..group });
+            let places = Places::new(&ConsumerConfig {
+                start,
+                commit_start: false,
+                ..group
+            });
             assert_eq!(places.beginning(&given(3), FIRST), first);
             assert_eq!(places.beginning(&given(3), RENEWED), Beginning::At(4));
             assert_eq!(places.resumes(&given(3)), None);
@@ -318,7 +394,11 @@ mod tests {
         places.begin(&given(4), None);
         assert_eq!((places.next(0), places.due()), (10, vec![(0, 9)]));
         places.committing(0, 7);
-        assert_eq!(places.beginning(&given(7), RENEWED), Beginning::Kept, "the answer was lost");
+        assert_eq!(
+            places.beginning(&given(7), RENEWED),
+            Beginning::Kept,
+            "the answer was lost"
+        );
         places.begin(&given(7), None);
         assert_eq!((places.next(0), places.due()), (10, vec![(0, 9)]));
         places.fenced(0);
@@ -346,7 +426,11 @@ mod tests {
         assert_eq!((places.next(0), places.due()), (7, vec![]));
         assert_eq!(places.beginning(&given(6), RENEWED), Beginning::Kept);
         let done = places.beginning(&given(9), RENEWED);
-        assert_eq!(done, Beginning::At(10), "whoever has it now has finished the same records");
+        assert_eq!(
+            done,
+            Beginning::At(10),
+            "whoever has it now has finished the same records"
+        );
     }
 
     #[test]
@@ -362,10 +446,19 @@ mod tests {
         assert_eq!(unkept(Start::Earliest, given(-1), 0), []);
         assert_eq!(unkept(Start::Latest, given(3), 5), []);
         assert_eq!(unkept(Start::Latest, begun(), 5), []);
-        let config = ConsumerConfig { start: Start::Latest, ..ConsumerConfig::group("t", "g", "c") };
+        let config = ConsumerConfig {
+            start: Start::Latest,
+            ..ConsumerConfig::group("t", "g", "c")
+        };
         for config in [
-            ConsumerConfig { commit_start: false, ..config.clone() },
-            ConsumerConfig { group: None, ..config },
+            ConsumerConfig {
+                commit_start: false,
+                ..config.clone()
+            },
+            ConsumerConfig {
+                group: None,
+                ..config
+            },
         ] {
             let mut places = Places::new(&config);
             places.begin(&given(-1), Some(5));
@@ -388,10 +481,26 @@ mod tests {
 
     #[test]
     fn a_reader_without_a_group_begins_added_partitions_at_their_first_record() {
-        for start in [Start::Latest, Start::Offset(7), Start::Timestamp(5), Start::Committed] {
-            let places = Places::new(&ConsumerConfig { start, ..ConsumerConfig::anonymous("t") });
-            assert_eq!(places.beginning(&given(-1), RENEWED), Beginning::At(0), "{start:?}");
-            assert_eq!(places.beginning(&given(4), RENEWED), Beginning::At(0), "{start:?}");
+        for start in [
+            Start::Latest,
+            Start::Offset(7),
+            Start::Timestamp(5),
+            Start::Committed,
+        ] {
+            let places = Places::new(&ConsumerConfig {
+                start,
+                ..ConsumerConfig::anonymous("t")
+            });
+            assert_eq!(
+                places.beginning(&given(-1), RENEWED),
+                Beginning::At(0),
+                "{start:?}"
+            );
+            assert_eq!(
+                places.beginning(&given(4), RENEWED),
+                Beginning::At(0),
+                "{start:?}"
+            );
         }
     }
 
@@ -405,14 +514,24 @@ mod tests {
         assert!(!places.is_other_topic(id(1)));
         assert!(places.is_other_topic(id(2)));
         assert_eq!(places.beginning(&given(-1), RENEWED), Beginning::At(0));
-        assert_eq!(places.beginning(&given(4), RENEWED), Beginning::At(5), "another member was there");
+        assert_eq!(
+            places.beginning(&given(4), RENEWED),
+            Beginning::At(5),
+            "another member was there"
+        );
     }
 
     #[test]
     fn each_record_is_handed_out_once_and_gaps_are_passed_over() {
         let mut places = reading(-1, 3);
         let records = places.hand_out(0, [1, 2, 3, 5].map(record).to_vec(), 9);
-        assert_eq!(records.iter().map(|record| record.offset).collect::<Vec<_>>(), [3, 5]);
+        assert_eq!(
+            records
+                .iter()
+                .map(|record| record.offset)
+                .collect::<Vec<_>>(),
+            [3, 5]
+        );
         assert_eq!((places.next(0), places.due()), (9, vec![(0, 5)]));
         places.seek(0, 1);
         assert_eq!((places.next(0), places.due()), (1, vec![]));

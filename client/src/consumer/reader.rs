@@ -30,10 +30,15 @@ impl Reader {
     /// Checks the names; a group's member without one is given one that no other has.
     pub(super) fn of(config: &ConsumerConfig) -> Result<Self, InvalidName> {
         let group = config.group.as_deref().map(GroupId::try_from).transpose()?;
-        let consumer = config.consumer.clone().or_else(|| group.as_ref().map(|_| made_up_name()));
+        let consumer = config
+            .consumer
+            .clone()
+            .or_else(|| group.as_ref().map(|_| made_up_name()));
         Ok(Self {
             topic: config.topic.clone(),
-            instance: group.as_ref().map(|_| format!("{:016x}", rand::random::<u64>())),
+            instance: group
+                .as_ref()
+                .map(|_| format!("{:016x}", rand::random::<u64>())),
             standby: group.is_some() && config.standby,
             group,
             consumer: consumer.map(ConsumerId::try_from).transpose()?,
@@ -60,8 +65,15 @@ impl Reader {
             has_position: false,
             leader: None,
         };
-        let known = |partition: u32| given.iter().find(|given| given.partition == partition).copied();
-        only.iter().map(|partition| known(*partition).unwrap_or_else(|| unknown(*partition))).collect()
+        let known = |partition: u32| {
+            given
+                .iter()
+                .find(|given| given.partition == partition)
+                .copied()
+        };
+        only.iter()
+            .map(|partition| known(*partition).unwrap_or_else(|| unknown(*partition)))
+            .collect()
     }
 
     /// Asks for a membership, or for its renewal. Of a member that does not say which partitions it has it renews the
@@ -120,8 +132,17 @@ impl Reader {
 fn made_up_name() -> String {
     let host = hostname::get().unwrap_or_default();
     let valid = |c: &char| c.is_ascii_alphanumeric() || "._-".contains(*c);
-    let host: String = host.to_string_lossy().chars().filter(valid).take(HOST_CHARS_MAX).collect();
-    format!("{host}-{}-{:08x}", std::process::id(), rand::random::<u32>())
+    let host: String = host
+        .to_string_lossy()
+        .chars()
+        .filter(valid)
+        .take(HOST_CHARS_MAX)
+        .collect();
+    format!(
+        "{host}-{}-{:08x}",
+        std::process::id(),
+        rand::random::<u32>()
+    )
 }
 
 #[cfg(test)]
@@ -134,10 +155,18 @@ mod tests {
         let reader = || Reader::of(&ConsumerConfig::worker("t", "g")).unwrap();
         let (one, other) = (reader(), reader());
         let name = one.consumer.clone().unwrap();
-        assert!(name.as_str().contains(&format!("-{}-", std::process::id())), "{name}");
+        assert!(
+            name.as_str().contains(&format!("-{}-", std::process::id())),
+            "{name}"
+        );
         assert_ne!(one.consumer, other.consumer);
         assert_ne!(one.instance, other.instance);
-        assert!(Reader::of(&ConsumerConfig::anonymous("t")).unwrap().consumer.is_none());
+        assert!(
+            Reader::of(&ConsumerConfig::anonymous("t"))
+                .unwrap()
+                .consumer
+                .is_none()
+        );
     }
 
     #[test]

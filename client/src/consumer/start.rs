@@ -8,7 +8,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Returns the time by this machine's clock, milliseconds since 1970.
 pub(super) fn now_ms() -> i64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let now = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
     i64::try_from(now.as_millis()).unwrap_or(i64::MAX)
 }
 
@@ -38,7 +40,12 @@ pub(super) async fn find(
         Beginning::Latest => Some(first_of("latest").await?.high_watermark),
         Beginning::Since(ms) => {
             let polled = first_of(&format!("timestamp:{ms}")).await?;
-            Some(polled.records.first().map_or(polled.next_offset, |record| record.offset))
+            Some(
+                polled
+                    .records
+                    .first()
+                    .map_or(polled.next_offset, |record| record.offset),
+            )
         }
     })
 }

@@ -54,7 +54,9 @@ pub struct Ticket {
 impl Future for Ticket {
     type Output = Result<Delivery, PublishError>;
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.outcome).poll(context).map(|outcome| outcome.unwrap_or(Err(PublishError::Closed)))
+        Pin::new(&mut self.outcome)
+            .poll(context)
+            .map(|outcome| outcome.unwrap_or(Err(PublishError::Closed)))
     }
 }
 
@@ -62,9 +64,17 @@ impl BatchProducer {
     pub(crate) fn start(producer: Producer) -> Self {
         let (inbox, items) = mpsc::channel(INBOX_MAX);
         let buffer_bytes = producer.config().buffer_bytes_max.max(1);
-        let room = Arc::new(Semaphore::new(usize::try_from(buffer_bytes).expect("32 bits fit a usize")));
+        let room = Arc::new(Semaphore::new(
+            usize::try_from(buffer_bytes).expect("32 bits fit a usize"),
+        ));
         let task = tokio::spawn(Collector::new(producer.clone()).run(items));
-        Self { inbox, room, buffer_bytes, producer, task }
+        Self {
+            inbox,
+            room,
+            buffer_bytes,
+            producer,
+            task,
+        }
     }
 
     /// Accepts a record for the configured partition, waiting while the buffer is full.
@@ -85,15 +95,32 @@ impl BatchProducer {
     ///
     /// # Cancel safety
     /// As [`BatchProducer::send`].
-    pub async fn send_to(&self, partition: Option<u32>, record: NewRecord) -> Result<Ticket, PublishError> {
+    pub async fn send_to(
+        &self,
+        partition: Option<u32>,
+        record: NewRecord,
+    ) -> Result<Ticket, PublishError> {
         let record = Span::create(&self.producer.topic, record);
         self.producer.check(&record, Instant::now()).await?;
-        let bytes = u32::try_from(record.bytes()).unwrap_or(u32::MAX).clamp(1, self.buffer_bytes);
-        let room =
-            Arc::clone(&self.room).acquire_many_owned(bytes).await.map_err(|_| PublishError::Closed)?;
+        let bytes = u32::try_from(record.bytes())
+            .unwrap_or(u32::MAX)
+            .clamp(1, self.buffer_bytes);
+        let room = Arc::clone(&self.room)
+            .acquire_many_owned(bytes)
+            .await
+            .map_err(|_| PublishError::Closed)?;
         let (sender, outcome) = oneshot::channel();
-        let item = Item { lane: partition, record, arrived: Instant::now(), outcome: sender, _room: room };
-        self.inbox.send(item).await.map_err(|_| PublishError::Closed)?;
+        let item = Item {
+            lane: partition,
+            record,
+            arrived: Instant::now(),
+            outcome: sender,
+            _room: room,
+        };
+        self.inbox
+            .send(item)
+            .await
+            .map_err(|_| PublishError::Closed)?;
         Ok(Ticket { outcome })
     }
 
@@ -170,14 +197,19 @@ impl Collector {
     /// Puts a record into its lane. An idempotent producer must know which that is, and may have to ask first.
     fn take(&mut self, item: Item) {
         let lane = item.lane.or(self.producer.config.partition);
-        let (None, Some(lanes)) = (lane, &self.producer.lanes) else { return self.enqueue(lane, item) };
+        let (None, Some(lanes)) = (lane, &self.producer.lanes) else {
+            return self.enqueue(lane, item);
+        };
         // None overtakes those that wait.
         let known = lanes.partitions().filter(|_| self.unplaced.is_empty());
         if known.is_none_or(|known| known.is_old) && self.lookup.is_empty() {
             let (producer, lanes, begun) = (self.producer.clone(), Arc::clone(lanes), item.arrived);
-            self.lookup.spawn(async move { producer.learn(&lanes, begun).await });
+            self.lookup
+                .spawn(async move { producer.learn(&lanes, begun).await });
         }
-        let Some(known) = known else { return self.unplaced.push(item) };
+        let Some(known) = known else {
+            return self.unplaced.push(item);
+        };
         let lane = match item.record.key_bytes() {
             None => {
                 self.keyless = Some(self.choose_keyless(lanes, known.partitions));
@@ -192,10 +224,15 @@ impl Collector {
     fn choose_keyless(&self, lanes: &Lanes, partitions: u32) -> u32 {
         let busy_since = |partition: &u32| self.lanes.get(&Some(*partition))?.busy_since;
         let turns = (0..partitions).map(|_| lanes.choose(None, partitions));
-        let free = self.keyless.into_iter().chain(turns).find(|partition| busy_since(partition).is_none());
+        let free = self
+            .keyless
+            .into_iter()
+            .chain(turns)
+            .find(|partition| busy_since(partition).is_none());
         // With none free, the batch that left last: one that left long ago may be for a partition without a leader, and
         // what waits behind it would miss its deadline.
-        free.or_else(|| (0..partitions).max_by_key(busy_since)).unwrap_or_default()
+        free.or_else(|| (0..partitions).max_by_key(busy_since))
+            .unwrap_or_default()
     }
 
     fn enqueue(&mut self, lane: LaneId, item: Item) {
@@ -219,7 +256,10 @@ impl Collector {
     }
 
     fn finished(&mut self, id: LaneId) {
-        let lane = self.lanes.get_mut(&id).expect("a lane outlives its batches");
+        let lane = self
+            .lanes
+            .get_mut(&id)
+            .expect("a lane outlives its batches");
         lane.busy_since = None;
         if lane.waiting.is_empty() {
             self.lanes.remove(&id);
@@ -245,7 +285,9 @@ impl Collector {
         let now = Instant::now();
         let (mut ready, mut next_due) = (Vec::new(), None);
         for (id, lane) in &self.lanes {
-            let Some(oldest) = lane.waiting.front().filter(|_| lane.busy_since.is_none()) else { continue };
+            let Some(oldest) = lane.waiting.front().filter(|_| lane.busy_since.is_none()) else {
+                continue;
+            };
             let due = oldest.arrived + config.linger;
             if closing || due <= now || lane.waiting.len() >= config.batch_records_max {
                 ready.push((oldest.arrived, *id));
@@ -267,8 +309,15 @@ impl Collector {
         }
         let producer = self.producer.clone();
         let config = producer.config();
-        let lane = self.lanes.get_mut(&id).expect("a lane outlives its records");
-        let batch = take(&mut lane.waiting, config.batch_records_max, config.batch_bytes_max);
+        let lane = self
+            .lanes
+            .get_mut(&id)
+            .expect("a lane outlives its records");
+        let batch = take(
+            &mut lane.waiting,
+            config.batch_records_max,
+            config.batch_bytes_max,
+        );
         lane.busy_since = Some(now);
         self.in_flight.spawn(async move {
             let delivered = deliver(&producer, id, batch).await;
@@ -298,7 +347,10 @@ fn take(waiting: &mut VecDeque<Item>, records_max: usize, bytes_max: usize) -> V
 /// Returns whether the batch was delivered.
 async fn deliver(producer: &Producer, partition: LaneId, batch: Vec<Item>) -> bool {
     let oldest = batch.first().map_or_else(Instant::now, |item| item.arrived);
-    match producer.send_many(partition, oldest, batch.iter().map(|item| &item.record)).await {
+    match producer
+        .send_many(partition, oldest, batch.iter().map(|item| &item.record))
+        .await
+    {
         Ok(deliveries) => {
             for (item, delivery) in batch.into_iter().zip(deliveries) {
                 // Who dropped the ticket does not want to know.
@@ -329,7 +381,8 @@ mod tests {
 
     /// A collector for a topic of that many partitions. Its batches stay on their way: no test here lets them run.
     fn collector(partitions: u32) -> Collector {
-        let transport = Transport::new(&["http://127.0.0.1:1"], TransportConfig::default()).unwrap();
+        let transport =
+            Transport::new(&["http://127.0.0.1:1"], TransportConfig::default()).unwrap();
         let producer = Producer::new(transport, "t", ProducerConfig::default());
         producer.lanes.as_ref().unwrap().learn(Some(partitions));
         Collector::new(producer)
@@ -337,11 +390,21 @@ mod tests {
 
     fn item(lane: LaneId, arrived: Instant) -> Item {
         let room = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
-        Item { lane, record: NewRecord::text("a"), arrived, outcome: oneshot::channel().0, _room: room }
+        Item {
+            lane,
+            record: NewRecord::text("a"),
+            arrived,
+            outcome: oneshot::channel().0,
+            _room: room,
+        }
     }
 
     fn waiting(collector: &Collector) -> Vec<usize> {
-        collector.lanes.values().map(|lane| lane.waiting.len()).collect()
+        collector
+            .lanes
+            .values()
+            .map(|lane| lane.waiting.len())
+            .collect()
     }
 
     #[tokio::test]
@@ -359,7 +422,11 @@ mod tests {
             collector.keyless = keyless;
             collector.take(item(None, now));
         }
-        assert_eq!(waiting(&collector), [0, 6], "none is free, and the first one is busy for longer");
+        assert_eq!(
+            waiting(&collector),
+            [0, 6],
+            "none is free, and the first one is busy for longer"
+        );
     }
 
     #[tokio::test]

@@ -31,7 +31,9 @@ impl FromStr for IdempotencyKey {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         check_idempotency_key(text).map_err(InvalidIdempotencyKey)?;
-        Ok(Self(HeaderValue::from_str(text).expect("visible ASCII is a valid header value")))
+        Ok(Self(
+            HeaderValue::from_str(text).expect("visible ASCII is a valid header value"),
+        ))
     }
 }
 
@@ -70,7 +72,9 @@ impl Producer {
         records: &[NewRecord],
     ) -> Result<Deduplicated, PublishError> {
         let (span, records) = Span::send(&self.topic, records);
-        self.publish_once_untraced(key, &records).await.inspect_err(|error| error.mark(&span))
+        self.publish_once_untraced(key, &records)
+            .await
+            .inspect_err(|error| error.mark(&span))
     }
 
     async fn publish_once_untraced(
@@ -86,11 +90,21 @@ impl Producer {
             self.check(record, begun).await?;
         }
         // The broker chooses the partitions, so that they are the same for every sender of the request.
-        let request = Self { lanes: None, ..self.clone() }.request(self.config.partition);
-        let body = Bodies { records: records.iter().map(NewRecord::body).collect() };
+        let request = Self {
+            lanes: None,
+            ..self.clone()
+        }
+        .request(self.config.partition);
+        let body = Bodies {
+            records: records.iter().map(NewRecord::body).collect(),
+        };
         let answer = self.send_with_key(request.json(&body), key, begun).await?;
         let Outcome { duplicate, id } = answer.json()?;
-        Ok(Deduplicated { deliveries: self.deliveries(&answer, records.len())?, duplicate, delay_id: id })
+        Ok(Deduplicated {
+            deliveries: self.deliveries(&answer, records.len())?,
+            duplicate,
+            delay_id: id,
+        })
     }
 
     /// Sends a delayed publish of an idempotent producer, which cannot have a sequence. Returns `None`, and has published nothing,
@@ -100,12 +114,19 @@ impl Producer {
         request: &Request,
         begun: Instant,
     ) -> Result<Option<Answer>, CallError> {
-        let refused_at = || self.key_refused_at.lock().expect("no code panics while it holds this lock");
+        let refused_at = || {
+            self.key_refused_at
+                .lock()
+                .expect("no code panics while it holds this lock")
+        };
         let is_wanted = self.config.idempotent && self.config.delay.is_some();
         if !is_wanted || refused_at().is_some_and(|at| at.elapsed() < UPGRADE_CHECK_EVERY) {
             return Ok(None);
         }
-        let key = Uuid::new_v4().to_string().parse().expect("a UUID is a valid key");
+        let key = Uuid::new_v4()
+            .to_string()
+            .parse()
+            .expect("a UUID is a valid key");
         match self.send_with_key(request.clone(), &key, begun).await {
             Err(error) if error.problem().is_some_and(lacks_deduplication) => {
                 *refused_at() = Some(Instant::now());
@@ -122,11 +143,22 @@ impl Producer {
         begun: Instant,
     ) -> Result<Answer, CallError> {
         // A broker that would ignore the header rejects the parameter.
-        let request = request.header(IDEMPOTENCY_KEY_HEADER, key.0.clone()).query("dedup", true);
-        let answer =
-            self.transport.send(request.effect(Effect::Repeatable).deadline(self.left(begun))).await?;
+        let request = request
+            .header(IDEMPOTENCY_KEY_HEADER, key.0.clone())
+            .query("dedup", true);
+        let answer = self
+            .transport
+            .send(
+                request
+                    .effect(Effect::Repeatable)
+                    .deadline(self.left(begun)),
+            )
+            .await?;
         // No earlier attempt can have stored a second copy.
-        Ok(Answer { unknown_tries: 0, ..answer })
+        Ok(Answer {
+            unknown_tries: 0,
+            ..answer
+        })
     }
 }
 

@@ -26,20 +26,35 @@ impl Producer {
     ///
     /// # Cancel safety
     /// Dropping the future leaves the outcome unknown.
-    pub async fn schedule(&self, records: &[NewRecord], due: Due) -> Result<Scheduled, PublishError> {
+    pub async fn schedule(
+        &self,
+        records: &[NewRecord],
+        due: Due,
+    ) -> Result<Scheduled, PublishError> {
         let (span, records) = Span::send(&self.topic, records);
-        self.schedule_untraced(&records, due).await.inspect_err(|error| error.mark(&span))
+        self.schedule_untraced(&records, due)
+            .await
+            .inspect_err(|error| error.mark(&span))
     }
 
-    async fn schedule_untraced(&self, records: &[NewRecord], due: Due) -> Result<Scheduled, PublishError> {
+    async fn schedule_untraced(
+        &self,
+        records: &[NewRecord],
+        due: Due,
+    ) -> Result<Scheduled, PublishError> {
         let (producer, begun) = (self.with_due(due), Instant::now());
         for record in records {
             producer.check(record, begun).await?;
         }
-        let body = Bodies { records: records.iter().map(NewRecord::body).collect() };
+        let body = Bodies {
+            records: records.iter().map(NewRecord::body).collect(),
+        };
         let count = u32::try_from(records.len()).unwrap_or(u32::MAX);
-        let answer =
-            producer.send(self.config.partition, count, begun, |request| request.json(&body)).await?;
+        let answer = producer
+            .send(self.config.partition, count, begun, |request| {
+                request.json(&body)
+            })
+            .await?;
         Ok(answer.json()?)
     }
 
@@ -54,7 +69,11 @@ impl Producer {
                 (left, Some(since_1970.as_nanos().div_ceil(1_000_000)))
             }
         };
-        let mut producer = Self { deliver_at_ms, lanes: None, ..self.clone() };
+        let mut producer = Self {
+            deliver_at_ms,
+            lanes: None,
+            ..self.clone()
+        };
         producer.config.delay = Some(delay.max(Duration::from_millis(1)));
         producer
     }

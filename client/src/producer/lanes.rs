@@ -27,7 +27,14 @@ pub(super) struct Lane {
 
 impl Lane {
     fn new(id: Uuid) -> Self {
-        Self { next: Sequence { id, epoch: 0, first_sequence: 0 }, uncertain: false }
+        Self {
+            next: Sequence {
+                id,
+                epoch: 0,
+                first_sequence: 0,
+            },
+            uncertain: false,
+        }
     }
 
     /// Returns the sequence for the next `count` records, which are about to be sent.
@@ -35,8 +42,16 @@ impl Lane {
         let used_up = self.next.first_sequence.checked_add(count).is_none();
         if self.uncertain || used_up {
             self.next = match self.next.epoch.checked_add(1) {
-                Some(epoch) => Sequence { epoch, first_sequence: 0, ..self.next },
-                None => Sequence { id: Uuid::new_v4(), epoch: 0, first_sequence: 0 },
+                Some(epoch) => Sequence {
+                    epoch,
+                    first_sequence: 0,
+                    ..self.next
+                },
+                None => Sequence {
+                    id: Uuid::new_v4(),
+                    epoch: 0,
+                    first_sequence: 0,
+                },
             };
         }
         // Until the outcome is told: a caller that goes away in between never tells it.
@@ -92,7 +107,10 @@ impl Lanes {
     /// Safe.
     pub(super) async fn lane(&self, partition: u32) -> OwnedMutexGuard<Lane> {
         let lane = {
-            let mut lanes = self.by_partition.lock().expect("no code panics while it holds the lanes");
+            let mut lanes = self
+                .by_partition
+                .lock()
+                .expect("no code panics while it holds the lanes");
             let fresh = || Arc::new(tokio::sync::Mutex::new(Lane::new(self.id)));
             Arc::clone(lanes.entry(partition).or_insert_with(fresh))
         };
@@ -102,28 +120,43 @@ impl Lanes {
     /// Returns how many partitions the topic has, if that was learned. Of those who ask for an old number one is told that it
     /// is old: the others go on with it meanwhile, and so does everybody if asking again fails.
     pub(super) fn partitions(&self) -> Option<Known> {
-        let mut known = self.partitions.lock().expect("no code panics while it holds the number");
+        let mut known = self
+            .partitions
+            .lock()
+            .expect("no code panics while it holds the number");
         let (partitions, since) = known.as_mut()?;
         let is_old = since.elapsed() >= PARTITIONS_TRUSTED;
         if is_old {
             *since = Instant::now();
         }
-        Some(Known { partitions: *partitions, is_old })
+        Some(Known {
+            partitions: *partitions,
+            is_old,
+        })
     }
 
     /// Learns how many partitions the topic has; `None` forgets it.
     pub(super) fn learn(&self, partitions: Option<u32>) {
-        *self.partitions.lock().expect("no code panics while it holds the number") =
+        *self
+            .partitions
+            .lock()
+            .expect("no code panics while it holds the number") =
             partitions.map(|partitions| (partitions, Instant::now()));
     }
 
     /// Returns the topic's partitioner, as far as it is known.
     pub(super) fn partitioner(&self) -> Partitioner {
-        *self.partitioner.lock().expect("no code panics while it holds the partitioner")
+        *self
+            .partitioner
+            .lock()
+            .expect("no code panics while it holds the partitioner")
     }
 
     pub(super) fn learn_partitioner(&self, partitioner: Partitioner) {
-        *self.partitioner.lock().expect("no code panics while it holds the partitioner") = partitioner;
+        *self
+            .partitioner
+            .lock()
+            .expect("no code panics while it holds the partitioner") = partitioner;
     }
 
     /// Chooses one of `partitions`: by key, or the one whose turn it is.
@@ -153,7 +186,14 @@ mod tests {
     fn an_outcome_that_never_came_begins_a_new_epoch() {
         let mut lane = Lane::new(Uuid::from_u128(1));
         lane.begin(3);
-        assert_eq!(lane.begin(1), Sequence { id: Uuid::from_u128(1), epoch: 1, first_sequence: 0 });
+        assert_eq!(
+            lane.begin(1),
+            Sequence {
+                id: Uuid::from_u128(1),
+                epoch: 1,
+                first_sequence: 0
+            }
+        );
     }
 
     #[test]
@@ -170,12 +210,20 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_old_number_of_partitions_is_used_on_by_all_but_the_one_who_asks_again() {
         let lanes = Lanes::new();
-        let known = |is_old| Some(Known { partitions: 4, is_old });
+        let known = |is_old| {
+            Some(Known {
+                partitions: 4,
+                is_old,
+            })
+        };
         assert_eq!(lanes.partitions(), None);
         lanes.learn(Some(4));
         assert_eq!(lanes.partitions(), known(false));
         tokio::time::advance(PARTITIONS_TRUSTED).await;
-        assert_eq!([lanes.partitions(), lanes.partitions()], [known(true), known(false)]);
+        assert_eq!(
+            [lanes.partitions(), lanes.partitions()],
+            [known(true), known(false)]
+        );
         lanes.learn(None);
         assert_eq!(lanes.partitions(), None);
     }

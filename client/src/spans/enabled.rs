@@ -26,7 +26,11 @@ impl Span {
         let links: Vec<Link> = own.map(Link::with_context).collect();
         // Only a span whose context goes into a record is a producer span.
         let is_producer = records.iter().any(|record| own_context(record).is_none());
-        let kind = if is_producer { SpanKind::Producer } else { SpanKind::Client };
+        let kind = if is_producer {
+            SpanKind::Producer
+        } else {
+            SpanKind::Client
+        };
         let mut builder = builder("send", topic, kind).with_links(links);
         if records.len() != 1 {
             let count = KeyValue::new("messaging.batch.message_count", integer(records.len()));
@@ -34,9 +38,12 @@ impl Span {
         }
         let span = Self::start(builder, &Context::current());
         let records = match span.trace_context() {
-            Some(context) => {
-                Cow::Owned(records.iter().map(|record| record.clone().trace_context(&context)).collect())
-            }
+            Some(context) => Cow::Owned(
+                records
+                    .iter()
+                    .map(|record| record.clone().trace_context(&context))
+                    .collect(),
+            ),
             None => Cow::Borrowed(records),
         };
         (span, records)
@@ -47,7 +54,12 @@ impl Span {
         if own_context(&record).is_some() {
             return record;
         }
-        match Self::start(builder("create", topic, SpanKind::Producer), &Context::current()).trace_context() {
+        match Self::start(
+            builder("create", topic, SpanKind::Producer),
+            &Context::current(),
+        )
+        .trace_context()
+        {
             Some(context) => record.trace_context(&context),
             None => record,
         }
@@ -55,11 +67,16 @@ impl Span {
 
     /// Starts the span of one attempt. It continues the record's trace, and links to that and to the worker's current span.
     pub(crate) fn process(topic: &str, group: &str, taken: &TakenRecord) -> Self {
-        let TakenRecord { record, attempt, .. } = taken;
+        let TakenRecord {
+            record, attempt, ..
+        } = taken;
         let mut builder = builder("process", topic, SpanKind::Consumer);
         builder.attributes.get_or_insert_default().extend([
             KeyValue::new("messaging.consumer.group.name", group.to_owned()),
-            KeyValue::new("messaging.destination.partition.id", record.partition.to_string()),
+            KeyValue::new(
+                "messaging.destination.partition.id",
+                record.partition.to_string(),
+            ),
             KeyValue::new("messaging.pubsub.offset", integer(record.offset)),
             KeyValue::new("messaging.pubsub.delivery_attempt", i64::from(*attempt)),
         ]);
@@ -68,8 +85,15 @@ impl Span {
             return Self::start(builder, &current);
         };
         let linked = [creation.clone(), current.span().span_context().clone()];
-        let links = linked.into_iter().filter(SpanContext::is_valid).map(Link::with_context).collect();
-        Self::start(builder.with_links(links), &current.with_remote_span_context(creation))
+        let links = linked
+            .into_iter()
+            .filter(SpanContext::is_valid)
+            .map(Link::with_context)
+            .collect();
+        Self::start(
+            builder.with_links(links),
+            &current.with_remote_span_context(creation),
+        )
     }
 
     /// Makes this the current span whenever `future` is polled.
@@ -85,9 +109,12 @@ impl Span {
     }
 
     fn start(builder: SpanBuilder, parent: &Context) -> Self {
-        let scope =
-            InstrumentationScope::builder("pubsub-client").with_version(env!("CARGO_PKG_VERSION")).build();
-        Self(parent.with_span(builder.start_with_context(&global::tracer_with_scope(scope), parent)))
+        let scope = InstrumentationScope::builder("pubsub-client")
+            .with_version(env!("CARGO_PKG_VERSION"))
+            .build();
+        Self(
+            parent.with_span(builder.start_with_context(&global::tracer_with_scope(scope), parent)),
+        )
     }
 
     /// Returns `None` if the application has no tracer provider and no current span.
@@ -95,7 +122,11 @@ impl Span {
         let span = self.0.span();
         let context = Some(span.span_context()).filter(|context| context.is_valid())?;
         let flags = u8::from(context.is_sampled());
-        let parent = format!("00-{}-{}-{flags:02x}", context.trace_id(), context.span_id());
+        let parent = format!(
+            "00-{}-{}-{flags:02x}",
+            context.trace_id(),
+            context.span_id()
+        );
         TraceContext::new(&parent, Some(&context.trace_state().header()))
     }
 }
@@ -107,12 +138,14 @@ impl Drop for Span {
 }
 
 fn builder(operation: &'static str, topic: &str, kind: SpanKind) -> SpanBuilder {
-    SpanBuilder::from_name(format!("{operation} {topic}")).with_kind(kind).with_attributes([
-        KeyValue::new("messaging.system", "pubsub"),
-        KeyValue::new("messaging.operation.name", operation),
-        KeyValue::new("messaging.operation.type", operation),
-        KeyValue::new("messaging.destination.name", topic.to_owned()),
-    ])
+    SpanBuilder::from_name(format!("{operation} {topic}"))
+        .with_kind(kind)
+        .with_attributes([
+            KeyValue::new("messaging.system", "pubsub"),
+            KeyValue::new("messaging.operation.name", operation),
+            KeyValue::new("messaging.operation.type", operation),
+            KeyValue::new("messaging.destination.name", topic.to_owned()),
+        ])
 }
 
 fn integer(number: impl TryInto<i64>) -> i64 {
@@ -128,6 +161,9 @@ fn span_context(context: &TraceContext) -> Option<SpanContext> {
     let trace = TraceId::from_hex(fields.next()?).ok()?;
     let span = SpanId::from_hex(fields.next()?).ok()?;
     let flags = TraceFlags::new(u8::from_str_radix(fields.next()?, 16).ok()?) & TraceFlags::SAMPLED;
-    let state = context.tracestate().and_then(|state| state.parse().ok()).unwrap_or_default();
+    let state = context
+        .tracestate()
+        .and_then(|state| state.parse().ok())
+        .unwrap_or_default();
     Some(SpanContext::new(trace, span, flags, true, state))
 }

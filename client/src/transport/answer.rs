@@ -13,20 +13,34 @@ const FOREIGN_TEXT_MAX: usize = 200;
 /// Reads an error answer; one that is no problem body comes from something between client and broker.
 pub(super) fn problem_of(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Problem {
     let mut problem = serde_json::from_slice(body).unwrap_or_else(|_| {
-        let text: String = String::from_utf8_lossy(body).chars().take(FOREIGN_TEXT_MAX).collect();
-        let detail =
-            if text.trim().is_empty() { format!("HTTP status {status} without a reason") } else { text };
-        Problem { status: status.as_u16(), ..Problem::new(ErrorCode::Other, detail) }
+        let text: String = String::from_utf8_lossy(body)
+            .chars()
+            .take(FOREIGN_TEXT_MAX)
+            .collect();
+        let detail = if text.trim().is_empty() {
+            format!("HTTP status {status} without a reason")
+        } else {
+            text
+        };
+        Problem {
+            status: status.as_u16(),
+            ..Problem::new(ErrorCode::Other, detail)
+        }
     });
-    let seconds =
-        headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()).and_then(|text| text.parse().ok());
-    problem.retry_after_ms =
-        problem.retry_after_ms.or(seconds.map(|seconds: u64| seconds.saturating_mul(1000)));
+    let seconds = headers
+        .get(RETRY_AFTER)
+        .and_then(|value| value.to_str().ok())
+        .and_then(|text| text.parse().ok());
+    problem.retry_after_ms = problem
+        .retry_after_ms
+        .or(seconds.map(|seconds: u64| seconds.saturating_mul(1000)));
     problem
 }
 
 /// Reads a whole body; `None` for one that is too large.
-pub(super) async fn read_body(mut response: reqwest::Response) -> Result<Option<Bytes>, reqwest::Error> {
+pub(super) async fn read_body(
+    mut response: reqwest::Response,
+) -> Result<Option<Bytes>, reqwest::Error> {
     let mut body = BytesMut::new();
     while let Some(chunk) = response.chunk().await? {
         if body.len() + chunk.len() > ANSWER_BYTES_MAX {

@@ -64,15 +64,31 @@ enum Proof {
 
 impl Cluster {
     pub(super) fn new(given: Vec<String>) -> Self {
-        Self { given, identity: None, learned: Vec::new(), version: 0, discover_at: None }
+        Self {
+            given,
+            identity: None,
+            learned: Vec::new(),
+            version: 0,
+            discover_at: None,
+        }
     }
 
     /// Returns the state for one advertised address, if the cluster id is known. Its requests name the cluster, but it is not
     /// verified first: a broker that is being diagnosed may be unable to list the others.
     pub(super) fn at_advertised(&self, url: &str) -> Option<Self> {
-        let id = self.identity.flatten().filter(|_| !self.given.iter().any(|given| given == url))?;
-        let learned = vec![Learned { url: url.to_owned(), proof: Proof::Enforced }];
-        Some(Self { identity: Some(Some(id)), learned, ..Self::new(Vec::new()) })
+        let id = self
+            .identity
+            .flatten()
+            .filter(|_| !self.given.iter().any(|given| given == url))?;
+        let learned = vec![Learned {
+            url: url.to_owned(),
+            proof: Proof::Enforced,
+        }];
+        Some(Self {
+            identity: Some(Some(id)),
+            learned,
+            ..Self::new(Vec::new())
+        })
     }
 
     pub(super) fn version(&self) -> u64 {
@@ -85,7 +101,11 @@ impl Cluster {
 
     /// Returns all addresses, the given ones first.
     pub(super) fn urls(&self) -> Vec<String> {
-        self.given.iter().chain(self.learned.iter().map(|learned| &learned.url)).cloned().collect()
+        self.given
+            .iter()
+            .chain(self.learned.iter().map(|learned| &learned.url))
+            .cloned()
+            .collect()
     }
 
     pub(super) fn is_learned(&self, url: &str) -> bool {
@@ -94,8 +114,14 @@ impl Cluster {
 
     pub(super) fn learn(&mut self, urls: impl IntoIterator<Item = String>) {
         for url in urls {
-            if !self.given.contains(&url) && !self.is_learned(&url) && self.learned.len() < BROKERS_MAX {
-                self.learned.push(Learned { url, proof: Proof::None });
+            if !self.given.contains(&url)
+                && !self.is_learned(&url)
+                && self.learned.len() < BROKERS_MAX
+            {
+                self.learned.push(Learned {
+                    url,
+                    proof: Proof::None,
+                });
                 self.version += 1;
             }
         }
@@ -105,17 +131,31 @@ impl Cluster {
         if self.given.iter().any(|given| given == url) {
             return Trust::Given;
         }
-        let Some(identity) = self.identity else { return Trust::Unknown };
-        match self.learned.iter().find(|learned| learned.url == url).map(|learned| learned.proof) {
+        let Some(identity) = self.identity else {
+            return Trust::Unknown;
+        };
+        match self
+            .learned
+            .iter()
+            .find(|learned| learned.url == url)
+            .map(|learned| learned.proof)
+        {
             Some(Proof::Enforced) => Trust::Verified(identity),
-            Some(Proof::Seen(at)) if now.duration_since(at) < VERIFIED_FOR => Trust::Verified(identity),
-            Some(Proof::Seen(_) | Proof::None | Proof::Foreign) | None => Trust::Unverified(identity),
+            Some(Proof::Seen(at)) if now.duration_since(at) < VERIFIED_FOR => {
+                Trust::Verified(identity)
+            }
+            Some(Proof::Seen(_) | Proof::None | Proof::Foreign) | None => {
+                Trust::Unverified(identity)
+            }
         }
     }
 
     /// Accepts the cluster that a given address reports. Returns the previous one if it was replaced.
     pub(super) fn adopt(&mut self, identity: Identity) -> Option<Identity> {
-        let replaced = self.identity.replace(identity).filter(|before| *before != identity)?;
+        let replaced = self
+            .identity
+            .replace(identity)
+            .filter(|before| *before != identity)?;
         self.learned.clear();
         self.version += 1;
         self.discover_at = None;
@@ -125,13 +165,22 @@ impl Cluster {
     /// Records that a learned address responded as a broker of `identity`; `enforced` if it checks the ids of requests.
     pub(super) fn verified(&mut self, url: &str, identity: Identity, enforced: bool, now: Instant) {
         if self.identity == Some(identity) {
-            self.set(url, if enforced { Proof::Enforced } else { Proof::Seen(now) });
+            self.set(
+                url,
+                if enforced {
+                    Proof::Enforced
+                } else {
+                    Proof::Seen(now)
+                },
+            );
         }
     }
 
     /// Records a response without a cluster id. It extends the proof of an older broker, and ends that of a newer one.
     pub(super) fn responded_without_id(&mut self, url: &str, now: Instant) {
-        let Some(learned) = self.learned.iter_mut().find(|learned| learned.url == url) else { return };
+        let Some(learned) = self.learned.iter_mut().find(|learned| learned.url == url) else {
+            return;
+        };
         learned.proof = match learned.proof {
             Proof::Seen(_) => Proof::Seen(now),
             Proof::Enforced => Proof::None,
@@ -141,14 +190,19 @@ impl Cluster {
 
     /// Records that a learned address leads to another cluster. Returns whether that is new.
     pub(super) fn foreign(&mut self, url: &str) -> bool {
-        self.set(url, Proof::Foreign).is_some_and(|before| before != Proof::Foreign)
+        self.set(url, Proof::Foreign)
+            .is_some_and(|before| before != Proof::Foreign)
     }
 
     /// Records that a connection failed: another process may listen at the address next.
     pub(super) fn disconnected(&mut self, url: &str) {
         if self.given.iter().any(|given| given == url) {
             self.discover_at = None;
-        } else if self.learned.iter().any(|learned| learned.url == url && learned.proof != Proof::Foreign) {
+        } else if self
+            .learned
+            .iter()
+            .any(|learned| learned.url == url && learned.proof != Proof::Foreign)
+        {
             self.set(url, Proof::None);
         }
     }
@@ -164,7 +218,13 @@ impl Cluster {
 
     pub(super) fn discovered(&mut self, urls: Vec<String>, enforced: bool, now: Instant) {
         self.learn(urls);
-        self.discover_at = Some(now + if enforced { DISCOVER_EVERY } else { DISCOVER_OLDER_EVERY });
+        self.discover_at = Some(
+            now + if enforced {
+                DISCOVER_EVERY
+            } else {
+                DISCOVER_OLDER_EVERY
+            },
+        );
     }
 
     fn set(&mut self, url: &str, proof: Proof) -> Option<Proof> {
@@ -197,7 +257,10 @@ mod tests {
         assert_eq!(cluster.adopt(ONE), None);
         assert_eq!(cluster.trust("learned", now), Trust::Unverified(ONE));
         cluster.verified("learned", ONE, true, now);
-        assert_eq!(cluster.trust("learned", now + VERIFIED_FOR), Trust::Verified(ONE));
+        assert_eq!(
+            cluster.trust("learned", now + VERIFIED_FOR),
+            Trust::Verified(ONE)
+        );
         cluster.disconnected("learned");
         assert_eq!(cluster.trust("learned", now), Trust::Unverified(ONE));
     }
@@ -208,8 +271,14 @@ mod tests {
         cluster.adopt(ONE);
         cluster.verified("learned", ONE, false, now);
         cluster.responded_without_id("learned", now + VERIFIED_FOR);
-        assert_eq!(cluster.trust("learned", now + VERIFIED_FOR), Trust::Verified(ONE));
-        assert_eq!(cluster.trust("learned", now + VERIFIED_FOR * 2), Trust::Unverified(ONE));
+        assert_eq!(
+            cluster.trust("learned", now + VERIFIED_FOR),
+            Trust::Verified(ONE)
+        );
+        assert_eq!(
+            cluster.trust("learned", now + VERIFIED_FOR * 2),
+            Trust::Unverified(ONE)
+        );
     }
 
     #[test]

@@ -25,12 +25,16 @@ impl Connections {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let mut authorities = Vec::new();
         for pem in &config.ca_pem {
-            authorities.extend(reqwest::Certificate::from_pem_bundle(pem).map_err(ConnectError::Http)?);
+            authorities
+                .extend(reqwest::Certificate::from_pem_bundle(pem).map_err(ConnectError::Http)?);
         }
         let builder = reqwest::Client::builder();
         // An image without any certificates has no store that could be opened, and needs none for plain HTTP.
-        let builder =
-            if secured && authorities.is_empty() { builder } else { builder.tls_certs_only(authorities) };
+        let builder = if secured && authorities.is_empty() {
+            builder
+        } else {
+            builder.tls_certs_only(authorities)
+        };
         let built = |builder: reqwest::ClientBuilder| {
             builder
                 .no_proxy()
@@ -43,12 +47,17 @@ impl Connections {
         let cluster = match &config.credentials {
             Credentials::Secret(secret) => {
                 let tls = PeerTls::new(secret, config.encrypted_only);
-                let http = built(reqwest::Client::builder().tls_backend_preconfigured(tls.client()))?;
+                let http =
+                    built(reqwest::Client::builder().tls_backend_preconfigured(tls.client()))?;
                 Some((tls, http))
             }
             _ => None,
         };
-        Ok(Self { http: built(builder)?, cluster, bearer: Bearer::default() })
+        Ok(Self {
+            http: built(builder)?,
+            cluster,
+            bearer: Bearer::default(),
+        })
     }
 
     /// Sends a request and waits for the head of the answer; the whole exchange takes `within` at most.
@@ -83,8 +92,10 @@ impl Connections {
             }
             builder.send().await
         };
-        let encrypted =
-            self.cluster.as_ref().and_then(|(tls, http)| Some((tls, http, tls.encrypted(broker)?)));
+        let encrypted = self
+            .cluster
+            .as_ref()
+            .and_then(|(tls, http)| Some((tls, http, tls.encrypted(broker)?)));
         if let Some((tls, http, encrypted)) = encrypted {
             match send(http, &encrypted).await {
                 Err(error) if error.is_connect() && tls.unknown_to(broker, &error) => {}
@@ -104,9 +115,15 @@ impl Connections {
 /// What a try means that broke off on the way.
 pub(super) fn lost(broker: &str, error: &reqwest::Error) -> Failure {
     // Without a connection nothing was sent; everything later may have reached the broker.
-    let verdict =
-        if error.is_connect() || error.is_builder() { Verdict::Unreached } else { Verdict::Unknown };
-    Failure { verdict, what: describe(broker, error) }
+    let verdict = if error.is_connect() || error.is_builder() {
+        Verdict::Unreached
+    } else {
+        Verdict::Unknown
+    };
+    Failure {
+        verdict,
+        what: describe(broker, error),
+    }
 }
 
 /// Says in one line what went wrong on the way; the innermost cause is what helps.

@@ -60,10 +60,15 @@ impl Transport {
     /// See [`InvalidBroker`].
     pub fn only_advertised(&self, url: &str) -> Result<Self, InvalidBroker> {
         let (only, url) = (self.only(url)?, base_url(url)?);
-        Ok(match self.with_cluster(|cluster| cluster.at_advertised(&url)) {
-            Some(cluster) => Self { cluster: Arc::new(Mutex::new(cluster)), ..only },
-            None => only,
-        })
+        Ok(
+            match self.with_cluster(|cluster| cluster.at_advertised(&url)) {
+                Some(cluster) => Self {
+                    cluster: Arc::new(Mutex::new(cluster)),
+                    ..only
+                },
+                None => only,
+            },
+        )
     }
 
     /// Calls `handler` in addition to logging when an address turns out to lead to another cluster. The first handler stays.
@@ -92,8 +97,14 @@ impl Transport {
         match self.identify(broker, DISCOVERY_TIMEOUT).await {
             Ok(found) => {
                 self.adopt(broker, found.identity);
-                let urls = found.brokers.iter().filter_map(|url| self.named(url)).collect();
-                self.with_cluster(|cluster| cluster.discovered(urls, found.enforced, Instant::now()));
+                let urls = found
+                    .brokers
+                    .iter()
+                    .filter_map(|url| self.named(url))
+                    .collect();
+                self.with_cluster(|cluster| {
+                    cluster.discovered(urls, found.enforced, Instant::now())
+                });
                 true
             }
             Err(what) => {
@@ -111,7 +122,10 @@ impl Transport {
         request_id: &str,
         within: Duration,
     ) -> Result<Response, Failure> {
-        let unreached = |what| Failure { verdict: Verdict::Unreached, what };
+        let unreached = |what| Failure {
+            verdict: Verdict::Unreached,
+            what,
+        };
         let expected = match self.with_cluster(|cluster| cluster.trust(broker, Instant::now())) {
             Trust::Given => None,
             Trust::Verified(identity) => Some(identity),
@@ -128,9 +142,17 @@ impl Transport {
                 )));
             }
         };
-        let sent =
-            self.connections.send(&self.config, broker, request, request_id, expected.flatten(), within);
-        let response = sent.await.map_err(|error| self.disconnected(broker, &error))?;
+        let sent = self.connections.send(
+            &self.config,
+            broker,
+            request,
+            request_id,
+            expected.flatten(),
+            within,
+        );
+        let response = sent
+            .await
+            .map_err(|error| self.disconnected(broker, &error))?;
         match (expected, id_of(&response)) {
             (None, None) => {}
             (None, reported) => self.adopt(broker, reported),
@@ -138,7 +160,9 @@ impl Transport {
                 self.with_cluster(|cluster| cluster.responded_without_id(broker, Instant::now()))
             }
             (Some(expected), reported) if reported == expected => {
-                self.with_cluster(|cluster| cluster.verified(broker, expected, true, Instant::now()));
+                self.with_cluster(|cluster| {
+                    cluster.verified(broker, expected, true, Instant::now())
+                });
             }
             // It has rejected the request.
             (Some(Some(expected)), reported) => {
@@ -155,12 +179,21 @@ impl Transport {
         lost(broker, error)
     }
 
-    async fn verify(&self, broker: &str, expected: Identity, within: Duration) -> Result<(), String> {
+    async fn verify(
+        &self,
+        broker: &str,
+        expected: Identity,
+        within: Duration,
+    ) -> Result<(), String> {
         let found = self.identify(broker, within).await?;
         if found.identity != expected {
             return Err(self.foreign(broker, found.identity, expected));
         }
-        let urls: Vec<String> = found.brokers.iter().filter_map(|url| self.named(url)).collect();
+        let urls: Vec<String> = found
+            .brokers
+            .iter()
+            .filter_map(|url| self.named(url))
+            .collect();
         self.with_cluster(|cluster| {
             cluster.verified(broker, expected, found.enforced, Instant::now());
             cluster.learn(urls);
@@ -176,24 +209,52 @@ impl Transport {
             // Brokers before 0.3.0 report the id only here.
             None => {
                 let (_, metadata) = self.fetch(broker, "/metadata", within).await?;
-                serde_json::from_slice::<Metadata>(&metadata).unwrap_or_default().cluster_id
+                serde_json::from_slice::<Metadata>(&metadata)
+                    .unwrap_or_default()
+                    .cluster_id
             }
         };
-        let brokers = list.brokers.into_iter().map(|listed| listed.api_base).collect();
-        Ok(Identified { identity, enforced: header.is_some(), brokers })
+        let brokers = list
+            .brokers
+            .into_iter()
+            .map(|listed| listed.api_base)
+            .collect();
+        Ok(Identified {
+            identity,
+            enforced: header.is_some(),
+            brokers,
+        })
     }
 
     /// Returns the cluster id header and the body of a route, which a proxy may hide.
-    async fn fetch(&self, broker: &str, path: &str, within: Duration) -> Result<(Identity, Bytes), String> {
+    async fn fetch(
+        &self,
+        broker: &str,
+        path: &str,
+        within: Duration,
+    ) -> Result<(Identity, Bytes), String> {
         let (request, request_id) = (Request::get(path), self.ids.next());
-        let sent = self.connections.send(&self.config, broker, &request, &request_id, None, within).await;
+        let sent = self
+            .connections
+            .send(&self.config, broker, &request, &request_id, None, within)
+            .await;
         let response = sent.map_err(|error| lost(broker, &error).what)?;
-        let (status, headers, id) = (response.status(), response.headers().clone(), id_of(&response));
-        let body = read_body(response).await.map_err(|error| lost(broker, &error).what)?.unwrap_or_default();
+        let (status, headers, id) = (
+            response.status(),
+            response.headers().clone(),
+            id_of(&response),
+        );
+        let body = read_body(response)
+            .await
+            .map_err(|error| lost(broker, &error).what)?
+            .unwrap_or_default();
         if status.is_success() || status == StatusCode::NOT_FOUND {
             return Ok((id, body));
         }
-        Err(format!("{broker}: {}", problem_of(status, &headers, &body).detail))
+        Err(format!(
+            "{broker}: {}",
+            problem_of(status, &headers, &body).detail
+        ))
     }
 
     fn adopt(&self, broker: &str, identity: Identity) {
@@ -207,8 +268,11 @@ impl Transport {
     }
 
     fn foreign(&self, broker: &str, found: Identity, expected: Identity) -> String {
-        let text =
-            format!("{broker} belongs to another cluster ({}, expected {})", shown(found), shown(expected));
+        let text = format!(
+            "{broker} belongs to another cluster ({}, expected {})",
+            shown(found),
+            shown(expected)
+        );
         if self.with_cluster(|cluster| cluster.foreign(broker)) {
             self.warn(&format!("{text} and is not used"));
         }
@@ -224,7 +288,14 @@ impl Transport {
 }
 
 fn id_of(response: &Response) -> Identity {
-    response.headers().get(CLUSTER_ID_HEADER)?.to_str().ok()?.parse().ok().map(ClusterId)
+    response
+        .headers()
+        .get(CLUSTER_ID_HEADER)?
+        .to_str()
+        .ok()?
+        .parse()
+        .ok()
+        .map(ClusterId)
 }
 
 fn shown(identity: Identity) -> String {

@@ -65,7 +65,10 @@ struct State {
 
 impl Default for Told {
     fn default() -> Self {
-        Self(Mutex::new(State { since: None, slow_after: TOLD_AFTER }))
+        Self(Mutex::new(State {
+            since: None,
+            slow_after: TOLD_AFTER,
+        }))
     }
 }
 
@@ -94,8 +97,11 @@ impl Told {
                 tell(&notice);
             }
         };
-        if matches!(outcome, Ok(_) | Err(CallError::Refused { .. })) && self.answered(begun, waited) {
-            tell(&Notice::Answered { broker: progress.lock().broker.clone() });
+        if matches!(outcome, Ok(_) | Err(CallError::Refused { .. })) && self.answered(begun, waited)
+        {
+            tell(&Notice::Answered {
+                broker: progress.lock().broker.clone(),
+            });
         }
         outcome
     }

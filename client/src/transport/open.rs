@@ -17,9 +17,13 @@ impl Transport {
     ///
     /// # Cancel safety
     /// Dropping the future closes the connection.
-    pub(crate) async fn open(&self, request: &Request) -> Result<(String, reqwest::Response), CallError> {
+    pub(crate) async fn open(
+        &self,
+        request: &Request,
+    ) -> Result<(String, reqwest::Response), CallError> {
         let progress = Progress::default();
-        self.watched(&progress, false, self.try_to_open(request, &progress)).await
+        self.watched(&progress, false, self.try_to_open(request, &progress))
+            .await
     }
 
     async fn try_to_open(
@@ -28,7 +32,8 @@ impl Transport {
         progress: &Progress,
     ) -> Result<(String, reqwest::Response), CallError> {
         let policy = self.config.retry;
-        let mut backoff = Backoff::start(policy.within(request.deadline.unwrap_or(policy.deadline)));
+        let mut backoff =
+            Backoff::start(policy.within(request.deadline.unwrap_or(policy.deadline)));
         let request_id = self.ids.next();
         let (mut tries, mut round) = (0_u32, 0_usize);
         let mut last = String::new();
@@ -48,9 +53,10 @@ impl Transport {
                     self.rejected(&broker, status, problem_of(status, &headers, &body))
                 }
                 Ok(Err(failure)) => failure,
-                Err(_) => {
-                    Failure { verdict: Verdict::Unknown, what: format!("{broker}: the request timed out") }
-                }
+                Err(_) => Failure {
+                    verdict: Verdict::Unknown,
+                    what: format!("{broker}: the request timed out"),
+                },
             };
             self.note_failure(&mut last, &broker, &failure);
             let at_least = match failure.verdict {
@@ -67,7 +73,11 @@ impl Transport {
             }
             round = 0;
             if !backoff.wait(at_least.min(policy.cap)).await {
-                return Err(CallError::Unavailable { tries, waited: backoff.elapsed(), last });
+                return Err(CallError::Unavailable {
+                    tries,
+                    waited: backoff.elapsed(),
+                    last,
+                });
             }
         }
     }

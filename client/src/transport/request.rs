@@ -85,7 +85,8 @@ impl Request {
     /// Sets a JSON body.
     #[must_use]
     pub fn json(self, body: &impl Serialize) -> Self {
-        let bytes = serde_json::to_vec(body).expect("bodies have string keys only, so they always serialise");
+        let bytes = serde_json::to_vec(body)
+            .expect("bodies have string keys only, so they always serialise");
         self.body("application/json", Bytes::from(bytes))
     }
 
@@ -113,7 +114,10 @@ impl Request {
     /// As [`Request::patience`], for a request whose answer brokers may hold back until there is something to say.
     #[must_use]
     pub fn held_for(self, patience: Duration) -> Self {
-        Self { waits: true, ..self.patience(patience) }
+        Self {
+            waits: true,
+            ..self.patience(patience)
+        }
     }
 
     /// Sets for how long tries may begin, instead of the transport's [`crate::retry::RetryPolicy::deadline`]; zero means one try.

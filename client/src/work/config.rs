@@ -41,6 +41,9 @@ impl WorkConfig {
     /// Sets how many records are processed concurrently, [`WorkConfig::at_once`].
     #[must_use]
     pub fn with_concurrency(self, records: usize) -> Self {
-        Self { at_once: records, ..self }
+        Self {
+            at_once: records,
+            ..self
+        }
     }
 }

@@ -27,12 +27,18 @@ enum Then {
 impl Failed {
     /// The record comes again after `delay`, a day at most, unless this was its last try.
     pub fn retry_after(delay: Duration, reason: impl Display) -> Self {
-        Self { then: Then::Retry { delay: Some(delay) }, ..Self::from(reason) }
+        Self {
+            then: Then::Retry { delay: Some(delay) },
+            ..Self::from(reason)
+        }
     }
 
     /// A permanent failure: the record is dead-lettered without further attempts.
     pub fn permanent(reason: impl Display) -> Self {
-        Self { then: Then::SetAside, ..Self::from(reason) }
+        Self {
+            then: Then::SetAside,
+            ..Self::from(reason)
+        }
     }
 
     /// Another name for [`Failed::permanent`].
@@ -42,7 +48,10 @@ impl Failed {
 
     /// Releases the record without counting the attempt. It is redelivered immediately, possibly to another worker.
     pub fn release(reason: impl Display) -> Self {
-        Self { then: Then::GiveBack, ..Self::from(reason) }
+        Self {
+            then: Then::GiveBack,
+            ..Self::from(reason)
+        }
     }
 
     /// Another name for [`Failed::release`].
@@ -88,9 +97,21 @@ impl Failed {
     pub(super) fn verdict(self, receipt: String) -> Verdicts {
         let reason = Some(self.reason).filter(|reason| !reason.is_empty());
         match self.then {
-            Then::Retry { delay } => Verdicts { retry: vec![receipt], delay, reason, ..Verdicts::default() },
-            Then::SetAside => Verdicts { dead: vec![receipt], reason, ..Verdicts::default() },
-            Then::GiveBack => Verdicts { back: vec![receipt], ..Verdicts::default() },
+            Then::Retry { delay } => Verdicts {
+                retry: vec![receipt],
+                delay,
+                reason,
+                ..Verdicts::default()
+            },
+            Then::SetAside => Verdicts {
+                dead: vec![receipt],
+                reason,
+                ..Verdicts::default()
+            },
+            Then::GiveBack => Verdicts {
+                back: vec![receipt],
+                ..Verdicts::default()
+            },
         }
     }
 }
@@ -100,7 +121,11 @@ impl<E: Display> From<E> for Failed {
         // Of some errors this form also has the causes.
         let mut reason = format!("{error:#}");
         reason.truncate(reason.floor_char_boundary(WORK_REASON_BYTES_MAX));
-        Self { reason, then: Then::Retry { delay: None }, pause: Duration::ZERO }
+        Self {
+            reason,
+            then: Then::Retry { delay: None },
+            pause: Duration::ZERO,
+        }
     }
 }
 
@@ -112,16 +137,25 @@ mod tests {
     fn a_long_reason_is_cut_between_characters() {
         let failed = Failed::from("ü".repeat(200));
         assert_eq!(failed.reason(), "ü".repeat(128));
-        assert_eq!(Failed::from(format!("a{}", "ü".repeat(200))).reason().len(), 255);
+        assert_eq!(
+            Failed::from(format!("a{}", "ü".repeat(200))).reason().len(),
+            255
+        );
     }
 
     #[test]
     fn a_failure_says_what_becomes_of_the_record() {
         let receipt = || "0:1:2".to_owned();
         let again = Failed::from("smtp 421").verdict(receipt());
-        assert_eq!((again.retry, again.reason.as_deref()), (vec![receipt()], Some("smtp 421")));
+        assert_eq!(
+            (again.retry, again.reason.as_deref()),
+            (vec![receipt()], Some("smtp 421"))
+        );
         let later = Failed::retry_after(Duration::from_secs(5), "busy").verdict(receipt());
-        assert_eq!((later.retry, later.delay), (vec![receipt()], Some(Duration::from_secs(5))));
+        assert_eq!(
+            (later.retry, later.delay),
+            (vec![receipt()], Some(Duration::from_secs(5)))
+        );
         let dead = Failed::hopeless("no address").verdict(receipt());
         assert_eq!((dead.dead, dead.retry), (vec![receipt()], vec![]));
         let back = Failed::not_tried("no disk").verdict(receipt());

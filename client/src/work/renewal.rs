@@ -15,12 +15,21 @@ pub(super) struct Renewal {
 impl Renewal {
     /// Renews the record with this receipt `every` so often, as long as the worker allows.
     pub(super) fn begin(worker: &Worker, receipt: &str, every: Duration) -> Self {
-        let verdicts = Verdicts { renew: vec![receipt.to_owned()], ..Verdicts::default() };
+        let verdicts = Verdicts {
+            renew: vec![receipt.to_owned()],
+            ..Verdicts::default()
+        };
         // One broker that is silent must not cost the whole time.
         let patience = every / 2;
-        let request = worker.acknowledgement(&verdicts).patience(patience).deadline(patience);
-        let (transport, topic, receipt) =
-            (worker.transport.clone(), worker.config.topic.clone(), receipt.to_owned());
+        let request = worker
+            .acknowledgement(&verdicts)
+            .patience(patience)
+            .deadline(patience);
+        let (transport, topic, receipt) = (
+            worker.transport.clone(),
+            worker.config.topic.clone(),
+            receipt.to_owned(),
+        );
         let begun = Instant::now();
         let until = begun.checked_add(worker.config.work_max);
         let mut task = JoinSet::new();

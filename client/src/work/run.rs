@@ -90,13 +90,16 @@ impl<'a> Run<'a> {
             verdicts = Verdicts::default();
             let Some(record) = taken.records.into_iter().next() else {
                 self.free_call();
-                if self.worker.config.until_empty && taken.waiting_for == Some(WaitingFor::Records) {
+                if self.worker.config.until_empty && taken.waiting_for == Some(WaitingFor::Records)
+                {
                     break Ok(());
                 }
                 continue;
             };
             let pause;
-            (verdicts, pause) = self.handle(record, Duration::from_millis(taken.ack_wait_ms), handler).await;
+            (verdicts, pause) = self
+                .handle(record, Duration::from_millis(taken.ack_wait_ms), handler)
+                .await;
             if !pause.is_zero() {
                 self.back_off(&mut verdicts, pause).await;
             }
@@ -125,7 +128,9 @@ impl<'a> Run<'a> {
     /// Counts a call of the handler, if one is left.
     fn reserve_call(&self) -> bool {
         let fewer = |left: u64| left.checked_sub(1);
-        self.calls.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fewer).is_ok()
+        self.calls
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, fewer)
+            .is_ok()
     }
 
     fn free_call(&self) {
@@ -136,7 +141,11 @@ impl<'a> Run<'a> {
     async fn next(&self, verdicts: &Verdicts) -> Option<Result<Taken, CallError>> {
         let config = &self.worker.config;
         let is_brief = config.until_empty || !self.answered.load(Ordering::Relaxed);
-        let wait = if is_brief { config.wait.min(BRIEF_WAIT) } else { config.wait };
+        let wait = if is_brief {
+            config.wait.min(BRIEF_WAIT)
+        } else {
+            config.wait
+        };
         let asked_at = Instant::now();
         let answer = tokio::select! {
             biased;
@@ -146,7 +155,10 @@ impl<'a> Run<'a> {
         let taken = answer.and_then(|answer| Ok((answer.json::<Taken>()?, answer.broker)));
         Some(match taken {
             Ok((taken, broker)) => {
-                if taken.records.is_empty() && asked_at.elapsed() < wait / 2 && !*self.ending.borrow() {
+                if taken.records.is_empty()
+                    && asked_at.elapsed() < wait / 2
+                    && !*self.ending.borrow()
+                {
                     // A broker that is stopping lets go of its workers.
                     self.worker.transport.pass_over(&broker).await;
                 }
@@ -183,7 +195,13 @@ impl<'a> Run<'a> {
     ) -> (Verdicts, Duration) {
         let receipt = record.receipt.clone();
         if *self.ending.borrow() {
-            return (Verdicts { back: vec![receipt], ..Verdicts::default() }, Duration::ZERO);
+            return (
+                Verdicts {
+                    back: vec![receipt],
+                    ..Verdicts::default()
+                },
+                Duration::ZERO,
+            );
         }
         let _renewal = Renewal::begin(self.worker, &receipt, ack_wait / 3);
         let WorkConfig { topic, group, .. } = &self.worker.config;
@@ -196,7 +214,13 @@ impl<'a> Run<'a> {
             () = self.grace_period_ended() => Err(Failed::release("the worker stopped")),
         };
         match outcome {
-            Ok(()) => (Verdicts { done: vec![receipt], ..Verdicts::default() }, Duration::ZERO),
+            Ok(()) => (
+                Verdicts {
+                    done: vec![receipt],
+                    ..Verdicts::default()
+                },
+                Duration::ZERO,
+            ),
             Err(failed) => {
                 if let Some(error_type) = failed.error_type() {
                     span.fail(error_type, &failed.reason());
@@ -208,7 +232,9 @@ impl<'a> Run<'a> {
     }
 
     async fn grace_period_ended(&self) {
-        let Some(period) = self.worker.grace_period else { return std::future::pending().await };
+        let Some(period) = self.worker.grace_period else {
+            return std::future::pending().await;
+        };
         self.ended().await;
         tokio::time::sleep(period).await;
     }
@@ -241,5 +267,8 @@ impl<'a> Run<'a> {
 
 /// Whether waiting may help. Asking for records again is harmless, so an answer that was lost is only a delay.
 fn passes(error: &CallError) -> bool {
-    matches!(error, CallError::Unavailable { .. } | CallError::Unknown { .. })
+    matches!(
+        error,
+        CallError::Unavailable { .. } | CallError::Unknown { .. }
+    )
 }

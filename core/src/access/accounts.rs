@@ -7,8 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Most bytes of [`AccountKeys`] as JSON: about 12,000 accounts. Every broker stores it again with each metadata change.
 pub const ACCOUNT_KEYS_BYTES_MAX: usize = 512 << 10;
 /// The names of the Kubernetes API that most clusters use as the audience of a pod's default token.
-const USUAL_AUDIENCES: [&str; 2] =
-    ["https://kubernetes.default.svc", "https://kubernetes.default.svc.cluster.local"];
+const USUAL_AUDIENCES: [&str; 2] = [
+    "https://kubernetes.default.svc",
+    "https://kubernetes.default.svc.cluster.local",
+];
 
 /// What the operator knows about service accounts: the body of `PUT /admin/account-keys`.
 ///
@@ -43,7 +45,10 @@ pub struct ServiceAccounts {
 impl ServiceAccounts {
     /// Returns the list that has every existing account that was created before a time, in ms since 1970.
     pub fn new(uids: BTreeSet<String>, complete_before_ms: i64) -> Self {
-        Self { uids, complete_before_ms }
+        Self {
+            uids,
+            complete_before_ms,
+        }
     }
 }
 
@@ -68,7 +73,9 @@ impl AccountKeys {
     /// Returns whether the account `namespace/name` for which a token was issued has been deleted. A token that is newer than
     /// the list may belong to an account that is newer too, and is not revoked.
     pub fn revokes(&self, account: &str, token: &AccountToken) -> bool {
-        let listed = account.split_once('/').and_then(|(namespace, _)| self.namespaces.get(namespace));
+        let listed = account
+            .split_once('/')
+            .and_then(|(namespace, _)| self.namespaces.get(namespace));
         listed.is_some_and(|listed| {
             token.issued_ms < listed.complete_before_ms && !listed.uids.contains(&token.uid)
         })
@@ -89,15 +96,29 @@ pub struct AccountPolicy {
 impl AccountPolicy {
     /// Returns the accepted issuers. If there are none, as with an older operator, the signature alone identifies the cluster.
     pub fn issuers<'a>(&'a self, supplied: &'a AccountKeys) -> &'a [String] {
-        if self.issuers.is_empty() { &supplied.issuers } else { &self.issuers }
+        if self.issuers.is_empty() {
+            &supplied.issuers
+        } else {
+            &self.issuers
+        }
     }
 
     /// Returns the accepted audiences of a token of that issuer. Unless told otherwise, Kubernetes uses its issuer as its audience.
-    pub fn audiences<'a>(&'a self, supplied: &'a AccountKeys, issuer: &'a str) -> BTreeSet<&'a str> {
+    pub fn audiences<'a>(
+        &'a self,
+        supplied: &'a AccountKeys,
+        issuer: &'a str,
+    ) -> BTreeSet<&'a str> {
         let mut accepted = BTreeSet::from([self.audience.as_str()]);
         accepted.extend(self.audiences.iter().map(String::as_str));
         if self.audiences.is_empty() {
-            accepted.extend(supplied.audiences.iter().map(String::as_str).chain(USUAL_AUDIENCES));
+            accepted.extend(
+                supplied
+                    .audiences
+                    .iter()
+                    .map(String::as_str)
+                    .chain(USUAL_AUDIENCES),
+            );
             accepted.extend(Some(issuer).filter(|issuer| !issuer.is_empty()));
         }
         accepted
@@ -111,10 +132,13 @@ mod tests {
     #[test]
     fn only_a_token_that_is_older_than_the_list_and_whose_account_is_missing_is_revoked() {
         let shop = ServiceAccounts::new(BTreeSet::from(["kept".to_owned()]), 1_000);
-        let supplied =
-            AccountKeys { namespaces: [("shop".to_owned(), shop)].into(), ..AccountKeys::default() };
-        let revokes =
-            |account, uid: &str, at| supplied.revokes(account, &AccountToken::new(uid.to_owned(), at));
+        let supplied = AccountKeys {
+            namespaces: [("shop".to_owned(), shop)].into(),
+            ..AccountKeys::default()
+        };
+        let revokes = |account, uid: &str, at| {
+            supplied.revokes(account, &AccountToken::new(uid.to_owned(), at))
+        };
         assert!(revokes("shop/web", "deleted", 999));
         assert!(!revokes("shop/web", "new", 1_000));
         assert!(!revokes("shop/web", "kept", 0));
@@ -123,9 +147,19 @@ mod tests {
 
     #[test]
     fn configured_issuers_and_audiences_replace_those_of_the_operator() {
-        let (issuers, audiences) = (vec!["kops".to_owned()], vec!["kubernetes.svc.default".to_owned()]);
-        let supplied = AccountKeys { issuers, audiences, ..AccountKeys::default() };
-        let mut policy = AccountPolicy { audience: "own".to_owned(), ..AccountPolicy::default() };
+        let (issuers, audiences) = (
+            vec!["kops".to_owned()],
+            vec!["kubernetes.svc.default".to_owned()],
+        );
+        let supplied = AccountKeys {
+            issuers,
+            audiences,
+            ..AccountKeys::default()
+        };
+        let mut policy = AccountPolicy {
+            audience: "own".to_owned(),
+            ..AccountPolicy::default()
+        };
         assert_eq!(policy.issuers(&supplied), ["kops"]);
         assert!(
             policy
@@ -134,6 +168,9 @@ mod tests {
         );
         (policy.issuers, policy.audiences) = (vec!["other".to_owned()], vec!["second".to_owned()]);
         assert_eq!(policy.issuers(&supplied), ["other"]);
-        assert_eq!(policy.audiences(&supplied, "other"), ["own", "second"].into());
+        assert_eq!(
+            policy.audiences(&supplied, "other"),
+            ["own", "second"].into()
+        );
     }
 }

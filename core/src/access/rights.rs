@@ -1,8 +1,8 @@
 //! What one caller may do: its grants, its tenants, and whether it is an administrator.
 
 use crate::access::{
-    DEAD_LETTERS, GrantSpec, GrantSpecs, Identity, Permission, TokenHash, User, What, fits, source_topic,
-    subjects_fault,
+    DEAD_LETTERS, GrantSpec, GrantSpecs, Identity, Permission, TokenHash, User, What, fits,
+    source_topic, subjects_fault,
 };
 use crate::control::image::Tenants;
 use crate::wire::tenants::Tenant;
@@ -61,21 +61,34 @@ impl Rights {
         administrators: &[String],
         now_ms: i64,
     ) -> Self {
-        let mut rights = Self { tenants: tenants.clone(), ..Self::default() };
+        let mut rights = Self {
+            tenants: tenants.clone(),
+            ..Self::default()
+        };
         let [accounts, users, groups] = by_kind(administrators);
         rights.administrator = *identity == Identity::Administrator
             || rights.admit(identity, (&accounts, &[], &users, &groups), now_ms);
         for (name, it) in grants {
-            if rights.admit(identity, (&it.service_accounts, &it.tokens, &it.users, &it.user_groups), now_ms)
-            {
-                rights.held.push((Source::Grant(name.as_str().into()), it.clone()));
+            if rights.admit(
+                identity,
+                (&it.service_accounts, &it.tokens, &it.users, &it.user_groups),
+                now_ms,
+            ) {
+                rights
+                    .held
+                    .push((Source::Grant(name.as_str().into()), it.clone()));
             }
         }
         for (name, tenant) in tenants.iter() {
             let it = &tenant.members;
-            if rights.admit(identity, (&it.service_accounts, &it.tokens, &it.users, &it.user_groups), now_ms)
-            {
-                rights.held.push((Source::Tenant(name.as_str().into()), membership(tenant)));
+            if rights.admit(
+                identity,
+                (&it.service_accounts, &it.tokens, &it.users, &it.user_groups),
+                now_ms,
+            ) {
+                rights
+                    .held
+                    .push((Source::Tenant(name.as_str().into()), membership(tenant)));
             }
         }
         rights
@@ -93,9 +106,15 @@ impl Rights {
             Identity::ServiceAccount(name) => any_fits(accounts, name),
             Identity::Token(sha256) => {
                 let lasts = |token: &&TokenHash| token.expires_ms.is_none_or(|end| now_ms < end);
-                let token = tokens.iter().filter(lasts).find(|token| token.sha256 == *sha256);
-                self.until_ms =
-                    self.until_ms.into_iter().chain(token.and_then(|token| token.expires_ms)).min();
+                let token = tokens
+                    .iter()
+                    .filter(lasts)
+                    .find(|token| token.sha256 == *sha256);
+                self.until_ms = self
+                    .until_ms
+                    .into_iter()
+                    .chain(token.and_then(|token| token.expires_ms))
+                    .min();
                 token.is_some()
             }
             Identity::User(user) if any_fits(users, &user.name) => true,
@@ -113,9 +132,13 @@ impl Rights {
             return Some(&Source::Administrator);
         }
         let permission = permission.into();
-        let allows =
-            |grant: &GrantSpec| grant.allow.contains(&permission) && self.covers(grant, permission, what);
-        self.held.iter().find(|(_, grant)| allows(grant)).map(|(source, _)| source)
+        let allows = |grant: &GrantSpec| {
+            grant.allow.contains(&permission) && self.covers(grant, permission, what)
+        };
+        self.held
+            .iter()
+            .find(|(_, grant)| allows(grant))
+            .map(|(source, _)| source)
     }
 
     fn covers(&self, grant: &GrantSpec, permission: Permission, what: What<'_>) -> bool {
@@ -123,9 +146,17 @@ impl Rights {
             // Internal topics hold every team's offsets and delayed records.
             What::Topic(name) if name.starts_with("__") => false,
             What::Topic(name) => {
-                let implies_dead_letters = matches!(permission, Permission::Read | Permission::Monitor);
-                let source = name.strip_suffix(DEAD_LETTERS).filter(|_| implies_dead_letters);
-                let names = |name| grant.topics.iter().any(|pattern| self.names_topic(pattern, name));
+                let implies_dead_letters =
+                    matches!(permission, Permission::Read | Permission::Monitor);
+                let source = name
+                    .strip_suffix(DEAD_LETTERS)
+                    .filter(|_| implies_dead_letters);
+                let names = |name| {
+                    grant
+                        .topics
+                        .iter()
+                        .any(|pattern| self.names_topic(pattern, name))
+                };
                 names(name) || source.is_some_and(names)
             }
             What::Group(name) | What::Transaction(name) => any_fits(&grant.groups, name),
@@ -138,25 +169,31 @@ impl Rights {
     /// that the tenant controls does not name it.
     fn names_topic(&self, pattern: &str, name: &str) -> bool {
         let source = source_topic(name);
-        let intrudes =
-            |tenant: &Tenant| pattern.starts_with(&tenant.prefix) && !source.starts_with(&tenant.prefix);
+        let intrudes = |tenant: &Tenant| {
+            pattern.starts_with(&tenant.prefix) && !source.starts_with(&tenant.prefix)
+        };
         fits(pattern, name) && (source == name || !self.tenants.values().any(intrudes))
     }
 
     /// Returns whether a topic is to be seen: whoever has any permission on it may know of it.
     pub fn sees(&self, topic: &str) -> bool {
-        Permission::ALL.iter().any(|permission| self.allow(*permission, What::Topic(topic)).is_some())
+        Permission::ALL
+            .iter()
+            .any(|permission| self.allow(*permission, What::Topic(topic)).is_some())
     }
 
     /// Returns whether something may be described with its offsets and lag.
     pub fn monitors(&self, what: What<'_>) -> bool {
-        self.allow(Permission::Read, what).or_else(|| self.allow(Permission::Monitor, what)).is_some()
+        self.allow(Permission::Read, what)
+            .or_else(|| self.allow(Permission::Monitor, what))
+            .is_some()
     }
 
     /// Returns whether there is any topic name that may be managed.
     pub fn manages_some_topic(&self) -> bool {
-        let manages =
-            |grant: &GrantSpec| grant.allow.contains(&Permission::Manage) && !grant.topics.is_empty();
+        let manages = |grant: &GrantSpec| {
+            grant.allow.contains(&Permission::Manage) && !grant.topics.is_empty()
+        };
         self.administrator || self.held.iter().any(|(_, grant)| manages(grant))
     }
 
@@ -167,16 +204,28 @@ impl Rights {
 
     /// Returns the names of the grants.
     pub fn names(&self) -> Vec<String> {
-        let name =
-            |source: &Source| if let Source::Grant(name) = source { Some(name.to_string()) } else { None };
-        self.held.iter().filter_map(|(source, _)| name(source)).collect()
+        let name = |source: &Source| {
+            if let Source::Grant(name) = source {
+                Some(name.to_string())
+            } else {
+                None
+            }
+        };
+        self.held
+            .iter()
+            .filter_map(|(source, _)| name(source))
+            .collect()
     }
 
     /// Returns the tenants of which the caller is a member, by name.
     pub fn tenants(&self) -> impl Iterator<Item = &Arc<str>> {
-        self.held
-            .iter()
-            .filter_map(|(source, _)| if let Source::Tenant(name) = source { Some(name) } else { None })
+        self.held.iter().filter_map(|(source, _)| {
+            if let Source::Tenant(name) = source {
+                Some(name)
+            } else {
+                None
+            }
+        })
     }
 
     /// Returns whether everything is allowed.
@@ -186,9 +235,14 @@ impl Rights {
 
     /// Returns the caller of these rights without the groups that it does not need for them.
     pub fn without_unused_groups(&self, identity: &Identity) -> Identity {
-        let Identity::User(user) = identity else { return identity.clone() };
+        let Identity::User(user) = identity else {
+            return identity.clone();
+        };
         let groups = self.used_groups.iter().cloned().collect();
-        Identity::User(Arc::new(User { name: user.name.clone(), groups }))
+        Identity::User(Arc::new(User {
+            name: user.name.clone(),
+            groups,
+        }))
     }
 }
 
@@ -200,7 +254,12 @@ fn any_fits(patterns: &[String], name: &str) -> bool {
 fn membership(tenant: &Tenant) -> GrantSpec {
     let names = vec![format!("{}*", tenant.prefix)];
     let allow = Permission::ALL.iter().copied().collect();
-    GrantSpec { topics: names.clone(), groups: names, allow, ..GrantSpec::default() }
+    GrantSpec {
+        topics: names.clone(),
+        groups: names,
+        allow,
+        ..GrantSpec::default()
+    }
 }
 
 /// Returns the service accounts, the users and the groups of users among the administrators.
@@ -221,8 +280,13 @@ fn by_kind(administrators: &[String]) -> [Vec<String>; 3] {
 pub fn administrators_fault(administrators: &[String]) -> Option<String> {
     let [accounts, users, groups] = by_kind(administrators);
     // The list is split at commas. The rest of a name like `cn=ops,dc=corp` would be ignored, and `cn=ops` get all rights.
-    let is_stray = |entry: &&String| !(entry.is_empty() || entry.contains('/') || entry.ends_with('*'));
-    if let Some(entry) = accounts.iter().find(is_stray).filter(|_| users.len() + groups.len() > 0) {
+    let is_stray =
+        |entry: &&String| !(entry.is_empty() || entry.contains('/') || entry.ends_with('*'));
+    if let Some(entry) = accounts
+        .iter()
+        .find(is_stray)
+        .filter(|_| users.len() + groups.len() > 0)
+    {
         return Some(format!(
             "{entry:?} is none of namespace/name, user:ISSUER:NAME and group:ISSUER:NAME; names cannot contain commas"
         ));
@@ -258,7 +322,13 @@ mod tests {
         });
         let administrators = ["ops/*", "user:corp:root", "group:corp:ops"].map(str::to_owned);
         let tenants = Arc::new(from_value(tenants).unwrap());
-        Rights::of(identity, &from_value(grants).unwrap(), &tenants, &administrators, now_ms)
+        Rights::of(
+            identity,
+            &from_value(grants).unwrap(),
+            &tenants,
+            &administrators,
+            now_ms,
+        )
     }
 
     fn account(name: &str) -> Identity {
@@ -269,7 +339,11 @@ mod tests {
         Identity::User(Arc::new(User::new(issuer, name, groups.iter().copied())))
     }
 
-    fn check(identity: &Identity, allowed: &[(Permission, What<'_>)], refused: &[(Permission, What<'_>)]) {
+    fn check(
+        identity: &Identity,
+        allowed: &[(Permission, What<'_>)],
+        refused: &[(Permission, What<'_>)],
+    ) {
         let rights = rights(identity, 999);
         for (cases, expected) in [(allowed, true), (refused, false)] {
             for (permission, what) in cases {
@@ -316,9 +390,11 @@ mod tests {
             user("corp", "eve", &["alice"]),
             user("corp", "billing/worker", &[]),
         ];
-        for other in
-            others.into_iter().chain([account("billing/worker2"), account("auditors/x"), token("00")])
-        {
+        for other in others.into_iter().chain([
+            account("billing/worker2"),
+            account("auditors/x"),
+            token("00"),
+        ]) {
             check(&other, &[], &allowed);
         }
     }
@@ -342,35 +418,57 @@ mod tests {
         ] {
             check(&it, &[(Manage, Cluster)], &[]);
         }
-        for it in [user("corp", "ops", &["root"]), user("other", "root", &["ops"]), account("user:corp:root")]
-        {
+        for it in [
+            user("corp", "ops", &["root"]),
+            user("other", "root", &["ops"]),
+            account("user:corp:root"),
+        ] {
             check(&it, &[], &[(Manage, Cluster)]);
         }
         assert!(administrators_fault(&["user:*".to_owned()]).is_some());
-        assert_eq!(administrators_fault(&["*".to_owned(), "group:corp:*".to_owned()]), None);
+        assert_eq!(
+            administrators_fault(&["*".to_owned(), "group:corp:*".to_owned()]),
+            None
+        );
     }
 
     #[test]
     fn an_administrator_whose_name_was_split_at_a_comma_is_refused() {
-        let fault =
-            |list: &str| administrators_fault(&list.split(',').map(str::to_owned).collect::<Vec<_>>());
-        assert!(fault("group:corp:cn=ops,dc=corp").unwrap().contains("dc=corp"));
+        let fault = |list: &str| {
+            administrators_fault(&list.split(',').map(str::to_owned).collect::<Vec<_>>())
+        };
+        assert!(
+            fault("group:corp:cn=ops,dc=corp")
+                .unwrap()
+                .contains("dc=corp")
+        );
         assert_eq!(fault("ops/a,,group:corp:cn=ops"), None);
         assert_eq!(fault("ops/a,stray"), None, "earlier releases accept it");
     }
 
     #[test]
     fn monitor_describes_what_its_grant_names_and_allows_nothing_else() {
-        let (all, some) = (rights(&user("corp", "x", &["sre-eu"]), 0), rights(&user("corp", "bob", &[]), 0));
-        assert!(
-            all.monitors(AllTopics) && all.monitors(Group("g")) && all.sees("t") && !all.sees("__groups")
+        let (all, some) = (
+            rights(&user("corp", "x", &["sre-eu"]), 0),
+            rights(&user("corp", "bob", &[]), 0),
         );
         assert!(
-            some.sees("orders") && some.sees("orders.dead") && !some.sees("t") && !some.monitors(AllTopics)
+            all.monitors(AllTopics)
+                && all.monitors(Group("g"))
+                && all.sees("t")
+                && !all.sees("__groups")
+        );
+        assert!(
+            some.sees("orders")
+                && some.sees("orders.dead")
+                && !some.sees("t")
+                && !some.monitors(AllTopics)
         );
         for what in [Topic("t"), Group("g"), Transaction("g"), AllTopics, Cluster] {
             assert!(
-                [Publish, Read, Manage].into_iter().all(|permission| all.allow(permission, what).is_none())
+                [Publish, Read, Manage]
+                    .into_iter()
+                    .all(|permission| all.allow(permission, what).is_none())
             );
         }
         assert!(!all.manages_some_topic());
@@ -393,16 +491,27 @@ mod tests {
         ];
         check(&account("a/web"), &own, &other);
         let both = rights(&user("corp", "x", &["b", "a"]), 0);
-        assert_eq!(both.tenants().map(|name| &**name).collect::<Vec<_>>(), ["a", "b"]);
+        assert_eq!(
+            both.tenants().map(|name| &**name).collect::<Vec<_>>(),
+            ["a", "b"]
+        );
         assert!(both.manages_some_topic() && both.names().is_empty());
     }
 
     #[test]
     fn dead_letters_inside_a_tenants_prefix_stay_with_their_source_topic() {
-        let foreign = [(Read, Topic("a.dead")), (Manage, Topic("a.dead")), (Read, Topic("a.dead.dead"))];
+        let foreign = [
+            (Read, Topic("a.dead")),
+            (Manage, Topic("a.dead")),
+            (Read, Topic("a.dead.dead")),
+        ];
         check(&account("a/web"), &[(Read, Topic("a.deadline"))], &foreign);
         check(&account("x/inside"), &[(Read, Topic("a.x.dead"))], &foreign);
-        check(&account("x/outside"), &[(Read, Topic("a.dead"))], &[(Read, Topic("a.x"))]);
+        check(
+            &account("x/outside"),
+            &[(Read, Topic("a.dead"))],
+            &[(Read, Topic("a.x"))],
+        );
     }
 
     proptest! {

@@ -32,7 +32,12 @@ pub struct Chunk {
 impl Chunk {
     /// Describes an object.
     pub fn new(object: String, bytes: u64, sha256: String, extent: Extent) -> Self {
-        Self { object, bytes, sha256, extent }
+        Self {
+            object,
+            bytes,
+            sha256,
+            extent,
+        }
     }
 }
 
@@ -67,7 +72,11 @@ impl Extent {
     /// Returns whether this is its last batch.
     pub fn ends_with(&self, batch: &Batch) -> bool {
         (self.end, self.epoch, self.appended_ms)
-            == (batch.end_offset(), batch.leader_epoch(), batch.max_timestamp_ms())
+            == (
+                batch.end_offset(),
+                batch.leader_epoch(),
+                batch.max_timestamp_ms(),
+            )
     }
 
     fn is_empty(&self) -> bool {
@@ -95,22 +104,39 @@ impl Uploaded {
         let end = chunks.last().map_or(0, |last| last.extent.end);
         let later = others.iter().filter(|other| other.extent.start >= end);
         let complete = if compacted { 0 } else { chunks.len() };
-        Self { start, chunks: chunks.iter().chain(later).cloned().collect(), complete }
+        Self {
+            start,
+            chunks: chunks.iter().chain(later).cloned().collect(),
+            complete,
+        }
     }
 
     /// Returns what is of use for a partition that now starts at `log_start`.
     #[must_use]
     pub fn usable(self, log_start: Offset, exists: impl Fn(&Chunk) -> bool) -> Self {
-        let expired = self.chunks.iter().take_while(|chunk| chunk.extent.end <= log_start).count();
+        let expired = self
+            .chunks
+            .iter()
+            .take_while(|chunk| chunk.extent.end <= log_start)
+            .count();
         let live = &self.chunks[expired..];
         let merged = to_merge(live);
         let stays = |index: usize| exists(&live[index]) && !merged.contains(&index);
         // An unclean election can bring back records that retention had deleted.
-        let covered = if log_start < self.start { 0 } else { self.complete.saturating_sub(expired) };
+        let covered = if log_start < self.start {
+            0
+        } else {
+            self.complete.saturating_sub(expired)
+        };
         Self {
             start: log_start,
-            complete: (0..covered.min(live.len())).take_while(|index| stays(*index)).count(),
-            chunks: (0..live.len()).filter(|index| stays(*index)).map(|index| live[index].clone()).collect(),
+            complete: (0..covered.min(live.len()))
+                .take_while(|index| stays(*index))
+                .count(),
+            chunks: (0..live.len())
+                .filter(|index| stays(*index))
+                .map(|index| live[index].clone())
+                .collect(),
         }
     }
 }
@@ -120,7 +146,10 @@ fn to_merge(chunks: &[Chunk]) -> BTreeSet<usize> {
     let (mut merged, mut first) = (BTreeSet::new(), 0);
     while first < chunks.len() {
         let (mut end, mut bytes) = (first + 1, chunks[first].bytes);
-        while let Some(next) = chunks.get(end).filter(|next| bytes + next.bytes <= CHUNK_BYTES as u64) {
+        while let Some(next) = chunks
+            .get(end)
+            .filter(|next| bytes + next.bytes <= CHUNK_BYTES as u64)
+        {
             (end, bytes) = (end + 1, bytes + next.bytes);
         }
         // A chunk is uploaded again only if that at least doubles it, which bounds how often it happens to a record.
@@ -146,8 +175,15 @@ pub struct Cutter {
 impl Cutter {
     /// Creates one that is empty.
     pub fn new(known: &[Chunk]) -> Self {
-        let boundaries = known.iter().flat_map(|chunk| [chunk.extent.start, chunk.extent.end]).collect();
-        Self { boundaries, content: Vec::new(), extent: Extent::default() }
+        let boundaries = known
+            .iter()
+            .flat_map(|chunk| [chunk.extent.start, chunk.extent.end])
+            .collect();
+        Self {
+            boundaries,
+            content: Vec::new(),
+            extent: Extent::default(),
+        }
     }
 
     /// Adds the next batch. Returns the chunk that ends before it, if one does.
@@ -157,15 +193,24 @@ impl Cutter {
         let full = self.content.len() + batch.bytes().len() > CHUNK_BYTES;
         let cut = if crosses || full { self.cut() } else { None };
         let added = Extent::of(batch, self.extent.records + records);
-        self.extent =
-            if self.content.is_empty() { added } else { Extent { start: self.extent.start, ..added } };
+        self.extent = if self.content.is_empty() {
+            added
+        } else {
+            Extent {
+                start: self.extent.start,
+                ..added
+            }
+        };
         self.content.extend_from_slice(batch.bytes());
         cut
     }
 
     /// Returns the batches since the last cut, if there are any.
     pub fn cut(&mut self) -> Option<(Vec<u8>, Extent)> {
-        let cut = (std::mem::take(&mut self.content), std::mem::take(&mut self.extent));
+        let cut = (
+            std::mem::take(&mut self.content),
+            std::mem::take(&mut self.extent),
+        );
         Some(cut).filter(|(content, _)| !content.is_empty())
     }
 }
@@ -195,34 +240,52 @@ mod tests {
         fn append(&mut self, value_bytes: usize) {
             let mut builder = BatchBuilder::new();
             builder.push(None, b"", ValueKind::Bytes, &vec![7; value_bytes]);
-            self.log.push(builder.build(self.end, LeaderEpoch(self.epoch), 1).unwrap());
+            self.log
+                .push(builder.build(self.end, LeaderEpoch(self.epoch), 1).unwrap());
             self.end += 1;
         }
 
         fn live(&self) -> impl Iterator<Item = &Batch> {
-            self.log.iter().filter(|batch| batch.base_offset() >= self.start)
+            self.log
+                .iter()
+                .filter(|batch| batch.base_offset() >= self.start)
         }
 
         /// Backs up as the command does, but stops after `chunks_max` chunks. Returns the bytes uploaded.
         fn back_up(&mut self, chunks_max: usize) -> usize {
-            let known =
-                self.uploaded.clone().usable(self.start, |chunk| self.objects.contains_key(&chunk.object));
+            let known = self
+                .uploaded
+                .clone()
+                .usable(self.start, |chunk| self.objects.contains_key(&chunk.object));
             let mut done = known.chunks[..known.complete].to_vec();
-            if !done.last().is_some_and(|last| self.live().any(|batch| last.extent.ends_with(batch))) {
+            if !done
+                .last()
+                .is_some_and(|last| self.live().any(|batch| last.extent.ends_with(batch)))
+            {
                 done.clear();
             }
-            let (from, mut cutter) =
-                (done.last().map_or(0, |last| last.extent.end), Cutter::new(&known.chunks));
+            let (from, mut cutter) = (
+                done.last().map_or(0, |last| last.extent.end),
+                Cutter::new(&known.chunks),
+            );
             let unsaved = self.live().filter(|batch| batch.base_offset() >= from);
             let mut cuts: Vec<_> = unsaved.filter_map(|batch| cutter.push(batch, 1)).collect();
             cuts.extend(cutter.cut());
             let (finishes, mut bytes) = (cuts.len() <= chunks_max, 0);
             for (content, extent) in cuts.into_iter().take(chunks_max) {
-                let same = known.chunks.iter().find(|chunk| self.objects[&chunk.object] == content).cloned();
+                let same = known
+                    .chunks
+                    .iter()
+                    .find(|chunk| self.objects[&chunk.object] == content)
+                    .cloned();
                 done.push(same.unwrap_or_else(|| {
                     (self.names, bytes) = (self.names + 1, bytes + content.len());
-                    let chunk =
-                        Chunk::new(self.names.to_string(), content.len() as u64, String::new(), extent);
+                    let chunk = Chunk::new(
+                        self.names.to_string(),
+                        content.len() as u64,
+                        String::new(),
+                        extent,
+                    );
                     self.objects.insert(chunk.object.clone(), content);
                     chunk
                 }));
@@ -233,7 +296,11 @@ mod tests {
         }
 
         fn restored(&self) -> Vec<Batch> {
-            let parts = self.uploaded.chunks.iter().flat_map(|chunk| self.objects[&chunk.object].clone());
+            let parts = self
+                .uploaded
+                .chunks
+                .iter()
+                .flat_map(|chunk| self.objects[&chunk.object].clone());
             let (mut bytes, mut batches) = (parts.collect::<bytes::Bytes>(), Vec::new());
             while !bytes.is_empty() {
                 let batch = Batch::decode(bytes.clone()).unwrap();
@@ -278,7 +345,10 @@ mod tests {
     #[test]
     fn only_new_batches_are_uploaded_also_of_a_compacted_topic() {
         for compacted in [false, true] {
-            let mut world = World { compacted, ..World::default() };
+            let mut world = World {
+                compacted,
+                ..World::default()
+            };
             for _ in 1..MERGE_CHUNKS {
                 world.append(10);
                 assert_eq!(world.back_up(usize::MAX), world.log[0].bytes().len());
@@ -295,7 +365,10 @@ mod tests {
             uploaded += world.back_up(usize::MAX);
             assert!(world.uploaded.chunks.len() <= 2 * MERGE_CHUNKS);
         }
-        assert!(uploaded < 10 * 1_000 * world.log[0].bytes().len(), "{uploaded} bytes");
+        assert!(
+            uploaded < 10 * 1_000 * world.log[0].bytes().len(),
+            "{uploaded} bytes"
+        );
     }
 
     #[test]
@@ -303,7 +376,11 @@ mod tests {
         let mut world = World::default();
         (0..5).for_each(|_| world.append(3 << 20));
         world.back_up(usize::MAX);
-        let extents = world.uploaded.chunks.iter().map(|chunk| (chunk.extent.start, chunk.extent.records));
+        let extents = world
+            .uploaded
+            .chunks
+            .iter()
+            .map(|chunk| (chunk.extent.start, chunk.extent.records));
         assert_eq!(extents.collect::<Vec<_>>(), [(0, 2), (2, 2), (4, 1)]);
     }
 }

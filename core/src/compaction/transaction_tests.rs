@@ -53,14 +53,22 @@ impl Log {
                 open.entry(*id).or_default().push(batch.clone());
                 log.batches.push(batch);
             } else if *id > 0 {
-                let (producer, number) =
-                    (ProducerEpoch { id: *id, epoch: 0 }, Some(TransactionNumber(number)));
-                let marker = Marker { producer, commits: *commits, number }.batch(5);
+                let (producer, number) = (
+                    ProducerEpoch { id: *id, epoch: 0 },
+                    Some(TransactionNumber(number)),
+                );
+                let marker = Marker {
+                    producer,
+                    commits: *commits,
+                    number,
+                }
+                .batch(5);
                 log.batches.push(marker.placed(end, LeaderEpoch(1), 5));
                 for batch in open.remove(id).into_iter().flatten().filter(|_| !commits) {
                     log.aborted.insert(batch.base_offset());
-                    log.committed
-                        .retain(|offset, _| !(batch.base_offset()..batch.end_offset()).contains(offset));
+                    log.committed.retain(|offset, _| {
+                        !(batch.base_offset()..batch.end_offset()).contains(offset)
+                    });
                 }
             }
         }
@@ -77,13 +85,23 @@ impl Log {
 
     /// Compacts the batches that end at or before `to`. Returns how many tombstones and markers are left there.
     fn compact(&mut self, to: Offset, settled: Offset, remembered: impl Fn(Offset) -> bool) -> u64 {
-        let (old, rest) =
-            self.batches.split_at(self.batches.partition_point(|batch| batch.end_offset() <= to));
+        let (old, rest) = self.batches.split_at(
+            self.batches
+                .partition_point(|batch| batch.end_offset() <= to),
+        );
         let mut newest = Newest::default();
-        old.iter().for_each(|batch| newest.learn(batch, self.is_aborted(batch)).unwrap());
+        old.iter()
+            .for_each(|batch| newest.learn(batch, self.is_aborted(batch)).unwrap());
         let (mut compaction, mut left) = (Compaction::new(newest, settled), Vec::new());
         for batch in old {
-            match compaction.next(batch, remembered(batch.base_offset()), self.is_aborted(batch)).unwrap() {
+            match compaction
+                .next(
+                    batch,
+                    remembered(batch.base_offset()),
+                    self.is_aborted(batch),
+                )
+                .unwrap()
+            {
                 Fate::Stays => left.push(batch.clone()),
                 Fate::Becomes(other) => left.push(other),
                 Fate::Joins(gap) => *left.last_mut().unwrap() = gap,
@@ -99,12 +117,17 @@ impl Log {
         for response in self.batches.chunks(response_batches) {
             let mut listed = BTreeMap::<u64, VecDeque<Offset>>::new();
             for aborted in Aborted::among(response, |batch| self.is_aborted(batch)) {
-                listed.entry(aborted.producer_id).or_default().push_back(aborted.first_offset);
+                listed
+                    .entry(aborted.producer_id)
+                    .or_default()
+                    .push_back(aborted.first_offset);
             }
             for batch in response {
                 if let Some((producer, part)) = batch.transaction() {
                     let firsts = listed.entry(producer.id).or_default();
-                    let is_listed = firsts.front().is_some_and(|first| *first <= batch.base_offset());
+                    let is_listed = firsts
+                        .front()
+                        .is_some_and(|first| *first <= batch.base_offset());
                     if is_listed && part == Part::Abort {
                         firsts.pop_front();
                     }
@@ -113,19 +136,35 @@ impl Log {
                     }
                 }
                 let dense = batch.dense().unwrap();
-                seen.extend(dense.iter().flat_map(Batch::records).map(|at| (at.offset, at.key.unwrap()[3])));
+                seen.extend(
+                    dense
+                        .iter()
+                        .flat_map(Batch::records)
+                        .map(|at| (at.offset, at.key.unwrap()[3])),
+                );
             }
         }
         seen
     }
 
     fn markers(&self) -> Vec<Offset> {
-        self.batches.iter().filter(|batch| batch.is_marker()).map(Batch::base_offset).collect()
+        self.batches
+            .iter()
+            .filter(|batch| batch.is_marker())
+            .map(Batch::base_offset)
+            .collect()
     }
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
-    prop::collection::vec((0_u64..3, prop::collection::vec(0_u8..5, 0..3), any::<bool>()), 1..40)
+    prop::collection::vec(
+        (
+            0_u64..3,
+            prop::collection::vec(0_u8..5, 0..3),
+            any::<bool>(),
+        ),
+        1..40,
+    )
 }
 
 proptest! {

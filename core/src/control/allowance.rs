@@ -35,7 +35,8 @@ impl Control {
         match &mut self.election.role {
             Role::Follower => (self.election.timer, self.election.wait) = (now, wait),
             Role::Claiming(claim) => {
-                (claim.resend, claim.until) = (now + self.timing.claim / 2, now + self.timing.claim);
+                (claim.resend, claim.until) =
+                    (now + self.timing.claim / 2, now + self.timing.claim);
             }
             Role::Probing(_) | Role::Yielding { .. } | Role::Leading(_) => {}
         }
@@ -43,7 +44,10 @@ impl Control {
 
     /// Gives the next attempt more time.
     pub(super) fn back_off(&mut self, now: Mono) {
-        self.allow_for(now, (self.slowest.0 * 2).clamp(ALLOWANCE_STEP_MS, BACKOFF_MS_MAX));
+        self.allow_for(
+            now,
+            (self.slowest.0 * 2).clamp(ALLOWANCE_STEP_MS, BACKOFF_MS_MAX),
+        );
     }
 
     /// Sets the timeouts for the longest recent delay, `delay_ms` included.

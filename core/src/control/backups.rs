@@ -9,10 +9,16 @@ use crate::ids::TopicId;
 /// Returns the operation that records a backup. An earlier time replaces a later one, so that a wrong clock does no lasting harm.
 pub(super) fn record(image: &Image, at_ms: i64) -> Result<Change, Refusal> {
     if image.feature_level < BACKUP_LEVEL {
-        let detail = "backups cannot be recorded yet: upgrade all brokers, then wait about ten minutes";
-        return Err(Refusal::NotYet { detail: detail.to_owned() });
+        let detail =
+            "backups cannot be recorded yet: upgrade all brokers, then wait about ten minutes";
+        return Err(Refusal::NotYet {
+            detail: detail.to_owned(),
+        });
     }
-    Ok(Change { topic: TopicId(uuid::Uuid::nil()), ops: vec![Op::SetLastBackup { at_ms }] })
+    Ok(Change {
+        topic: TopicId(uuid::Uuid::nil()),
+        ops: vec![Op::SetLastBackup { at_ms }],
+    })
 }
 
 #[cfg(test)]
@@ -25,8 +31,15 @@ mod tests {
     fn a_backup_is_recorded_only_once_every_broker_can_read_it() {
         let mut image = fixture::image(3);
         assert!(matches!(record(&image, 5), Err(Refusal::NotYet { .. })));
-        assert!(!serde_json::to_string(&image).unwrap().contains("last_backup"));
+        assert!(
+            !serde_json::to_string(&image)
+                .unwrap()
+                .contains("last_backup")
+        );
         image.feature_level = BACKUP_LEVEL;
-        assert_eq!(done(&image, &record(&image, 5).unwrap().ops).last_backup_ms, Some(5));
+        assert_eq!(
+            done(&image, &record(&image, 5).unwrap().ops).last_backup_ms,
+            Some(5)
+        );
     }
 }

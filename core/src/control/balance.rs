@@ -44,7 +44,9 @@ impl Balance {
         self.next_group = now + timing.balance;
         let mut ops = Vec::new();
         for partition in std::mem::take(&mut self.group) {
-            let Some(op) = to_preferred(image, partition, stable) else { continue };
+            let Some(op) = to_preferred(image, partition, stable) else {
+                continue;
+            };
             match handovers.prepare(now, timing, image, &op) {
                 Readiness::Ready => ops.push(op),
                 Readiness::Waiting => self.group.push(partition),
@@ -65,23 +67,43 @@ impl Balance {
         self.held.remove(&partition);
     }
 
-    fn begin_group(&mut self, now: Mono, timing: &Timing, image: &Image, stable: &BTreeSet<BrokerId>) {
+    fn begin_group(
+        &mut self,
+        now: Mono,
+        timing: &Timing,
+        image: &Image,
+        stable: &BTreeSet<BrokerId>,
+    ) {
         self.held.retain(|_, until| now < *until);
-        let away = image.partitions().filter(|(_, _, entry)| entry.leader != entry.preferred());
+        let away = image
+            .partitions()
+            .filter(|(_, _, entry)| entry.leader != entry.preferred());
         let due = away.map(|(partition, _, _)| partition).filter(|partition| {
             !self.held.contains_key(partition) && to_preferred(image, *partition, stable).is_some()
         });
         self.group = due.take(GROUP_MAX).collect();
         // A partition that cannot be handed over must neither be paused again and again, nor keep others out of the groups.
-        self.held.extend(self.group.iter().map(|partition| (*partition, now + timing.hold)));
+        self.held.extend(
+            self.group
+                .iter()
+                .map(|partition| (*partition, now + timing.hold)),
+        );
     }
 }
 
 /// Returns the operation that makes the preferred replica the leader, if it is fit to lead and does not lead yet.
-fn to_preferred(image: &Image, partition: TopicPartition, stable: &BTreeSet<BrokerId>) -> Option<Op> {
-    let (entry, topic) = (image.partition(partition)?, image.topics.get(&partition.topic)?);
+fn to_preferred(
+    image: &Image,
+    partition: TopicPartition,
+    stable: &BTreeSet<BrokerId>,
+) -> Option<Op> {
+    let (entry, topic) = (
+        image.partition(partition)?,
+        image.topics.get(&partition.topic)?,
+    );
     let preferred = entry.preferred()?;
-    let fit = stable.contains(&preferred) && image.is_active(preferred) && entry.isr.contains(&preferred);
+    let fit =
+        stable.contains(&preferred) && image.is_active(preferred) && entry.isr.contains(&preferred);
     // With too few live replicas, the publishes in flight cannot be committed.
     let commits = image.count_alive(&entry.isr) >= size(entry.floor(&topic.config));
     if !fit || !commits || entry.leader? == preferred {

@@ -14,7 +14,9 @@ use crate::wire::internal::Message;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BootstrapObstacle {
     /// Discovery may not have named all brokers yet.
-    #[error("waiting for other brokers to register with the discovery service (PUBSUB_BOOTSTRAP_DELAY)")]
+    #[error(
+        "waiting for other brokers to register with the discovery service (PUBSUB_BOOTSTRAP_DELAY)"
+    )]
     Discovery,
     /// A known broker has not responded.
     #[error(
@@ -59,8 +61,14 @@ impl Control {
             return Some(BootstrapObstacle::NoResponse(id));
         }
 
-        let Bootstrap { awaits_discovery, discovered_at, delay, .. } = self.bootstrap;
-        let is_delayed = is_sole_founder && discovered_at.is_some_and(|at| now < at.saturating_add(delay));
+        let Bootstrap {
+            awaits_discovery,
+            discovered_at,
+            delay,
+            ..
+        } = self.bootstrap;
+        let is_delayed =
+            is_sole_founder && discovered_at.is_some_and(|at| now < at.saturating_add(delay));
         (awaits_discovery || is_delayed).then_some(BootstrapObstacle::Discovery)
     }
 
@@ -81,7 +89,10 @@ impl Control {
             return;
         }
         for id in self.non_founders() {
-            self.bootstrap.responses.entry(id).or_insert(Membership::Pending { since: now });
+            self.bootstrap
+                .responses
+                .entry(id)
+                .or_insert(Membership::Pending { since: now });
             self.send(id, election.clone());
         }
     }
@@ -89,12 +100,19 @@ impl Control {
     /// Records an OK. It outlasts its round, so a member that falls silent still counts as one.
     pub(super) fn note_membership(&mut self, from: BrokerId, in_cluster: bool) {
         if let Some(response) = self.bootstrap.responses.get_mut(&from) {
-            *response = if in_cluster { Membership::InCluster } else { Membership::Empty };
+            *response = if in_cluster {
+                Membership::InCluster
+            } else {
+                Membership::Empty
+            };
         }
     }
 
     fn non_founders(&self) -> Vec<BrokerId> {
         let founders = self.genesis.as_deref().unwrap_or_default();
-        self.everybody().into_iter().filter(|id| !founders.contains(id)).collect()
+        self.everybody()
+            .into_iter()
+            .filter(|id| !founders.contains(id))
+            .collect()
     }
 }

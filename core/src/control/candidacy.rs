@@ -20,8 +20,11 @@ impl Control {
         self.election.round += 1;
         self.election.skip.retain(|_, until| *until > now);
         let until = now + self.timing.ok;
-        self.election.role =
-            Role::Probing(Probe { until, answers: BTreeMap::new(), refused: BTreeSet::new() });
+        self.election.role = Role::Probing(Probe {
+            until,
+            answers: BTreeMap::new(),
+            refused: BTreeSet::new(),
+        });
         let message = Message::Election {
             round: self.election.round,
             epoch: self.hard.epoch,
@@ -37,8 +40,12 @@ impl Control {
     /// Ends the probe once everybody answered or refused, or the wait is over.
     pub(super) fn end_probe(&mut self, now: Mono) {
         let rivals = self.rivals();
-        let Role::Probing(probe) = &self.election.role else { return };
-        let done = rivals.iter().all(|id| probe.answers.contains_key(id) || probe.refused.contains(id));
+        let Role::Probing(probe) = &self.election.role else {
+            return;
+        };
+        let done = rivals
+            .iter()
+            .all(|id| probe.answers.contains_key(id) || probe.refused.contains(id));
         if !done && now < probe.until {
             return;
         }
@@ -52,26 +59,40 @@ impl Control {
             // Founders look for each other often: a cold start waits for the last of them only.
             let wait = if self.may_found() {
                 let joined = answers.values().any(|answer| answer.in_cluster);
-                let least = if joined { self.timing.elect } else { self.timing.rank * 2 / 3 };
+                let least = if joined {
+                    self.timing.elect
+                } else {
+                    self.timing.rank * 2 / 3
+                };
                 self.jitter(least, self.timing.rank * 2 / 3)
             } else {
                 self.jitter(self.timing.rank * 4 / 3, self.timing.rank * 4 / 3)
             };
             return self.withdraw(now, wait);
         }
-        let willing =
-            |(id, answer): &(&BrokerId, &Answer)| **id > self.me && answer.can_lead && !answer.hears;
+        let willing = |(id, answer): &(&BrokerId, &Answer)| {
+            **id > self.me && answer.can_lead && !answer.hears
+        };
         let higher = answers.iter().filter(willing).map(|(id, _)| *id);
-        let higher = higher.filter(|id| !self.election.skip.contains_key(id)).max();
+        let higher = higher
+            .filter(|id| !self.election.skip.contains_key(id))
+            .max();
         match higher {
-            Some(to) => self.election.role = Role::Yielding { to, until: now + self.timing.coordinator },
+            Some(to) => {
+                self.election.role = Role::Yielding {
+                    to,
+                    until: now + self.timing.coordinator,
+                }
+            }
             None => self.claim(now, false, &answers),
         }
     }
 
     /// Returns whether a majority hears no controller.
     fn pre_vote(&mut self, now: Mono, image: &Image, answers: &BTreeMap<BrokerId, Answer>) -> bool {
-        let voters = answers.iter().filter(|(id, answer)| self.votes_in(image, **id, answer.storage_id));
+        let voters = answers
+            .iter()
+            .filter(|(id, answer)| self.votes_in(image, **id, answer.storage_id));
         let (mut heard, mut quiet) = (1, 1);
         for (_, answer) in voters {
             heard += 1;
@@ -100,8 +121,8 @@ impl Control {
             answer.is_some_and(|answer| !answer.in_cluster && answer.genesis == self.genesis)
         };
         let agreed = rivals.iter().filter(agrees).count();
-        let enough =
-            self.config.rules.without(Weakening::GenesisByMajority) && (agreed + 1) * 2 > rivals.len() + 1;
+        let enough = self.config.rules.without(Weakening::GenesisByMajority)
+            && (agreed + 1) * 2 > rivals.len() + 1;
         self.may_found() && (agreed == rivals.len() || enough)
     }
 
@@ -118,10 +139,16 @@ impl Control {
         let empty = |(id, answer): (&BrokerId, &Answer)| {
             (!answer.in_cluster).then_some((*id, (answer.storage_id, answer.start)))
         };
-        let founders = self.hard.accepted.is_none().then(|| answers.iter().filter_map(empty).collect());
+        let founders = self
+            .hard
+            .accepted
+            .is_none()
+            .then(|| answers.iter().filter_map(empty).collect());
         let newest = answers.values().map(|answer| answer.accepted).max();
         self.election.role = Role::Claiming(Claim {
-            awaited: newest.filter(|_| self.awaits_all_voters()).unwrap_or_default(),
+            awaited: newest
+                .filter(|_| self.awaits_all_voters())
+                .unwrap_or_default(),
             until: now + self.timing.claim,
             resend: now + self.timing.claim / 2,
             handover,
@@ -136,14 +163,24 @@ impl Control {
 
     /// Asks every voter that has not granted yet.
     pub(super) fn send_claims(&mut self) {
-        let Role::Claiming(claim) = &self.election.role else { return };
+        let Role::Claiming(claim) = &self.election.role else {
+            return;
+        };
         let expected: Vec<_> = match (&claim.founders, &self.hard.accepted) {
-            (Some(founders), _) => {
-                founders.iter().map(|(id, (storage, start))| (*id, *storage, Some(*start))).collect()
-            }
+            (Some(founders), _) => founders
+                .iter()
+                .map(|(id, (storage, start))| (*id, *storage, Some(*start)))
+                .collect(),
             (None, Some(image)) => {
                 let known = |(id, storage): (&BrokerId, &StorageId)| {
-                    (*id, *storage, image.start_of(Voter { id: *id, storage_id: *storage }))
+                    (
+                        *id,
+                        *storage,
+                        image.start_of(Voter {
+                            id: *id,
+                            storage_id: *storage,
+                        }),
+                    )
                 };
                 image.voters.iter().map(known).collect()
             }
@@ -170,7 +207,10 @@ impl Control {
     }
 
     pub(super) fn accepted_at(&self) -> At {
-        self.hard.accepted.as_ref().map_or_else(At::default, |image| image.at)
+        self.hard
+            .accepted
+            .as_ref()
+            .map_or_else(At::default, |image| image.at)
     }
 
     fn fresher(&self, one: At, other: At) -> bool {
@@ -182,13 +222,25 @@ impl Control {
     }
 
     pub(super) fn on_ok(&mut self, now: Mono, from: BrokerId, message: Message) {
-        let Message::Ok { round, epoch, hears, can_lead, cluster_id, storage_id, start, genesis, accepted } =
-            message
+        let Message::Ok {
+            round,
+            epoch,
+            hears,
+            can_lead,
+            cluster_id,
+            storage_id,
+            start,
+            genesis,
+            accepted,
+        } = message
         else {
             return;
         };
         self.see_epoch(epoch);
-        let foreign = self.hard.cluster_id.is_some_and(|mine| cluster_id.is_some_and(|id| id != mine));
+        let foreign = self
+            .hard
+            .cluster_id
+            .is_some_and(|mine| cluster_id.is_some_and(|id| id != mine));
         let answer = Answer {
             hears: hears.is_some(),
             can_lead,
@@ -207,7 +259,10 @@ impl Control {
         {
             probe.answers.insert(from, answer);
             self.end_probe(now);
-        } else if is_rival && !answer.hears && self.election.began.is_some() && self.probe_lacked_responses()
+        } else if is_rival
+            && !answer.hears
+            && self.election.began.is_some()
+            && self.probe_lacked_responses()
         {
             // The last probe ended too early for this voter.
             self.back_off(now);
@@ -243,7 +298,13 @@ impl Control {
         }
     }
 
-    pub(super) fn on_election(&mut self, now: Mono, from: BrokerId, round: u64, epoch: ControllerEpoch) {
+    pub(super) fn on_election(
+        &mut self,
+        now: Mono,
+        from: BrokerId,
+        round: u64,
+        epoch: ControllerEpoch,
+    ) {
         self.see_epoch(epoch);
         let hears = self.hears_controller(now);
         let id = if matches!(self.election.role, Role::Leading(_)) {
@@ -256,7 +317,10 @@ impl Control {
             round,
             epoch: self.hard.epoch,
             accepted: self.accepted_at(),
-            hears: id.filter(|_| hears).map(|id| Heard { id, epoch: self.hard.epoch }),
+            hears: id.filter(|_| hears).map(|id| Heard {
+                id,
+                epoch: self.hard.epoch,
+            }),
             can_lead,
             cluster_id: self.hard.cluster_id,
             storage_id: self.hard.storage_id,
@@ -271,18 +335,27 @@ impl Control {
     }
 
     pub(super) fn on_claim(&mut self, now: Mono, candidate: Voter, claim: Message) {
-        let Message::Claim { epoch, accepted, start, expect_storage, expect_start, handover, genesis } =
-            claim
+        let Message::Claim {
+            epoch,
+            accepted,
+            start,
+            expect_storage,
+            expect_start,
+            handover,
+            genesis,
+        } = claim
         else {
             return;
         };
         self.see_epoch(epoch);
         let from = candidate.id;
-        let volume =
-            expect_storage == self.hard.storage_id || self.config.rules.without(Weakening::AmnesiacVoter);
+        let volume = expect_storage == self.hard.storage_id
+            || self.config.rules.without(Weakening::AmnesiacVoter);
         let whole = self.is_whole(expect_start) && !self.is_old_copy(candidate, start);
-        let founding = genesis.is_none_or(|list| self.may_found() && Some(founders(list)) == self.genesis);
-        let bound = !handover && self.hears_controller(now) && self.election.controller != Some(from);
+        let founding =
+            genesis.is_none_or(|list| self.may_found() && Some(founders(list)) == self.genesis);
+        let bound =
+            !handover && self.hears_controller(now) && self.election.controller != Some(from);
         let free = self.promised_to(candidate) || self.config.rules.without(Weakening::DoubleVote);
         let open = epoch > self.hard.epoch || (epoch == self.hard.epoch && free);
         let granted = volume && whole && founding && !bound && open;
@@ -302,15 +375,32 @@ impl Control {
             epoch: if granted { epoch } else { self.hard.epoch },
             granted,
             accepted: mine,
-            image: if fresher { self.hard.accepted.clone() } else { None },
+            image: if fresher {
+                self.hard.accepted.clone()
+            } else {
+                None
+            },
             to_storage: candidate.storage_id,
             storage_id: self.hard.storage_id,
         };
         self.send(from, grant);
     }
 
-    pub(super) fn on_grant(&mut self, now: Mono, from: BrokerId, from_storage: StorageId, grant: Message) {
-        let Message::Grant { epoch, granted, accepted: at, image, to_storage, storage_id: storage } = grant
+    pub(super) fn on_grant(
+        &mut self,
+        now: Mono,
+        from: BrokerId,
+        from_storage: StorageId,
+        grant: Message,
+    ) {
+        let Message::Grant {
+            epoch,
+            granted,
+            accepted: at,
+            image,
+            to_storage,
+            storage_id: storage,
+        } = grant
         else {
             return;
         };
@@ -322,21 +412,25 @@ impl Control {
             }
             return;
         }
-        let meant =
-            to_storage == self.hard.storage_id || self.config.rules.without(Weakening::PromiseNamesBroker);
+        let meant = to_storage == self.hard.storage_id
+            || self.config.rules.without(Weakening::PromiseNamesBroker);
         if epoch != self.hard.epoch || storage != from_storage || !meant {
             return;
         }
         let known = self.accepted_at();
         let fresher = self.fresher(at, known);
         let own_cluster = self.hard.cluster_id;
-        let Role::Claiming(claim) = &mut self.election.role else { return };
+        let Role::Claiming(claim) = &mut self.election.role else {
+            return;
+        };
         if claim.founders.is_some() && at != At::default() {
             return;
         }
         if fresher {
             // A promise counts only together with what its giver accepted before.
-            let Some(image) = image.filter(|image| image.at == at) else { return };
+            let Some(image) = image.filter(|image| image.at == at) else {
+                return;
+            };
             if own_cluster.is_some_and(|mine| mine != image.cluster_id) {
                 return;
             }
@@ -347,7 +441,9 @@ impl Control {
                 claim.best = Some(image);
             }
         }
-        let Role::Claiming(claim) = &mut self.election.role else { return };
+        let Role::Claiming(claim) = &mut self.election.role else {
+            return;
+        };
         claim.grants.insert(from, storage);
         claim.accepted.insert(from, at);
         self.try_win(now);
@@ -355,17 +451,26 @@ impl Control {
 
     /// Becomes controller if the grants are a majority of the freshest image's voters; or, for genesis, of everybody.
     pub(super) fn try_win(&mut self, now: Mono) {
-        let Role::Claiming(claim) = &self.election.role else { return };
+        let Role::Claiming(claim) = &self.election.role else {
+            return;
+        };
         let classic = self.config.rules.without(Weakening::NoMajority);
         if let Some(expected) = &claim.founders {
-            let all = expected.iter().all(|(id, (storage, _))| claim.grants.get(id) == Some(storage));
+            let all = expected
+                .iter()
+                .all(|(id, (storage, _))| claim.grants.get(id) == Some(storage));
             if all {
                 let voters = claim.grants.clone();
                 self.found(now, voters);
             }
             return;
         }
-        if claim.accepted.values().fold(self.accepted_at(), |newest, at| newest.max(*at)) < claim.awaited {
+        if claim
+            .accepted
+            .values()
+            .fold(self.accepted_at(), |newest, at| newest.max(*at))
+            < claim.awaited
+        {
             return;
         }
         let best = if self.config.rules.without(Weakening::KeepOwnImage) {
@@ -374,8 +479,11 @@ impl Control {
             &claim.best
         };
         let Some(best) = best.clone() else { return };
-        let promised =
-            claim.grants.iter().filter(|(id, storage)| self.votes_in(&best, **id, **storage)).count();
+        let promised = claim
+            .grants
+            .iter()
+            .filter(|(id, storage)| self.votes_in(&best, **id, **storage))
+            .count();
         let votes = self.votes_in(&best, self.me, self.hard.storage_id);
         if votes && (promised * 2 > best.voters.len() || classic) {
             let accepted = claim.accepted.clone();

@@ -31,8 +31,10 @@ mod tests {
     use crate::ids::TopicId;
 
     fn behind(log_ends: &[Offset]) -> BTreeMap<TopicPartition, Offset> {
-        let partitions =
-            (0..).map(|partition| TopicPartition { topic: TopicId(uuid::Uuid::nil()), partition });
+        let partitions = (0..).map(|partition| TopicPartition {
+            topic: TopicId(uuid::Uuid::nil()),
+            partition,
+        });
         partitions.zip(log_ends.iter().copied()).collect()
     }
 
@@ -40,17 +42,29 @@ mod tests {
     fn the_wait_lasts_for_hours_while_any_replica_copies_records() {
         let mut catch_up = CatchUp::default();
         for minute in 0..300 {
-            assert!(catch_up.waits(minute * 60_000, behind(&[7, minute])), "minute {minute}");
+            assert!(
+                catch_up.waits(minute * 60_000, behind(&[7, minute])),
+                "minute {minute}"
+            );
         }
-        assert!(!catch_up.waits(300 * 60_000, behind(&[])), "all are in sync");
+        assert!(
+            !catch_up.waits(300 * 60_000, behind(&[])),
+            "all are in sync"
+        );
     }
 
     #[test]
     fn the_wait_ends_ten_minutes_after_the_last_progress() {
         let mut catch_up = CatchUp::default();
         let start = 2 * STALL_MS_MAX;
-        assert!(catch_up.waits(start, behind(&[7, 0])), "the time before the first check does not count");
-        assert!(catch_up.waits(start + 1_000, behind(&[7])), "a replica joined its ISR");
+        assert!(
+            catch_up.waits(start, behind(&[7, 0])),
+            "the time before the first check does not count"
+        );
+        assert!(
+            catch_up.waits(start + 1_000, behind(&[7])),
+            "a replica joined its ISR"
+        );
         assert!(catch_up.waits(start + 999 + STALL_MS_MAX, behind(&[7])));
         assert!(!catch_up.waits(start + 1_000 + STALL_MS_MAX, behind(&[7])));
     }

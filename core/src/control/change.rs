@@ -22,7 +22,9 @@ pub(super) fn ours<'a>(
     name: &TopicName,
 ) -> Result<(TopicId, &'a Arc<TopicEntry>), Refusal> {
     not_internal(name)?;
-    image.topic_by_name(name).ok_or_else(|| Refusal::TopicNotFound { name: name.clone() })
+    image
+        .topic_by_name(name)
+        .ok_or_else(|| Refusal::TopicNotFound { name: name.clone() })
 }
 
 pub(super) fn not_internal(name: &TopicName) -> Result<(), Refusal> {
@@ -43,8 +45,15 @@ pub(super) fn conflict(detail: String) -> Refusal {
 }
 
 pub(super) fn takes_none(image: &Image, broker: BrokerId) -> Refusal {
-    let emptied = image.brokers.get(&broker).is_some_and(|entry| entry.draining);
-    let way = if emptied { "cancel its drain or choose another broker" } else { "wait until it is active" };
+    let emptied = image
+        .brokers
+        .get(&broker)
+        .is_some_and(|entry| entry.draining);
+    let way = if emptied {
+        "cancel its drain or choose another broker"
+    } else {
+        "wait until it is active"
+    };
     conflict(format!("broker {broker} cannot accept replicas now; {way}"))
 }
 
@@ -62,7 +71,10 @@ pub(super) fn changed(
         return None;
     }
     next.part_epoch = PartEpoch(entry.part_epoch.0 + 1);
-    Some(Op::SetPartition { partition, entry: next })
+    Some(Op::SetPartition {
+        partition,
+        entry: next,
+    })
 }
 
 /// Returns the replica that should lead: the first one that is in sync and alive.

@@ -9,9 +9,13 @@ mod scenarios;
 
 use super::fixture::b;
 use super::image::{BrokerState, Image, ImageHash, TopicConfig};
-use super::{Action, Command, Control, ControlConfig, Event, Hard, Input, Outcome, Refusal, Ticket, fixture};
+use super::{
+    Action, Command, Control, ControlConfig, Event, Hard, Input, Outcome, Refusal, Ticket, fixture,
+};
 use crate::Mono;
-use crate::ids::{At, BrokerId, ControllerEpoch, RunId, StorageId, TopicId, TopicName, TopicPartition};
+use crate::ids::{
+    At, BrokerId, ControllerEpoch, RunId, StorageId, TopicId, TopicName, TopicPartition,
+};
 use crate::rules::Rules;
 use crate::wire::internal::Message;
 use rand::RngExt;
@@ -105,7 +109,9 @@ impl Cluster {
         let fresh = Hard {
             cluster_id: None,
             broker_id: b(id),
-            storage_id: StorageId(Uuid::from_u128(u128::from(self.sequence) << 32 | u128::from(id))),
+            storage_id: StorageId(Uuid::from_u128(
+                u128::from(self.sequence) << 32 | u128::from(id),
+            )),
             boot: 0,
             epoch: ControllerEpoch(0),
             voted_for: None,
@@ -130,7 +136,15 @@ impl Cluster {
             rules: self.rules,
         };
         let machine = Control::new(self.now, disk.clone(), config);
-        self.nodes.insert(b(id), Node { machine, disk, actions: Vec::new(), persists: 0 });
+        self.nodes.insert(
+            b(id),
+            Node {
+                machine,
+                disk,
+                actions: Vec::new(),
+                persists: 0,
+            },
+        );
     }
 
     fn kill(&mut self, id: u32) {
@@ -140,7 +154,9 @@ impl Cluster {
     }
 
     fn give(&mut self, id: BrokerId, input: Input) {
-        let Some(node) = self.nodes.get_mut(&id) else { return };
+        let Some(node) = self.nodes.get_mut(&id) else {
+            return;
+        };
         let actions = node.machine.step(self.now, input);
         for action in actions {
             if self
@@ -168,9 +184,12 @@ impl Cluster {
                 }
                 Action::Apply(image) => self.check_applied(id, image),
                 Action::Pause { mut pause, .. } => {
-                    pause.partitions.retain(|(partition, _)| !self.busy.contains(partition));
+                    pause
+                        .partitions
+                        .retain(|(partition, _)| !self.busy.contains(partition));
                     self.sequence += 1;
-                    self.queue.insert((self.now + 1, self.sequence), (id, Input::Paused(pause)));
+                    self.queue
+                        .insert((self.now + 1, self.sequence), (id, Input::Paused(pause)));
                 }
                 Action::Halt { .. } => return self.kill(id.0),
                 Action::Event(_) | Action::Stopped => {}
@@ -204,7 +223,11 @@ impl Cluster {
             "two committed images at version {} (M1), seen on {id}",
             image.at.version
         );
-        if self.newest.as_ref().is_none_or(|newest| newest.at < image.at) {
+        if self
+            .newest
+            .as_ref()
+            .is_none_or(|newest| newest.at < image.at)
+        {
             self.newest = Some(image);
         }
     }
@@ -232,14 +255,35 @@ impl Cluster {
                 let again = (when.0 + faults.rng.random_range(0..2_000), self.sequence);
                 let from_storage = self.nodes[&from].disk.storage_id;
                 let message = message.clone();
-                self.queue.insert(again, (to, Input::Message { from, from_storage, message }));
+                self.queue.insert(
+                    again,
+                    (
+                        to,
+                        Input::Message {
+                            from,
+                            from_storage,
+                            message,
+                        },
+                    ),
+                );
             }
         }
         if self.nodes.contains_key(&to) {
             let from_storage = self.nodes[&from].disk.storage_id;
-            self.queue.insert(when, (to, Input::Message { from, from_storage, message }));
+            self.queue.insert(
+                when,
+                (
+                    to,
+                    Input::Message {
+                        from,
+                        from_storage,
+                        message,
+                    },
+                ),
+            );
         } else {
-            self.queue.insert(when, (from, Input::Unreachable { peer: to }));
+            self.queue
+                .insert(when, (from, Input::Unreachable { peer: to }));
         }
     }
 
@@ -247,11 +291,18 @@ impl Cluster {
         let end = self.now + ms;
         while self.now < end {
             self.now += 1;
-            while let Some(entry) = self.queue.first_entry().filter(|entry| entry.key().0 <= self.now) {
+            while let Some(entry) = self
+                .queue
+                .first_entry()
+                .filter(|entry| entry.key().0 <= self.now)
+            {
                 let (to, input) = entry.remove();
                 self.give(to, input);
             }
-            let due = self.nodes.iter().filter(|(_, node)| node.machine.deadline() <= self.now);
+            let due = self
+                .nodes
+                .iter()
+                .filter(|(_, node)| node.machine.deadline() <= self.now);
             for id in due.map(|(id, _)| *id).collect::<Vec<_>>() {
                 self.give(id, Input::Tick);
             }
@@ -269,7 +320,10 @@ impl Cluster {
     }
 
     fn controller(&self) -> Option<BrokerId> {
-        self.nodes.iter().find(|(_, node)| node.machine.status(self.now).leading).map(|(id, _)| *id)
+        self.nodes
+            .iter()
+            .find(|(_, node)| node.machine.status(self.now).leading)
+            .map(|(id, _)| *id)
     }
 
     fn image(&self, id: u32) -> &Arc<Image> {
@@ -277,7 +331,8 @@ impl Cluster {
     }
 
     fn all_registered(&self, ids: &[u32]) -> bool {
-        ids.iter().all(|id| self.nodes[&b(*id)].machine.status(self.now).registered)
+        ids.iter()
+            .all(|id| self.nodes[&b(*id)].machine.status(self.now).registered)
     }
 
     fn propose(&mut self, to: u32, command: Command) -> Result<Outcome, Refusal> {
@@ -291,7 +346,13 @@ impl Cluster {
     fn found_anew(&mut self, at: u32, lost: &[u32]) -> Result<Outcome, Refusal> {
         self.sequence += 1;
         let ticket = Ticket(self.sequence);
-        self.give(b(at), Input::FoundAnew { ticket, lost: lost.iter().map(|id| b(*id)).collect() });
+        self.give(
+            b(at),
+            Input::FoundAnew {
+                ticket,
+                lost: lost.iter().map(|id| b(*id)).collect(),
+            },
+        );
         self.replies.remove(&ticket).expect("it is decided at once")
     }
 
@@ -306,18 +367,33 @@ impl Cluster {
         let id = TopicId(Uuid::from_u128(u128::from(self.sequence)));
         let name = TopicName::try_from(name).unwrap();
         let settings = fixture::settings(partitions, &config);
-        self.propose(to, Command::CreateTopic { name, id, settings, leader: None, take_ownership: false })
+        self.propose(
+            to,
+            Command::CreateTopic {
+                name,
+                id,
+                settings,
+                leader: None,
+                take_ownership: false,
+            },
+        )
     }
 
     fn events(&self, id: u32) -> Vec<Event> {
-        let events = self.nodes[&b(id)].actions.iter().filter_map(|action| match action {
-            Action::Event(event) => Some(event.clone()),
-            _ => None,
-        });
+        let events = self.nodes[&b(id)]
+            .actions
+            .iter()
+            .filter_map(|action| match action {
+                Action::Event(event) => Some(event.clone()),
+                _ => None,
+            });
         events.collect()
     }
 }
 
 fn leaders(image: &Image) -> BTreeSet<Option<BrokerId>> {
-    image.partitions().map(|(_, _, entry)| entry.leader).collect()
+    image
+        .partitions()
+        .map(|(_, _, entry)| entry.leader)
+        .collect()
 }

@@ -7,7 +7,8 @@ use super::machine::Control;
 use super::machine::too_new;
 use super::state::{Role, Session};
 use super::{
-    Action, Command, Event, Ticket, drain, elect, forget, moves, policy, rebalance, successors, voters,
+    Action, Command, Event, Ticket, drain, elect, forget, moves, policy, rebalance, successors,
+    voters,
 };
 use crate::Mono;
 use crate::ids::{At, BrokerId, RunId, TopicId};
@@ -25,7 +26,8 @@ impl Control {
     pub(super) fn pump(&mut self, now: Mono) -> bool {
         let due = match &self.election.role {
             Role::Leading(leading) => {
-                let wanted = leading.review || !leading.alters.is_empty() || !leading.commands.is_empty();
+                let wanted =
+                    leading.review || !leading.alters.is_empty() || !leading.commands.is_empty();
                 leading.ready && leading.inflight.is_none() && wanted
             }
             Role::Follower | Role::Probing(_) | Role::Yielding { .. } | Role::Claiming(_) => false,
@@ -33,9 +35,14 @@ impl Control {
         if !due {
             return false;
         }
-        let Role::Leading(leading) = &mut self.election.role else { return false };
+        let Role::Leading(leading) = &mut self.election.role else {
+            return false;
+        };
         leading.review = false;
-        let at = At { epoch: leading.epoch, version: leading.current.at.version + 1 };
+        let at = At {
+            epoch: leading.epoch,
+            version: leading.current.at.version + 1,
+        };
         let mut draft = Draft::new(leading.current.clone(), at);
         let mut events = Vec::new();
         self.review_sessions(now, &mut draft, &mut events);
@@ -56,24 +63,37 @@ impl Control {
 
     /// Fences the silent and the leaving, lets the returned take part again, moves leaderships off broken storage.
     fn review_sessions(&mut self, now: Mono, draft: &mut Draft, events: &mut Vec<Event>) {
-        let (mut silent, mut leaving, mut back, mut broken) =
-            (BTreeSet::new(), BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+        let (mut silent, mut leaving, mut back, mut broken) = (
+            BTreeSet::new(),
+            BTreeSet::new(),
+            BTreeSet::new(),
+            BTreeSet::new(),
+        );
         let (level, mut outdated) = (draft.image().feature_level, Vec::new());
-        let Role::Leading(leading) = &mut self.election.role else { return };
+        let Role::Leading(leading) = &mut self.election.role else {
+            return;
+        };
         for (id, entry) in &draft.image().brokers {
             let own = *id == self.me;
             let reads = (entry.versions.0..=entry.versions.1).contains(&level)
                 || self.config.rules.without(Weakening::AnyFeatureLevel);
-            let session = leading.sessions.entry(*id).or_insert_with(|| Session::new(now, false));
+            let session = leading
+                .sessions
+                .entry(*id)
+                .or_insert_with(|| Session::new(now, false));
             if own {
                 session.last_ack = now;
                 session.gone = false;
-                session.applied = self.applied.as_ref().map_or_else(At::default, |image| image.at);
+                session.applied = self
+                    .applied
+                    .as_ref()
+                    .map_or_else(At::default, |image| image.at);
                 session.stopping = self.stop.is_some();
                 session.storage_ok = self.healthy;
             }
             let fenced = entry.state == BrokerState::Fenced;
-            let answers = own || (session.alive(now, &self.timing) && session.applied > At::default());
+            let answers =
+                own || (session.alive(now, &self.timing) && session.applied > At::default());
             let caught_up = session.applied >= session.must_apply.max(leading.barrier)
                 && session.applied.version >= entry.broker_epoch.0
                 && (!own || entry.run_id == self.config.run_id);
@@ -96,22 +116,31 @@ impl Control {
             }
         }
         self.refuse(outdated);
-        let Role::Leading(leading) = &mut self.election.role else { return };
+        let Role::Leading(leading) = &mut self.election.role else {
+            return;
+        };
         for id in silent.iter().chain(&leaving) {
             if let Some(session) = leading.sessions.get_mut(id) {
                 session.must_apply = draft.at();
                 session.since = now;
             }
         }
-        self.counters.failures_detected += u64::try_from(silent.len()).expect("a cluster has few brokers");
-        events.extend(silent.iter().map(|broker| Event::BrokerSilent { broker: *broker }));
+        self.counters.failures_detected +=
+            u64::try_from(silent.len()).expect("a cluster has few brokers");
+        events.extend(
+            silent
+                .iter()
+                .map(|broker| Event::BrokerSilent { broker: *broker }),
+        );
         silent.extend(leaving);
         self.fence_all(draft, &silent);
         for id in back {
             let op = policy::unfence(draft.image(), id);
             draft.extend(op.into_iter().collect());
         }
-        let Role::Leading(leading) = &self.election.role else { return };
+        let Role::Leading(leading) = &self.election.role else {
+            return;
+        };
         let mut moves = policy::evacuate(draft.image(), &broken, self.config.rules);
         moves.retain(|op| !leading.handovers.is_postponed(now, draft.image(), op));
         draft.extend(moves);
@@ -128,35 +157,46 @@ impl Control {
         let own = self.registration();
         let (me, timing, rules) = (self.me, self.timing, self.config.rules);
         let mut refused = Vec::new();
-        let Role::Leading(leading) = &mut self.election.role else { return };
+        let Role::Leading(leading) = &mut self.election.role else {
+            return;
+        };
         leading.registrations.insert(me, own);
         for (id, wish) in std::mem::take(&mut leading.registrations) {
             let image = draft.image();
             if image.registered(id, wish.run_id).is_some() {
                 continue;
             }
-            let session = leading.sessions.entry(id).or_insert_with(|| Session::new(now, false));
-            let newcomer =
-                session.newcomer.filter(|(run, _, last)| *run == wish.run_id && now < *last + timing.session);
-            let Some(since) = newcomer.map(|(_, since, _)| since).or((id == me).then_some(now)) else {
+            let session = leading
+                .sessions
+                .entry(id)
+                .or_insert_with(|| Session::new(now, false));
+            let newcomer = session
+                .newcomer
+                .filter(|(run, _, last)| *run == wish.run_id && now < *last + timing.session);
+            let Some(since) = newcomer
+                .map(|(_, since, _)| since)
+                .or((id == me).then_some(now))
+            else {
                 continue;
             };
             let (oldest, newest) = wish.versions;
-            if !(oldest..=newest).contains(&image.feature_level) && !rules.without(Weakening::AnyFeatureLevel)
+            if !(oldest..=newest).contains(&image.feature_level)
+                && !rules.without(Weakening::AnyFeatureLevel)
             {
                 refused.push((id, wish.run_id, too_new(image.feature_level, wish.versions)));
                 continue;
             }
             let known = image.brokers.get(&id);
-            let successor =
-                known.is_none_or(|known| known.storage_id == wish.storage_id && wish.boot > known.boot);
-            let taken =
-                known.is_some_and(|known| known.state != BrokerState::Fenced) && session.alive(now, &timing);
+            let successor = known
+                .is_none_or(|known| known.storage_id == wish.storage_id && wish.boot > known.boot);
+            let taken = known.is_some_and(|known| known.state != BrokerState::Fenced)
+                && session.alive(now, &timing);
             if !successor && taken && id != me {
                 // Two processes of one id answer: the registered one stays, the other one has to go.
                 if now >= since + 2 * timing.session {
-                    let reason =
-                        format!("another running process is broker {id}; give this broker its own id");
+                    let reason = format!(
+                        "another running process is broker {id}; give this broker its own id"
+                    );
                     refused.push((id, wish.run_id, reason));
                 } else {
                     leading.registrations.insert(id, wish);
@@ -177,7 +217,9 @@ impl Control {
     }
 
     fn change_isrs(&mut self, draft: &mut Draft) {
-        let Role::Leading(leading) = &mut self.election.role else { return };
+        let Role::Leading(leading) = &mut self.election.role else {
+            return;
+        };
         for request in std::mem::take(&mut leading.alters).into_values() {
             let op = policy::alter_isr(draft.image(), &request, self.config.rules);
             draft.extend(op.into_iter().collect());
@@ -185,7 +227,9 @@ impl Control {
     }
 
     fn run_commands(&mut self, now: Mono, draft: &mut Draft) -> Vec<(Ticket, TopicId, bool)> {
-        let Role::Leading(leading) = &mut self.election.role else { return Vec::new() };
+        let Role::Leading(leading) = &mut self.election.role else {
+            return Vec::new();
+        };
         let (mut replies, mut refusals, mut load) = (Vec::new(), Vec::new(), None);
         while let Some((ticket, command)) = leading.commands.pop_front() {
             let decided = if let Command::ForgetBroker { broker } = command {
@@ -197,19 +241,27 @@ impl Control {
             let mut change = match decided {
                 Ok(change) => change,
                 Err(refusal) => {
-                    refusals.push(Action::Reply { ticket, result: Err(refusal) });
+                    refusals.push(Action::Reply {
+                        ticket,
+                        result: Err(refusal),
+                    });
                     continue;
                 }
             };
             rebalance::pins::record(draft.image(), &command, &mut change);
             let count = change.ops.len();
-            let ops = leading.handovers.due(now, &self.timing, draft.image(), change.ops);
+            let ops = leading
+                .handovers
+                .due(now, &self.timing, draft.image(), change.ops);
             if ops.len() < count {
                 // A request is committed whole and in its turn, so it waits for all its leaders, and later ones wait for it.
                 leading.commands.push_front((ticket, command));
                 break;
             }
-            for (partition, _, _) in ops.iter().filter_map(|op| replaced_leader(draft.image(), op)) {
+            for (partition, _, _) in ops
+                .iter()
+                .filter_map(|op| replaced_leader(draft.image(), op))
+            {
                 leading.balance.hold(now, &self.timing, partition);
             }
             // Even "nothing to do" is answered by a commit: an unnoticed successor may have undone it.
@@ -222,15 +274,28 @@ impl Control {
 
     /// Mends what nobody asked for: leaders for leaderless partitions, the internal topic, lost votes.
     fn reconcile(&mut self, now: Mono, draft: &mut Draft) {
-        let Role::Leading(leading) = &mut self.election.role else { return };
+        let Role::Leading(leading) = &mut self.election.role else {
+            return;
+        };
         let timing = &self.timing;
-        let weak = leading.sessions.iter().filter(|(_, session)| session.stopping || !session.storage_ok);
+        let weak = leading
+            .sessions
+            .iter()
+            .filter(|(_, session)| session.stopping || !session.storage_ok);
         let avoid: BTreeSet<_> = weak.map(|(id, _)| *id).collect();
         let image = draft.image();
-        let settled =
-            now >= leading.since + timing.settle || image.voters.keys().all(|id| image.is_alive(*id));
-        let lost = leading.sessions.iter().filter(|(_, session)| now >= session.last_ack + timing.abandon);
-        let inputs = (leading.current.at, avoid, lost.map(|(id, _)| *id).collect(), settled);
+        let settled = now >= leading.since + timing.settle
+            || image.voters.keys().all(|id| image.is_alive(*id));
+        let lost = leading
+            .sessions
+            .iter()
+            .filter(|(_, session)| now >= session.last_ack + timing.abandon);
+        let inputs = (
+            leading.current.at,
+            avoid,
+            lost.map(|(id, _)| *id).collect(),
+            settled,
+        );
         // Every heartbeat causes a review, and these rules visit every partition.
         if !draft.is_empty() || leading.scanned.as_ref() != Some(&inputs) {
             let (_, avoid, lost, _) = &inputs;
@@ -238,7 +303,13 @@ impl Control {
                 successors::too_few_to_compare(draft.image(), *at).as_ref() == Some(alive)
             });
             let awaiting = leading.awaiting.keys().copied().collect();
-            draft.extend(policy::reconcile(draft.image(), avoid, &awaiting, settled, self.config.rules));
+            draft.extend(policy::reconcile(
+                draft.image(),
+                avoid,
+                &awaiting,
+                settled,
+                self.config.rules,
+            ));
             draft.extend(elect::by_setting(draft.image(), lost));
             let finished = moves::finish(draft.image(), avoid, self.config.rules);
             let mut is_quiet = finished.is_empty();
@@ -257,15 +328,26 @@ impl Control {
         let newest = leading.current.at;
         let since = |wait: Mono| {
             let stable = move |(id, session): (&BrokerId, &Session)| {
-                (session.alive(now, timing) && session.applied == newest && now >= session.since + wait)
+                (session.alive(now, timing)
+                    && session.applied == newest
+                    && now >= session.since + wait)
                     .then_some(*id)
             };
-            leading.sessions.iter().filter_map(stable).collect::<BTreeSet<_>>()
+            leading
+                .sessions
+                .iter()
+                .filter_map(stable)
+                .collect::<BTreeSet<_>>()
         };
         let founders = self.genesis.as_deref().unwrap_or_default();
         let op = voters::restore(draft.image(), self.me, &since(timing.replace), founders);
         draft.extend(op.into_iter().collect());
-        let needed = leading.sessions.values().map(|session| session.needs_level).max().unwrap_or_default();
+        let needed = leading
+            .sessions
+            .values()
+            .map(|session| session.needs_level)
+            .max()
+            .unwrap_or_default();
         let levels = (self.config.versions.1, needed.max(self.needs_level));
         let op = voters::raise_level(draft.image(), &since(timing.raise), &since(0), levels);
         draft.extend(op.into_iter().collect());
@@ -273,15 +355,26 @@ impl Control {
 
     /// Follows changes of the brokers with a rebalance, and starts its next moves once all brokers have been healthy for a while.
     fn rebalance(&mut self, now: Mono, draft: &mut Draft) {
-        let Role::Leading(leading) = &mut self.election.role else { return };
+        let Role::Leading(leading) = &mut self.election.role else {
+            return;
+        };
         draft.extend(rebalance::follow_members(draft.image(), self.balance_mode));
         let image = draft.image();
-        let is_steady =
-            |id| leading.sessions.get(id).is_some_and(|session| now >= session.unfit_at + self.timing.steady);
+        let is_steady = |id| {
+            leading
+                .sessions
+                .get(id)
+                .is_some_and(|session| now >= session.unfit_at + self.timing.steady)
+        };
         // Brokers that are down are an obstacle to the step itself.
-        let steady = image.balancing.members.iter().all(|(id, _)| is_steady(id) || !image.is_alive(*id));
+        let steady = image
+            .balancing
+            .members
+            .iter()
+            .all(|(id, _)| is_steady(id) || !image.is_alive(*id));
         // Every heartbeat causes a review, and a step visits every partition.
-        if !image.balancing.is_running() || !steady || leading.balance.rebalanced == Some(image.at) {
+        if !image.balancing.is_running() || !steady || leading.balance.rebalanced == Some(image.at)
+        {
             return;
         }
         let ops = rebalance::step(image, self.config.rules);
@@ -295,13 +388,32 @@ impl Control {
     }
 
     fn return_leaders(&mut self, now: Mono, draft: &mut Draft) {
-        let Role::Leading(leading) = &mut self.election.role else { return };
+        let Role::Leading(leading) = &mut self.election.role else {
+            return;
+        };
         let timing = &self.timing;
-        let wait = if draft.image().balancing.is_running() { timing.steady } else { timing.stable };
-        let stable = leading.sessions.iter().filter(|(_, session)| now >= session.unfit_at + wait);
+        let wait = if draft.image().balancing.is_running() {
+            timing.steady
+        } else {
+            timing.stable
+        };
+        let stable = leading
+            .sessions
+            .iter()
+            .filter(|(_, session)| now >= session.unfit_at + wait);
         // A broker that lags behind the metadata would learn late that it leads.
-        let current = |session: &Session| session.applied.version + VERSIONS_BEHIND_MAX >= draft.at().version;
-        let stable = stable.filter(|(_, session)| current(session)).map(|(id, _)| *id).collect();
-        draft.extend(leading.balance.step(now, timing, draft.image(), &stable, &mut leading.handovers));
+        let current =
+            |session: &Session| session.applied.version + VERSIONS_BEHIND_MAX >= draft.at().version;
+        let stable = stable
+            .filter(|(_, session)| current(session))
+            .map(|(id, _)| *id)
+            .collect();
+        draft.extend(leading.balance.step(
+            now,
+            timing,
+            draft.image(),
+            &stable,
+            &mut leading.handovers,
+        ));
     }
 }

@@ -16,7 +16,12 @@ pub(crate) struct Draft {
 impl Draft {
     /// Begins at `base`; the result will be placed at `at`.
     pub(crate) fn new(base: Arc<Image>, at: At) -> Self {
-        Self { base, changed: None, ops: Vec::new(), at }
+        Self {
+            base,
+            changed: None,
+            ops: Vec::new(),
+            at,
+        }
     }
 
     /// Returns the image with everything pushed so far. Its place is `at` once anything was pushed.
@@ -41,9 +46,14 @@ impl Draft {
         }
         let at = self.at;
         let base = &self.base;
-        let image = self.changed.get_or_insert_with(|| Image { at, ..Image::clone(base) });
+        let image = self.changed.get_or_insert_with(|| Image {
+            at,
+            ..Image::clone(base)
+        });
         for op in ops {
-            image.assign(&op).expect("an operation made from this image fits it");
+            image
+                .assign(&op)
+                .expect("an operation made from this image fits it");
             self.ops.push(op);
         }
     }

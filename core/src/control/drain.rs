@@ -19,7 +19,10 @@ const MOVES_MAX: usize = 8;
 
 /// Returns the operations that begin to empty a broker; none if that was begun before.
 pub(super) fn begin(image: &Image, broker: BrokerId) -> Result<Change, Refusal> {
-    let entry = image.brokers.get(&broker).ok_or(Refusal::BrokerNotFound { broker })?;
+    let entry = image
+        .brokers
+        .get(&broker)
+        .ok_or(Refusal::BrokerNotFound { broker })?;
     let mut ops = Vec::new();
     if !entry.draining {
         let mut leaving = draining(image);
@@ -30,11 +33,19 @@ pub(super) fn begin(image: &Image, broker: BrokerId) -> Result<Change, Refusal> 
         }
         ops.push(set(broker, entry, true));
     }
-    Ok(Change { topic: nothing(), ops })
+    Ok(Change {
+        topic: nothing(),
+        ops,
+    })
 }
 
 fn draining(image: &Image) -> BTreeSet<BrokerId> {
-    image.brokers.iter().filter(|(_, entry)| entry.draining).map(|(id, _)| *id).collect()
+    image
+        .brokers
+        .iter()
+        .filter(|(_, entry)| entry.draining)
+        .map(|(id, _)| *id)
+        .collect()
 }
 
 /// Checks that what a topic has on `leaving` brokers fits on the `rest`; the internal one is made to fit.
@@ -46,17 +57,25 @@ fn make_room(
 ) -> Result<Option<Op>, Refusal> {
     let targets = topic.partitions.iter().map(moves::target);
     let held = targets.filter(|target| target.iter().any(|id| leaving.contains(id)));
-    let Some(most) = held.map(|target| target.len()).max() else { return Ok(None) };
+    let Some(most) = held.map(|target| target.len()).max() else {
+        return Ok(None);
+    };
     let factor = size(topic.config.replication_factor);
     let needed = most.max(factor);
     if needed <= rest {
         return Ok(None);
     }
     if topic.name.is_internal() && rest > 0 {
-        return Ok(Some(Op::SetTopicConfig { id, config: internal_settings(rest) }));
+        return Ok(Some(Op::SetTopicConfig {
+            id,
+            config: internal_settings(rest),
+        }));
     }
-    let smaller =
-        if most > factor { "remove one of the topic's replicas" } else { "lower its replication factor" };
+    let smaller = if most > factor {
+        "remove one of the topic's replicas"
+    } else {
+        "lower its replication factor"
+    };
     Err(conflict(format!(
         "topic {} has {needed} replicas, but only {rest} live brokers would remain to hold them; {smaller} first, or add a broker",
         topic.name
@@ -65,17 +84,25 @@ fn make_room(
 
 /// Returns the operations that let a broker take part again as before. What has left it stays where it is.
 pub(super) fn cancel(image: &Image, broker: BrokerId) -> Result<Change, Refusal> {
-    let entry = image.brokers.get(&broker).ok_or(Refusal::BrokerNotFound { broker })?;
+    let entry = image
+        .brokers
+        .get(&broker)
+        .ok_or(Refusal::BrokerNotFound { broker })?;
     let mut ops = Vec::new();
     if entry.draining {
         ops.push(set(broker, entry, false));
         // Its own moves are taken back where it still holds what would have left it.
-        let leaving = image.partitions().filter(|(_, _, entry)| entry.removing.contains(&broker));
+        let leaving = image
+            .partitions()
+            .filter(|(_, _, entry)| entry.removing.contains(&broker));
         ops.extend(leaving.filter_map(|(partition, topic, entry)| {
             changed(partition, entry, moves::cancelled(&topic.config, entry))
         }));
     }
-    Ok(Change { topic: nothing(), ops })
+    Ok(Change {
+        topic: nothing(),
+        ops,
+    })
 }
 
 /// The outcome of a change of a broker names no topic.
@@ -89,7 +116,14 @@ fn set(id: BrokerId, entry: &BrokerEntry, draining: bool) -> Op {
         (_, true) => BrokerState::Draining,
         (_, false) => BrokerState::Active,
     };
-    Op::SetBroker { id, entry: BrokerEntry { draining, state, ..entry.clone() } }
+    Op::SetBroker {
+        id,
+        entry: BrokerEntry {
+            draining,
+            state,
+            ..entry.clone()
+        },
+    }
 }
 
 /// Returns the next operations of emptying brokers, none while enough is under way or nothing is left to do.
@@ -99,13 +133,20 @@ pub(crate) fn step(image: &Image, rules: Rules) -> Vec<Op> {
         return Vec::new();
     }
     let led = hand_over(image, &leaving, rules);
-    if led.is_empty() { move_off(image, &leaving, rules) } else { led }
+    if led.is_empty() {
+        move_off(image, &leaving, rules)
+    } else {
+        led
+    }
 }
 
 fn hand_over(image: &Image, leaving: &BTreeSet<BrokerId>, rules: Rules) -> Vec<Op> {
-    let led = image.partitions().filter(|(_, _, entry)| entry.leader.is_some_and(|id| leaving.contains(&id)));
+    let led = image
+        .partitions()
+        .filter(|(_, _, entry)| entry.leader.is_some_and(|id| leaving.contains(&id)));
     let ops = led.filter_map(|(partition, _, entry)| {
-        let successor = candidate(image, entry, leaving, rules).filter(|id| image.is_active(*id))?;
+        let successor =
+            candidate(image, entry, leaving, rules).filter(|id| image.is_active(*id))?;
         let mut next = entry.clone();
         lead(&mut next, Some(successor));
         changed(partition, entry, next)
@@ -120,7 +161,10 @@ fn move_off(image: &Image, leaving: &BTreeSet<BrokerId>, rules: Rules) -> Vec<Op
             && entry.adding.iter().all(|id| image.is_alive(*id))
             && entry.removing.iter().any(|id| leaving.contains(id))
     };
-    let under_way = image.partitions().filter(|(_, _, entry)| copies(entry)).count();
+    let under_way = image
+        .partitions()
+        .filter(|(_, _, entry)| copies(entry))
+        .count();
     let mut load = Load::of(image);
     let mut ops = Vec::new();
     for (partition, topic, entry) in image.partitions() {
@@ -133,7 +177,12 @@ fn move_off(image: &Image, leaving: &BTreeSet<BrokerId>, rules: Rules) -> Vec<Op
         let free = entry.adding.is_empty() && entry.removing.is_empty();
         let brings = entry.adding.iter().any(|id| leaving.contains(id));
         if holds && (free || brings) {
-            ops.extend(move_one(&mut load, leaving, (partition, topic, entry), rules));
+            ops.extend(move_one(
+                &mut load,
+                leaving,
+                (partition, topic, entry),
+                rules,
+            ));
         }
     }
     ops
@@ -148,7 +197,11 @@ fn move_one(
     rules: Rules,
 ) -> Option<Op> {
     let mut wanted = moves::target(entry);
-    let mut staying: Vec<_> = wanted.iter().copied().filter(|id| !leaving.contains(id)).collect();
+    let mut staying: Vec<_> = wanted
+        .iter()
+        .copied()
+        .filter(|id| !leaving.contains(id))
+        .collect();
     let mut placed = Vec::new();
     for place in &mut wanted {
         if leaving.contains(&*place)
@@ -159,7 +212,11 @@ fn move_one(
             placed.push(other);
         }
     }
-    let least = if topic.name.is_internal() { 1 } else { size(topic.config.replication_factor) };
+    let least = if topic.name.is_internal() {
+        1
+    } else {
+        size(topic.config.replication_factor)
+    };
     if staying.len() >= least {
         wanted.retain(|id| !leaving.contains(id));
     }
@@ -167,7 +224,8 @@ fn move_one(
     let mut next = moves::retarget(entry, &wanted);
     if rules.without(Weakening::DrainWithoutSync) {
         next.isr.retain(|id| wanted.contains(id));
-        next.isr.extend(placed.iter().filter(|id| !entry.isr.contains(id)));
+        next.isr
+            .extend(placed.iter().filter(|id| !entry.isr.contains(id)));
         (next.replicas, next.adding, next.removing) = (wanted, Vec::new(), Vec::new());
         if next.leader.is_some_and(|id| leaving.contains(&id)) {
             let first = next.replicas.first().copied();

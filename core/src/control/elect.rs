@@ -48,7 +48,14 @@ pub(super) fn elect(
                 abandon_dead_members(image, &mut next);
             }
             lead(&mut next, Some(leader));
-            ops.extend(changed(TopicPartition { topic, partition: index }, entry, next));
+            ops.extend(changed(
+                TopicPartition {
+                    topic,
+                    partition: index,
+                },
+                entry,
+                next,
+            ));
         }
     }
     // A leader that has just died is not fenced yet. Success would suggest that the named broker has replaced it.
@@ -68,7 +75,9 @@ fn member(
     index: u32,
     broker: Option<BrokerId>,
 ) -> Result<Option<BrokerId>, Refusal> {
-    let Some(wanted) = broker.or(entry.replicas.first().copied()).filter(|id| entry.leader != Some(*id))
+    let Some(wanted) = broker
+        .or(entry.replicas.first().copied())
+        .filter(|id| entry.leader != Some(*id))
     else {
         return Ok(None);
     };
@@ -91,7 +100,10 @@ pub(super) fn by_setting(image: &Image, lost: &BTreeSet<BrokerId>) -> Vec<Op> {
     let abandoned = image.partitions().filter(|(_, topic, entry)| {
         topic.config.unclean_election
             && entry.leader.is_none()
-            && entry.isr.iter().all(|id| image.is_alive(*id) || lost.contains(id))
+            && entry
+                .isr
+                .iter()
+                .all(|id| image.is_alive(*id) || lost.contains(id))
             && image.count_alive(&entry.isr) < entry.logs_to_compare(&topic.config).max(1)
     });
     abandoned
@@ -122,13 +134,21 @@ fn survivor(
     }
     let fit = |id: &&BrokerId| image.is_alive(**id) && broker.is_none_or(|broker| broker == **id);
     // One that is being added may have nothing yet; one that is to be emptied leads until another one has its records.
-    let lacks = |id: &&BrokerId| (!entry.isr.contains(id), entry.adding.contains(id), !image.is_active(**id));
+    let lacks = |id: &&BrokerId| {
+        (
+            !entry.isr.contains(id),
+            entry.adding.contains(id),
+            !image.is_active(**id),
+        )
+    };
     let found = entry.replicas.iter().filter(fit).min_by_key(lacks).copied();
     let nobody = || match broker {
-        Some(broker) => {
-            conflict(format!("broker {broker} is down, or is not a replica of partition {index}"))
-        }
-        None => conflict(format!("no replica of partition {index} is alive; start one of its brokers")),
+        Some(broker) => conflict(format!(
+            "broker {broker} is down, or is not a replica of partition {index}"
+        )),
+        None => conflict(format!(
+            "no replica of partition {index} is alive; start one of its brokers"
+        )),
     };
     found.map(Some).ok_or_else(nobody)
 }
@@ -147,7 +167,12 @@ mod tests {
 
     fn asked(image: &Image, broker: Option<u32>, unclean: bool) -> Result<PartitionEntry, Refusal> {
         let name = TopicName::try_from("a").unwrap();
-        let command = Command::Elect { name, partition: None, broker: broker.map(b), unclean };
+        let command = Command::Elect {
+            name,
+            partition: None,
+            broker: broker.map(b),
+            unclean,
+        };
         let ops = policy::command(image, &command)?.ops;
         Ok(done(image, &ops).partitions().next().unwrap().2.clone())
     }
@@ -166,51 +191,100 @@ mod tests {
             "the preferred one leads"
         );
         let moved = asked(&image, Some(2), false).unwrap();
-        assert_eq!((moved.leader, moved.leader_epoch), (Some(b(2)), LeaderEpoch(2)));
-        assert!(matches!(asked(&image, Some(3), false), Err(Refusal::Conflict { .. })));
+        assert_eq!(
+            (moved.leader, moved.leader_epoch),
+            (Some(b(2)), LeaderEpoch(2))
+        );
+        assert!(matches!(
+            asked(&image, Some(3), false),
+            Err(Refusal::Conflict { .. })
+        ));
     }
 
     #[test]
     fn a_partition_with_a_leader_is_never_given_away_at_the_price_of_records() {
-        let image = without(&done(&fixture::image(3), &[fixture::add_topic("a", 1, &[1, 2])]), &[2]);
+        let image = without(
+            &done(&fixture::image(3), &[fixture::add_topic("a", 1, &[1, 2])]),
+            &[2],
+        );
         let entry = asked(&image, None, true).unwrap();
-        assert_eq!((entry.leader, entry.leader_epoch), (Some(b(1)), LeaderEpoch(1)));
+        assert_eq!(
+            (entry.leader, entry.leader_epoch),
+            (Some(b(1)), LeaderEpoch(1))
+        );
     }
 
     #[test]
     fn an_unclean_election_of_a_named_broker_is_refused_until_the_leader_is_fenced() {
-        let image = without(&done(&fixture::image(3), &[fixture::add_topic("a", 1, &[1, 2])]), &[2]);
+        let image = without(
+            &done(&fixture::image(3), &[fixture::add_topic("a", 1, &[1, 2])]),
+            &[2],
+        );
         let image = done(&image, &[policy::unfence(&image, b(2)).unwrap()]);
-        let Err(Refusal::Conflict { detail }) = asked(&image, Some(2), true) else { panic!("not refused") };
-        assert!(detail.starts_with("broker 1 still leads partition 0"), "{detail}");
+        let Err(Refusal::Conflict { detail }) = asked(&image, Some(2), true) else {
+            panic!("not refused")
+        };
+        assert!(
+            detail.starts_with("broker 1 still leads partition 0"),
+            "{detail}"
+        );
         assert_eq!(asked(&image, Some(1), true).unwrap().leader, Some(b(1)));
-        assert_eq!(asked(&without(&image, &[1]), Some(2), true).unwrap().leader, Some(b(2)));
+        assert_eq!(
+            asked(&without(&image, &[1]), Some(2), true).unwrap().leader,
+            Some(b(2))
+        );
     }
 
     #[test]
     fn a_partition_whose_in_sync_replicas_are_gone_is_given_to_a_survivor_by_that_request_alone() {
-        let image = without(&done(&fixture::image(3), &[fixture::add_topic("a", 1, &[1, 2])]), &[2]);
+        let image = without(
+            &done(&fixture::image(3), &[fixture::add_topic("a", 1, &[1, 2])]),
+            &[2],
+        );
         let image = without(&image, &[1]);
-        assert!(matches!(asked(&image, None, true), Err(Refusal::Conflict { .. })), "nobody is alive");
+        assert!(
+            matches!(asked(&image, None, true), Err(Refusal::Conflict { .. })),
+            "nobody is alive"
+        );
         let image = done(&image, &[policy::unfence(&image, b(2)).unwrap()]);
         assert_eq!(asked(&image, None, false).unwrap().leader, None);
-        assert!(matches!(asked(&image, Some(1), true), Err(Refusal::Conflict { .. })));
+        assert!(matches!(
+            asked(&image, Some(1), true),
+            Err(Refusal::Conflict { .. })
+        ));
         let entry = asked(&image, None, true).unwrap();
-        assert_eq!((entry.leader, entry.isr, entry.leader_epoch), (Some(b(2)), vec![b(2)], LeaderEpoch(3)));
+        assert_eq!(
+            (entry.leader, entry.isr, entry.leader_epoch),
+            (Some(b(2)), vec![b(2)], LeaderEpoch(3))
+        );
     }
 
     #[test]
     fn a_survivor_with_records_comes_before_one_that_is_being_added() {
-        let image = without(&done(&fixture::image(3), &[fixture::add_topic("a", 1, &[1, 2])]), &[2]);
-        let image = done(&without(&image, &[1]), &[policy::unfence(&image, b(2)).unwrap()]);
-        let drain = policy::command(&image, &Command::Drain { broker: b(1) }).unwrap().ops;
+        let image = without(
+            &done(&fixture::image(3), &[fixture::add_topic("a", 1, &[1, 2])]),
+            &[2],
+        );
+        let image = done(
+            &without(&image, &[1]),
+            &[policy::unfence(&image, b(2)).unwrap()],
+        );
+        let drain = policy::command(&image, &Command::Drain { broker: b(1) })
+            .unwrap()
+            .ops;
         let image = done(&image, &drain);
         let image = done(&image, &drain::step(&image, Rules::default()));
         let moving = image.partitions().next().unwrap().2;
-        assert_eq!((moving.replicas[0], moving.adding.as_slice()), (b(3), [b(3)].as_slice()));
+        assert_eq!(
+            (moving.replicas[0], moving.adding.as_slice()),
+            (b(3), [b(3)].as_slice())
+        );
         assert_eq!(asked(&image, None, true).unwrap().leader, Some(b(2)));
         let drain = policy::command(&image, &Command::Drain { broker: b(2) });
-        assert!(matches!(drain, Err(Refusal::Conflict { .. })), "there is no room for that");
+        assert!(
+            matches!(drain, Err(Refusal::Conflict { .. })),
+            "there is no room for that"
+        );
         let mut image = image;
         image.brokers.get_mut(&b(2)).unwrap().state = BrokerState::Draining;
         assert_eq!(asked(&image, None, true).unwrap().leader, Some(b(2)));
@@ -222,16 +296,34 @@ mod tests {
         let image = without(&without(&image, &[2]), &[1]);
         let image = done(&image, &[policy::unfence(&image, b(2)).unwrap()]);
         let lost = BTreeSet::from([b(1)]);
-        assert_eq!(by_setting(&image, &lost), vec![], "the topic does not say so");
+        assert_eq!(
+            by_setting(&image, &lost),
+            vec![],
+            "the topic does not say so"
+        );
         let (id, topic) = image.topics.first_key_value().unwrap();
-        let config = TopicConfig { unclean_election: true, ..topic.config.clone() };
+        let config = TopicConfig {
+            unclean_election: true,
+            ..topic.config.clone()
+        };
         let image = done(&image, &[Op::SetTopicConfig { id: *id, config }]);
-        assert_eq!(by_setting(&image, &BTreeSet::new()), vec![], "it may come back");
+        assert_eq!(
+            by_setting(&image, &BTreeSet::new()),
+            vec![],
+            "it may come back"
+        );
         let led = done(&image, &by_setting(&image, &lost));
         let entry = led.partitions().next().unwrap().2.clone();
-        assert_eq!((entry.leader, entry.isr, entry.leader_epoch), (Some(b(2)), vec![b(2)], LeaderEpoch(3)));
+        assert_eq!(
+            (entry.leader, entry.isr, entry.leader_epoch),
+            (Some(b(2)), vec![b(2)], LeaderEpoch(3))
+        );
         assert_eq!(by_setting(&led, &lost), vec![]);
         let back = done(&image, &[policy::unfence(&image, b(1)).unwrap()]);
-        assert_eq!(by_setting(&back, &lost), vec![], "whoever is in sync and alive comes first");
+        assert_eq!(
+            by_setting(&back, &lost),
+            vec![],
+            "whoever is in sync and alive comes first"
+        );
     }
 }

@@ -17,7 +17,11 @@ impl Control {
     /// Returns whether this broker may found a cluster: it is empty and on its own list of founders.
     pub(super) fn may_found(&self) -> bool {
         let empty = self.hard.accepted.is_none() && self.hard.cluster_id.is_none();
-        empty && self.genesis.as_ref().is_some_and(|list| list.contains(&self.me))
+        empty
+            && self
+                .genesis
+                .as_ref()
+                .is_some_and(|list| list.contains(&self.me))
     }
 
     /// Returns whether this broker may claim an epoch at all.
@@ -26,13 +30,17 @@ impl Control {
     }
 
     fn is_voter(&self) -> bool {
-        self.hard.accepted.as_ref().is_some_and(|image| self.votes_in(image, self.me, self.hard.storage_id))
+        self.hard
+            .accepted
+            .as_ref()
+            .is_some_and(|image| self.votes_in(image, self.me, self.hard.storage_id))
     }
 
     /// Returns whether a broker's promise counts by that image.
     pub(super) fn votes_in(&self, image: &Image, id: BrokerId, storage_id: StorageId) -> bool {
         image.is_voter(id, storage_id)
-            || (self.config.rules.without(Weakening::AmnesiacVoter) && image.voters.contains_key(&id))
+            || (self.config.rules.without(Weakening::AmnesiacVoter)
+                && image.voters.contains_key(&id))
     }
 
     pub(super) fn can_lead(&self, now: Mono) -> bool {
@@ -50,7 +58,11 @@ impl Control {
     }
 
     fn higher(&self) -> Mono {
-        self.rivals().iter().filter(|id| **id > self.me).map(|_| 1).sum()
+        self.rivals()
+            .iter()
+            .filter(|id| **id > self.me)
+            .map(|_| 1)
+            .sum()
     }
 
     /// Returns how long silence of the controller is borne. Voters that can't write let the others go first.
@@ -63,8 +75,11 @@ impl Control {
     pub(super) fn first_wait(&mut self, now: Mono) {
         self.election.timer = now;
         let alone = self.rivals().is_empty();
-        self.election.wait =
-            if alone || self.may_found() { 0 } else { self.timing.rank * (1 + self.higher()) };
+        self.election.wait = if alone || self.may_found() {
+            0
+        } else {
+            self.timing.rank * (1 + self.higher())
+        };
     }
 
     /// Returns whether a controller is freshly heard; by its own sockets and clock, never by hearsay.
@@ -81,10 +96,16 @@ impl Control {
     pub(super) fn election_deadline(&self) -> Mono {
         match &self.election.role {
             Role::Follower => {
-                let poke =
-                    if self.election.poked { Mono::MAX } else { self.election.lease + self.timing.poke };
-                let stand =
-                    if self.may_stand() { self.election.timer + self.election.wait } else { Mono::MAX };
+                let poke = if self.election.poked {
+                    Mono::MAX
+                } else {
+                    self.election.lease + self.timing.poke
+                };
+                let stand = if self.may_stand() {
+                    self.election.timer + self.election.wait
+                } else {
+                    Mono::MAX
+                };
                 poke.min(stand)
             }
             Role::Probing(probe) => probe.until,
@@ -133,7 +154,10 @@ impl Control {
     pub(super) fn resumed_late(&mut self, now: Mono) {
         match &mut self.election.role {
             Role::Follower => {
-                self.election.timer = self.election.timer.max(now.saturating_sub(self.timing.grace));
+                self.election.timer = self
+                    .election
+                    .timer
+                    .max(now.saturating_sub(self.timing.grace));
                 self.election.wait = self.election_wait();
             }
             Role::Leading(leading) => leading.bear_with_all(now, &self.timing),
@@ -167,24 +191,35 @@ impl Control {
             let other = self.election.followed.is_none_or(|(id, _)| id != from);
             self.counters.controller_changes += u64::from(other);
             self.election.followed = Some((from, epoch));
-            self.event(Event::ControllerElected { broker: from, epoch });
+            self.event(Event::ControllerElected {
+                broker: from,
+                epoch,
+            });
         }
     }
 
     /// Returns this broker on its present volume.
     pub(super) fn voter(&self) -> Voter {
-        Voter { id: self.me, storage_id: self.hard.storage_id }
+        Voter {
+            id: self.me,
+            storage_id: self.hard.storage_id,
+        }
     }
 
     /// Returns whether the present epoch is promised to nobody else.
     pub(super) fn promised_to(&self, candidate: Voter) -> bool {
         let any_volume = self.config.rules.without(Weakening::PromiseNamesBroker);
-        self.hard.voted_for.is_none_or(|to| to == candidate || (any_volume && to.id == candidate.id))
+        self.hard
+            .voted_for
+            .is_none_or(|to| to == candidate || (any_volume && to.id == candidate.id))
     }
 
     /// Returns the start of this process.
     pub(super) fn start(&self) -> Start {
-        Start { boot: self.hard.boot, run_id: self.config.run_id }
+        Start {
+            boot: self.hard.boot,
+            run_id: self.config.run_id,
+        }
     }
 
     /// Returns whether this volume is not older than what others know of it.
@@ -195,7 +230,11 @@ impl Control {
 
     /// Returns whether another broker runs on an older copy of its volume, as far as is known here.
     pub(super) fn is_old_copy(&self, of: Voter, start: Start) -> bool {
-        let known = self.hard.accepted.as_ref().and_then(|image| image.start_of(of));
+        let known = self
+            .hard
+            .accepted
+            .as_ref()
+            .and_then(|image| image.start_of(of));
         known.is_some_and(|known| !start.follows(known))
             && !self.config.rules.without(Weakening::OldCopyTrusted)
     }
@@ -204,7 +243,8 @@ impl Control {
     /// that has to be persisted.
     pub(super) fn adopt_epoch(&mut self, from: Voter, epoch: ControllerEpoch) -> bool {
         self.see_epoch(epoch);
-        let news = epoch > self.hard.epoch || (epoch == self.hard.epoch && self.hard.voted_for != Some(from));
+        let news = epoch > self.hard.epoch
+            || (epoch == self.hard.epoch && self.hard.voted_for != Some(from));
         if news {
             self.hard.epoch = epoch;
             self.hard.voted_for = Some(from);

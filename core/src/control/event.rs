@@ -172,7 +172,10 @@ pub(super) fn differences(old: &Image, new: &Image) -> Vec<Event> {
     for (id, entry) in &new.brokers {
         broker_events(*id, old.brokers.get(id), entry, &mut events);
     }
-    let forgotten = old.brokers.keys().filter(|id| !new.brokers.contains_key(id));
+    let forgotten = old
+        .brokers
+        .keys()
+        .filter(|id| !new.brokers.contains_key(id));
     events.extend(forgotten.map(|id| Event::BrokerForgotten { broker: *id }));
     if old.balancing.state != new.balancing.state {
         events.push(match new.balancing.state {
@@ -194,9 +197,14 @@ pub(super) fn differences(old: &Image, new: &Image) -> Vec<Event> {
             Some(before) => topic_events((old, new), *id, (before, entry), &mut events),
         }
     }
-    let deleted = old.topics.iter().filter(|(id, _)| !new.topics.contains_key(id));
-    events
-        .extend(deleted.map(|(id, entry)| Event::TopicDeleted { topic: entry.name.clone(), topic_id: *id }));
+    let deleted = old
+        .topics
+        .iter()
+        .filter(|(id, _)| !new.topics.contains_key(id));
+    events.extend(deleted.map(|(id, entry)| Event::TopicDeleted {
+        topic: entry.name.clone(),
+        topic_id: *id,
+    }));
     if events.len() > EVENTS_PER_IMAGE_MAX {
         let count = events.len() - (EVENTS_PER_IMAGE_MAX - 1);
         events.truncate(EVENTS_PER_IMAGE_MAX - 1);
@@ -214,9 +222,13 @@ fn broker_events(
     let registered = before.is_none_or(|before| before.broker_epoch != entry.broker_epoch);
     if registered {
         let volume_replaced = before.is_some_and(|before| before.storage_id != entry.storage_id);
-        events.push(Event::BrokerRegistered { broker, volume_replaced });
+        events.push(Event::BrokerRegistered {
+            broker,
+            volume_replaced,
+        });
     }
-    let known = before.is_some_and(|before| before.rolled_back && before.storage_id == entry.storage_id);
+    let known =
+        before.is_some_and(|before| before.rolled_back && before.storage_id == entry.storage_id);
     if entry.rolled_back && !known {
         events.push(Event::BrokerRolledBack { broker });
     }
@@ -243,7 +255,11 @@ fn topic_events(
         changed.push("partitions".to_owned());
     }
     if !changed.is_empty() {
-        events.push(Event::TopicAltered { topic: entry.name.clone(), topic_id, changed });
+        events.push(Event::TopicAltered {
+            topic: entry.name.clone(),
+            topic_id,
+            changed,
+        });
     }
     for (partition, (before, now)) in (0..).zip(before.partitions.iter().zip(&entry.partitions)) {
         partition_events(images, (&entry.name, partition), (before, now), events);
@@ -253,20 +269,39 @@ fn topic_events(
 /// Returns the names of settings that differ, as they are called in the API.
 pub(super) fn changed_settings(old: &TopicConfig, new: &TopicConfig) -> Vec<String> {
     let named = [
-        ("replication_factor", old.replication_factor != new.replication_factor),
+        (
+            "replication_factor",
+            old.replication_factor != new.replication_factor,
+        ),
         ("min_isr", old.min_isr != new.min_isr),
         ("retention_ms", old.retention_ms != new.retention_ms),
-        ("retention_bytes", old.retention_bytes != new.retention_bytes),
+        (
+            "retention_bytes",
+            old.retention_bytes != new.retention_bytes,
+        ),
         ("compact", old.compact != new.compact),
-        ("max_record_bytes", old.max_record_bytes != new.max_record_bytes),
+        (
+            "max_record_bytes",
+            old.max_record_bytes != new.max_record_bytes,
+        ),
         ("compression", old.compression != new.compression),
-        ("unclean_election", old.unclean_election != new.unclean_election),
+        (
+            "unclean_election",
+            old.unclean_election != new.unclean_election,
+        ),
         ("partitioner", old.partitioner != new.partitioner),
-        ("dedup_window_ms", old.dedup_window_ms != new.dedup_window_ms),
+        (
+            "dedup_window_ms",
+            old.dedup_window_ms != new.dedup_window_ms,
+        ),
         ("kafka_settings", old.kafka_settings != new.kafka_settings),
         ("owner", old.owner != new.owner),
     ];
-    named.into_iter().filter(|(_, differs)| *differs).map(|(name, _)| name.to_owned()).collect()
+    named
+        .into_iter()
+        .filter(|(_, differs)| *differs)
+        .map(|(name, _)| name.to_owned())
+        .collect()
 }
 
 fn partition_events(
@@ -276,19 +311,40 @@ fn partition_events(
     events: &mut Vec<Event>,
 ) {
     let topic = || topic.clone();
-    let lists = |entry: &PartitionEntry| [&entry.replicas, &entry.adding, &entry.removing].map(Clone::clone);
+    let lists = |entry: &PartitionEntry| {
+        [&entry.replicas, &entry.adding, &entry.removing].map(Clone::clone)
+    };
     if lists(before) != lists(now) {
         let [replicas, adding, removing] = lists(now);
-        events.push(Event::ReplicasChanged { topic: topic(), partition, replicas, adding, removing });
+        events.push(Event::ReplicasChanged {
+            topic: topic(),
+            partition,
+            replicas,
+            adding,
+            removing,
+        });
     }
     if before.isr != now.isr {
         let without = |some: &[BrokerId], others: &[BrokerId]| -> Vec<_> {
-            some.iter().copied().filter(|id| !others.contains(id)).collect()
+            some.iter()
+                .copied()
+                .filter(|id| !others.contains(id))
+                .collect()
         };
-        let (joined, left) = (without(&now.isr, &before.isr), without(&before.isr, &now.isr));
+        let (joined, left) = (
+            without(&now.isr, &before.isr),
+            without(&before.isr, &now.isr),
+        );
         let cause = isr_cause((old, new), before, now, left.last().copied());
         let isr = now.isr.clone();
-        events.push(Event::IsrChanged { topic: topic(), partition, isr, joined, left, cause });
+        events.push(Event::IsrChanged {
+            topic: topic(),
+            partition,
+            isr,
+            joined,
+            left,
+            cause,
+        });
     }
     if (before.leader, before.leader_epoch) != (now.leader, now.leader_epoch) {
         events.push(Event::LeaderChanged {
@@ -308,12 +364,22 @@ fn isr_cause(
     left: Option<BrokerId>,
 ) -> IsrCause {
     let changed_leader = now.leader_epoch != before.leader_epoch;
-    if now.leader.is_some_and(|leader| changed_leader && !before.isr.contains(&leader)) {
+    if now
+        .leader
+        .is_some_and(|leader| changed_leader && !before.isr.contains(&leader))
+    {
         return IsrCause::UncleanElection;
     }
-    let Some(left) = left else { return IsrCause::CaughtUp };
+    let Some(left) = left else {
+        return IsrCause::CaughtUp;
+    };
     let volume = |image: &Image| image.brokers.get(&left).map(|entry| entry.storage_id);
-    let rolled_back = |image: &Image| image.brokers.get(&left).is_some_and(|entry| entry.rolled_back);
+    let rolled_back = |image: &Image| {
+        image
+            .brokers
+            .get(&left)
+            .is_some_and(|entry| entry.rolled_back)
+    };
     if volume(old) != volume(new) || rolled_back(new) && !rolled_back(old) {
         IsrCause::VolumeReplaced
     } else if !now.replicas.contains(&left) {
@@ -350,7 +416,12 @@ mod tests {
     }
 
     fn kinds(events: &[Event]) -> Vec<String> {
-        let kind = |event| serde_json::to_value(event).unwrap()["event"].as_str().unwrap().to_owned();
+        let kind = |event| {
+            serde_json::to_value(event).unwrap()["event"]
+                .as_str()
+                .unwrap()
+                .to_owned()
+        };
         events.iter().map(kind).collect()
     }
 
@@ -368,7 +439,10 @@ mod tests {
         let made = with_topic();
         assert_eq!(kinds(&differences(&none, &made)), ["topic_created"]);
         let id = *made.topics.keys().next().unwrap();
-        let config = TopicConfig { retention_ms: Some(1), ..fixture::config(2, 1) };
+        let config = TopicConfig {
+            retention_ms: Some(1),
+            ..fixture::config(2, 1)
+        };
         let altered = done(&made, &[Op::SetTopicConfig { id, config }]);
         let told = differences(&made, &altered);
         let changed = |event: &Event| matches!(event, Event::TopicAltered { changed, .. } if changed == &["retention_ms"]);
@@ -381,9 +455,15 @@ mod tests {
     #[test]
     fn what_a_lost_broker_leads_to_is_told_with_its_cause() {
         let image = with_topic();
-        let fenced = done(&image, &policy::fence(&image, &BTreeSet::from([b(1)]), Rules::default()));
+        let fenced = done(
+            &image,
+            &policy::fence(&image, &BTreeSet::from([b(1)]), Rules::default()),
+        );
         let told = differences(&image, &fenced);
-        assert_eq!(kinds(&told), ["broker_fenced", "isr_changed", "leader_changed"]);
+        assert_eq!(
+            kinds(&told),
+            ["broker_fenced", "isr_changed", "leader_changed"]
+        );
         assert_eq!(causes(&told), [IsrCause::Fenced]);
         let back = done(&fenced, &[policy::unfence(&fenced, b(1)).unwrap()]);
         assert_eq!(kinds(&differences(&fenced, &back)), ["broker_active"]);
@@ -396,13 +476,21 @@ mod tests {
         let image = with_topic();
         let lagged = set(&image, |entry| entry.isr = vec![b(1)]);
         assert_eq!(causes(&differences(&image, &lagged)), [IsrCause::Lagged]);
-        let moved = set(&image, |entry| (entry.isr, entry.replicas) = (vec![b(1)], vec![b(1)]));
+        let moved = set(&image, |entry| {
+            (entry.isr, entry.replicas) = (vec![b(1)], vec![b(1)])
+        });
         assert_eq!(causes(&differences(&image, &moved)), [IsrCause::Moved]);
         let mut wiped = lagged.clone();
         wiped.brokers.get_mut(&b(2)).unwrap().storage_id = StorageId(Uuid::from_u128(5));
-        assert_eq!(causes(&differences(&image, &wiped)), [IsrCause::VolumeReplaced]);
+        assert_eq!(
+            causes(&differences(&image, &wiped)),
+            [IsrCause::VolumeReplaced]
+        );
         let unclean = set(&lagged, |entry| change::lead(entry, Some(b(2))));
-        assert_eq!(causes(&differences(&lagged, &unclean)), [IsrCause::UncleanElection]);
+        assert_eq!(
+            causes(&differences(&lagged, &unclean)),
+            [IsrCause::UncleanElection]
+        );
     }
 
     #[test]
@@ -410,14 +498,25 @@ mod tests {
         let none = fixture::image(1);
         let many: Vec<_> = (0..EVENTS_PER_IMAGE_MAX + 5)
             .map(|number| {
-                let Op::AddTopic { entry, .. } = fixture::add_topic("a", 1, &[1]) else { panic!("a topic") };
+                let Op::AddTopic { entry, .. } = fixture::add_topic("a", 1, &[1]) else {
+                    panic!("a topic")
+                };
                 let name = TopicName::try_from(format!("t{number}").as_str()).unwrap();
                 let id = TopicId(Uuid::from_u128(number.try_into().unwrap()));
-                Op::AddTopic { id, entry: Arc::new(TopicEntry { name, ..TopicEntry::clone(&entry) }) }
+                Op::AddTopic {
+                    id,
+                    entry: Arc::new(TopicEntry {
+                        name,
+                        ..TopicEntry::clone(&entry)
+                    }),
+                }
             })
             .collect();
         let told = differences(&none, &done(&none, &many));
-        assert_eq!((told.len(), told.last()), (EVENTS_PER_IMAGE_MAX, Some(&Event::MoreChanged { count: 6 })));
+        assert_eq!(
+            (told.len(), told.last()),
+            (EVENTS_PER_IMAGE_MAX, Some(&Event::MoreChanged { count: 6 }))
+        );
     }
 
     #[test]

@@ -17,7 +17,11 @@ pub struct Extras {
     /// The new partitioner.
     pub partitioner: Option<Partitioner>,
     /// The new deduplication window, or `Some(None)` for the default.
-    #[serde(default, deserialize_with = "given", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        deserialize_with = "given",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub dedup_window_ms: Option<Option<u64>>,
     /// Whether all Kafka settings are reset to their defaults before the edits.
     pub reset: bool,
@@ -37,7 +41,9 @@ fn given<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Option<u64>
 impl From<TopicOptions> for Extras {
     fn from(options: TopicOptions) -> Self {
         let edits = options.kafka_settings.into_iter();
-        let edits = edits.map(|(name, value)| (name, value.map_or(Edit::Delete, Edit::Set))).collect();
+        let edits = edits
+            .map(|(name, value)| (name, value.map_or(Edit::Delete, Edit::Set)))
+            .collect();
         Self {
             partitioner: options.partitioner,
             dedup_window_ms: options.dedup_window_ms,
@@ -63,12 +69,19 @@ impl Extras {
         kafka_settings::drop_outdated(&mut config);
         config.partitioner = self.partitioner.unwrap_or(config.partitioner);
         config.dedup_window_ms = self.dedup_window_ms.unwrap_or(config.dedup_window_ms);
-        if let Some(ms) = config.dedup_window_ms.filter(|ms| !(1..=DEDUP_WINDOW_MS_MAX).contains(ms)) {
-            return Err(invalid(format!("dedup_window_ms is {ms}: use 1 to {DEDUP_WINDOW_MS_MAX} (7 days)")));
+        if let Some(ms) = config
+            .dedup_window_ms
+            .filter(|ms| !(1..=DEDUP_WINDOW_MS_MAX).contains(ms))
+        {
+            return Err(invalid(format!(
+                "dedup_window_ms is {ms}: use 1 to {DEDUP_WINDOW_MS_MAX} (7 days)"
+            )));
         }
         if self.reset || !self.edits.is_empty() {
             config = kafka_settings::edited(&config, self.reset, &self.edits).map_err(invalid)?;
-            if let Some(name) = kafka_settings::overridden(&config, &fields.settled(Some(&config), 0)) {
+            if let Some(name) =
+                kafka_settings::overridden(&config, &fields.settled(Some(&config), 0))
+            {
                 return Err(invalid(format!(
                     "kafka_settings contradicts the field that stands for {name}: set only one of them"
                 )));
@@ -77,7 +90,9 @@ impl Extras {
         if image.feature_level < EXTRAS_LEVEL && !kafka_settings::reduce_to_fields(&mut config) {
             let detail = "partitioner, dedup_window_ms and most Kafka settings are not available until about ten minutes \
                 after all brokers are upgraded";
-            return Err(Refusal::NotYet { detail: detail.to_owned() });
+            return Err(Refusal::NotYet {
+                detail: detail.to_owned(),
+            });
         }
         Ok(config)
     }
@@ -95,11 +110,26 @@ impl Change {
 
     /// Returns the same change for a controller that knows no extras; `None` if it cannot be expressed without them.
     pub fn without_extras(&self) -> Option<Self> {
-        let Self::Topic { name, owner_uid, change, extras } = self else { return Some(self.clone()) };
+        let Self::Topic {
+            name,
+            owner_uid,
+            change,
+            extras,
+        } = self
+        else {
+            return Some(self.clone());
+        };
         if extras.is_empty() {
             return Some(self.clone());
         }
-        let TopicChange::Create { request, id, take_ownership } = &**change else { return None };
+        let TopicChange::Create {
+            request,
+            id,
+            take_ownership,
+        } = &**change
+        else {
+            return None;
+        };
         let plain = request.settings().settled(None, REPLICATION_FACTOR_MAX);
         let mut config = kafka_settings::edited(&plain, false, &extras.edits).ok()?;
         config.partitioner = extras.partitioner.unwrap_or_default();
@@ -107,7 +137,8 @@ impl Change {
         if !kafka_settings::reduce_to_fields(&mut config) || !extras.replicas.is_empty() {
             return None;
         }
-        let names_min_isr = request.min_isr.is_some() || extras.edits.contains_key(kafka_settings::MIN_ISR);
+        let names_min_isr =
+            request.min_isr.is_some() || extras.edits.contains_key(kafka_settings::MIN_ISR);
         let settings = TopicSettings {
             partitions: request.partitions,
             replication_factor: request.replication_factor,
@@ -119,7 +150,11 @@ impl Change {
             owner_id: request.owner_id,
             ..CreateTopicRequest::new(&request.name, settings)
         };
-        let change = TopicChange::Create { request, id: *id, take_ownership: *take_ownership };
+        let change = TopicChange::Create {
+            request,
+            id: *id,
+            take_ownership: *take_ownership,
+        };
         Some(Self::topic(name.clone(), owner_uid.clone(), change))
     }
 }
@@ -137,47 +172,105 @@ mod tests {
     const ID: TopicId = TopicId(uuid::Uuid::from_u128(7));
 
     fn set(settings: &[(&str, &str)]) -> Extras {
-        let edits = settings.iter().map(|(name, value)| ((*name).to_owned(), Edit::Set((*value).to_owned())));
-        Extras { edits: edits.collect(), ..Extras::default() }
+        let edits = settings
+            .iter()
+            .map(|(name, value)| ((*name).to_owned(), Edit::Set((*value).to_owned())));
+        Extras {
+            edits: edits.collect(),
+            ..Extras::default()
+        }
     }
 
     fn create(image: &Image, extras: Extras) -> Result<Arc<TopicEntry>, Refusal> {
-        let settings =
-            TopicSettings { partitions: Some(2), replication_factor: Some(2), ..Default::default() };
+        let settings = TopicSettings {
+            partitions: Some(2),
+            replication_factor: Some(2),
+            ..Default::default()
+        };
         let name = TopicName::try_from("a").unwrap();
-        let wanted =
-            Box::new(Command::CreateTopic { name, id: ID, settings, leader: None, take_ownership: false });
+        let wanted = Box::new(Command::CreateTopic {
+            name,
+            id: ID,
+            settings,
+            leader: None,
+            take_ownership: false,
+        });
         check(image, &Command::WithExtras { extras, wanted }).map(Option::unwrap)
     }
 
     #[test]
     fn below_the_feature_level_only_what_older_brokers_can_store_is_accepted() {
-        let image = Image { feature_level: EXTRAS_LEVEL - 1, ..fixture::image(3) };
-        let config =
-            &create(&image, set(&[("retention.ms", "5"), ("retention.bytes", "-1")])).unwrap().config;
-        assert_eq!(*config, TopicConfig { retention_ms: Some(5), ..fixture::config(2, 1) });
+        let image = Image {
+            feature_level: EXTRAS_LEVEL - 1,
+            ..fixture::image(3)
+        };
+        let config = &create(
+            &image,
+            set(&[("retention.ms", "5"), ("retention.bytes", "-1")]),
+        )
+        .unwrap()
+        .config;
+        assert_eq!(
+            *config,
+            TopicConfig {
+                retention_ms: Some(5),
+                ..fixture::config(2, 1)
+            }
+        );
         create(&image, set(&[("max.message.bytes", "1048588")])).unwrap();
-        let murmur2 = Extras { partitioner: Some(Partitioner::Murmur2), ..Extras::default() };
-        let window = Extras { dedup_window_ms: Some(Some(5)), ..Extras::default() };
-        for extras in [set(&[("segment.ms", "5")]), set(&[("max.message.bytes", "2000000")]), murmur2, window]
-        {
-            assert!(matches!(create(&image, extras.clone()), Err(Refusal::NotYet { .. })));
-            create(&Image { feature_level: EXTRAS_LEVEL, ..image.clone() }, extras).unwrap();
+        let murmur2 = Extras {
+            partitioner: Some(Partitioner::Murmur2),
+            ..Extras::default()
+        };
+        let window = Extras {
+            dedup_window_ms: Some(Some(5)),
+            ..Extras::default()
+        };
+        for extras in [
+            set(&[("segment.ms", "5")]),
+            set(&[("max.message.bytes", "2000000")]),
+            murmur2,
+            window,
+        ] {
+            assert!(matches!(
+                create(&image, extras.clone()),
+                Err(Refusal::NotYet { .. })
+            ));
+            create(
+                &Image {
+                    feature_level: EXTRAS_LEVEL,
+                    ..image.clone()
+                },
+                extras,
+            )
+            .unwrap();
         }
     }
 
     #[test]
     fn a_field_and_a_kafka_setting_must_agree() {
-        let image = Image { feature_level: EXTRAS_LEVEL, ..fixture::image(3) };
-        let fields =
-            TopicSettings { compact: Some(true), retention_ms: Some(Some(100)), ..Default::default() };
+        let image = Image {
+            feature_level: EXTRAS_LEVEL,
+            ..fixture::image(3)
+        };
+        let fields = TopicSettings {
+            compact: Some(true),
+            retention_ms: Some(Some(100)),
+            ..Default::default()
+        };
         let applied = |setting| set(&[setting]).apply(&image, &fields, fields.settled(None, 3));
-        for agreeing in
-            [("retention.ms", "100"), ("cleanup.policy", "delete,compact"), ("min.insync.replicas", "1")]
-        {
+        for agreeing in [
+            ("retention.ms", "100"),
+            ("cleanup.policy", "delete,compact"),
+            ("min.insync.replicas", "1"),
+        ] {
             applied(agreeing).unwrap();
         }
-        for other in [("retention.ms", "5"), ("cleanup.policy", "delete"), ("cleanup.policy", "compact")] {
+        for other in [
+            ("retention.ms", "5"),
+            ("cleanup.policy", "delete"),
+            ("cleanup.policy", "compact"),
+        ] {
             assert!(applied(other).is_err(), "{other:?}");
         }
     }
@@ -186,14 +279,28 @@ mod tests {
     fn an_older_controller_gets_kafka_settings_as_fields_or_not_at_all() {
         let creation = |settings| {
             let request = CreateTopicRequest::new("a", settings);
-            let change = TopicChange::Create { request, id: ID, take_ownership: false };
+            let change = TopicChange::Create {
+                request,
+                id: ID,
+                take_ownership: false,
+            };
             Change::topic(TopicName::try_from("a").unwrap(), None, change)
         };
-        let older = |settings| creation(TopicSettings::default()).with(set(settings)).without_extras();
-        let expected =
-            creation(TopicSettings { compact: Some(true), min_isr: Some(2), ..Default::default() });
-        let found =
-            older(&[("cleanup.policy", "compact"), ("retention.ms", "5"), ("min.insync.replicas", "2")]);
+        let older = |settings| {
+            creation(TopicSettings::default())
+                .with(set(settings))
+                .without_extras()
+        };
+        let expected = creation(TopicSettings {
+            compact: Some(true),
+            min_isr: Some(2),
+            ..Default::default()
+        });
+        let found = older(&[
+            ("cleanup.policy", "compact"),
+            ("retention.ms", "5"),
+            ("min.insync.replicas", "2"),
+        ]);
         assert_eq!(format!("{found:?}"), format!("{:?}", Some(expected)));
         assert!(older(&[("segment.ms", "5")]).is_none());
     }
@@ -203,10 +310,20 @@ mod tests {
         let image = fixture::done(&fixture::image(1), &[fixture::add_topic("a", 1, &[1])]);
         let delete = |id| {
             let name = TopicName::try_from("a").unwrap();
-            let wanted = Box::new(Command::DeleteTopic { name, owner_uid: None, empty: None });
+            let wanted = Box::new(Command::DeleteTopic {
+                name,
+                owner_uid: None,
+                empty: None,
+            });
             check(
                 &image,
-                &Command::WithExtras { extras: Extras { only_id: Some(id), ..Extras::default() }, wanted },
+                &Command::WithExtras {
+                    extras: Extras {
+                        only_id: Some(id),
+                        ..Extras::default()
+                    },
+                    wanted,
+                },
             )
         };
         assert!(matches!(delete(ID), Err(Refusal::TopicNotFound { .. })));
@@ -220,16 +337,42 @@ mod tests {
             image.brokers.get_mut(&b(id)).unwrap().state = BrokerState::Fenced;
         }
         let on = |lists: &[&[u32]]| {
-            let replicas = lists.iter().map(|ids| ids.iter().copied().map(b).collect()).collect();
-            create(&image, Extras { replicas, ..Extras::default() })
+            let replicas = lists
+                .iter()
+                .map(|ids| ids.iter().copied().map(b).collect())
+                .collect();
+            create(
+                &image,
+                Extras {
+                    replicas,
+                    ..Extras::default()
+                },
+            )
         };
         let partitions = &on(&[&[2, 1], &[3, 1]]).unwrap().partitions;
-        assert_eq!((partitions[0].leader, &partitions[0].isr), (Some(b(2)), &vec![b(2), b(1)]));
-        assert_eq!((partitions[1].leader, &partitions[1].isr), (Some(b(1)), &vec![b(1)]));
+        assert_eq!(
+            (partitions[0].leader, &partitions[0].isr),
+            (Some(b(2)), &vec![b(2), b(1)])
+        );
+        assert_eq!(
+            (partitions[1].leader, &partitions[1].isr),
+            (Some(b(1)), &vec![b(1)])
+        );
         assert_eq!(partitions[1].replicas, [b(3), b(1)]);
-        assert_eq!(on(&[&[1, 2], &[1, 9]]), Err(Refusal::BrokerNotFound { broker: b(9) }));
-        for wrong in [&[&[1, 2][..]][..], &[&[1, 2], &[1]], &[&[1, 2], &[1, 1]], &[&[1, 2], &[3, 4]]] {
-            assert!(matches!(on(wrong), Err(Refusal::Conflict { .. })), "{wrong:?}");
+        assert_eq!(
+            on(&[&[1, 2], &[1, 9]]),
+            Err(Refusal::BrokerNotFound { broker: b(9) })
+        );
+        for wrong in [
+            &[&[1, 2][..]][..],
+            &[&[1, 2], &[1]],
+            &[&[1, 2], &[1, 1]],
+            &[&[1, 2], &[3, 4]],
+        ] {
+            assert!(
+                matches!(on(wrong), Err(Refusal::Conflict { .. })),
+                "{wrong:?}"
+            );
         }
     }
 }

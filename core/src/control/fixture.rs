@@ -2,8 +2,8 @@
 
 use super::image::{BrokerEntry, BrokerState, Image, Op, PartitionEntry, TopicConfig, TopicEntry};
 use crate::ids::{
-    At, BrokerEpoch, BrokerId, ClusterId, ControllerEpoch, LeaderEpoch, PartEpoch, RunId, StorageId, TopicId,
-    TopicName, Voter,
+    At, BrokerEpoch, BrokerId, ClusterId, ControllerEpoch, LeaderEpoch, PartEpoch, RunId,
+    StorageId, TopicId, TopicName, Voter,
 };
 use crate::wire::admin::TopicSettings;
 use crate::wire::internal::AlterIsr;
@@ -16,11 +16,22 @@ pub(super) fn b(id: u32) -> BrokerId {
 
 /// The image after these operations, which must fit it.
 pub(super) fn done(image: &Image, ops: &[Op]) -> Image {
-    image.apply(ops, At { version: image.at.version + 1, ..image.at }).expect("operations that fit")
+    image
+        .apply(
+            ops,
+            At {
+                version: image.at.version + 1,
+                ..image.at
+            },
+        )
+        .expect("operations that fit")
 }
 
 pub(super) fn voter(id: u32) -> Voter {
-    Voter { id: BrokerId(id), storage_id: storage(id) }
+    Voter {
+        id: BrokerId(id),
+        storage_id: storage(id),
+    }
 }
 
 pub(super) fn storage(id: u32) -> StorageId {
@@ -59,7 +70,11 @@ pub(super) fn image(count: u32) -> Image {
 
 pub(super) fn settings(partitions: u32, like: &TopicConfig) -> TopicSettings {
     let owner = like.owner.clone().map(Some);
-    TopicSettings { partitions: Some(partitions), owner, ..TopicSettings::like(like) }
+    TopicSettings {
+        partitions: Some(partitions),
+        owner,
+        ..TopicSettings::like(like)
+    }
 }
 
 pub(super) fn config(replication_factor: u32, min_isr: u32) -> TopicConfig {
@@ -88,7 +103,10 @@ pub(super) fn add_topic(name: &str, min_isr: u32, replicas: &[u32]) -> Op {
         grown: false,
     };
     let id = TopicId(Uuid::from_u128(name.bytes().map(u128::from).sum()));
-    Op::AddTopic { id, entry: Arc::new(entry) }
+    Op::AddTopic {
+        id,
+        entry: Arc::new(entry),
+    }
 }
 
 /// Returns the wish of the leader of the image's first partition for these in-sync replicas.

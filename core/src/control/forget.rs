@@ -19,11 +19,18 @@ pub(super) fn forget(
 ) -> Result<Change, Refusal> {
     let topic = TopicId(uuid::Uuid::nil());
     if image.voters.contains_key(&broker) {
-        return Err(conflict(format!("broker {broker} is a voter, and voters cannot be forgotten")));
+        return Err(conflict(format!(
+            "broker {broker} is a voter, and voters cannot be forgotten"
+        )));
     }
-    let Some(entry) = image.brokers.get(&broker) else { return Ok(Change { topic, ops: Vec::new() }) };
-    let is_drained =
-        image.is_drained(broker) || (entry.draining && rules.without(Weakening::ForgetWithReplicas));
+    let Some(entry) = image.brokers.get(&broker) else {
+        return Ok(Change {
+            topic,
+            ops: Vec::new(),
+        });
+    };
+    let is_drained = image.is_drained(broker)
+        || (entry.draining && rules.without(Weakening::ForgetWithReplicas));
     if !is_drained {
         return Err(conflict(format!(
             "broker {broker} is not drained; run `pubsub cluster drain {broker} --wait` first"
@@ -41,14 +48,21 @@ pub(super) fn forget(
         )));
     }
     require_level(image, "forgetting a broker")?;
-    Ok(Change { topic, ops: vec![Op::RemoveBroker { id: broker }] })
+    Ok(Change {
+        topic,
+        ops: vec![Op::RemoveBroker { id: broker }],
+    })
 }
 
 impl Control {
     /// Stops sending to the brokers that an image has removed, and gossiping about them. One that still runs is found again by
     /// its own messages.
     pub(super) fn drop_forgotten(&mut self, before: &Image, image: &Image) {
-        for (id, entry) in before.brokers.iter().filter(|(id, _)| !image.brokers.contains_key(id)) {
+        for (id, entry) in before
+            .brokers
+            .iter()
+            .filter(|(id, _)| !image.brokers.contains_key(id))
+        {
             self.known.remove(id);
             self.gossip.forget(*id, entry.storage_id, entry.boot);
             if let Role::Leading(leading) = &mut self.election.role {

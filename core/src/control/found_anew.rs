@@ -21,15 +21,24 @@ impl Control {
         let accepted = match self.last_of_its_kind(now, lost) {
             Ok(accepted) => accepted,
             Err(detail) => {
-                return self.act(Action::Reply { ticket, result: Err(Refusal::Conflict { detail }) });
+                return self.act(Action::Reply {
+                    ticket,
+                    result: Err(Refusal::Conflict { detail }),
+                });
             }
         };
-        let me = Voter { id: self.me, storage_id: self.hard.storage_id };
+        let me = Voter {
+            id: self.me,
+            storage_id: self.hard.storage_id,
+        };
         self.hard.epoch = ControllerEpoch(self.hard.epoch.max(self.seen_epoch).0 + u64::from(LEAP));
         self.hard.voted_for = Some(me);
         let image = Arc::new(accepted.with_only_voter(me, self.hard.epoch, LEAP));
         // As if nobody had anything yet: no change leads from the old image to this one.
-        let nothing = Arc::new(Image { at: At::default(), ..Image::clone(&image) });
+        let nothing = Arc::new(Image {
+            at: At::default(),
+            ..Image::clone(&image)
+        });
         self.enter_office(now, nothing, BTreeMap::from([(self.me, At::default())]));
         let replies = vec![(ticket, TopicId(Uuid::nil()), true)];
         self.send_proposal(now, image, Vec::new(), replies, Vec::new());
@@ -37,25 +46,49 @@ impl Control {
 
     /// Returns the image to go on with, or why that would be wrong.
     fn last_of_its_kind(&self, now: Mono, lost: &BTreeSet<BrokerId>) -> Result<Arc<Image>, String> {
-        if let Some(controller) = self.election.controller.filter(|_| self.hears_controller(now)) {
+        if let Some(controller) = self
+            .election
+            .controller
+            .filter(|_| self.hears_controller(now))
+        {
             return Err(format!(
                 "broker {controller} is controller: the cluster works and needs no recovery"
             ));
         }
         let accepted = self.hard.accepted.clone().ok_or_else(|| {
-            format!("broker {} has no cluster metadata: use a broker that kept its volume", self.me)
+            format!(
+                "broker {} has no cluster metadata: use a broker that kept its volume",
+                self.me
+            )
         })?;
         // Running brokers that are on a voter's volume, and whether that is an old copy, which gets no vote.
         let seen = std::iter::once(&self.gossip.own).chain(self.gossip.lively(now, &self.timing));
         let running: BTreeMap<BrokerId, bool> = seen
             .filter(|entry| accepted.is_voter(entry.id, entry.storage_id))
             .map(|entry| {
-                let voter = Voter { id: entry.id, storage_id: entry.storage_id };
-                (entry.id, self.is_old_copy(voter, Start { boot: entry.boot, run_id: entry.run_id }))
+                let voter = Voter {
+                    id: entry.id,
+                    storage_id: entry.storage_id,
+                };
+                (
+                    entry.id,
+                    self.is_old_copy(
+                        voter,
+                        Start {
+                            boot: entry.boot,
+                            run_id: entry.run_id,
+                        },
+                    ),
+                )
             })
             .collect();
         let intact = |id: &&BrokerId| !accepted.lacks_vote(**id) && running.get(id) != Some(&true);
-        let left = accepted.voters.keys().filter(intact).filter(|id| !lost.contains(id)).count();
+        let left = accepted
+            .voters
+            .keys()
+            .filter(intact)
+            .filter(|id| !lost.contains(id))
+            .count();
         if left * 2 > accepted.voters.len() {
             return Err(format!(
                 "no recovery is needed, because {left} of {} voters are not lost. Voters are the brokers \
@@ -63,8 +96,14 @@ impl Control {
                 accepted.voters.len()
             ));
         }
-        match lost.iter().filter(intact).find(|id| running.contains_key(id)) {
-            Some(id) => Err(format!("broker {id} is running with its volume, so it is not lost")),
+        match lost
+            .iter()
+            .filter(intact)
+            .find(|id| running.contains_key(id))
+        {
+            Some(id) => Err(format!(
+                "broker {id} is running with its volume, so it is not lost"
+            )),
             None => Ok(accepted),
         }
     }

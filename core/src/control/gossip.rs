@@ -66,7 +66,12 @@ pub(super) struct Gossip {
 impl Gossip {
     /// Begins with nothing but the own entry.
     pub(super) fn new(own: GossipEntry, now: Mono) -> Self {
-        Self { own, others: BTreeMap::new(), forgotten: BTreeMap::new(), next_round: now }
+        Self {
+            own,
+            others: BTreeMap::new(),
+            forgotten: BTreeMap::new(),
+            next_round: now,
+        }
     }
 
     /// Drops a broker's entry, and ignores what others say of it up to that start on that volume.
@@ -93,19 +98,29 @@ impl Gossip {
     /// Returns the other brokers that spoke lately.
     pub(super) fn lively(&self, now: Mono, timing: &Timing) -> impl Iterator<Item = &GossipEntry> {
         let since = now.saturating_sub(LIVELY_ROUNDS * timing.gossip);
-        self.others.values().filter(move |(_, changed)| *changed > since).map(|(entry, _)| entry)
+        self.others
+            .values()
+            .filter(move |(_, changed)| *changed > since)
+            .map(|(entry, _)| entry)
     }
 
     /// Opens a round.
     pub(super) fn open(&mut self, now: Mono, applied: At, timing: &Timing) -> GossipMessage {
         self.own.counter += 1;
         self.own.applied = applied;
-        self.others.retain(|_, (_, changed)| now < *changed + timing.forget);
-        GossipMessage { open: true, digest: self.digest(), entries: vec![self.own.clone()] }
+        self.others
+            .retain(|_, (_, changed)| now < *changed + timing.forget);
+        GossipMessage {
+            open: true,
+            digest: self.digest(),
+            entries: vec![self.own.clone()],
+        }
     }
 
     fn digest(&self) -> Vec<(BrokerId, RunId, u64)> {
-        self.entries().map(|entry| (entry.id, entry.run_id, entry.counter)).collect()
+        self.entries()
+            .map(|entry| (entry.id, entry.run_id, entry.counter))
+            .collect()
     }
 
     /// Takes a message and returns the answer, if one is due.
@@ -116,16 +131,29 @@ impl Gossip {
         if message.digest.is_empty() {
             return None;
         }
-        let theirs: BTreeMap<_, _> =
-            message.digest.into_iter().map(|(id, run, counter)| (id, (counter, run))).collect();
+        let theirs: BTreeMap<_, _> = message
+            .digest
+            .into_iter()
+            .map(|(id, run, counter)| (id, (counter, run)))
+            .collect();
         let newer = |entry: &&GossipEntry| {
-            theirs.get(&entry.id).is_none_or(|known| *known < (entry.counter, entry.run_id))
+            theirs
+                .get(&entry.id)
+                .is_none_or(|known| *known < (entry.counter, entry.run_id))
         };
         let entries: Vec<_> = self.entries().filter(newer).cloned().collect();
         if message.open {
-            return Some(GossipMessage { open: false, digest: self.digest(), entries });
+            return Some(GossipMessage {
+                open: false,
+                digest: self.digest(),
+                entries,
+            });
         }
-        (!entries.is_empty()).then(|| GossipMessage { open: false, digest: Vec::new(), entries })
+        (!entries.is_empty()).then(|| GossipMessage {
+            open: false,
+            digest: Vec::new(),
+            entries,
+        })
     }
 
     fn merge(&mut self, now: Mono, entry: GossipEntry) {
@@ -136,11 +164,15 @@ impl Gossip {
             return;
         }
         let forgotten = self.forgotten.get(&entry.id);
-        if forgotten.is_some_and(|(storage_id, boot)| entry.storage_id == *storage_id && entry.boot <= *boot)
-        {
+        if forgotten.is_some_and(|(storage_id, boot)| {
+            entry.storage_id == *storage_id && entry.boot <= *boot
+        }) {
             return;
         }
-        let newest = self.others.get(&entry.id).map(|(known, _)| (known.counter, known.run_id));
+        let newest = self
+            .others
+            .get(&entry.id)
+            .map(|(known, _)| (known.counter, known.run_id));
         if newest.is_none_or(|known| known < (entry.counter, entry.run_id)) {
             self.others.insert(entry.id, (entry, now));
         }
@@ -175,14 +207,21 @@ mod tests {
         let opening = from.open(now, At::default(), &timing);
         let answer = to.receive(now, opening).unwrap();
         if let Some(closing) = from.receive(now, answer) {
-            assert!(to.receive(now, closing).is_none(), "a round has three messages");
+            assert!(
+                to.receive(now, closing).is_none(),
+                "a round has three messages"
+            );
         }
     }
 
     #[test]
     fn one_round_leaves_both_sides_with_all_that_either_knew() {
-        let mut nodes: Vec<_> = (1..=4).map(|id| Gossip::new(entry(id, id.into()), 0)).collect();
-        let [one, two, three, four] = &mut nodes[..] else { panic!("four nodes") };
+        let mut nodes: Vec<_> = (1..=4)
+            .map(|id| Gossip::new(entry(id, id.into()), 0))
+            .collect();
+        let [one, two, three, four] = &mut nodes[..] else {
+            panic!("four nodes")
+        };
         round(1, one, two);
         round(1, three, four);
         round(2, one, three);
@@ -200,7 +239,10 @@ mod tests {
         let mut new = Gossip::new(entry(1, 9), 60);
         round(60, &mut new, &mut peer);
         round(61, &mut new, &mut peer);
-        assert_eq!(peer.others().next().unwrap().run_id, RunId(Uuid::from_u128(9)));
+        assert_eq!(
+            peer.others().next().unwrap().run_id,
+            RunId(Uuid::from_u128(9))
+        );
     }
 
     #[test]

@@ -11,15 +11,23 @@ use serde_json::Value;
 use uuid::Uuid;
 
 fn change(ops: Vec<Op>) -> Change {
-    Change { topic: TopicId(Uuid::nil()), ops }
+    Change {
+        topic: TopicId(Uuid::nil()),
+        ops,
+    }
 }
 
 fn check_level(image: &Image, level: u16) -> Result<(), Refusal> {
     if image.feature_level >= level {
         return Ok(());
     }
-    let which = if level > GRANTS_LEVEL { "grants with users, user_groups or monitor" } else { "grants" };
-    let detail = format!("{which} cannot be created yet: upgrade all brokers, then wait about ten minutes");
+    let which = if level > GRANTS_LEVEL {
+        "grants with users, user_groups or monitor"
+    } else {
+        "grants"
+    };
+    let detail =
+        format!("{which} cannot be created yet: upgrade all brokers, then wait about ten minutes");
     Err(Refusal::NotYet { detail })
 }
 
@@ -39,9 +47,14 @@ pub(super) fn set(image: &Image, name: &str, grant: Option<&GrantSpec>) -> Resul
         return Err(invalid(fault));
     }
     if grant.is_some() && !image.grants.contains_key(name) && image.grants.len() >= GRANTS_MAX {
-        return Err(invalid(format!("the limit of {GRANTS_MAX} grants is reached: merge some of them")));
+        return Err(invalid(format!(
+            "the limit of {GRANTS_MAX} grants is reached: merge some of them"
+        )));
     }
-    Ok(change(vec![Op::SetGrant { name: name.to_owned(), grant: grant.cloned() }]))
+    Ok(change(vec![Op::SetGrant {
+        name: name.to_owned(),
+        grant: grant.cloned(),
+    }]))
 }
 
 /// Returns the operation that replaces the keys of service accounts' tokens.
@@ -51,7 +64,9 @@ pub(super) fn set_account_keys(image: &Image, keys: &Value) -> Result<Change, Re
     }
     check_level(image, GRANTS_LEVEL)?;
     if keys.to_string().len() > ACCOUNT_KEYS_BYTES_MAX {
-        return Err(invalid(format!("the keys and accounts exceed {ACCOUNT_KEYS_BYTES_MAX} bytes")));
+        return Err(invalid(format!(
+            "the keys and accounts exceed {ACCOUNT_KEYS_BYTES_MAX} bytes"
+        )));
     }
     if !keys["keys"].is_array() {
         return Err(invalid(
@@ -60,8 +75,11 @@ pub(super) fn set_account_keys(image: &Image, keys: &Value) -> Result<Change, Re
                 .to_owned(),
         ));
     }
-    AccountKeys::deserialize(keys)
-        .map_err(|error| invalid(format!("issuers, audiences or namespaces is not valid: {error}")))?;
+    AccountKeys::deserialize(keys).map_err(|error| {
+        invalid(format!(
+            "issuers, audiences or namespaces is not valid: {error}"
+        ))
+    })?;
     Ok(change(vec![Op::SetAccountKeys { keys: keys.clone() }]))
 }
 
@@ -83,11 +101,18 @@ mod tests {
             ..GrantSpec::default()
         };
         let mut image = fixture::image(3);
-        assert!(matches!(set(&image, "one", Some(&grant)), Err(Refusal::NotYet { .. })));
+        assert!(matches!(
+            set(&image, "one", Some(&grant)),
+            Err(Refusal::NotYet { .. })
+        ));
         image.feature_level = GRANTS_LEVEL;
         let made = done(&image, &set(&image, "one", Some(&grant)).unwrap().ops);
         assert_eq!(made.grants.get("one"), Some(&grant));
-        assert_eq!(set(&made, "one", Some(&grant)).unwrap().ops, vec![], "it is there");
+        assert_eq!(
+            set(&made, "one", Some(&grant)).unwrap().ops,
+            vec![],
+            "it is there"
+        );
         assert!(
             set(&made, "two words", Some(&grant)).is_err()
                 && set(&made, "b", Some(&GrantSpec::default())).is_err()
@@ -99,19 +124,45 @@ mod tests {
     #[test]
     fn a_grant_that_older_brokers_cannot_read_waits_for_its_level() {
         let (users, topics) = (vec!["corp:alice".to_owned()], vec!["a".to_owned()]);
-        let grant = GrantSpec { users, topics, allow: [Permission::Read].into(), ..GrantSpec::default() };
-        let at = |feature_level| set(&Image { feature_level, ..fixture::image(3) }, "one", Some(&grant));
-        assert!(matches!(at(GRANT_SPECS_LEVEL - 1), Err(Refusal::NotYet { .. })));
+        let grant = GrantSpec {
+            users,
+            topics,
+            allow: [Permission::Read].into(),
+            ..GrantSpec::default()
+        };
+        let at = |feature_level| {
+            set(
+                &Image {
+                    feature_level,
+                    ..fixture::image(3)
+                },
+                "one",
+                Some(&grant),
+            )
+        };
+        assert!(matches!(
+            at(GRANT_SPECS_LEVEL - 1),
+            Err(Refusal::NotYet { .. })
+        ));
         assert!(at(GRANT_SPECS_LEVEL).is_ok());
     }
 
     #[test]
     fn account_keys_that_brokers_could_not_use_are_refused() {
-        let image = Image { feature_level: GRANTS_LEVEL, ..fixture::image(3) };
+        let image = Image {
+            feature_level: GRANTS_LEVEL,
+            ..fixture::image(3)
+        };
         let is_valid = |keys| set_account_keys(&image, &keys).is_ok();
-        assert!(is_valid(serde_json::json!({"keys": [], "issuers": ["a"], "other": 1})));
+        assert!(is_valid(
+            serde_json::json!({"keys": [], "issuers": ["a"], "other": 1})
+        ));
         assert!(!is_valid(serde_json::json!({"keys": [], "issuers": "a"})));
-        assert!(!is_valid(serde_json::json!({"keys": [], "namespaces": {"a": {"complete_before_ms": 1}}})));
-        assert!(!is_valid(serde_json::json!({"keys": ["x".repeat(ACCOUNT_KEYS_BYTES_MAX)]})));
+        assert!(!is_valid(
+            serde_json::json!({"keys": [], "namespaces": {"a": {"complete_before_ms": 1}}})
+        ));
+        assert!(!is_valid(
+            serde_json::json!({"keys": ["x".repeat(ACCOUNT_KEYS_BYTES_MAX)]})
+        ));
     }
 }

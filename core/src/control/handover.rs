@@ -47,22 +47,44 @@ pub(super) enum Readiness {
 
 impl Handovers {
     /// Returns whether `op` may be proposed. If it replaces a live leader, the first call requests a pause.
-    pub(super) fn prepare(&mut self, now: Mono, timing: &Timing, image: &Image, op: &Op) -> Readiness {
+    pub(super) fn prepare(
+        &mut self,
+        now: Mono,
+        timing: &Timing,
+        image: &Image,
+        op: &Op,
+    ) -> Readiness {
         let Some((partition, leader, leader_epoch)) = replaced_leader(image, op) else {
             return Readiness::Ready;
         };
         if self.is_postponed(now, image, op) {
             return Readiness::Waiting;
         }
-        let pauses = image.brokers.get(&leader).is_some_and(|broker| broker.versions.1 >= PAUSE_LEVEL);
+        let pauses = image
+            .brokers
+            .get(&leader)
+            .is_some_and(|broker| broker.versions.1 >= PAUSE_LEVEL);
         if !pauses || !image.is_alive(leader) {
             return Readiness::Ready;
         }
-        let known = self.requested.get_mut(&partition).filter(|known| known.leader_epoch == leader_epoch);
+        let known = self
+            .requested
+            .get_mut(&partition)
+            .filter(|known| known.leader_epoch == leader_epoch);
         let Some(requested) = known else {
-            self.requested
-                .insert(partition, Requested { leader_epoch, at: now, needed_at: now, idle: false });
-            self.unsent.entry(leader).or_default().push((partition, leader_epoch));
+            self.requested.insert(
+                partition,
+                Requested {
+                    leader_epoch,
+                    at: now,
+                    needed_at: now,
+                    idle: false,
+                },
+            );
+            self.unsent
+                .entry(leader)
+                .or_default()
+                .push((partition, leader_epoch));
             return Readiness::Waiting;
         };
         requested.needed_at = now;
@@ -79,12 +101,19 @@ impl Handovers {
     }
 
     pub(super) fn is_postponed(&self, now: Mono, image: &Image, op: &Op) -> bool {
-        let until = replaced_leader(image, op).and_then(|(partition, ..)| self.postponed.get(&partition));
+        let until =
+            replaced_leader(image, op).and_then(|(partition, ..)| self.postponed.get(&partition));
         until.is_some_and(|until| now < *until)
     }
 
     /// Returns those of `ops` that need not wait. For changes that an administrator asked for, which a stuck leader must not block.
-    pub(super) fn due(&mut self, now: Mono, timing: &Timing, image: &Image, mut ops: Vec<Op>) -> Vec<Op> {
+    pub(super) fn due(
+        &mut self,
+        now: Mono,
+        timing: &Timing,
+        image: &Image,
+        mut ops: Vec<Op>,
+    ) -> Vec<Op> {
         ops.retain(|op| self.prepare(now, timing, image, op) != Readiness::Waiting);
         ops
     }
@@ -92,7 +121,8 @@ impl Handovers {
     /// Returns the new requests by leader, and forgets those whose pauses have expired.
     pub(super) fn take_unsent(&mut self, now: Mono, timing: &Timing) -> ByLeader {
         // One that is still needed is not repeated, or a change of several partitions might always wait for one of them.
-        self.requested.retain(|_, requested| now < requested.at + timing.pause || requested.needed_at == now);
+        self.requested
+            .retain(|_, requested| now < requested.at + timing.pause || requested.needed_at == now);
         self.postponed.retain(|_, until| now < *until);
         std::mem::take(&mut self.unsent)
     }
@@ -102,17 +132,28 @@ impl Handovers {
         for (partition, leader_epoch) in &pause.partitions {
             if let Some(requested) = self.requested.get_mut(partition) {
                 // The response to an earlier request is about a pause that may have ended.
-                requested.idle |= (requested.at, requested.leader_epoch) == (pause.sequence, *leader_epoch);
+                requested.idle |=
+                    (requested.at, requested.leader_epoch) == (pause.sequence, *leader_epoch);
             }
         }
     }
 }
 
 /// Returns the partition whose leader epoch `op` ends, with its leader and that epoch.
-pub(super) fn replaced_leader(image: &Image, op: &Op) -> Option<(TopicPartition, BrokerId, LeaderEpoch)> {
-    let Op::SetPartition { partition, entry: next } = op else { return None };
+pub(super) fn replaced_leader(
+    image: &Image,
+    op: &Op,
+) -> Option<(TopicPartition, BrokerId, LeaderEpoch)> {
+    let Op::SetPartition {
+        partition,
+        entry: next,
+    } = op
+    else {
+        return None;
+    };
     let entry = image.partition(*partition)?;
-    let leader =
-        entry.leader.filter(|_| (next.leader, next.leader_epoch) != (entry.leader, entry.leader_epoch))?;
+    let leader = entry
+        .leader
+        .filter(|_| (next.leader, next.leader_epoch) != (entry.leader, entry.leader_epoch))?;
     Some((*partition, leader, entry.leader_epoch))
 }

@@ -19,8 +19,8 @@ pub use topics::{TopicEntry, Topics};
 
 use crate::access::{GRANTS_LEVEL, GrantSpec, GrantSpecs};
 use crate::ids::{
-    At, BrokerId, ClusterId, ControllerEpoch, RunId, Start, StorageId, TopicId, TopicName, TopicPartition,
-    Voter,
+    At, BrokerId, ClusterId, ControllerEpoch, RunId, Start, StorageId, TopicId, TopicName,
+    TopicPartition, Voter,
 };
 use crate::wire::tenants::Tenant;
 use serde::{Deserialize, Serialize};
@@ -29,7 +29,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// SHA-256 over the previous image's hash, the place of this one and the operations that led here.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 #[serde(into = "String", try_from = "String")]
 pub struct ImageHash(pub [u8; 32]);
 
@@ -53,7 +55,8 @@ impl TryFrom<String> for ImageHash {
             return Err("an image hash is 64 hexadecimal digits");
         }
         for (at, byte) in hash.iter_mut().enumerate() {
-            *byte = u8::from_str_radix(&text[2 * at..2 * at + 2], 16).map_err(|_| "not hexadecimal")?;
+            *byte =
+                u8::from_str_radix(&text[2 * at..2 * at + 2], 16).map_err(|_| "not hexadecimal")?;
         }
         Ok(Self(hash))
     }
@@ -242,7 +245,11 @@ impl Image {
     /// Has the clients of a new cluster say who they are. Older programs, which would let everybody in, can't take part.
     #[must_use]
     pub fn with_identity(self) -> Self {
-        Self { identity: true, feature_level: GRANTS_LEVEL, ..self }
+        Self {
+            identity: true,
+            feature_level: GRANTS_LEVEL,
+            ..self
+        }
     }
 
     /// Returns the image that `ops` lead to, placed at `at`. Cheap: topics that aren't touched are shared.
@@ -271,9 +278,16 @@ impl Image {
     /// Returns the image of a cluster that goes on with one voter, in a new epoch. Whatever must never be used twice is passed over
     /// by `leap`.
     pub(crate) fn with_only_voter(&self, voter: Voter, epoch: ControllerEpoch, leap: u32) -> Self {
-        let at = At { epoch, version: self.at.version + u64::from(leap) };
+        let at = At {
+            epoch,
+            version: self.at.version + u64::from(leap),
+        };
         let voters = BTreeMap::from([(voter.id, voter.storage_id)]);
-        let mut next = Self { at, voters, ..self.clone() };
+        let mut next = Self {
+            at,
+            voters,
+            ..self.clone()
+        };
         if let Some(entry) = next.brokers.get_mut(&voter.id) {
             // What it forgot was promised in epochs that are now passed over.
             entry.rolled_back = false;
@@ -307,7 +321,8 @@ impl Image {
                 self.topics.insert(*id, entry.clone());
             }
             Op::SetTopicConfig { id, config } => {
-                self.topics.change(*id, |topic| topic.config = config.clone())?;
+                self.topics
+                    .change(*id, |topic| topic.config = config.clone())?;
             }
             Op::AddPartitions { id, partitions } => {
                 let recorded = self.feature_level >= GROWN_LEVEL;
@@ -321,8 +336,15 @@ impl Image {
                 self.tombstones.insert(*id, self.at.version);
             }
             Op::SetVoters { voters } => {
-                let gone = self.voters.iter().filter(|(id, volume)| voters.get(id) != Some(volume)).count();
-                let come = voters.iter().filter(|(id, volume)| self.voters.get(id) != Some(volume)).count();
+                let gone = self
+                    .voters
+                    .iter()
+                    .filter(|(id, volume)| voters.get(id) != Some(volume))
+                    .count();
+                let come = voters
+                    .iter()
+                    .filter(|(id, volume)| self.voters.get(id) != Some(volume))
+                    .count();
                 if gone + come > 1 || voters.is_empty() {
                     return None;
                 }
@@ -338,7 +360,9 @@ impl Image {
             Op::SetLastBackup { at_ms } => self.last_backup_ms = Some(*at_ms),
             Op::SetAccountKeys { keys } => self.account_keys = Some(Arc::new(keys.clone())),
             Op::SetTenant { name, tenant } => match tenant {
-                Some(tenant) => Arc::make_mut(&mut self.tenants).insert(name.clone(), Tenant::clone(tenant)),
+                Some(tenant) => {
+                    Arc::make_mut(&mut self.tenants).insert(name.clone(), Tenant::clone(tenant))
+                }
                 None => Arc::make_mut(&mut self.tenants).remove(name),
             },
             Op::SetFeatureLevel { level } => {
@@ -368,27 +392,43 @@ impl Image {
     }
 
     /// Returns every partition with its topic.
-    pub fn partitions(&self) -> impl Iterator<Item = (TopicPartition, &TopicEntry, &PartitionEntry)> {
+    pub fn partitions(
+        &self,
+    ) -> impl Iterator<Item = (TopicPartition, &TopicEntry, &PartitionEntry)> {
         self.topics.iter().flat_map(|(id, topic)| {
             (0..).zip(&topic.partitions).map(move |(partition, entry)| {
-                (TopicPartition { topic: *id, partition }, topic.as_ref(), entry)
+                (
+                    TopicPartition {
+                        topic: *id,
+                        partition,
+                    },
+                    topic.as_ref(),
+                    entry,
+                )
             })
         })
     }
 
     /// Returns the brokers that may be given leaderships and replicas, by id.
     pub fn live_brokers(&self) -> impl Iterator<Item = BrokerId> {
-        self.brokers.iter().filter(|(_, entry)| entry.state == BrokerState::Active).map(|(id, _)| *id)
+        self.brokers
+            .iter()
+            .filter(|(_, entry)| entry.state == BrokerState::Active)
+            .map(|(id, _)| *id)
     }
 
     /// Returns whether a broker may be given leaderships and replicas.
     pub fn is_active(&self, id: BrokerId) -> bool {
-        self.brokers.get(&id).is_some_and(|entry| entry.state == BrokerState::Active)
+        self.brokers
+            .get(&id)
+            .is_some_and(|entry| entry.state == BrokerState::Active)
     }
 
     /// Returns whether a broker is alive and up to date, be it to be emptied or not.
     pub fn is_alive(&self, id: BrokerId) -> bool {
-        self.brokers.get(&id).is_some_and(|entry| entry.state != BrokerState::Fenced)
+        self.brokers
+            .get(&id)
+            .is_some_and(|entry| entry.state != BrokerState::Fenced)
     }
 
     /// Returns how many of these brokers are alive, as [`Image::is_alive`] has it.
@@ -399,7 +439,10 @@ impl Image {
     /// Returns whether a broker was to be emptied and holds nothing any more.
     pub fn is_drained(&self, id: BrokerId) -> bool {
         let draining = self.brokers.get(&id).is_some_and(|entry| entry.draining);
-        draining && !self.partitions().any(|(_, _, entry)| entry.replicas.contains(&id))
+        draining
+            && !self
+                .partitions()
+                .any(|(_, _, entry)| entry.replicas.contains(&id))
     }
 
     /// Returns whether the promises of a broker with that volume count.
@@ -409,17 +452,24 @@ impl Image {
 
     /// Returns whether a broker is registered with a volume that does not vote.
     pub fn lacks_vote(&self, id: BrokerId) -> bool {
-        self.brokers.get(&id).is_some_and(|entry| !self.is_voter(id, entry.storage_id))
+        self.brokers
+            .get(&id)
+            .is_some_and(|entry| !self.is_voter(id, entry.storage_id))
     }
 
     /// Returns whether a broker's volume was found to be an older copy of itself.
     pub fn is_rolled_back(&self, id: BrokerId, storage_id: StorageId) -> bool {
-        self.brokers.get(&id).is_some_and(|entry| entry.storage_id == storage_id && entry.rolled_back)
+        self.brokers
+            .get(&id)
+            .is_some_and(|entry| entry.storage_id == storage_id && entry.rolled_back)
     }
 
     /// Returns the newest start on that volume of a broker that is known; `None` if it never registered with it.
     pub fn start_of(&self, broker: Voter) -> Option<Start> {
-        let entry = self.brokers.get(&broker.id).filter(|entry| entry.storage_id == broker.storage_id)?;
+        let entry = self
+            .brokers
+            .get(&broker.id)
+            .filter(|entry| entry.storage_id == broker.storage_id)?;
         Some(entry.start())
     }
 
@@ -433,7 +483,8 @@ impl Image {
     pub fn behind(&self, id: BrokerId) -> impl Iterator<Item = (&TopicName, TopicPartition)> {
         let behind = move |entry: &PartitionEntry| {
             let mine = entry.replicas.contains(&id) && !entry.adding.contains(&id);
-            mine && !entry.isr.contains(&id) && entry.leader.is_some_and(|leader| self.is_alive(leader))
+            mine && !entry.isr.contains(&id)
+                && entry.leader.is_some_and(|leader| self.is_alive(leader))
         };
         let found = self.partitions().filter(move |(_, _, entry)| behind(entry));
         found.map(|(partition, topic, _)| (&topic.name, partition))
@@ -441,7 +492,8 @@ impl Image {
 
     /// Returns whether a broker leads any partition.
     pub fn leads_any(&self, id: BrokerId) -> bool {
-        self.partitions().any(|(_, _, entry)| entry.leader == Some(id))
+        self.partitions()
+            .any(|(_, _, entry)| entry.leader == Some(id))
     }
 }
 
@@ -463,7 +515,10 @@ mod tests {
     use proptest::prelude::*;
 
     fn at(epoch: u64, version: u64) -> At {
-        At { epoch: ControllerEpoch(epoch), version }
+        At {
+            epoch: ControllerEpoch(epoch),
+            version,
+        }
     }
 
     #[test]
@@ -479,37 +534,66 @@ mod tests {
     #[test]
     fn a_deleted_topic_leaves_a_tombstone_and_its_identity_is_never_used_again() {
         let add = fixture::add_topic("a", 1, &[1]);
-        let image = fixture::image(1).apply(std::slice::from_ref(&add), at(1, 5)).unwrap();
-        let Op::AddTopic { id, .. } = add else { panic!("not an added topic") };
+        let image = fixture::image(1)
+            .apply(std::slice::from_ref(&add), at(1, 5))
+            .unwrap();
+        let Op::AddTopic { id, .. } = add else {
+            panic!("not an added topic")
+        };
         let gone = image.apply(&[Op::DeleteTopic { id }], at(1, 6)).unwrap();
         assert_eq!(gone.tombstones.get(&id), Some(&6));
-        assert_eq!(gone.apply(&[add], at(1, 7)), Err(OpMisfit { index: 0, at: at(1, 6) }));
+        assert_eq!(
+            gone.apply(&[add], at(1, 7)),
+            Err(OpMisfit {
+                index: 0,
+                at: at(1, 6)
+            })
+        );
     }
 
     #[test]
     fn operations_on_what_is_not_there_are_refused_with_their_index() {
         let image = fixture::image(1);
         let lost = TopicId(uuid::Uuid::from_u128(99));
-        let ops = [fixture::add_topic("a", 1, &[1]), Op::DeleteTopic { id: lost }];
+        let ops = [
+            fixture::add_topic("a", 1, &[1]),
+            Op::DeleteTopic { id: lost },
+        ];
         assert_eq!(image.apply(&ops, at(1, 5)).unwrap_err().index, 1);
     }
 
     #[test]
     fn a_broker_is_behind_where_it_is_to_be_in_sync_with_a_leader_that_lives() {
-        let image = fixture::image(3).apply(&[fixture::add_topic("a", 1, &[1, 2])], at(1, 9)).unwrap();
+        let image = fixture::image(3)
+            .apply(&[fixture::add_topic("a", 1, &[1, 2])], at(1, 9))
+            .unwrap();
         let (partition, _, whole) = image.partitions().next().unwrap();
         let two = BrokerId(2);
         let with = |change: &dyn Fn(&mut PartitionEntry)| {
-            let mut entry = PartitionEntry { isr: vec![BrokerId(1)], ..whole.clone() };
+            let mut entry = PartitionEntry {
+                isr: vec![BrokerId(1)],
+                ..whole.clone()
+            };
             change(&mut entry);
-            let image = image.apply(&[Op::SetPartition { partition, entry }], at(1, 10)).unwrap();
-            image.behind(two).map(|(name, at)| format!("{name}/{}", at.partition)).collect::<Vec<_>>()
+            let image = image
+                .apply(&[Op::SetPartition { partition, entry }], at(1, 10))
+                .unwrap();
+            image
+                .behind(two)
+                .map(|(name, at)| format!("{name}/{}", at.partition))
+                .collect::<Vec<_>>()
         };
         assert_eq!(with(&|_| ()), ["a/0"]);
         assert!(with(&|entry| entry.isr.push(two)).is_empty());
-        assert!(with(&|entry| entry.adding.push(two)).is_empty(), "it moves here");
+        assert!(
+            with(&|entry| entry.adding.push(two)).is_empty(),
+            "it moves here"
+        );
         assert!(with(&|entry| entry.leader = None).is_empty());
-        assert!(with(&|entry| entry.leader = Some(BrokerId(9))).is_empty(), "that one is not alive");
+        assert!(
+            with(&|entry| entry.leader = Some(BrokerId(9))).is_empty(),
+            "that one is not alive"
+        );
         assert!(with(&|entry| entry.replicas.retain(|id| *id != two)).is_empty());
     }
 
@@ -518,15 +602,25 @@ mod tests {
         let image = fixture::image(3);
         let mut swapped = image.voters.clone();
         swapped.insert(BrokerId(3), StorageId(uuid::Uuid::from_u128(333)));
-        assert!(image.apply(&[Op::SetVoters { voters: swapped }], at(1, 9)).is_err());
+        assert!(
+            image
+                .apply(&[Op::SetVoters { voters: swapped }], at(1, 9))
+                .is_err()
+        );
         let mut fewer = image.voters.clone();
         fewer.remove(&BrokerId(3));
-        assert!(image.apply(&[Op::SetVoters { voters: fewer }], at(1, 9)).is_ok());
+        assert!(
+            image
+                .apply(&[Op::SetVoters { voters: fewer }], at(1, 9))
+                .is_ok()
+        );
     }
 
     #[test]
     fn what_is_not_set_is_not_written_so_that_older_builds_read_and_hash_the_same() {
-        let image = fixture::image(1).apply(&[fixture::add_topic("a", 1, &[1])], at(1, 9)).unwrap();
+        let image = fixture::image(1)
+            .apply(&[fixture::add_topic("a", 1, &[1])], at(1, 9))
+            .unwrap();
         let text = serde_json::to_string(&image).unwrap();
         for name in [
             "max_record_bytes",
@@ -552,12 +646,20 @@ mod tests {
 
     #[test]
     fn an_image_survives_json_inside_a_message() {
-        let image =
-            Arc::new(fixture::image(3).apply(&[fixture::add_topic("a", 2, &[1, 2])], at(1, 9)).unwrap());
-        let ops = vec![Op::SetVoters { voters: image.voters.clone() }];
+        let image = Arc::new(
+            fixture::image(3)
+                .apply(&[fixture::add_topic("a", 2, &[1, 2])], at(1, 9))
+                .unwrap(),
+        );
+        let ops = vec![Op::SetVoters {
+            voters: image.voters.clone(),
+        }];
         for body in [
             crate::wire::internal::ImageBody::Full(image.clone()),
-            crate::wire::internal::ImageBody::Delta { base: image.at, ops },
+            crate::wire::internal::ImageBody::Delta {
+                base: image.at,
+                ops,
+            },
         ] {
             let message = crate::wire::internal::Message::Committed {
                 epoch: ControllerEpoch(1),
@@ -566,7 +668,10 @@ mod tests {
                 body,
             };
             let text = serde_json::to_string(&message).unwrap();
-            assert_eq!(serde_json::from_str::<crate::wire::internal::Message>(&text).unwrap(), message);
+            assert_eq!(
+                serde_json::from_str::<crate::wire::internal::Message>(&text).unwrap(),
+                message
+            );
         }
     }
 

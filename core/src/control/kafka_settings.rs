@@ -10,7 +10,9 @@ pub use definitions::{DEFINITIONS, Definition, Kind};
 
 use super::image::TopicConfig;
 use crate::compaction::Timing;
-use crate::limits::{KAFKA_MESSAGE_BYTES_MAX, LARGE_RECORD_BYTES_MAX, RECORD_BYTES_MAX, min_isr_default};
+use crate::limits::{
+    KAFKA_MESSAGE_BYTES_MAX, LARGE_RECORD_BYTES_MAX, RECORD_BYTES_MAX, min_isr_default,
+};
 use crate::record::Compression;
 use definitions::items;
 use serde::{Deserialize, Serialize};
@@ -29,8 +31,15 @@ const UNCLEAN: &str = "unclean.leader.election.enable";
 const MESSAGE_BYTES_DEFAULT: u64 = (1 << 20) + 12;
 
 /// The settings that are views of fields. The policy is first, because the meaning of the retention depends on it.
-const VIEWS: [&str; 7] =
-    [POLICY, RETENTION_MS, RETENTION_BYTES, MIN_ISR, MESSAGE_BYTES, COMPRESSION, UNCLEAN];
+const VIEWS: [&str; 7] = [
+    POLICY,
+    RETENTION_MS,
+    RETENTION_BYTES,
+    MIN_ISR,
+    MESSAGE_BYTES,
+    COMPRESSION,
+    UNCLEAN,
+];
 
 /// Valid values by name.
 type Values = BTreeMap<String, String>;
@@ -81,8 +90,13 @@ fn explicit(config: &TopicConfig) -> Values {
 }
 
 fn of_fields(config: &TopicConfig) -> Values {
-    let number = |field: Option<u64>| field.map(|number| number.min(i64::MAX.cast_unsigned()).to_string());
-    let policy = if has_retention(config) { "compact,delete" } else { "compact" };
+    let number =
+        |field: Option<u64>| field.map(|number| number.min(i64::MAX.cast_unsigned()).to_string());
+    let policy = if has_retention(config) {
+        "compact,delete"
+    } else {
+        "compact"
+    };
     let codec = config.compression.map(|codec| match codec {
         Compression::Lz4 => "lz4",
         Compression::Zstd => "zstd",
@@ -97,7 +111,10 @@ fn of_fields(config: &TopicConfig) -> Values {
         (COMPRESSION, codec.map(str::to_owned)),
         (UNCLEAN, config.unclean_election.then(|| true.to_string())),
     ];
-    views.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
+    views
+        .into_iter()
+        .filter_map(|(name, value)| Some((name.to_owned(), value?)))
+        .collect()
 }
 
 fn has_retention(config: &TopicConfig) -> bool {
@@ -115,7 +132,11 @@ fn number(values: &Values, name: &str) -> Option<i64> {
 /// Returns the settings of a topic that sets exactly these values.
 fn with_values(config: &TopicConfig, mut values: Values) -> TopicConfig {
     // Kafka allows 0 where the fields start at 1, and a negative number means no limit.
-    let limit = |name| u64::try_from(number(&values, name)?).ok().map(|limit| limit.max(1));
+    let limit = |name| {
+        u64::try_from(number(&values, name)?)
+            .ok()
+            .map(|limit| limit.max(1))
+    };
     let (deletes, factor) = (has_policy(&values, "delete"), config.replication_factor);
     let min_isr = limit(MIN_ISR).and_then(|min_isr| u32::try_from(min_isr).ok());
     let mut next = TopicConfig {
@@ -141,8 +162,13 @@ fn with_values(config: &TopicConfig, mut values: Values) -> TopicConfig {
 
 /// Returns the `max_record_bytes` that a `max.message.bytes` stands for. Kafka's default must not raise the limit.
 fn record_limit(config: &TopicConfig, message_bytes: u64) -> u64 {
-    let is_raised = message_bytes > MESSAGE_BYTES_DEFAULT || config.max_record_bytes == Some(message_bytes);
-    message_bytes.min(if is_raised { LARGE_RECORD_BYTES_MAX } else { RECORD_BYTES_MAX } as u64)
+    let is_raised =
+        message_bytes > MESSAGE_BYTES_DEFAULT || config.max_record_bytes == Some(message_bytes);
+    message_bytes.min(if is_raised {
+        LARGE_RECORD_BYTES_MAX
+    } else {
+        RECORD_BYTES_MAX
+    } as u64)
 }
 
 /// Returns a topic's settings after edits, which with `reset` start from the defaults.
@@ -154,7 +180,11 @@ pub(super) fn edited(
     reset: bool,
     edits: &BTreeMap<String, Edit>,
 ) -> Result<TopicConfig, String> {
-    let mut values = if reset { Values::new() } else { explicit(config) };
+    let mut values = if reset {
+        Values::new()
+    } else {
+        explicit(config)
+    };
     for (name, edit) in edits {
         if let Some(value) = apply(name, values.remove(name).as_deref(), edit)? {
             values.insert(name.clone(), value);
@@ -166,11 +196,19 @@ pub(super) fn edited(
 
 /// Returns the value that an edit leaves.
 fn apply(name: &str, before: Option<&str>, edit: &Edit) -> Result<Option<String>, String> {
-    let definition = DEFINITIONS.iter().find(|definition| definition.name == name);
+    let definition = DEFINITIONS
+        .iter()
+        .find(|definition| definition.name == name);
     let definition = definition.ok_or_else(|| format!("{name} is not a Kafka topic setting"));
     let list = || match definition.clone()? {
-        Definition { kind: Kind::Policies | Kind::Replicas, default, .. } => Ok(before.unwrap_or(default)),
-        _ => Err(format!("{name} is not a list, so nothing can be appended or subtracted")),
+        Definition {
+            kind: Kind::Policies | Kind::Replicas,
+            default,
+            ..
+        } => Ok(before.unwrap_or(default)),
+        _ => Err(format!(
+            "{name} is not a list, so nothing can be appended or subtracted"
+        )),
     };
     let value = match edit {
         Edit::Delete => return Ok(None),
@@ -183,24 +221,34 @@ fn apply(name: &str, before: Option<&str>, edit: &Edit) -> Result<Option<String>
         }
     };
     let normalized = definition?.kind.normalize(&value);
-    normalized.map(Some).map_err(|expected| format!("{name} must be {expected}, and is {value:?}"))
+    normalized
+        .map(Some)
+        .map_err(|expected| format!("{name} must be {expected}, and is {value:?}"))
 }
 
 fn check_supported(values: &Values) -> Result<(), String> {
-    let (min, max) = (number(values, "min.compaction.lag.ms"), number(values, "max.compaction.lag.ms"));
+    let (min, max) = (
+        number(values, "min.compaction.lag.ms"),
+        number(values, "max.compaction.lag.ms"),
+    );
     if min.zip(max).is_some_and(|(min, max)| min > max) {
         return Err("min.compaction.lag.ms must not exceed max.compaction.lag.ms".to_owned());
     }
     if number(values, "compression.gzip.level") == Some(0) {
         return Err("compression.gzip.level must be -1, or from 1 to 9".to_owned());
     }
-    if values.get("remote.storage.enable").is_some_and(|value| value == "true") {
-        return Err("remote.storage.enable must be false: tiered storage is not supported".to_owned());
+    if values
+        .get("remote.storage.enable")
+        .is_some_and(|value| value == "true")
+    {
+        return Err(
+            "remote.storage.enable must be false: tiered storage is not supported".to_owned(),
+        );
     }
     match number(values, MESSAGE_BYTES).filter(|bytes| *bytes > KAFKA_MESSAGE_BYTES_MAX) {
-        Some(bytes) => {
-            Err(format!("{MESSAGE_BYTES} is {bytes}, and the brokers' limit is {KAFKA_MESSAGE_BYTES_MAX}"))
-        }
+        Some(bytes) => Err(format!(
+            "{MESSAGE_BYTES} is {bytes}, and the brokers' limit is {KAFKA_MESSAGE_BYTES_MAX}"
+        )),
         None => Ok(()),
     }
 }
@@ -210,7 +258,9 @@ pub(super) fn overridden(edited: &TopicConfig, asked: &TopicConfig) -> Option<&'
     let (found, wanted) = (of_fields(edited), of_fields(asked));
     // A minimum above the replication factor has no equal among the field's values.
     let is_capped = |name: &str| name == MIN_ISR && edited.kafka_settings.contains_key(MIN_ISR);
-    VIEWS.into_iter().find(|name| found.get(*name) != wanted.get(*name) && !is_capped(name))
+    VIEWS
+        .into_iter()
+        .find(|name| found.get(*name) != wanted.get(*name) && !is_capped(name))
 }
 
 /// Removes stored views that contradict their fields, after the fields were changed directly.
@@ -234,8 +284,12 @@ pub(super) fn drop_outdated(config: &mut TopicConfig) {
 
 /// Removes the stored views, and returns whether brokers below [`super::EXTRAS_LEVEL`] can store the rest.
 pub(super) fn reduce_to_fields(config: &mut TopicConfig) -> bool {
-    config.kafka_settings.retain(|name, _| !VIEWS.contains(&name.as_str()));
-    config.kafka_settings.is_empty() && config.partitioner.is_default() && config.dedup_window_ms.is_none()
+    config
+        .kafka_settings
+        .retain(|name, _| !VIEWS.contains(&name.as_str()));
+    config.kafka_settings.is_empty()
+        && config.partitioner.is_default()
+        && config.dedup_window_ms.is_none()
 }
 
 impl TopicConfig {
@@ -246,15 +300,22 @@ impl TopicConfig {
 
     /// Returns whether Kafka consumers see the leader's timestamps instead of the producers'.
     pub fn uses_append_time(&self) -> bool {
-        self.kafka_settings.get("message.timestamp.type").is_some_and(|kind| kind == "LogAppendTime")
+        self.kafka_settings
+            .get("message.timestamp.type")
+            .is_some_and(|kind| kind == "LogAppendTime")
     }
 
     /// Returns the timestamps that a Kafka producer's records may have, if the topic limits them. `now_ms` is called only then.
     pub fn allowed_timestamps(&self, now_ms: impl FnOnce() -> i64) -> Option<RangeInclusive<i64>> {
         let limit = |name| number(&self.kafka_settings, name).filter(|limit| *limit < i64::MAX);
-        let (before, after) =
-            (limit("message.timestamp.before.max.ms"), limit("message.timestamp.after.max.ms"));
-        let now = before.or(after).filter(|_| !self.uses_append_time()).map(|_| now_ms())?;
+        let (before, after) = (
+            limit("message.timestamp.before.max.ms"),
+            limit("message.timestamp.after.max.ms"),
+        );
+        let now = before
+            .or(after)
+            .filter(|_| !self.uses_append_time())
+            .map(|_| now_ms())?;
         Some(
             before.map_or(i64::MIN, |ms| now.saturating_sub(ms))
                 ..=now.saturating_add(after.unwrap_or(i64::MAX)),

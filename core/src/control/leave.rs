@@ -75,19 +75,28 @@ pub struct Leaving<'a> {
 impl Advice {
     /// Says that the process may be stopped.
     pub fn go(reason: impl Into<String>) -> Self {
-        Self { may_stop: true, reason: reason.into() }
+        Self {
+            may_stop: true,
+            reason: reason.into(),
+        }
     }
 
     /// Says that the process should run on.
     pub fn wait(reason: impl Into<String>) -> Self {
-        Self { may_stop: false, reason: reason.into() }
+        Self {
+            may_stop: false,
+            reason: reason.into(),
+        }
     }
 }
 
 impl Image {
     /// Returns the brokers that are missed: registered, and not alive. One that was emptied may be gone for good, unless it votes.
     pub fn missed(&self) -> impl Iterator<Item = BrokerId> {
-        self.brokers.keys().copied().filter(|id| !self.is_alive(*id) && !self.is_dispensable(*id))
+        self.brokers
+            .keys()
+            .copied()
+            .filter(|id| !self.is_alive(*id) && !self.is_dispensable(*id))
     }
 
     fn is_dispensable(&self, id: BrokerId) -> bool {
@@ -99,13 +108,21 @@ impl Leaving<'_> {
     /// Returns whether the process should be stopped now. It is waited only for what may still come: a topic with one copy
     /// has none elsewhere however long its broker stays.
     pub fn advice(&self, image: &Image) -> Advice {
-        let others = image.brokers.keys().filter(|id| **id != self.me && !image.is_dispensable(**id));
-        let said: Vec<Intent> =
-            others.map(|id| self.standing(*id)).filter(|said| *said != Intent::Silent).collect();
+        let others = image
+            .brokers
+            .keys()
+            .filter(|id| **id != self.me && !image.is_dispensable(**id));
+        let said: Vec<Intent> = others
+            .map(|id| self.standing(*id))
+            .filter(|said| *said != Intent::Silent)
+            .collect();
         if !said.is_empty() && !said.contains(&Intent::Stays) {
             return Advice::go("the other brokers are stopping too");
         }
-        let Some(missing) = self.majority_missing(image).or_else(|| self.replicas_missing(image)) else {
+        let Some(missing) = self
+            .majority_missing(image)
+            .or_else(|| self.replicas_missing(image))
+        else {
             return Advice::go("the other brokers can continue without it");
         };
         let with_me = self.voters_staying(image) + usize::from(votes(image, self.me));
@@ -133,18 +150,31 @@ impl Leaving<'_> {
     }
 
     fn voters_staying(&self, image: &Image) -> usize {
-        image.voters.keys().filter(|id| votes(image, **id) && self.stays(image, **id)).count()
+        image
+            .voters
+            .keys()
+            .filter(|id| votes(image, **id) && self.stays(image, **id))
+            .count()
     }
 
     /// Returns what is missing if the voters would lose their majority, and others of them could come back.
     fn majority_missing(&self, image: &Image) -> Option<String> {
         let (staying, voters) = (self.voters_staying(image), image.voters.len());
         // A broker is not among the voters for a moment while its vote moves to its new volume.
-        let expected: BTreeSet<_> = image.voters.keys().chain(&self.risks.regaining_vote).copied().collect();
+        let expected: BTreeSet<_> = image
+            .voters
+            .keys()
+            .chain(&self.risks.regaining_vote)
+            .copied()
+            .collect();
         let away = |id: &BrokerId| *id != self.me && !(votes(image, *id) && self.stays(image, *id));
         let away: Vec<BrokerId> = expected.into_iter().filter(away).collect();
         let lacking = votes(image, self.me) && staying * 2 <= voters && !away.is_empty();
-        let what = if away.iter().any(|id| image.lacks_vote(*id)) { " to vote again" } else { "" };
+        let what = if away.iter().any(|id| image.lacks_vote(*id)) {
+            " to vote again"
+        } else {
+            ""
+        };
         lacking.then(|| {
             format!(
                 "without this broker, only {staying} of {voters} voters would be up: waiting for {}{what}",
@@ -177,8 +207,13 @@ impl Leaving<'_> {
             return None;
         }
         // On a full disk only the groups' topic catches up.
-        let stuck = |id: &BrokerId| self.risks.disk_full.contains(id) && topic.name.as_str() != GROUPS_TOPIC;
-        let away = entry.replicas.iter().filter(|id| **id != self.me && !in_sync(id) && !stuck(id));
+        let stuck = |id: &BrokerId| {
+            self.risks.disk_full.contains(id) && topic.name.as_str() != GROUPS_TOPIC
+        };
+        let away = entry
+            .replicas
+            .iter()
+            .filter(|id| **id != self.me && !in_sync(id) && !stuck(id));
         let away: Vec<BrokerId> = away.copied().collect();
         (!away.is_empty()).then_some(away)
     }
@@ -207,36 +242,81 @@ mod tests {
         let min_isr = if voters < 3 { 1 } else { 2 };
         let whole = done(&image(voters), &[add_topic("orders", min_isr, &replicas)]);
         let (partition, _, entry) = whole.partitions().next().expect("there is a partition");
-        let entry = PartitionEntry { isr: isr.iter().copied().map(b).collect(), ..entry.clone() };
+        let entry = PartitionEntry {
+            isr: isr.iter().copied().map(b).collect(),
+            ..entry.clone()
+        };
         let fence = |id: &u32| {
-            let entry = BrokerEntry { state: BrokerState::Fenced, ..whole.brokers[&b(*id)].clone() };
+            let entry = BrokerEntry {
+                state: BrokerState::Fenced,
+                ..whole.brokers[&b(*id)].clone()
+            };
             Op::SetBroker { id: b(*id), entry }
         };
         let fenced = fenced.iter().map(fence);
         done(
             &whole,
-            &std::iter::once(Op::SetPartition { partition, entry }).chain(fenced).collect::<Vec<_>>(),
+            &std::iter::once(Op::SetPartition { partition, entry })
+                .chain(fenced)
+                .collect::<Vec<_>>(),
         )
     }
 
-    fn advice(image: &Image, me: u32, others: &[(u32, Intent)], going: bool, waited: Mono) -> Advice {
-        let others = others.iter().map(|(id, standing)| (b(*id), *standing)).collect();
+    fn advice(
+        image: &Image,
+        me: u32,
+        others: &[(u32, Intent)],
+        going: bool,
+        waited: Mono,
+    ) -> Advice {
+        let others = others
+            .iter()
+            .map(|(id, standing)| (b(*id), *standing))
+            .collect();
         let risks = Risks::of(image, &[b(1), b(2), b(3)], std::iter::empty());
-        Leaving { me: b(me), going, waited, others: &others, risks: &risks }.advice(image)
+        Leaving {
+            me: b(me),
+            going,
+            waited,
+            others: &others,
+            risks: &risks,
+        }
+        .advice(image)
     }
 
     #[test]
     fn a_broker_waits_until_one_on_a_new_volume_votes_again() {
         let mut image = cluster(3, &[1, 2, 3], &[]);
         let new = super::super::fixture::storage(9);
-        image.brokers.get_mut(&b(1)).expect("it is registered").storage_id = new;
-        let third = |image: &Image| advice(image, 3, &[(1, Stays), (2, Stays)], false, MAJORITY_WITHIN);
-        assert!(third(&image).reason.ends_with("waiting for broker 1 to vote again"), "{:?}", third(&image));
-        assert!(advice(&image, 1, &[(2, Stays), (3, Stays)], false, 0).may_stop, "it has no vote to lose");
+        image
+            .brokers
+            .get_mut(&b(1))
+            .expect("it is registered")
+            .storage_id = new;
+        let third =
+            |image: &Image| advice(image, 3, &[(1, Stays), (2, Stays)], false, MAJORITY_WITHIN);
+        assert!(
+            third(&image)
+                .reason
+                .ends_with("waiting for broker 1 to vote again"),
+            "{:?}",
+            third(&image)
+        );
+        assert!(
+            advice(&image, 1, &[(2, Stays), (3, Stays)], false, 0).may_stop,
+            "it has no vote to lose"
+        );
         image.voters.remove(&b(1));
-        assert!(!third(&image).may_stop, "its old volume is dropped, and the new one not yet added");
+        assert!(
+            !third(&image).may_stop,
+            "its old volume is dropped, and the new one not yet added"
+        );
         let mut old_copy = image.clone();
-        old_copy.brokers.get_mut(&b(1)).expect("it is registered").rolled_back = true;
+        old_copy
+            .brokers
+            .get_mut(&b(1))
+            .expect("it is registered")
+            .rolled_back = true;
         assert!(third(&old_copy).may_stop, "that vote never returns");
         image.voters.insert(b(1), new);
         assert!(third(&image).may_stop);
@@ -245,8 +325,17 @@ mod tests {
     #[test]
     fn a_replica_that_cannot_catch_up_on_its_full_disk_is_not_waited_for() {
         let others = BTreeMap::from([(b(1), Stays), (b(2), Stays)]);
-        let risks = Risks { disk_full: [b(1)].into(), ..Risks::default() };
-        let leaving = Leaving { me: b(3), going: false, waited: 0, others: &others, risks: &risks };
+        let risks = Risks {
+            disk_full: [b(1)].into(),
+            ..Risks::default()
+        };
+        let leaving = Leaving {
+            me: b(3),
+            going: false,
+            waited: 0,
+            others: &others,
+            risks: &risks,
+        };
         assert!(leaving.advice(&cluster(3, &[2, 3], &[])).may_stop);
     }
 
@@ -254,8 +343,20 @@ mod tests {
     fn a_broker_waits_until_the_others_can_do_without_it() {
         let whole = || cluster(3, &[1, 2, 3], &[]);
         let cases = [
-            ("an upgrade, all is well", whole(), 3, vec![(1, Stays), (2, Stays)], "can continue without it"),
-            ("another one is down", whole(), 3, vec![(1, Silent), (2, Stays)], "1 of 3 voters"),
+            (
+                "an upgrade, all is well",
+                whole(),
+                3,
+                vec![(1, Stays), (2, Stays)],
+                "can continue without it",
+            ),
+            (
+                "another one is down",
+                whole(),
+                3,
+                vec![(1, Silent), (2, Stays)],
+                "1 of 3 voters",
+            ),
             (
                 "it was down before",
                 cluster(3, &[2, 3], &[1]),
@@ -284,10 +385,34 @@ mod tests {
                 vec![(2, Stays), (3, Stays)],
                 "can continue without it",
             ),
-            ("the one before is not back", whole(), 2, vec![(1, Stays), (3, Gone)], "1 of 3 voters"),
-            ("all are stopped", whole(), 2, vec![(1, Waits), (3, Waits)], "stopping too"),
-            ("all are stopped, some are gone", whole(), 1, vec![(2, Goes), (3, Gone)], "stopping too"),
-            ("all are stopped, one was down", whole(), 2, vec![(1, Silent), (3, Waits)], "stopping too"),
+            (
+                "the one before is not back",
+                whole(),
+                2,
+                vec![(1, Stays), (3, Gone)],
+                "1 of 3 voters",
+            ),
+            (
+                "all are stopped",
+                whole(),
+                2,
+                vec![(1, Waits), (3, Waits)],
+                "stopping too",
+            ),
+            (
+                "all are stopped, some are gone",
+                whole(),
+                1,
+                vec![(2, Goes), (3, Gone)],
+                "stopping too",
+            ),
+            (
+                "all are stopped, one was down",
+                whole(),
+                2,
+                vec![(1, Silent), (3, Waits)],
+                "stopping too",
+            ),
             (
                 "two are deleted, the highest goes",
                 whole(),
@@ -295,11 +420,41 @@ mod tests {
                 vec![(1, Stays), (2, Waits)],
                 "can continue without it",
             ),
-            ("and the other waits", whole(), 2, vec![(1, Stays), (3, Waits)], "1 of 3 voters"),
-            ("one goes already", whole(), 3, vec![(1, Stays), (2, Goes)], "1 of 3 voters"),
-            ("the only broker", cluster(1, &[1], &[]), 1, vec![], "can continue without it"),
-            ("one of two", cluster(2, &[1, 2], &[]), 2, vec![(1, Stays)], "can continue without it"),
-            ("the last of two", cluster(2, &[1, 2], &[]), 2, vec![(1, Silent)], "0 of 2 voters"),
+            (
+                "and the other waits",
+                whole(),
+                2,
+                vec![(1, Stays), (3, Waits)],
+                "1 of 3 voters",
+            ),
+            (
+                "one goes already",
+                whole(),
+                3,
+                vec![(1, Stays), (2, Goes)],
+                "1 of 3 voters",
+            ),
+            (
+                "the only broker",
+                cluster(1, &[1], &[]),
+                1,
+                vec![],
+                "can continue without it",
+            ),
+            (
+                "one of two",
+                cluster(2, &[1, 2], &[]),
+                2,
+                vec![(1, Stays)],
+                "can continue without it",
+            ),
+            (
+                "the last of two",
+                cluster(2, &[1, 2], &[]),
+                2,
+                vec![(1, Silent)],
+                "0 of 2 voters",
+            ),
             (
                 "one of five, one is down",
                 cluster(5, &[1, 2, 3], &[]),
@@ -314,23 +469,42 @@ mod tests {
                 vec![(1, Stays), (2, Stays)],
                 "2 of 5 voters",
             ),
-            ("no majority already", whole(), 3, vec![(1, Silent), (2, Silent)], "0 of 3 voters"),
+            (
+                "no majority already",
+                whole(),
+                3,
+                vec![(1, Silent), (2, Silent)],
+                "0 of 3 voters",
+            ),
         ];
         for (name, image, me, others, expected) in cases {
             let said = advice(&image, me, &others, false, 0);
             assert!(said.reason.contains(expected), "{name}: {said:?}");
-            assert_eq!(said.may_stop, !said.reason.contains("waiting for"), "{name}: {said:?}");
+            assert_eq!(
+                said.may_stop,
+                !said.reason.contains("waiting for"),
+                "{name}: {said:?}"
+            );
         }
     }
 
     #[test]
     fn without_a_majority_it_waits_for_a_minute_and_with_one_for_as_long_as_it_is_let() {
         let image = cluster(3, &[1, 2, 3], &[]);
-        for (others, before, after) in
-            [([(1, Silent), (2, Silent)], false, true), ([(1, Silent), (2, Stays)], false, false)]
-        {
-            assert_eq!(advice(&image, 3, &others, false, MAJORITY_WITHIN - 1).may_stop, before, "{others:?}");
-            assert_eq!(advice(&image, 3, &others, false, MAJORITY_WITHIN).may_stop, after, "{others:?}");
+        for (others, before, after) in [
+            ([(1, Silent), (2, Silent)], false, true),
+            ([(1, Silent), (2, Stays)], false, false),
+        ] {
+            assert_eq!(
+                advice(&image, 3, &others, false, MAJORITY_WITHIN - 1).may_stop,
+                before,
+                "{others:?}"
+            );
+            assert_eq!(
+                advice(&image, 3, &others, false, MAJORITY_WITHIN).may_stop,
+                after,
+                "{others:?}"
+            );
         }
     }
 
@@ -344,18 +518,30 @@ mod tests {
 
     #[test]
     fn a_topic_with_one_copy_holds_nobody_up() {
-        let image = done(&cluster(3, &[1, 2, 3], &[]), &[add_topic("single", 1, &[3])]);
+        let image = done(
+            &cluster(3, &[1, 2, 3], &[]),
+            &[add_topic("single", 1, &[3])],
+        );
         assert!(advice(&image, 3, &[(1, Stays), (2, Stays)], false, 0).may_stop);
     }
 
     #[test]
     fn a_broker_that_was_emptied_goes_at_once_and_is_missed_by_nobody() {
         let mut image = cluster(3, &[1, 2, 3], &[2]);
-        let emptied =
-            BrokerEntry { draining: true, state: BrokerState::Draining, ..image.brokers[&b(1)].clone() };
+        let emptied = BrokerEntry {
+            draining: true,
+            state: BrokerState::Draining,
+            ..image.brokers[&b(1)].clone()
+        };
         image.brokers.insert(b(4), emptied.clone());
         assert!(advice(&image, 4, &[(1, Stays), (2, Silent), (3, Stays)], false, 0).may_stop);
-        image.brokers.insert(b(4), BrokerEntry { state: BrokerState::Fenced, ..emptied });
+        image.brokers.insert(
+            b(4),
+            BrokerEntry {
+                state: BrokerState::Fenced,
+                ..emptied
+            },
+        );
         assert_eq!(image.missed().collect::<Vec<_>>(), [b(2)]);
         let all_others_stop = [(1, Waits), (2, Waits), (4, Silent)];
         assert!(advice(&image, 3, &all_others_stop, false, 0).may_stop);

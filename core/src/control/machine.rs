@@ -164,7 +164,11 @@ impl Control {
         }
         match input {
             Input::Tick => self.tick(now),
-            Input::Message { from, from_storage, message } => self.receive(now, from, from_storage, message),
+            Input::Message {
+                from,
+                from_storage,
+                message,
+            } => self.receive(now, from, from_storage, message),
             Input::Unreachable { peer } => self.unreachable(now, peer),
             Input::Genesis(list) => self.learn_founders(now, list),
             Input::Peers(peers) => self.known.extend(peers),
@@ -209,12 +213,23 @@ impl Control {
     /// Returns what to show.
     pub fn status(&self, now: Mono) -> Status {
         let leading = matches!(&self.election.role, Role::Leading(leading) if leading.ready);
-        let heard = self.election.controller.filter(|_| self.hears_controller(now));
+        let heard = self
+            .election
+            .controller
+            .filter(|_| self.hears_controller(now));
         let risks = self.risks();
         Status {
-            controller: if leading { Some(self.me) } else { heard.filter(|id| *id != self.me) },
+            controller: if leading {
+                Some(self.me)
+            } else {
+                heard.filter(|id| *id != self.me)
+            },
             // A controller can hear of its successor's epoch before it steps down, and must not report that epoch as its own.
-            epoch: if leading { self.hard.epoch } else { self.hard.epoch.max(self.seen_epoch) },
+            epoch: if leading {
+                self.hard.epoch
+            } else {
+                self.hard.epoch.max(self.seen_epoch)
+            },
             leading,
             electing: !leading && !matches!(self.election.role, Role::Follower),
             registered: self.applied.as_ref().is_some_and(|image| {
@@ -239,7 +254,8 @@ impl Control {
 
     /// Returns the base URLs `(client, peer)` of other brokers, as learned by gossip. The image's are to be preferred.
     pub fn peers(&self) -> BTreeMap<BrokerId, (String, String)> {
-        let bases = |entry: &GossipEntry| (entry.id, (entry.api_base.clone(), entry.peer_base.clone()));
+        let bases =
+            |entry: &GossipEntry| (entry.id, (entry.api_base.clone(), entry.peer_base.clone()));
         self.gossip.others().map(bases).collect()
     }
 
@@ -249,7 +265,12 @@ impl Control {
             return Vec::new();
         }
         let heard: BTreeSet<_> = self.gossip.entries().map(|entry| entry.id).collect();
-        self.genesis.iter().flatten().filter(|id| !heard.contains(id)).copied().collect()
+        self.genesis
+            .iter()
+            .flatten()
+            .filter(|id| !heard.contains(id))
+            .copied()
+            .collect()
     }
 
     /// Returns what must not be forgotten, as of the last [`Action::Persist`] or newer.
@@ -299,12 +320,18 @@ impl Control {
     }
 
     pub(super) fn applied_at(&self) -> At {
-        self.applied.as_ref().map_or_else(At::default, |image| image.at)
+        self.applied
+            .as_ref()
+            .map_or_else(At::default, |image| image.at)
     }
 
     /// Obeys a committed image, if it is newer than the present one.
     pub(super) fn apply(&mut self, image: Arc<Image>) {
-        if self.applied.as_ref().is_some_and(|present| present.at >= image.at) {
+        if self
+            .applied
+            .as_ref()
+            .is_some_and(|present| present.at >= image.at)
+        {
             return;
         }
         self.hard.committed = self.hard.committed.max(image.at);
@@ -313,16 +340,24 @@ impl Control {
         if let Some(entry) = mine {
             if entry.run_id == self.config.run_id {
                 self.registered_as = Some(entry.broker_epoch);
-            } else if self.registered_as.is_some_and(|before| entry.broker_epoch > before) {
+            } else if self
+                .registered_as
+                .is_some_and(|before| entry.broker_epoch > before)
+            {
                 // Only a process that is alive can be admitted, so this one was replaced for certain.
-                self.halt(format!("another process was registered as broker {}", self.me));
+                self.halt(format!(
+                    "another process was registered as broker {}",
+                    self.me
+                ));
                 return;
             }
         }
         if let Some(before) = &before {
             self.drop_forgotten(before, &image);
         }
-        let told = before.map(|before| event::differences(&before, &image)).unwrap_or_default();
+        let told = before
+            .map(|before| event::differences(&before, &image))
+            .unwrap_or_default();
         self.out.push(Action::Apply(image));
         self.out.extend(told.into_iter().map(Action::Event));
     }
@@ -334,7 +369,9 @@ impl Control {
 
     /// Returns whether the applied image holds this very process.
     pub(super) fn is_registered(&self) -> bool {
-        self.applied.as_ref().is_some_and(|image| image.registered(self.me, self.config.run_id).is_some())
+        self.applied
+            .as_ref()
+            .is_some_and(|image| image.registered(self.me, self.config.run_id).is_some())
     }
 
     pub(super) fn registration(&self) -> Registration {
@@ -401,7 +438,10 @@ impl Control {
         if from == self.me {
             return;
         }
-        let sender = Voter { id: from, storage_id: from_storage };
+        let sender = Voter {
+            id: from,
+            storage_id: from_storage,
+        };
         self.known.insert(from);
         self.gossip.heard_from(from);
         self.counters.election_messages_received += u64::from(is_election(&message));
@@ -412,20 +452,40 @@ impl Control {
             Message::Grant { .. } => self.on_grant(now, from, from_storage, message),
             Message::Coordinator { epoch, .. } => self.on_coordinator(now, from, epoch),
             Message::Handover { epoch } => self.on_handover(now, from, epoch),
-            Message::Accept { epoch, at, hash, body, expect_storage, expect_start } => {
+            Message::Accept {
+                epoch,
+                at,
+                hash,
+                body,
+                expect_storage,
+                expect_start,
+            } => {
                 let volume = expect_storage == self.hard.storage_id
                     || self.config.rules.without(Weakening::AmnesiacVoter);
                 if volume && self.is_whole(expect_start) {
                     self.on_accept(now, sender, epoch, (at, hash), body);
                 }
             }
-            Message::Accepted { epoch, at, storage_id } => self.on_accepted(now, from, epoch, at, storage_id),
+            Message::Accepted {
+                epoch,
+                at,
+                storage_id,
+            } => self.on_accepted(now, from, epoch, at, storage_id),
             Message::NeedFull { epoch, at } => self.on_need_full(from, epoch, at),
             Message::Fenced { epoch } => self.on_fenced(now, epoch),
-            Message::Committed { epoch, at, hash, body } => {
+            Message::Committed {
+                epoch,
+                at,
+                hash,
+                body,
+            } => {
                 self.on_committed(now, sender, epoch, (at, hash), body);
             }
-            Message::Heartbeat { epoch, sequence, committed } => {
+            Message::Heartbeat {
+                epoch,
+                sequence,
+                committed,
+            } => {
                 self.on_heartbeat(now, sender, epoch, sequence, committed);
             }
             Message::HeartbeatAck { .. } => self.on_ack(now, from, from_storage, &message),

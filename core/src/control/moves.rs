@@ -16,7 +16,12 @@ use std::collections::BTreeSet;
 
 /// Returns who holds a partition once the present move, if there is one, is over.
 pub(super) fn target(entry: &PartitionEntry) -> Vec<BrokerId> {
-    entry.replicas.iter().copied().filter(|id| !entry.removing.contains(id)).collect()
+    entry
+        .replicas
+        .iter()
+        .copied()
+        .filter(|id| !entry.removing.contains(id))
+        .collect()
 }
 
 /// Returns the replicas that a partition would keep if its move were cancelled.
@@ -28,7 +33,11 @@ pub fn replicas_after_cancel(config: &TopicConfig, entry: &PartitionEntry) -> Ve
 /// for it and are not in sync are dropped at once, since nothing depends on them.
 pub(super) fn retarget(entry: &PartitionEntry, wanted: &[BrokerId]) -> PartitionEntry {
     let held = |id: &BrokerId| entry.replicas.contains(id) && !entry.adding.contains(id);
-    let adding: Vec<_> = wanted.iter().copied().filter(|id| !held(id) && !entry.isr.contains(id)).collect();
+    let adding: Vec<_> = wanted
+        .iter()
+        .copied()
+        .filter(|id| !held(id) && !entry.isr.contains(id))
+        .collect();
     let removing: Vec<_> = entry
         .replicas
         .iter()
@@ -36,7 +45,12 @@ pub(super) fn retarget(entry: &PartitionEntry, wanted: &[BrokerId]) -> Partition
         .filter(|id| !wanted.contains(id) && (held(id) || entry.isr.contains(id)))
         .collect();
     let replicas = wanted.iter().chain(&removing).copied().collect();
-    PartitionEntry { replicas, adding, removing, ..entry.clone() }
+    PartitionEntry {
+        replicas,
+        adding,
+        removing,
+        ..entry.clone()
+    }
 }
 
 /// Returns the operations that end moves whose added replicas are in sync.
@@ -46,8 +60,9 @@ pub(super) fn retarget(entry: &PartitionEntry, wanted: &[BrokerId]) -> Partition
 /// everyone whom it asked to add, so that the members which are left hold all that it can still commit. Enough of them
 /// must be alive, lest a move stop a partition that works.
 pub(crate) fn finish(image: &Image, avoid: &BTreeSet<BrokerId>, rules: Rules) -> Vec<Op> {
-    let moving =
-        image.partitions().filter(|(_, _, entry)| !entry.adding.is_empty() || !entry.removing.is_empty());
+    let moving = image
+        .partitions()
+        .filter(|(_, _, entry)| !entry.adding.is_empty() || !entry.removing.is_empty());
     moving
         .filter_map(|(partition, topic, entry)| {
             let next = finished(image, &topic.config, entry, avoid, rules)?;
@@ -78,14 +93,26 @@ fn finished(
     if !entry.removing.is_empty() && alive < floor {
         return None;
     }
-    let mut next =
-        PartitionEntry { replicas, isr, adding: Vec::new(), removing: Vec::new(), ..entry.clone() };
-    if entry.leader.is_some_and(|leader| entry.removing.contains(&leader)) {
+    let mut next = PartitionEntry {
+        replicas,
+        isr,
+        adding: Vec::new(),
+        removing: Vec::new(),
+        ..entry.clone()
+    };
+    if entry
+        .leader
+        .is_some_and(|leader| entry.removing.contains(&leader))
+    {
         let none = BTreeSet::new();
-        let successor =
-            candidate(image, &next, avoid, rules).or_else(|| candidate(image, &next, &none, rules)).or_else(
-                || next.replicas.iter().copied().find(|id| image.is_alive(*id) && next.isr.contains(id)),
-            )?;
+        let successor = candidate(image, &next, avoid, rules)
+            .or_else(|| candidate(image, &next, &none, rules))
+            .or_else(|| {
+                next.replicas
+                    .iter()
+                    .copied()
+                    .find(|id| image.is_alive(*id) && next.isr.contains(id))
+            })?;
         lead(&mut next, Some(successor));
     } else if image.balancing.is_used() && !entry.removing.is_empty() && entry.leader.is_some() {
         // The removed replicas discard their records only in a later leader epoch.
@@ -116,7 +143,14 @@ pub(super) fn reassign(
         }
         check_target(image, &entry.config, present, *partition, wanted)?;
         let next = retarget(present, wanted);
-        ops.extend(changed(TopicPartition { topic, partition: *partition }, present, next));
+        ops.extend(changed(
+            TopicPartition {
+                topic,
+                partition: *partition,
+            },
+            present,
+            next,
+        ));
     }
     Ok(Change { topic, ops })
 }
@@ -130,7 +164,9 @@ fn check_target(
 ) -> Result<(), Refusal> {
     let distinct: BTreeSet<_> = wanted.iter().collect();
     if distinct.len() < wanted.len() {
-        return Err(invalid(format!("a broker is listed twice for partition {partition}")));
+        return Err(invalid(format!(
+            "a broker is listed twice for partition {partition}"
+        )));
     }
     if wanted.len() < size(config.min_isr).max(1) || wanted.len() > size(REPLICATION_FACTOR_MAX) {
         return Err(invalid(format!(
@@ -154,9 +190,16 @@ fn check_target(
 pub(super) fn cancel_moves(image: &Image, name: &TopicName) -> Result<Change, Refusal> {
     let (topic, of) = ours(image, name)?;
     let ops = (0..).zip(&of.partitions).filter_map(|(partition, entry)| {
-        changed(TopicPartition { topic, partition }, entry, cancelled(&of.config, entry))
+        changed(
+            TopicPartition { topic, partition },
+            entry,
+            cancelled(&of.config, entry),
+        )
     });
-    Ok(Change { topic, ops: ops.collect() })
+    Ok(Change {
+        topic,
+        ops: ops.collect(),
+    })
 }
 
 /// Returns the entry on its way back to where it was, but for the order of its replicas: the leader stays in front.
@@ -166,7 +209,12 @@ pub(super) fn cancelled(config: &TopicConfig, entry: &PartitionEntry) -> Partiti
     if entry.adding.is_empty() && entry.removing.is_empty() {
         return entry.clone();
     }
-    let mut before: Vec<_> = entry.replicas.iter().copied().filter(|id| !entry.adding.contains(id)).collect();
+    let mut before: Vec<_> = entry
+        .replicas
+        .iter()
+        .copied()
+        .filter(|id| !entry.adding.contains(id))
+        .collect();
     if before.is_empty() {
         // Those that held it before the move were removed by request meanwhile: there is nothing to go back to.
         return entry.clone();
@@ -192,33 +240,61 @@ pub(super) fn resize(
 ) -> Result<Vec<Op>, Refusal> {
     let mut load = Load::of(image);
     let resized = wanted.replication_factor != topic.config.replication_factor;
-    let least = if resized { wanted.replication_factor } else { wanted.min_isr };
+    let least = if resized {
+        wanted.replication_factor
+    } else {
+        wanted.min_isr
+    };
     let mut ops = Vec::new();
     for (partition, entry) in (0..).zip(&topic.partitions) {
         let mut replicas = target(entry);
         // Partitions may have been given more or fewer by name, which stays where it is enough.
-        let count = if resized { size(least) } else { replicas.len().max(size(least)) };
+        let count = if resized {
+            size(least)
+        } else {
+            replicas.len().max(size(least))
+        };
         if replicas.len() < count {
             load.enough(least)?;
             // Whoever is about to be dropped has the records already.
-            let mut leaving = entry.removing.iter().copied().filter(|id| image.is_active(*id));
-            while let (true, Some(broker)) =
-                (replicas.len() < count, leaving.next().or_else(|| load.next(partition, &replicas)))
-            {
+            let mut leaving = entry
+                .removing
+                .iter()
+                .copied()
+                .filter(|id| image.is_active(*id));
+            while let (true, Some(broker)) = (
+                replicas.len() < count,
+                leaving.next().or_else(|| load.next(partition, &replicas)),
+            ) {
                 replicas.push(broker);
                 load.carry(broker, false);
             }
         }
-        while let (true, Some(spare)) =
-            (replicas.len() > count, spare_replica(image, &load, entry, &replicas))
-        {
+        while let (true, Some(spare)) = (
+            replicas.len() > count,
+            spare_replica(image, &load, entry, &replicas),
+        ) {
             replicas.retain(|broker| *broker != spare);
         }
-        let next = if replicas == target(entry) { entry.clone() } else { retarget(entry, &replicas) };
+        let next = if replicas == target(entry) {
+            entry.clone()
+        } else {
+            retarget(entry, &replicas)
+        };
         let floor = entry.floor(&topic.config);
         let too_few = floor < wanted.min_isr && entry.isr.len() < size(wanted.min_isr);
-        let next = PartitionEntry { former_min_isr: too_few.then_some(floor), ..next };
-        ops.extend(changed(TopicPartition { topic: id, partition }, entry, next));
+        let next = PartitionEntry {
+            former_min_isr: too_few.then_some(floor),
+            ..next
+        };
+        ops.extend(changed(
+            TopicPartition {
+                topic: id,
+                partition,
+            },
+            entry,
+            next,
+        ));
     }
     Ok(ops)
 }
@@ -231,12 +307,25 @@ fn spare_replica(
     entry: &PartitionEntry,
     replicas: &[BrokerId],
 ) -> Option<BrokerId> {
-    let followers = replicas.iter().copied().filter(|id| entry.leader != Some(*id));
-    followers.max_by_key(|id| (!image.is_alive(*id), !entry.isr.contains(id), load.neighbours(*id, replicas)))
+    let followers = replicas
+        .iter()
+        .copied()
+        .filter(|id| entry.leader != Some(*id));
+    followers.max_by_key(|id| {
+        (
+            !image.is_alive(*id),
+            !entry.isr.contains(id),
+            load.neighbours(*id, replicas),
+        )
+    })
 }
 
 /// Returns the operations that add a replica to every partition of a topic.
-pub(super) fn add_replica(image: &Image, name: &TopicName, broker: BrokerId) -> Result<Change, Refusal> {
+pub(super) fn add_replica(
+    image: &Image,
+    name: &TopicName,
+    broker: BrokerId,
+) -> Result<Change, Refusal> {
     let (topic, entry) = ours(image, name)?;
     if !image.brokers.contains_key(&broker) {
         return Err(Refusal::BrokerNotFound { broker });
@@ -244,19 +333,32 @@ pub(super) fn add_replica(image: &Image, name: &TopicName, broker: BrokerId) -> 
     if !image.is_active(broker) {
         return Err(takes_none(image, broker));
     }
-    let ops = (0..).zip(&entry.partitions).filter_map(|(partition, entry)| {
-        let mut replicas = target(entry);
-        if replicas.contains(&broker) {
-            return None;
-        }
-        replicas.push(broker);
-        changed(TopicPartition { topic, partition }, entry, retarget(entry, &replicas))
-    });
-    Ok(Change { topic, ops: ops.collect() })
+    let ops = (0..)
+        .zip(&entry.partitions)
+        .filter_map(|(partition, entry)| {
+            let mut replicas = target(entry);
+            if replicas.contains(&broker) {
+                return None;
+            }
+            replicas.push(broker);
+            changed(
+                TopicPartition { topic, partition },
+                entry,
+                retarget(entry, &replicas),
+            )
+        });
+    Ok(Change {
+        topic,
+        ops: ops.collect(),
+    })
 }
 
 /// Returns the operations that drop a replica from every partition of a topic at once.
-pub(super) fn remove_replica(image: &Image, name: &TopicName, broker: BrokerId) -> Result<Change, Refusal> {
+pub(super) fn remove_replica(
+    image: &Image,
+    name: &TopicName,
+    broker: BrokerId,
+) -> Result<Change, Refusal> {
     let (topic, topic_entry) = ours(image, name)?;
     let mut ops = Vec::new();
     for (partition, entry) in (0..).zip(&topic_entry.partitions) {
@@ -283,7 +385,12 @@ pub(super) fn remove_replica(image: &Image, name: &TopicName, broker: BrokerId) 
             )));
         }
         let mut next = entry.clone();
-        for list in [&mut next.replicas, &mut next.isr, &mut next.adding, &mut next.removing] {
+        for list in [
+            &mut next.replicas,
+            &mut next.isr,
+            &mut next.adding,
+            &mut next.removing,
+        ] {
             list.retain(|id| *id != broker);
         }
         if next.isr.len() < entry.isr.len() && next.isr.len() < floor {

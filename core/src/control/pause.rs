@@ -9,10 +9,17 @@ use crate::wire::internal::{Message, Pause};
 impl Control {
     /// Sends the requests that the last review made.
     pub(super) fn request_pauses(&mut self, now: Mono) {
-        let Role::Leading(leading) = &mut self.election.role else { return };
+        let Role::Leading(leading) = &mut self.election.role else {
+            return;
+        };
         let epoch = leading.epoch;
         for (leader, partitions) in leading.handovers.take_unsent(now, &self.timing) {
-            let pause = Pause { controller: self.me, epoch, sequence: now, partitions };
+            let pause = Pause {
+                controller: self.me,
+                epoch,
+                sequence: now,
+                partitions,
+            };
             if leader == self.me {
                 self.on_pause(pause);
             } else {
@@ -23,7 +30,11 @@ impl Control {
 
     pub(super) fn on_pause(&mut self, pause: Pause) {
         if pause.epoch >= self.hard.epoch {
-            self.act(Action::Pause { pause, wait_ms: self.timing.pause_idle, lasts_ms: self.timing.pause });
+            self.act(Action::Pause {
+                pause,
+                wait_ms: self.timing.pause_idle,
+                lasts_ms: self.timing.pause,
+            });
         }
     }
 
@@ -37,7 +48,9 @@ impl Control {
     }
 
     pub(super) fn on_paused(&mut self, pause: &Pause) {
-        let Role::Leading(leading) = &mut self.election.role else { return };
+        let Role::Leading(leading) = &mut self.election.role else {
+            return;
+        };
         if pause.epoch == leading.epoch {
             leading.handovers.paused(pause);
             leading.review = true;

@@ -4,7 +4,9 @@ use super::change::{changed, conflict, size, takes_none};
 use super::image::{Image, Op, PartitionEntry, Placement, TopicConfig, TopicEntry};
 use super::{QUEUES_LEVEL, Refusal};
 use crate::ids::{BrokerId, LeaderEpoch, PartEpoch, TopicId, TopicName, TopicPartition};
-use crate::limits::{DELAY_PARTITIONS, DELAY_TOPIC, GROUP_PARTITIONS, GROUPS_TOPIC, min_isr_default};
+use crate::limits::{
+    DELAY_PARTITIONS, DELAY_TOPIC, GROUP_PARTITIONS, GROUPS_TOPIC, min_isr_default,
+};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,12 +36,24 @@ impl Load {
                 load.1 += 1;
             }
         }
-        let away = image.brokers.iter().filter(|(id, entry)| !entry.draining && !carried.contains_key(id));
+        let away = image
+            .brokers
+            .iter()
+            .filter(|(id, entry)| !entry.draining && !carried.contains_key(id));
         let away: Vec<_> = away.map(|(id, _)| *id).collect();
         let zone = |id: &BrokerId| Some((*id, image.brokers.get(id)?.zone.clone()?));
         // One without a zone would be nobody's neighbour, and get a copy of everything.
-        let zones = carried.keys().chain(&away).map(zone).collect::<Option<_>>().unwrap_or_default();
-        Self { carried, away, zones }
+        let zones = carried
+            .keys()
+            .chain(&away)
+            .map(zone)
+            .collect::<Option<_>>()
+            .unwrap_or_default();
+        Self {
+            carried,
+            away,
+            zones,
+        }
     }
 
     pub(super) fn enough(&self, wanted: u32) -> Result<(), Refusal> {
@@ -69,15 +83,22 @@ impl Load {
 
     fn best(&self, index: u32, among: &[BrokerId], holders: &[BrokerId]) -> Option<BrokerId> {
         let turn = size(index) % among.len().max(1);
-        let free = among[turn..].iter().chain(&among[..turn]).filter(|id| !holders.contains(id));
+        let free = among[turn..]
+            .iter()
+            .chain(&among[..turn])
+            .filter(|id| !holders.contains(id));
         let carried = |id: &BrokerId| self.carried.get(id).map_or(0, |load| load.0);
-        free.min_by_key(|id| (self.neighbours(**id, holders), carried(id))).copied()
+        free.min_by_key(|id| (self.neighbours(**id, holders), carried(id)))
+            .copied()
     }
 
     /// Returns how many of `holders` are lost with the broker's zone.
     pub(super) fn neighbours(&self, id: BrokerId, holders: &[BrokerId]) -> usize {
         let zone = self.zones.get(&id);
-        holders.iter().filter(|holder| zone.is_some() && self.zones.get(holder) == zone).count()
+        holders
+            .iter()
+            .filter(|holder| zone.is_some() && self.zones.get(holder) == zone)
+            .count()
     }
 
     pub(super) fn carry(&mut self, id: BrokerId, leads: bool) {
@@ -102,14 +123,19 @@ impl Load {
         }
         if leader.is_none() {
             // The first replica leads: of those chosen it is the one that leads least so far.
-            let least = (0..chosen.len()).min_by_key(|at| self.carried[&chosen[*at]].1).unwrap_or(0);
+            let least = (0..chosen.len())
+                .min_by_key(|at| self.carried[&chosen[*at]].1)
+                .unwrap_or(0);
             chosen[..=least].rotate_right(1);
         }
         for (at, id) in chosen.iter().enumerate() {
             self.carry(*id, at == 0);
         }
         let mut replicas = chosen.clone();
-        while let (true, Some(id)) = (replicas.len() < count, self.best(index, &self.away, &replicas)) {
+        while let (true, Some(id)) = (
+            replicas.len() < count,
+            self.best(index, &self.away, &replicas),
+        ) {
             replicas.push(id);
         }
         new_partition(replicas, chosen)
@@ -134,14 +160,25 @@ impl Load {
             if replicas.len() != size(factor)
                 || replicas.iter().collect::<BTreeSet<_>>().len() < replicas.len()
             {
-                return Err(conflict(format!("each partition needs {factor} different brokers")));
+                return Err(conflict(format!(
+                    "each partition needs {factor} different brokers"
+                )));
             }
             for id in replicas {
-                if image.brokers.get(id).ok_or(Refusal::BrokerNotFound { broker: *id })?.draining {
+                if image
+                    .brokers
+                    .get(id)
+                    .ok_or(Refusal::BrokerNotFound { broker: *id })?
+                    .draining
+                {
                     return Err(takes_none(image, *id));
                 }
             }
-            let isr: Vec<_> = replicas.iter().copied().filter(|id| image.is_active(*id)).collect();
+            let isr: Vec<_> = replicas
+                .iter()
+                .copied()
+                .filter(|id| image.is_active(*id))
+                .collect();
             if isr.len() < size(min_isr) {
                 return Err(conflict(format!(
                     "each partition needs {min_isr} brokers that are alive (min_isr)"
@@ -184,7 +221,10 @@ pub(super) fn internal_settings(replicas: usize) -> TopicConfig {
     let replicas = replicas.min(INTERNAL_REPLICAS);
     let replication_factor = u32::try_from(replicas).expect("at most three");
     let min_isr = min_isr_default(replication_factor);
-    TopicConfig { compact: true, ..TopicConfig::with_copies(replication_factor, min_isr) }
+    TopicConfig {
+        compact: true,
+        ..TopicConfig::with_copies(replication_factor, min_isr)
+    }
 }
 
 /// Creates the internal topics, of consumer groups and of delayed records, and gives them more replicas as brokers join.
@@ -207,10 +247,17 @@ fn internal_topic(image: &Image, (name, partitions): (&str, u32), target: usize)
         let mut load = Load::of(image);
         let name = TopicName::try_from(name).expect("the internal topics' names are valid");
         let config = internal_settings(target);
-        let partitions = (0..partitions).map(|index| load.place(index, &config, None)).collect();
+        let partitions = (0..partitions)
+            .map(|index| load.place(index, &config, None))
+            .collect();
         return vec![Op::AddTopic {
             id,
-            entry: Arc::new(TopicEntry { name, config, partitions, grown: false }),
+            entry: Arc::new(TopicEntry {
+                name,
+                config,
+                partitions,
+                grown: false,
+            }),
         }];
     };
     let mut ops = Vec::new();
@@ -220,16 +267,33 @@ fn internal_topic(image: &Image, (name, partitions): (&str, u32), target: usize)
         let mut next = entry.clone();
         while next.replicas.len() < target {
             let load = load.get_or_insert_with(|| Load::of(image));
-            let Some(broker) = load.next(partition, &next.replicas) else { break };
+            let Some(broker) = load.next(partition, &next.replicas) else {
+                break;
+            };
             next.replicas.push(broker);
             load.carry(broker, false);
         }
-        ops.extend(changed(TopicPartition { topic: id, partition }, entry, next));
+        ops.extend(changed(
+            TopicPartition {
+                topic: id,
+                partition,
+            },
+            entry,
+            next,
+        ));
     }
     // The floor rises last, once it would not stop what works already.
-    let fewest = topic.partitions.iter().map(|entry| entry.replicas.len()).min().unwrap_or(0);
+    let fewest = topic
+        .partitions
+        .iter()
+        .map(|entry| entry.replicas.len())
+        .min()
+        .unwrap_or(0);
     let config = internal_settings(fewest.min(target));
-    let in_sync = topic.partitions.iter().all(|entry| entry.isr.len() >= size(config.min_isr));
+    let in_sync = topic
+        .partitions
+        .iter()
+        .all(|entry| entry.isr.len() >= size(config.min_isr));
     if ops.is_empty() && in_sync && config.replication_factor > topic.config.replication_factor {
         ops.push(Op::SetTopicConfig { id, config });
     }
@@ -253,7 +317,10 @@ mod tests {
     }
 
     fn zones(image: &Image, holders: &[BrokerId]) -> BTreeSet<String> {
-        holders.iter().map(|id| image.brokers[id].zone.clone().unwrap()).collect()
+        holders
+            .iter()
+            .map(|id| image.brokers[id].zone.clone().unwrap())
+            .collect()
     }
 
     #[test]
@@ -268,7 +335,11 @@ mod tests {
             (0..5).for_each(|_| load.carry(b(5), false));
             for index in 0..12 {
                 let placed = load.place(index, &config(3, 2), None);
-                assert_eq!(zones(&image, &placed.replicas).len(), 3, "{away:?} {index}: {placed:?}");
+                assert_eq!(
+                    zones(&image, &placed.replicas).len(),
+                    3,
+                    "{away:?} {index}: {placed:?}"
+                );
             }
         }
     }
@@ -277,6 +348,9 @@ mod tests {
     fn with_more_replicas_than_zones_each_zone_holds_some() {
         let image = zoned();
         let placed = Load::of(&image).place(0, &config(5, 2), None);
-        assert_eq!((placed.replicas.len(), zones(&image, &placed.replicas).len()), (5, 3));
+        assert_eq!(
+            (placed.replicas.len(), zones(&image, &placed.replicas).len()),
+            (5, 3)
+        );
     }
 }

@@ -29,19 +29,47 @@ pub(crate) fn command_after(
         *load = None;
     }
     match command {
-        Command::CreateTopic { name, id, settings, leader, take_ownership } => {
-            let new = topics::NewTopic { name, id: *id, settings, extras, leader: *leader };
+        Command::CreateTopic {
+            name,
+            id,
+            settings,
+            leader,
+            take_ownership,
+        } => {
+            let new = topics::NewTopic {
+                name,
+                id: *id,
+                settings,
+                extras,
+                leader: *leader,
+            };
             topics::create(image, new, *take_ownership, load)
         }
-        Command::DeleteTopic { name, owner_uid, empty } => {
-            if extras.only_id.is_some_and(|id| !image.topics.contains_key(&id)) {
+        Command::DeleteTopic {
+            name,
+            owner_uid,
+            empty,
+        } => {
+            if extras
+                .only_id
+                .is_some_and(|id| !image.topics.contains_key(&id))
+            {
                 return Err(Refusal::TopicNotFound { name: name.clone() });
             }
             topics::delete(image, name, owner_uid.as_deref(), empty.as_deref())
         }
-        Command::AlterTopic { name, change, owner_uid, take_ownership } => {
-            topics::alter(image, name, (change, extras), owner_uid.as_deref(), *take_ownership)
-        }
+        Command::AlterTopic {
+            name,
+            change,
+            owner_uid,
+            take_ownership,
+        } => topics::alter(
+            image,
+            name,
+            (change, extras),
+            owner_uid.as_deref(),
+            *take_ownership,
+        ),
         Command::AddReplica { name, broker } => moves::add_replica(image, name, *broker),
         Command::RemoveReplica { name, broker } => moves::remove_replica(image, name, *broker),
         Command::Reassign { name, moves } => moves::reassign(image, name, moves),
@@ -50,15 +78,24 @@ pub(crate) fn command_after(
         Command::RecordBackup { at_ms } => backups::record(image, *at_ms),
         Command::SetAccountKeys { keys } => grants::set_account_keys(image, keys),
         Command::SetTenant { name, tenant } => tenants::set(image, name, tenant.as_deref()),
-        Command::ForgetBroker { broker } => super::forget::forget(image, *broker, &[], Rules::default()),
+        Command::ForgetBroker { broker } => {
+            super::forget::forget(image, *broker, &[], Rules::default())
+        }
         Command::Rebalance { request } => super::rebalance::command(image, request),
         Command::Unpin { name } => super::rebalance::pins::release(image, name),
         Command::Drain { broker } => drain::begin(image, *broker),
         Command::CancelDrain { broker } => drain::cancel(image, *broker),
-        Command::Elect { name, partition, broker, unclean } => {
-            elect::elect(image, name, *partition, *broker, *unclean)
-        }
-        Command::ForOwner { name, owner_uid, wanted } => {
+        Command::Elect {
+            name,
+            partition,
+            broker,
+            unclean,
+        } => elect::elect(image, name, *partition, *broker, *unclean),
+        Command::ForOwner {
+            name,
+            owner_uid,
+            wanted,
+        } => {
             topics::check_owner(image, name, owner_uid)?;
             command_after(image, wanted, load)
         }
@@ -74,7 +111,9 @@ pub fn check(image: &Image, command: &Command) -> Result<Option<Arc<TopicEntry>>
     let Change { topic, ops } = command_after(image, command, &mut None)?;
     let mut after = image.clone();
     for op in &ops {
-        after.assign(op).expect("an operation made from this image fits it");
+        after
+            .assign(op)
+            .expect("an operation made from this image fits it");
     }
     Ok(after.topics.get(&topic).cloned())
 }
@@ -86,10 +125,17 @@ pub fn check(image: &Image, command: &Command) -> Result<Option<Arc<TopicEntry>>
 pub(crate) fn fence(image: &Image, gone: &BTreeSet<BrokerId>, rules: Rules) -> Vec<Op> {
     let mut ops = Vec::new();
     for id in gone {
-        if let Some(entry) = image.brokers.get(id).filter(|entry| entry.state != BrokerState::Fenced) {
+        if let Some(entry) = image
+            .brokers
+            .get(id)
+            .filter(|entry| entry.state != BrokerState::Fenced)
+        {
             ops.push(Op::SetBroker {
                 id: *id,
-                entry: BrokerEntry { state: BrokerState::Fenced, ..entry.clone() },
+                entry: BrokerEntry {
+                    state: BrokerState::Fenced,
+                    ..entry.clone()
+                },
             });
         }
     }
@@ -101,10 +147,14 @@ pub(crate) fn fence(image: &Image, gone: &BTreeSet<BrokerId>, rules: Rules) -> V
         if entry.leader.is_some_and(|id| gone.contains(&id)) {
             lead(&mut next, candidate(image, entry, gone, rules));
         }
-        let floor = if rules.without(Weakening::NoIsrFloor) { 1 } else { size(entry.floor(&topic.config)) };
+        let floor = if rules.without(Weakening::NoIsrFloor) {
+            1
+        } else {
+            size(entry.floor(&topic.config))
+        };
         for id in gone {
-            let may_leave =
-                next.isr.len() > floor && (next.leader.is_some() || rules.without(Weakening::NoIsrFloor));
+            let may_leave = next.isr.len() > floor
+                && (next.leader.is_some() || rules.without(Weakening::NoIsrFloor));
             if may_leave && next.leader != Some(*id) {
                 next.isr.retain(|member| member != id);
             }
@@ -119,7 +169,9 @@ pub(crate) fn evacuate(image: &Image, from: &BTreeSet<BrokerId>, rules: Rules) -
     if from.is_empty() {
         return Vec::new();
     }
-    let led = image.partitions().filter(|(_, _, entry)| entry.leader.is_some_and(|id| from.contains(&id)));
+    let led = image
+        .partitions()
+        .filter(|(_, _, entry)| entry.leader.is_some_and(|id| from.contains(&id)));
     led.filter_map(|(partition, _, entry)| {
         let successor = candidate(image, entry, from, rules)?;
         let mut next = entry.clone();
@@ -139,15 +191,22 @@ pub(crate) fn keeps_its_data(known: &BrokerEntry, registration: &Registration) -
 /// On the known volume it stays in its ISRs, but never resumes a leader epoch that it held (R4). On another or a rolled
 /// back one it leaves every ISR, below the floor if need be (R1): what it held is gone. A rolled back one has forgotten
 /// promises too, and never votes again.
-pub(crate) fn register(image: &Image, registration: &Registration, version: u64, rules: Rules) -> Vec<Op> {
+pub(crate) fn register(
+    image: &Image,
+    registration: &Registration,
+    version: u64,
+    rules: Rules,
+) -> Vec<Op> {
     let id = registration.id;
     let known = image.brokers.get(&id);
     let same_volume = known.filter(|known| known.storage_id == registration.storage_id);
     let keeps = known.is_some_and(|known| keeps_its_data(known, registration))
         || (rules.without(Weakening::OldCopyTrusted) && same_volume.is_some());
     // On a new volume it is a new broker, unless what was to leave the old one still has to.
-    let is_new =
-        same_volume.is_none() && !image.partitions().any(|(_, _, entry)| entry.replicas.contains(&id));
+    let is_new = same_volume.is_none()
+        && !image
+            .partitions()
+            .any(|(_, _, entry)| entry.replicas.contains(&id));
     let entry = BrokerEntry {
         storage_id: registration.storage_id,
         boot: registration.boot,
@@ -161,8 +220,9 @@ pub(crate) fn register(image: &Image, registration: &Registration, version: u64,
         state: BrokerState::Fenced,
         draining: known.is_some_and(|known| known.draining && !is_new),
         rolled_back: same_volume.is_some_and(|known| known.rolled_back || !keeps),
-        same_versions: same_volume
-            .is_some_and(|known| known.was_never_upgraded() && known.versions == registration.versions),
+        same_versions: same_volume.is_some_and(|known| {
+            known.was_never_upgraded() && known.versions == registration.versions
+        }),
     };
     let mut ops = vec![Op::SetBroker { id, entry }];
     let alone = BTreeSet::from([id]);
@@ -182,9 +242,22 @@ pub(crate) fn register(image: &Image, registration: &Registration, version: u64,
 
 /// Returns the operation that lets a fenced broker take part again.
 pub(crate) fn unfence(image: &Image, id: BrokerId) -> Option<Op> {
-    let entry = image.brokers.get(&id).filter(|entry| entry.state == BrokerState::Fenced)?;
-    let state = if entry.draining { BrokerState::Draining } else { BrokerState::Active };
-    Some(Op::SetBroker { id, entry: BrokerEntry { state, ..entry.clone() } })
+    let entry = image
+        .brokers
+        .get(&id)
+        .filter(|entry| entry.state == BrokerState::Fenced)?;
+    let state = if entry.draining {
+        BrokerState::Draining
+    } else {
+        BrokerState::Active
+    };
+    Some(Op::SetBroker {
+        id,
+        entry: BrokerEntry {
+            state,
+            ..entry.clone()
+        },
+    })
 }
 
 /// Returns the operation that does a leader's request; `None` if anything in it does not match the image.
@@ -192,9 +265,15 @@ pub(crate) fn alter_isr(image: &Image, request: &AlterIsr, rules: Rules) -> Opti
     let entry = image.partition(request.partition)?;
     let config = &image.topics.get(&request.partition.topic)?.config;
     let epoch_of = |id: BrokerId| image.brokers.get(&id).map(|broker| broker.broker_epoch);
-    let known = |id: BrokerId, epoch| rules.without(Weakening::NoBrokerEpoch) || epoch_of(id) == Some(epoch);
-    let token = entry.leader_epoch == request.leader_epoch && entry.part_epoch == request.part_epoch;
-    if entry.leader != Some(request.leader) || !token || !known(request.leader, request.broker_epoch) {
+    let known = |id: BrokerId, epoch| {
+        rules.without(Weakening::NoBrokerEpoch) || epoch_of(id) == Some(epoch)
+    };
+    let token =
+        entry.leader_epoch == request.leader_epoch && entry.part_epoch == request.part_epoch;
+    if entry.leader != Some(request.leader)
+        || !token
+        || !known(request.leader, request.broker_epoch)
+    {
         return None;
     }
     let wanted: BTreeSet<_> = request.isr.iter().map(|(id, _)| *id).collect();
@@ -206,25 +285,43 @@ pub(crate) fn alter_isr(image: &Image, request: &AlterIsr, rules: Rules) -> Opti
     let shrinks = entry.isr.iter().any(|id| !wanted.contains(id));
     if !fit
         || !wanted.contains(&request.leader)
-        || (shrinks && !rules.without(Weakening::NoIsrFloor) && wanted.len() < size(entry.floor(config)))
+        || (shrinks
+            && !rules.without(Weakening::NoIsrFloor)
+            && wanted.len() < size(entry.floor(config)))
     {
         return None;
     }
-    let mut isr: Vec<_> = entry.replicas.iter().filter(|id| wanted.contains(id)).copied().collect();
+    let mut isr: Vec<_> = entry
+        .replicas
+        .iter()
+        .filter(|id| wanted.contains(id))
+        .copied()
+        .collect();
     // A member that was fenced while this request was on its way stayed only because of the floor. An idle leader would never
     // ask to drop it, and could not prove its leadership.
-    for dead in entry.isr.iter().filter(|id| !image.is_alive(**id) && **id != request.leader) {
+    for dead in entry
+        .isr
+        .iter()
+        .filter(|id| !image.is_alive(**id) && **id != request.leader)
+    {
         if isr.len() > size(entry.floor(config)) {
             isr.retain(|member| member != dead);
         }
     }
-    let former_min_isr = entry.former_min_isr.filter(|_| isr.len() < size(config.min_isr));
+    let former_min_isr = entry
+        .former_min_isr
+        .filter(|_| isr.len() < size(config.min_isr));
     // The same members again are a change too: it uses the token up. That is how a leader withdraws a wish for a member
     // that fell silent, which a delayed copy could otherwise fulfil after the leader stopped counting that member.
     let part_epoch = PartEpoch(entry.part_epoch.0 + 1);
     Some(Op::SetPartition {
         partition: request.partition,
-        entry: PartitionEntry { isr, part_epoch, former_min_isr, ..entry.clone() },
+        entry: PartitionEntry {
+            isr,
+            part_epoch,
+            former_min_isr,
+            ..entry.clone()
+        },
     })
 }
 
@@ -240,14 +337,30 @@ pub(crate) fn reconcile(
 ) -> Vec<Op> {
     let none = BTreeSet::new();
     let mut ops = Vec::new();
-    for (partition, _, entry) in image.partitions().filter(|(partition, ..)| !awaiting.contains(partition)) {
-        let fenced = |id| image.brokers.get(&id).is_none_or(|broker| broker.state == BrokerState::Fenced);
-        if entry.leader.is_some_and(|id| !fenced(id) || rules.without(Weakening::ResumeLeaderEpoch)) {
+    for (partition, _, entry) in image
+        .partitions()
+        .filter(|(partition, ..)| !awaiting.contains(partition))
+    {
+        let fenced = |id| {
+            image
+                .brokers
+                .get(&id)
+                .is_none_or(|broker| broker.state == BrokerState::Fenced)
+        };
+        if entry
+            .leader
+            .is_some_and(|id| !fenced(id) || rules.without(Weakening::ResumeLeaderEpoch))
+        {
             continue;
         }
         // A broker that is to be emptied leads rather than nobody.
-        let draining =
-            || entry.replicas.iter().find(|id| image.is_alive(**id) && entry.isr.contains(id)).copied();
+        let draining = || {
+            entry
+                .replicas
+                .iter()
+                .find(|id| image.is_alive(**id) && entry.isr.contains(id))
+                .copied()
+        };
         let successor = candidate(image, entry, avoid, rules)
             .or_else(|| candidate(image, entry, &none, rules))
             .or_else(draining);
@@ -257,7 +370,11 @@ pub(crate) fn reconcile(
             ops.extend(changed(partition, entry, next));
         }
     }
-    if ops.is_empty() { internal_topics(image, settled) } else { ops }
+    if ops.is_empty() {
+        internal_topics(image, settled)
+    } else {
+        ops
+    }
 }
 
 /// Returns what one admin request comes to.
@@ -308,10 +425,19 @@ mod tests {
     #[test]
     fn a_restart_is_no_upgrade_and_makes_none_forgotten() {
         let mut image = fixture::image(1);
-        for (boot, newest, never_upgraded) in [(2, 1, true), (3, 1, true), (4, 2, false), (5, 2, false)] {
-            let wish = Registration { versions: (1, newest), ..registration(1, fixture::storage(1), boot) };
+        for (boot, newest, never_upgraded) in
+            [(2, 1, true), (3, 1, true), (4, 2, false), (5, 2, false)]
+        {
+            let wish = Registration {
+                versions: (1, newest),
+                ..registration(1, fixture::storage(1), boot)
+            };
             image = done(&image, &register(&image, &wish, boot, Rules::default()));
-            assert_eq!(image.brokers[&b(1)].was_never_upgraded(), never_upgraded, "start {boot}");
+            assert_eq!(
+                image.brokers[&b(1)].was_never_upgraded(),
+                never_upgraded,
+                "start {boot}"
+            );
         }
     }
 
@@ -320,7 +446,10 @@ mod tests {
         let image = with_topic(3, 2, &[1, 2, 3]);
         let after = done(&image, &fence(&image, &ids(&[1]), Rules::default()));
         let (_, entry) = only(&after);
-        assert_eq!((entry.leader, entry.leader_epoch), (Some(b(2)), LeaderEpoch(2)));
+        assert_eq!(
+            (entry.leader, entry.leader_epoch),
+            (Some(b(2)), LeaderEpoch(2))
+        );
         assert_eq!(entry.isr, vec![b(2), b(3)]);
         assert!(!after.is_active(b(1)));
     }
@@ -337,11 +466,17 @@ mod tests {
     #[test]
     fn a_member_that_was_fenced_at_the_floor_leaves_when_another_joins() {
         let image = with_topic(3, 2, &[1, 2, 3]);
-        let image = done(&image, &[alter_isr(&image, &wish(&image, &[1, 2]), Rules::default()).unwrap()]);
+        let image = done(
+            &image,
+            &[alter_isr(&image, &wish(&image, &[1, 2]), Rules::default()).unwrap()],
+        );
         let (same, join) = (wish(&image, &[1, 2]), wish(&image, &[1, 2, 3]));
         let fenced = done(&image, &fence(&image, &ids(&[2]), Rules::default()));
         for (request, isr) in [(same, [b(1), b(2)]), (join, [b(1), b(3)])] {
-            let after = done(&fenced, &[alter_isr(&fenced, &request, Rules::default()).unwrap()]);
+            let after = done(
+                &fenced,
+                &[alter_isr(&fenced, &request, Rules::default()).unwrap()],
+            );
             assert_eq!(only(&after).1.isr, isr);
         }
     }
@@ -349,14 +484,34 @@ mod tests {
     #[test]
     fn a_replica_outside_the_isr_never_leads() {
         let image = with_topic(2, 1, &[1, 2]);
-        let image = done(&image, &[alter_isr(&image, &wish(&image, &[1]), Rules::default()).unwrap()]);
+        let image = done(
+            &image,
+            &[alter_isr(&image, &wish(&image, &[1]), Rules::default()).unwrap()],
+        );
         let after = done(&image, &fence(&image, &ids(&[1]), Rules::default()));
         assert_eq!(only(&after).1.leader, None);
         assert_eq!(only(&after).1.isr, vec![b(1)]);
-        assert_eq!(reconcile(&after, &BTreeSet::new(), &BTreeSet::new(), false, Rules::default()), vec![]);
+        assert_eq!(
+            reconcile(
+                &after,
+                &BTreeSet::new(),
+                &BTreeSet::new(),
+                false,
+                Rules::default()
+            ),
+            vec![]
+        );
         let back = done(&after, &[unfence(&after, b(1)).unwrap()]);
-        let healed =
-            done(&back, &reconcile(&back, &BTreeSet::new(), &BTreeSet::new(), false, Rules::default()));
+        let healed = done(
+            &back,
+            &reconcile(
+                &back,
+                &BTreeSet::new(),
+                &BTreeSet::new(),
+                false,
+                Rules::default(),
+            ),
+        );
         assert_eq!(only(&healed).1.leader, Some(b(1)));
         assert_eq!(only(&healed).1.leader_epoch, LeaderEpoch(3));
     }
@@ -365,36 +520,70 @@ mod tests {
     fn a_wiped_or_rolled_back_volume_leaves_every_isr_even_below_the_floor() {
         let image = with_topic(3, 2, &[1, 2]);
         let other = StorageId(Uuid::from_u128(5));
-        for wish in [registration(1, other, 9), registration(1, fixture::storage(1), 1)] {
+        for wish in [
+            registration(1, other, 9),
+            registration(1, fixture::storage(1), 1),
+        ] {
             let (_, entry) = only(&done(&image, &register(&image, &wish, 7, Rules::default())));
             assert_eq!((entry.isr, entry.leader), (vec![b(2)], Some(b(2))));
         }
         let alone = with_topic(3, 1, &[1]);
-        let (_, entry) =
-            only(&done(&alone, &register(&alone, &registration(1, other, 9), 7, Rules::default())));
-        assert_eq!((entry.isr, entry.leader), (vec![], None), "what was lost is not led silently");
+        let (_, entry) = only(&done(
+            &alone,
+            &register(&alone, &registration(1, other, 9), 7, Rules::default()),
+        ));
+        assert_eq!(
+            (entry.isr, entry.leader),
+            (vec![], None),
+            "what was lost is not led silently"
+        );
     }
 
     #[test]
     fn a_broker_that_was_emptied_takes_part_again_on_a_new_volume() {
         let mut image = with_topic(3, 1, &[1]);
-        image.brokers.values_mut().for_each(|entry| entry.draining = true);
+        image
+            .brokers
+            .values_mut()
+            .for_each(|entry| entry.draining = true);
         let draining = |id, storage| {
-            let after = done(&image, &register(&image, &registration(id, storage, 2), 7, Rules::default()));
+            let after = done(
+                &image,
+                &register(&image, &registration(id, storage, 2), 7, Rules::default()),
+            );
             after.brokers[&b(id)].draining
         };
-        assert!(!draining(2, StorageId(Uuid::from_u128(5))), "it was taken away, and another one has come");
-        assert!(draining(2, fixture::storage(2)), "the wish outlives a restart");
-        assert!(draining(1, StorageId(Uuid::from_u128(5))), "what it held still has to leave");
+        assert!(
+            !draining(2, StorageId(Uuid::from_u128(5))),
+            "it was taken away, and another one has come"
+        );
+        assert!(
+            draining(2, fixture::storage(2)),
+            "the wish outlives a restart"
+        );
+        assert!(
+            draining(1, StorageId(Uuid::from_u128(5))),
+            "what it held still has to leave"
+        );
     }
 
     #[test]
     fn a_restarted_process_keeps_its_isrs_and_gives_up_its_leader_epochs() {
         let image = with_topic(1, 1, &[1]);
-        let after =
-            done(&image, &register(&image, &registration(1, fixture::storage(1), 2), 7, Rules::default()));
+        let after = done(
+            &image,
+            &register(
+                &image,
+                &registration(1, fixture::storage(1), 2),
+                7,
+                Rules::default(),
+            ),
+        );
         let (_, entry) = only(&after);
-        assert_eq!((entry.isr, entry.leader, entry.leader_epoch), (vec![b(1)], None, LeaderEpoch(2)));
+        assert_eq!(
+            (entry.isr, entry.leader, entry.leader_epoch),
+            (vec![b(1)], None, LeaderEpoch(2))
+        );
         assert_eq!(after.brokers[&b(1)].broker_epoch, BrokerEpoch(7));
         assert!(!after.is_active(b(1)));
     }
@@ -405,16 +594,35 @@ mod tests {
         let good = wish(&image, &[1, 2]);
         assert!(alter_isr(&image, &good, Rules::default()).is_some());
         let bad = [
-            AlterIsr { leader: b(2), ..good.clone() },
-            AlterIsr { broker_epoch: BrokerEpoch(9), ..good.clone() },
-            AlterIsr { leader_epoch: LeaderEpoch(0), ..good.clone() },
-            AlterIsr { part_epoch: PartEpoch(0), ..good.clone() },
-            AlterIsr { isr: vec![(b(1), BrokerEpoch(1)), (b(2), BrokerEpoch(9))], ..good.clone() },
+            AlterIsr {
+                leader: b(2),
+                ..good.clone()
+            },
+            AlterIsr {
+                broker_epoch: BrokerEpoch(9),
+                ..good.clone()
+            },
+            AlterIsr {
+                leader_epoch: LeaderEpoch(0),
+                ..good.clone()
+            },
+            AlterIsr {
+                part_epoch: PartEpoch(0),
+                ..good.clone()
+            },
+            AlterIsr {
+                isr: vec![(b(1), BrokerEpoch(1)), (b(2), BrokerEpoch(9))],
+                ..good.clone()
+            },
             wish(&image, &[1]),
             wish(&image, &[2, 3]),
         ];
         for request in bad {
-            assert_eq!(alter_isr(&image, &request, Rules::default()), None, "{request:?}");
+            assert_eq!(
+                alter_isr(&image, &request, Rules::default()),
+                None,
+                "{request:?}"
+            );
         }
     }
 
@@ -422,7 +630,10 @@ mod tests {
     fn a_fenced_broker_does_not_join_an_isr() {
         let image = with_topic(3, 1, &[1, 2, 3]);
         let image = done(&image, &fence(&image, &ids(&[3]), Rules::default()));
-        assert_eq!(alter_isr(&image, &wish(&image, &[1, 2, 3]), Rules::default()), None);
+        assert_eq!(
+            alter_isr(&image, &wish(&image, &[1, 2, 3]), Rules::default()),
+            None
+        );
         let image = done(&image, &[unfence(&image, b(3)).unwrap()]);
         assert!(alter_isr(&image, &wish(&image, &[1, 2, 3]), Rules::default()).is_some());
     }
@@ -453,23 +664,43 @@ mod tests {
         let image = fixture::image(3);
         let made = done(&image, &create(&image, 3, 2, Some(b(3))).unwrap().ops);
         assert_eq!(only(&made).1.leader, Some(b(3)));
-        assert_eq!(create(&image, 1, 1, Some(b(9))), Err(Refusal::BrokerNotFound { broker: b(9) }));
+        assert_eq!(
+            create(&image, 1, 1, Some(b(9))),
+            Err(Refusal::BrokerNotFound { broker: b(9) })
+        );
         let dead = done(&image, &fence(&image, &ids(&[3]), Rules::default()));
-        assert!(matches!(create(&dead, 1, 1, Some(b(3))), Err(Refusal::Conflict { .. })));
+        assert!(matches!(
+            create(&dead, 1, 1, Some(b(3))),
+            Err(Refusal::Conflict { .. })
+        ));
     }
 
     #[test]
     fn a_replica_is_removed_only_above_the_floor_and_never_the_leader() {
         let image = with_topic(3, 2, &[1, 2]);
         let name = TopicName::try_from("a").unwrap();
-        let remove =
-            |image: &Image, id| command(image, &Command::RemoveReplica { name: name.clone(), broker: b(id) });
+        let remove = |image: &Image, id| {
+            command(
+                image,
+                &Command::RemoveReplica {
+                    name: name.clone(),
+                    broker: b(id),
+                },
+            )
+        };
         assert!(matches!(remove(&image, 1), Err(Refusal::Conflict { .. })));
         assert!(matches!(remove(&image, 2), Err(Refusal::Conflict { .. })));
-        let add = Command::AddReplica { name: name.clone(), broker: b(3) };
+        let add = Command::AddReplica {
+            name: name.clone(),
+            broker: b(3),
+        };
         let grown = done(&image, &command(&image, &add).unwrap().ops);
         assert_eq!(only(&grown).1.replicas.len(), 3);
-        assert_eq!(only(&grown).1.isr.len(), 2, "it joins once it has caught up");
+        assert_eq!(
+            only(&grown).1.isr.len(),
+            2,
+            "it joins once it has caught up"
+        );
         assert!(command(&grown, &add).unwrap().ops.is_empty());
         assert!(remove(&grown, 3).is_ok());
     }
@@ -477,19 +708,45 @@ mod tests {
     #[test]
     fn the_internal_topic_follows_the_number_of_brokers_up_to_three() {
         let alone = fixture::image(1);
-        let image =
-            done(&alone, &reconcile(&alone, &BTreeSet::new(), &BTreeSet::new(), true, Rules::default()));
+        let image = done(
+            &alone,
+            &reconcile(
+                &alone,
+                &BTreeSet::new(),
+                &BTreeSet::new(),
+                true,
+                Rules::default(),
+            ),
+        );
         assert_eq!(image.topics.len(), 1);
         assert_eq!(image.topics.values().next().unwrap().config.min_isr, 1);
         let mut grown = image.clone();
         for id in [2, 3] {
             grown.brokers.insert(b(id), fixture::broker(id));
         }
-        let grown =
-            done(&grown, &reconcile(&grown, &BTreeSet::new(), &BTreeSet::new(), true, Rules::default()));
-        assert!(grown.partitions().all(|(_, _, entry)| entry.replicas.len() == 3));
+        let grown = done(
+            &grown,
+            &reconcile(
+                &grown,
+                &BTreeSet::new(),
+                &BTreeSet::new(),
+                true,
+                Rules::default(),
+            ),
+        );
+        assert!(
+            grown
+                .partitions()
+                .all(|(_, _, entry)| entry.replicas.len() == 3)
+        );
         assert_eq!(
-            reconcile(&grown, &BTreeSet::new(), &BTreeSet::new(), true, Rules::default()),
+            reconcile(
+                &grown,
+                &BTreeSet::new(),
+                &BTreeSet::new(),
+                true,
+                Rules::default()
+            ),
             vec![],
             "the floor waits for the new replicas"
         );
@@ -497,14 +754,34 @@ mod tests {
             .partitions()
             .map(|(partition, _, entry)| Op::SetPartition {
                 partition,
-                entry: PartitionEntry { isr: entry.replicas.clone(), ..entry.clone() },
+                entry: PartitionEntry {
+                    isr: entry.replicas.clone(),
+                    ..entry.clone()
+                },
             })
             .collect();
         let joined = done(&grown, &joined);
-        let last =
-            done(&joined, &reconcile(&joined, &BTreeSet::new(), &BTreeSet::new(), true, Rules::default()));
+        let last = done(
+            &joined,
+            &reconcile(
+                &joined,
+                &BTreeSet::new(),
+                &BTreeSet::new(),
+                true,
+                Rules::default(),
+            ),
+        );
         assert_eq!(last.topics.values().next().unwrap().config.min_isr, 2);
-        assert_eq!(reconcile(&last, &BTreeSet::new(), &BTreeSet::new(), true, Rules::default()), vec![]);
+        assert_eq!(
+            reconcile(
+                &last,
+                &BTreeSet::new(),
+                &BTreeSet::new(),
+                true,
+                Rules::default()
+            ),
+            vec![]
+        );
     }
 
     proptest! {

@@ -18,7 +18,9 @@ pub use report::report;
 
 use super::Refusal;
 use super::change::{Change, changed};
-use super::image::{BALANCE_LEVEL, Balancing, Image, Members, Op, PartitionEntry, Placement, RebalanceState};
+use super::image::{
+    BALANCE_LEVEL, Balancing, Image, Members, Op, PartitionEntry, Placement, RebalanceState,
+};
 use super::moves;
 use crate::ids::{TopicId, TopicPartition};
 use crate::rules::{Rules, Weakening};
@@ -81,13 +83,20 @@ pub(super) fn command(image: &Image, request: &Rebalance) -> Result<Change, Refu
             require_level(image, "rebalancing")?;
             start(image)
         }
-        Rebalance::Cancel if balancing.is_running() => {
-            without_plan(image, Balancing { state: RebalanceState::Cancelled, ..balancing.clone() })
-        }
+        Rebalance::Cancel if balancing.is_running() => without_plan(
+            image,
+            Balancing {
+                state: RebalanceState::Cancelled,
+                ..balancing.clone()
+            },
+        ),
         Rebalance::Start | Rebalance::Cancel => Vec::new(),
         Rebalance::Adopt(plan) => adopt(image, plan),
     };
-    Ok(Change { topic: TopicId(uuid::Uuid::nil()), ops })
+    Ok(Change {
+        topic: TopicId(uuid::Uuid::nil()),
+        ops,
+    })
 }
 
 pub(super) fn require_level(image: &Image, feature: &str) -> Result<(), Refusal> {
@@ -103,22 +112,42 @@ pub(super) fn require_level(image: &Image, feature: &str) -> Result<(), Refusal>
 
 fn members(image: &Image) -> Members {
     let staying = image.brokers.iter().filter(|(_, entry)| !entry.draining);
-    staying.map(|(id, entry)| (*id, entry.zone.clone())).collect()
+    staying
+        .map(|(id, entry)| (*id, entry.zone.clone()))
+        .collect()
 }
 
 fn start(image: &Image) -> Vec<Op> {
     let (state, automatic) = (RebalanceState::Running, image.balancing.automatic);
-    without_plan(image, Balancing { automatic, state, round: 0, members: members(image) })
+    without_plan(
+        image,
+        Balancing {
+            automatic,
+            state,
+            round: 0,
+            members: members(image),
+        },
+    )
 }
 
 fn without_plan(image: &Image, balancing: Balancing) -> Vec<Op> {
-    let planned = image.partitions().filter(|(_, _, entry)| entry.placement.planned().is_some());
-    let dropped = planned.filter_map(|(partition, _, entry)| placed(partition, entry, Placement::Free));
+    let planned = image
+        .partitions()
+        .filter(|(_, _, entry)| entry.placement.planned().is_some());
+    let dropped =
+        planned.filter_map(|(partition, _, entry)| placed(partition, entry, Placement::Free));
     dropped.chain([Op::SetBalancing { balancing }]).collect()
 }
 
 fn placed(partition: TopicPartition, entry: &PartitionEntry, placement: Placement) -> Option<Op> {
-    changed(partition, entry, PartitionEntry { placement, ..entry.clone() })
+    changed(
+        partition,
+        entry,
+        PartitionEntry {
+            placement,
+            ..entry.clone()
+        },
+    )
 }
 
 /// Returns the operations that start a rebalance, or restart the running one, because the members have changed.
@@ -134,12 +163,21 @@ pub(super) fn follow_members(image: &Image, mode: BalanceMode) -> Vec<Op> {
     }
     // The founders of a new cluster have nothing to balance.
     if balancing.automatic && balancing.members.is_empty() {
-        if image.voters.keys().any(|id| !image.brokers.contains_key(id)) {
+        if image
+            .voters
+            .keys()
+            .any(|id| !image.brokers.contains_key(id))
+        {
             return Vec::new();
         }
         members.retain(|(id, _)| image.voters.contains_key(id));
         if !members.is_empty() {
-            return vec![Op::SetBalancing { balancing: Balancing { members, ..balancing.clone() } }];
+            return vec![Op::SetBalancing {
+                balancing: Balancing {
+                    members,
+                    ..balancing.clone()
+                },
+            }];
         }
     }
     start(image)
@@ -160,7 +198,10 @@ pub fn obstacle(image: &Image) -> Option<String> {
         entry.leader.is_some() && !entry.replicas.iter().any(lags)
     };
     let (at, topic, _) = image.partitions().find(|(_, _, entry)| !is_whole(entry))?;
-    Some(format!("partition {} of {} has a replica that is not in sync", at.partition, topic.name))
+    Some(format!(
+        "partition {} of {} has a replica that is not in sync",
+        at.partition, topic.name
+    ))
 }
 
 /// Returns whether the controller should make a [`plan`] and propose it.
@@ -174,8 +215,12 @@ pub fn wants_plan(image: &Image) -> bool {
 
 /// Counts the partitions that a rebalance may move, and whose leadership has yet to return to the preferred replica.
 fn leaders_away(image: &Image) -> usize {
-    let is_away = |entry: &PartitionEntry| !entry.placement.is_pinned() && entry.leader != entry.preferred();
-    image.partitions().filter(|(_, _, entry)| is_away(entry)).count()
+    let is_away =
+        |entry: &PartitionEntry| !entry.placement.is_pinned() && entry.leader != entry.preferred();
+    image
+        .partitions()
+        .filter(|(_, _, entry)| is_away(entry))
+        .count()
 }
 
 fn adopt(image: &Image, plan: &Plan) -> Vec<Op> {
@@ -185,14 +230,29 @@ fn adopt(image: &Image, plan: &Plan) -> Vec<Op> {
     }
     let has_moves = !plan.moves.is_empty() && balancing.round < ROUNDS_MAX;
     if !has_moves && leaders_away(image) == 0 {
-        return without_plan(image, Balancing { state: RebalanceState::Finished, ..balancing.clone() });
+        return without_plan(
+            image,
+            Balancing {
+                state: RebalanceState::Finished,
+                ..balancing.clone()
+            },
+        );
     }
-    let planned = plan.moves.iter().filter_map(|Move { partition, from, to }| {
-        let entry = image.partition(*partition)?;
-        let is_current = entry.replicas == *from && !entry.placement.is_pinned();
-        is_current.then(|| placed(*partition, entry, Placement::Planned(to.clone())))?
-    });
-    let balancing = Balancing { round: balancing.round + 1, ..balancing.clone() };
+    let planned = plan.moves.iter().filter_map(
+        |Move {
+             partition,
+             from,
+             to,
+         }| {
+            let entry = image.partition(*partition)?;
+            let is_current = entry.replicas == *from && !entry.placement.is_pinned();
+            is_current.then(|| placed(*partition, entry, Placement::Planned(to.clone())))?
+        },
+    );
+    let balancing = Balancing {
+        round: balancing.round + 1,
+        ..balancing.clone()
+    };
     planned.chain([Op::SetBalancing { balancing }]).collect()
 }
 
@@ -201,7 +261,10 @@ pub(super) fn step(image: &Image, rules: Rules) -> Vec<Op> {
     if obstacle(image).is_some() && !rules.without(Weakening::RebalanceWhileUnhealthy) {
         return Vec::new();
     }
-    let mut copying = image.partitions().filter(|(_, _, entry)| entry.is_moving()).count();
+    let mut copying = image
+        .partitions()
+        .filter(|(_, _, entry)| entry.is_moving())
+        .count();
     let ops = image.partitions().filter_map(|(partition, _, entry)| {
         let wanted = entry.placement.planned().filter(|_| !entry.is_moving())?;
         if wanted.len() != entry.replicas.len() {
@@ -217,7 +280,10 @@ pub(super) fn step(image: &Image, rules: Rules) -> Vec<Op> {
         changed(
             partition,
             entry,
-            PartitionEntry { placement: Placement::Free, ..moves::retarget(entry, wanted) },
+            PartitionEntry {
+                placement: Placement::Free,
+                ..moves::retarget(entry, wanted)
+            },
         )
     });
     ops.take(CHANGES_MAX).collect()

@@ -24,10 +24,20 @@ impl Control {
     pub(super) fn found(&mut self, now: Mono, voters: BTreeMap<BrokerId, StorageId>) {
         let cluster_id = ClusterId(self.unique());
         let image = Image::genesis(cluster_id, self.hard.epoch, voters.clone());
-        let image = if self.config.identity { image.with_identity() } else { image };
-        let image =
-            Arc::new(if self.balance_mode == BalanceMode::Auto { image.with_balancing() } else { image });
-        let adopted = Arc::new(Image { at: At::default(), ..Image::clone(&image) });
+        let image = if self.config.identity {
+            image.with_identity()
+        } else {
+            image
+        };
+        let image = Arc::new(if self.balance_mode == BalanceMode::Auto {
+            image.with_balancing()
+        } else {
+            image
+        });
+        let adopted = Arc::new(Image {
+            at: At::default(),
+            ..Image::clone(&image)
+        });
         let granted = voters.into_keys().map(|id| (id, At::default())).collect();
         self.enter_office(now, adopted, granted);
         self.hard.cluster_id = Some(cluster_id);
@@ -35,15 +45,25 @@ impl Control {
     }
 
     /// Takes office with the freshest image: proposes the barrier.
-    pub(super) fn begin_leading(&mut self, now: Mono, best: Arc<Image>, granted: &BTreeMap<BrokerId, At>) {
-        let predecessor =
-            self.election.predecessor().filter(|id| *id != self.me && !granted.contains_key(id));
+    pub(super) fn begin_leading(
+        &mut self,
+        now: Mono,
+        best: Arc<Image>,
+        granted: &BTreeMap<BrokerId, At>,
+    ) {
+        let predecessor = self
+            .election
+            .predecessor()
+            .filter(|id| *id != self.me && !granted.contains_key(id));
         self.enter_office(now, best.clone(), granted.clone());
         if self.config.rules.without(Weakening::NoBarrier) {
             // The adopted image goes out again under its old tag, and will count as committed.
             return self.send_proposal(now, best, Vec::new(), Vec::new(), Vec::new());
         }
-        let at = At { epoch: self.hard.epoch, version: best.at.version + 1 };
+        let at = At {
+            epoch: self.hard.epoch,
+            version: best.at.version + 1,
+        };
         let mut draft = Draft::new(best, at);
         if let Some(silent) = predecessor.filter(|id| draft.image().is_alive(*id)) {
             self.fence_all(&mut draft, &BTreeSet::from([silent]));
@@ -51,7 +71,12 @@ impl Control {
         self.propose(now, draft, Vec::new(), Vec::new());
     }
 
-    pub(super) fn enter_office(&mut self, now: Mono, adopted: Arc<Image>, granted: BTreeMap<BrokerId, At>) {
+    pub(super) fn enter_office(
+        &mut self,
+        now: Mono,
+        adopted: Arc<Image>,
+        granted: BTreeMap<BrokerId, At>,
+    ) {
         let mut leading = Leading::new(now, self.hard.epoch, adopted, granted.clone());
         for id in self.everybody() {
             let voted = granted.contains_key(&id);
@@ -69,11 +94,15 @@ impl Control {
         replies: Vec<(Ticket, TopicId, bool)>,
         events: Vec<Event>,
     ) {
-        let Role::Leading(leading) = &self.election.role else { return };
+        let Role::Leading(leading) = &self.election.role else {
+            return;
+        };
         let at = draft.at();
         let ops = draft.into_ops();
-        let image =
-            leading.current.apply(&ops, at).expect("drafted operations fit the image they were made from");
+        let image = leading
+            .current
+            .apply(&ops, at)
+            .expect("drafted operations fit the image they were made from");
         self.send_proposal(now, Arc::new(image), ops, replies, events);
     }
 
@@ -87,13 +116,25 @@ impl Control {
         events: Vec<Event>,
     ) {
         let own = BTreeMap::from([(self.me, self.hard.storage_id)]);
-        let Role::Leading(leading) = &mut self.election.role else { return };
+        let Role::Leading(leading) = &mut self.election.role else {
+            return;
+        };
         // No operation takes a tombstone back, so that such an image is sent as a whole.
         let forgets = image.tombstones.len() < leading.current.tombstones.len();
-        let base = if forgets { At::default() } else { leading.current.at };
+        let base = if forgets {
+            At::default()
+        } else {
+            leading.current.at
+        };
         let voters: Vec<_> = image.voters.keys().copied().collect();
-        leading.inflight =
-            Some(Proposal { image: image.clone(), base, ops, accepted_by: own, replies, events });
+        leading.inflight = Some(Proposal {
+            image: image.clone(),
+            base,
+            ops,
+            accepted_by: own,
+            replies,
+            events,
+        });
         self.hard.accepted = Some(image.clone());
         self.persist();
         if self.config.rules.without(Weakening::ApplyUncommitted) {
@@ -106,31 +147,57 @@ impl Control {
     }
 
     fn send_accept(&mut self, to: BrokerId, full: bool) {
-        let Role::Leading(leading) = &self.election.role else { return };
-        let Some(proposal) = &leading.inflight else { return };
-        let Some(expect_storage) = proposal.image.voters.get(&to).copied() else { return };
+        let Role::Leading(leading) = &self.election.role else {
+            return;
+        };
+        let Some(proposal) = &leading.inflight else {
+            return;
+        };
+        let Some(expect_storage) = proposal.image.voters.get(&to).copied() else {
+            return;
+        };
         if to == self.me || proposal.accepted_by.contains_key(&to) {
             return;
         }
-        let holds_base = leading.accepted.get(&to).is_none_or(|at| *at == proposal.base);
+        let holds_base = leading
+            .accepted
+            .get(&to)
+            .is_none_or(|at| *at == proposal.base);
         let founding = proposal.base == At::default() || proposal.image.at == proposal.base;
         let body = if full || founding || !holds_base {
             ImageBody::Full(proposal.image.clone())
         } else {
-            ImageBody::Delta { base: proposal.base, ops: proposal.ops.clone() }
+            ImageBody::Delta {
+                base: proposal.base,
+                ops: proposal.ops.clone(),
+            }
         };
         let (at, hash) = (proposal.image.at, proposal.image.hash);
-        let expect_start = proposal.image.start_of(Voter { id: to, storage_id: expect_storage });
+        let expect_start = proposal.image.start_of(Voter {
+            id: to,
+            storage_id: expect_storage,
+        });
         self.send(
             to,
-            Message::Accept { epoch: self.hard.epoch, at, hash, body, expect_storage, expect_start },
+            Message::Accept {
+                epoch: self.hard.epoch,
+                at,
+                hash,
+                body,
+                expect_storage,
+                expect_start,
+            },
         );
     }
 
     /// Repeats the proposal to voters that have not accepted it yet.
     pub(super) fn resend_accepts(&mut self) {
-        let Role::Leading(leading) = &self.election.role else { return };
-        let Some(proposal) = &leading.inflight else { return };
+        let Role::Leading(leading) = &self.election.role else {
+            return;
+        };
+        let Some(proposal) = &leading.inflight else {
+            return;
+        };
         for voter in proposal.image.voters.keys().copied().collect::<Vec<_>>() {
             self.send_accept(voter, false);
         }
@@ -138,9 +205,15 @@ impl Control {
 
     fn try_commit(&mut self, now: Mono) {
         let classic = self.config.rules.without(Weakening::NoMajority);
-        let Role::Leading(leading) = &self.election.role else { return };
-        let Some(proposal) = &leading.inflight else { return };
-        let votes = |(id, storage): &(&BrokerId, &StorageId)| self.votes_in(&proposal.image, **id, **storage);
+        let Role::Leading(leading) = &self.election.role else {
+            return;
+        };
+        let Some(proposal) = &leading.inflight else {
+            return;
+        };
+        let votes = |(id, storage): &(&BrokerId, &StorageId)| {
+            self.votes_in(&proposal.image, **id, **storage)
+        };
         let accepted = proposal.accepted_by.iter().filter(votes).count();
         if accepted * 2 > proposal.image.voters.len() || classic {
             self.commit(now);
@@ -148,15 +221,23 @@ impl Control {
     }
 
     fn commit(&mut self, now: Mono) {
-        let Role::Leading(leading) = &mut self.election.role else { return };
-        let Some(proposal) = leading.inflight.take() else { return };
+        let Role::Leading(leading) = &mut self.election.role else {
+            return;
+        };
+        let Some(proposal) = leading.inflight.take() else {
+            return;
+        };
         let image = proposal.image.clone();
         leading.current = image.clone();
         leading.review = true;
         let first = !leading.ready;
         leading.ready = true;
         if proposal.base != At::default() && proposal.base != image.at {
-            let link = PastChange { base: proposal.base, to: (image.at, image.hash), ops: proposal.ops };
+            let link = PastChange {
+                base: proposal.base,
+                to: (image.at, image.hash),
+                ops: proposal.ops,
+            };
             leading.history.push_back(link);
         } else {
             leading.history.clear();
@@ -179,7 +260,11 @@ impl Control {
             self.event(event);
         }
         for (ticket, topic, changed) in proposal.replies {
-            let result = Ok(Outcome { at: image.at, topic, changed });
+            let result = Ok(Outcome {
+                at: image.at,
+                topic,
+                changed,
+            });
             self.act(Action::Reply { ticket, result });
         }
         self.announce_commit(now, &proposal.accepted_by, proposal.base);
@@ -192,18 +277,39 @@ impl Control {
             self.counters.last_election_ms = now.saturating_sub(began);
         }
         self.election.remember(self.me, epoch);
-        self.event(Event::ControllerElected { broker: self.me, epoch });
+        self.event(Event::ControllerElected {
+            broker: self.me,
+            epoch,
+        });
         for peer in self.everybody() {
-            self.send(peer, Message::Coordinator { epoch, committed: at });
+            self.send(
+                peer,
+                Message::Coordinator {
+                    epoch,
+                    committed: at,
+                },
+            );
         }
     }
 
     /// Tells everybody of the new image; brokers that did not accept it themselves get the change along.
-    fn announce_commit(&mut self, now: Mono, accepted_by: &BTreeMap<BrokerId, StorageId>, base: At) {
-        let Role::Leading(leading) = &self.election.role else { return };
-        let others = leading.sessions.iter().filter(|(id, _)| !accepted_by.contains_key(id));
-        let follow: Vec<_> =
-            others.filter(|(_, session)| session.applied == base).map(|(id, _)| *id).collect();
+    fn announce_commit(
+        &mut self,
+        now: Mono,
+        accepted_by: &BTreeMap<BrokerId, StorageId>,
+        base: At,
+    ) {
+        let Role::Leading(leading) = &self.election.role else {
+            return;
+        };
+        let others = leading
+            .sessions
+            .iter()
+            .filter(|(id, _)| !accepted_by.contains_key(id));
+        let follow: Vec<_> = others
+            .filter(|(_, session)| session.applied == base)
+            .map(|(id, _)| *id)
+            .collect();
         for id in follow {
             self.send_committed(now, id);
         }
@@ -212,50 +318,99 @@ impl Control {
 
     /// Brings a broker that applied less than what is committed up to date: by deltas if it lacks few, else wholly.
     pub(super) fn send_committed(&mut self, now: Mono, to: BrokerId) {
-        let Role::Leading(leading) = &mut self.election.role else { return };
-        let Some(session) = leading.sessions.get_mut(&to) else { return };
+        let Role::Leading(leading) = &mut self.election.role else {
+            return;
+        };
+        let Some(session) = leading.sessions.get_mut(&to) else {
+            return;
+        };
         let newest = leading.current.clone();
-        let lately =
-            session.sent.is_some_and(|(at, when)| at == newest.at && now < when + self.timing.heartbeat);
+        let lately = session
+            .sent
+            .is_some_and(|(at, when)| at == newest.at && now < when + self.timing.heartbeat);
         if !leading.ready || session.applied >= newest.at || lately {
             return;
         }
         session.sent = Some((newest.at, now));
-        let first = leading.history.iter().position(|link| link.base == session.applied);
-        let lacking: Vec<_> =
-            first.map_or_else(Vec::new, |first| leading.history.range(first..).cloned().collect());
+        let first = leading
+            .history
+            .iter()
+            .position(|link| link.base == session.applied);
+        let lacking: Vec<_> = first.map_or_else(Vec::new, |first| {
+            leading.history.range(first..).cloned().collect()
+        });
         let epoch = leading.epoch;
         if lacking.is_empty() {
             let (at, hash) = (newest.at, newest.hash);
-            self.send(to, Message::Committed { epoch, at, hash, body: ImageBody::Full(newest) });
+            self.send(
+                to,
+                Message::Committed {
+                    epoch,
+                    at,
+                    hash,
+                    body: ImageBody::Full(newest),
+                },
+            );
         }
         for link in lacking {
             let (at, hash) = link.to;
-            let body = ImageBody::Delta { base: link.base, ops: link.ops };
-            self.send(to, Message::Committed { epoch, at, hash, body });
+            let body = ImageBody::Delta {
+                base: link.base,
+                ops: link.ops,
+            };
+            self.send(
+                to,
+                Message::Committed {
+                    epoch,
+                    at,
+                    hash,
+                    body,
+                },
+            );
         }
     }
 
     /// Stops being controller. What was in flight may yet be committed by a successor.
     pub(super) fn resign(&mut self, reason: &str) {
-        let Role::Leading(leading) = &mut self.election.role else { return };
+        let Role::Leading(leading) = &mut self.election.role else {
+            return;
+        };
         let epoch = leading.epoch;
-        let inflight = leading.inflight.take().map(|proposal| proposal.replies).unwrap_or_default();
+        let inflight = leading
+            .inflight
+            .take()
+            .map(|proposal| proposal.replies)
+            .unwrap_or_default();
         let queued = std::mem::take(&mut leading.commands);
         self.election.role = Role::Follower;
         self.election.controller = None;
         for (ticket, _, _) in inflight {
-            self.act(Action::Reply { ticket, result: Err(Refusal::Unknown) });
+            self.act(Action::Reply {
+                ticket,
+                result: Err(Refusal::Unknown),
+            });
         }
         for (ticket, _) in queued {
-            self.act(Action::Reply { ticket, result: Err(Refusal::NotController { controller: None }) });
+            self.act(Action::Reply {
+                ticket,
+                result: Err(Refusal::NotController { controller: None }),
+            });
         }
-        self.event(Event::ControllerResigned { broker: self.me, epoch, reason: reason.to_owned() });
+        self.event(Event::ControllerResigned {
+            broker: self.me,
+            epoch,
+            reason: reason.to_owned(),
+        });
     }
 
     pub(super) fn on_need_full(&mut self, from: BrokerId, epoch: ControllerEpoch, at: At) {
-        let Role::Leading(leading) = &self.election.role else { return };
-        let proposed = leading.inflight.as_ref().is_some_and(|proposal| proposal.image.at == at);
+        let Role::Leading(leading) = &self.election.role else {
+            return;
+        };
+        let proposed = leading
+            .inflight
+            .as_ref()
+            .is_some_and(|proposal| proposal.image.at == at);
         if epoch == leading.epoch && proposed {
             self.send_accept(from, true);
         }
@@ -264,7 +419,9 @@ impl Control {
     /// Somebody promised a higher epoch: this one is over.
     pub(super) fn on_fenced(&mut self, now: Mono, epoch: ControllerEpoch) {
         self.see_epoch(epoch);
-        if epoch > self.hard.epoch && matches!(self.election.role, Role::Claiming(_) | Role::Leading(_)) {
+        if epoch > self.hard.epoch
+            && matches!(self.election.role, Role::Claiming(_) | Role::Leading(_))
+        {
             let wait = self.election_wait();
             self.withdraw(now, wait);
         }
@@ -280,8 +437,12 @@ impl Control {
                 Arc::new(base.apply(&ops, place.0).ok()?)
             }
         };
-        let ours = self.hard.cluster_id.is_none_or(|mine| mine == image.cluster_id);
-        (ours && image.at == place.0 && image.hash == place.1 && self.reads(&image)).then_some(image)
+        let ours = self
+            .hard
+            .cluster_id
+            .is_none_or(|mine| mine == image.cluster_id);
+        (ours && image.at == place.0 && image.hash == place.1 && self.reads(&image))
+            .then_some(image)
     }
 
     pub(super) fn on_accept(
@@ -294,7 +455,12 @@ impl Control {
     ) {
         let (at, from) = (place.0, proposer.id);
         if epoch < self.hard.epoch && !self.config.rules.without(Weakening::NoEpochFence) {
-            return self.send(from, Message::Fenced { epoch: self.hard.epoch });
+            return self.send(
+                from,
+                Message::Fenced {
+                    epoch: self.hard.epoch,
+                },
+            );
         }
         if at.epoch != epoch && !self.config.rules.without(Weakening::NoBarrier) {
             return;
@@ -302,7 +468,12 @@ impl Control {
         // The controller of this epoch has been found: a candidacy in it is over, and the promise is bound to it.
         let claiming = matches!(self.election.role, Role::Claiming(_)) && epoch == self.hard.epoch;
         let mut news = false;
-        if !(claiming && self.config.rules.without(Weakening::CandidateSurvivesAccept)) {
+        if !(claiming
+            && self
+                .config
+                .rules
+                .without(Weakening::CandidateSurvivesAccept))
+        {
             news = self.adopt_epoch(proposer, epoch);
             self.follow(now, from, epoch);
         }
@@ -327,7 +498,14 @@ impl Control {
         let held = self.accepted_at();
         if at <= held && (held.epoch == epoch || self.config.rules.without(Weakening::NoBarrier)) {
             let storage_id = self.hard.storage_id;
-            self.send(from, Message::Accepted { epoch, at, storage_id });
+            self.send(
+                from,
+                Message::Accepted {
+                    epoch,
+                    at,
+                    storage_id,
+                },
+            );
         }
         if self.config.rules.without(Weakening::ApplyUncommitted)
             && let Some(image) = self.hard.accepted.clone()
@@ -351,13 +529,19 @@ impl Control {
         at: At,
         storage: StorageId,
     ) {
-        let Role::Leading(leading) = &mut self.election.role else { return };
+        let Role::Leading(leading) = &mut self.election.role else {
+            return;
+        };
         if epoch != leading.epoch {
             return;
         }
         let newest = leading.accepted.entry(from).or_default();
         *newest = at.max(*newest);
-        if let Some(proposal) = leading.inflight.as_mut().filter(|proposal| proposal.image.at == at) {
+        if let Some(proposal) = leading
+            .inflight
+            .as_mut()
+            .filter(|proposal| proposal.image.at == at)
+        {
             proposal.accepted_by.insert(from, storage);
             self.try_commit(now);
         }
@@ -373,13 +557,23 @@ impl Control {
     ) {
         let from = controller.id;
         if epoch < self.hard.epoch {
-            return self.send(from, Message::Fenced { epoch: self.hard.epoch });
+            return self.send(
+                from,
+                Message::Fenced {
+                    epoch: self.hard.epoch,
+                },
+            );
         }
         if place.0 <= self.applied_at() {
             return;
         }
-        let Some(image) = self.build(place, body) else { return };
-        let mine = image.brokers.get(&self.me).is_some_and(|entry| entry.storage_id == self.hard.storage_id)
+        let Some(image) = self.build(place, body) else {
+            return;
+        };
+        let mine = image
+            .brokers
+            .get(&self.me)
+            .is_some_and(|entry| entry.storage_id == self.hard.storage_id)
             || image.is_voter(self.me, self.hard.storage_id);
         if self.hard.cluster_id.is_none() && !mine {
             return;
@@ -398,8 +592,9 @@ impl Control {
 
     /// Obeys the accepted image if the controller's word shows that it is committed.
     pub(super) fn learn_committed(&mut self, committed: At) {
-        let shown =
-            |image: &&Arc<Image>| image.at.epoch == committed.epoch && image.at.version <= committed.version;
+        let shown = |image: &&Arc<Image>| {
+            image.at.epoch == committed.epoch && image.at.version <= committed.version
+        };
         if let Some(image) = self.hard.accepted.as_ref().filter(shown).cloned() {
             self.apply(image);
         }

@@ -19,7 +19,8 @@ impl Risks {
     ) -> Self {
         let mut risks = Self::default();
         for (id, entry) in &image.brokers {
-            let should_vote = image.voters.contains_key(id) || (founders.contains(id) && !entry.draining);
+            let should_vote =
+                image.voters.contains_key(id) || (founders.contains(id) && !entry.draining);
             if !should_vote || !image.lacks_vote(*id) {
                 continue;
             }
@@ -37,12 +38,23 @@ impl Risks {
             if entry.disk_full {
                 risks.disk_full.insert(entry.id);
             }
-            if let Some(node) = entry.node.as_ref().filter(|_| image.voters.contains_key(&entry.id)) {
-                risks.shared_nodes.entry(node.clone()).or_default().push(entry.id);
+            if let Some(node) = entry
+                .node
+                .as_ref()
+                .filter(|_| image.voters.contains_key(&entry.id))
+            {
+                risks
+                    .shared_nodes
+                    .entry(node.clone())
+                    .or_default()
+                    .push(entry.id);
             }
         }
         risks.shared_nodes.retain(|_, voters| voters.len() > 1);
-        risks.shared_nodes.values_mut().for_each(|voters| voters.sort_unstable());
+        risks
+            .shared_nodes
+            .values_mut()
+            .for_each(|voters| voters.sort_unstable());
         risks
     }
 
@@ -71,31 +83,44 @@ impl Risks {
     pub fn node_warnings(&self) -> impl Iterator<Item = String> {
         self.shared_nodes.iter().map(|(node, voters)| {
             let ids: Vec<String> = voters.iter().map(BrokerId::to_string).collect();
-            format!("voters {} share node {node}, and will fail together if it fails", ids.join(", "))
+            format!(
+                "voters {} share node {node}, and will fail together if it fails",
+                ids.join(", ")
+            )
         })
     }
 }
 
 impl Control {
     pub(super) fn risks(&self) -> Risks {
-        let Some(image) = &self.applied else { return Risks::default() };
+        let Some(image) = &self.applied else {
+            return Risks::default();
+        };
         Risks::of(image, &self.restored_founders(image), self.gossip.entries())
     }
 
     /// Returns the controller's list of founders. It can be shorter than this broker's after a cluster has grown.
     fn restored_founders(&self, image: &Image) -> Vec<BrokerId> {
-        let controller = self.gossip.others().find(|entry| Some(entry.id) == self.election.controller);
+        let controller = self
+            .gossip
+            .others()
+            .find(|entry| Some(entry.id) == self.election.controller);
         match controller {
             // Releases before 0.3.0 do not gossip theirs.
-            Some(entry) => entry.founders.clone().unwrap_or_else(|| image.voters.keys().copied().collect()),
+            Some(entry) => entry
+                .founders
+                .clone()
+                .unwrap_or_else(|| image.voters.keys().copied().collect()),
             None => self.genesis.clone().unwrap_or_default(),
         }
     }
 
     /// Returns whether this broker is about to vote again. The wait outlasts an election, but not the loss of the majority.
     pub(super) fn awaits_vote(&self, now: Mono, risks: &Risks) -> bool {
-        let controlled =
-            matches!(self.election.role, Role::Leading(_)) || now < self.election.lease + self.timing.settle;
-        risks.regaining_vote.contains(&self.me) && controlled && now < self.unregistered_at + self.timing.vote
+        let controlled = matches!(self.election.role, Role::Leading(_))
+            || now < self.election.lease + self.timing.settle;
+        risks.regaining_vote.contains(&self.me)
+            && controlled
+            && now < self.unregistered_at + self.timing.vote
     }
 }

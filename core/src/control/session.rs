@@ -25,7 +25,9 @@ impl Leading {
     }
 
     pub(super) fn refused(&mut self, now: Mono, peer: BrokerId, timing: &Timing) {
-        let Some(session) = self.sessions.get_mut(&peer) else { return };
+        let Some(session) = self.sessions.get_mut(&peer) else {
+            return;
+        };
         match session.first_refusal {
             None => session.first_refusal = Some(now),
             Some(first) => session.gone |= now >= first + timing.refusals,
@@ -40,13 +42,17 @@ impl Control {
             leading.current.is_alive(**id) && !session.gone
         };
         let sessions = leading.sessions.iter().filter(alive);
-        let expiry = sessions.map(|(_, session)| session.last_ack + self.timing.session).min();
+        let expiry = sessions
+            .map(|(_, session)| session.last_ack + self.timing.session)
+            .min();
         leading.next_heartbeat.min(expiry.unwrap_or(Mono::MAX))
     }
 
     pub(super) fn tick_leading(&mut self, now: Mono) {
         let classic = self.config.rules.without(Weakening::NoMajority);
-        let Role::Leading(leading) = &mut self.election.role else { return };
+        let Role::Leading(leading) = &mut self.election.role else {
+            return;
+        };
         leading.review = true;
         let image = match &leading.inflight {
             Some(proposal) => proposal.image.clone(),
@@ -55,7 +61,10 @@ impl Control {
         let lease = self.timing.lease;
         let heard = |id: &BrokerId| {
             let session = leading.sessions.get(id);
-            *id == self.me || session.and_then(|session| session.heard).is_some_and(|at| now < at + lease)
+            *id == self.me
+                || session
+                    .and_then(|session| session.heard)
+                    .is_some_and(|at| now < at + lease)
         };
         let hearing = image.voters.keys().filter(|id| heard(id)).count();
         if hearing * 2 <= image.voters.len() && !classic {
@@ -75,7 +84,10 @@ impl Control {
     pub(super) fn send_heartbeats(&mut self, now: Mono) {
         for peer in self.everybody() {
             if let Role::Leading(leading) = &mut self.election.role {
-                leading.sessions.entry(peer).or_insert_with(|| Session::new(now, false));
+                leading
+                    .sessions
+                    .entry(peer)
+                    .or_insert_with(|| Session::new(now, false));
             }
             self.send_heartbeat(now, peer);
         }
@@ -83,16 +95,28 @@ impl Control {
 
     fn send_heartbeat(&mut self, now: Mono, to: BrokerId) {
         let (epoch, committed) = (self.hard.epoch, self.hard.committed);
-        self.send(to, Message::Heartbeat { epoch, sequence: now, committed });
+        self.send(
+            to,
+            Message::Heartbeat {
+                epoch,
+                sequence: now,
+                committed,
+            },
+        );
     }
 
     /// Passes the controller's role to the highest voter that could take it, if this process wants to be rid of it, or
     /// to a higher one that has been back for a while if this process yields to those.
     fn hand_over(&mut self, now: Mono) {
         let is_fit = self.is_fit();
-        let Role::Leading(leading) = &mut self.election.role else { return };
-        let cleared =
-            leading.current.brokers.get(&self.me).is_none_or(|own| own.state == BrokerState::Fenced);
+        let Role::Leading(leading) = &mut self.election.role else {
+            return;
+        };
+        let cleared = leading
+            .current
+            .brokers
+            .get(&self.me)
+            .is_none_or(|own| own.state == BrokerState::Fenced);
         let leaving = self.stop.is_some() && cleared;
         let wanted = leaving || !is_fit;
         if !(wanted || self.config.preempt)
@@ -113,14 +137,26 @@ impl Control {
             })
         });
         if let Some(to) = eligible.copied().filter(|id| *id != self.me) {
-            leading.next_handover = now + if wanted { self.timing.heartbeat } else { self.timing.preempt };
-            self.send(to, Message::Handover { epoch: self.hard.epoch });
+            leading.next_handover = now
+                + if wanted {
+                    self.timing.heartbeat
+                } else {
+                    self.timing.preempt
+                };
+            self.send(
+                to,
+                Message::Handover {
+                    epoch: self.hard.epoch,
+                },
+            );
         }
     }
 
     /// Answers the controller's last HEARTBEAT (again).
     pub(super) fn acknowledge(&mut self, now: Mono) {
-        let Some(to) = self.election.controller.filter(|id| *id != self.me) else { return };
+        let Some(to) = self.election.controller.filter(|id| *id != self.me) else {
+            return;
+        };
         let ack = Message::HeartbeatAck {
             epoch: self.hard.epoch,
             sequence: self.last_sequence,
@@ -145,7 +181,12 @@ impl Control {
     ) {
         let from = controller.id;
         if epoch < self.hard.epoch && !self.config.rules.without(Weakening::ObeyStaleCoordinator) {
-            return self.send(from, Message::Fenced { epoch: self.hard.epoch });
+            return self.send(
+                from,
+                Message::Fenced {
+                    epoch: self.hard.epoch,
+                },
+            );
         }
         self.counters.heartbeats_received += 1;
         if self.adopt_epoch(controller, epoch) {
@@ -166,7 +207,13 @@ impl Control {
         }
     }
 
-    pub(super) fn on_ack(&mut self, now: Mono, from: BrokerId, storage: StorageId, message: &Message) {
+    pub(super) fn on_ack(
+        &mut self,
+        now: Mono,
+        from: BrokerId,
+        storage: StorageId,
+        message: &Message,
+    ) {
         let Message::HeartbeatAck {
             epoch,
             sequence,
@@ -187,8 +234,13 @@ impl Control {
             }
             _ => return,
         };
-        let Role::Leading(leading) = &mut self.election.role else { return };
-        let session = leading.sessions.entry(from).or_insert_with(|| Session::new(now, false));
+        let Role::Leading(leading) = &mut self.election.role else {
+            return;
+        };
+        let session = leading
+            .sessions
+            .entry(from)
+            .or_insert_with(|| Session::new(now, false));
         let asked = (*sequence).min(now);
         if votes {
             session.heard = Some(session.heard.map_or(asked, |heard| heard.max(asked)));
@@ -208,8 +260,10 @@ impl Control {
             }
         } else if asked > session.admitted {
             // Answers to older questions are late words of a predecessor: it must not displace its successor.
-            let since =
-                session.newcomer.filter(|(run, _, _)| run == run_id).map_or(asked, |(_, since, _)| since);
+            let since = session
+                .newcomer
+                .filter(|(run, _, _)| run == run_id)
+                .map_or(asked, |(_, since, _)| since);
             session.newcomer = Some((*run_id, since, asked));
         }
         session.applied = session.applied.max(*applied);
@@ -225,9 +279,18 @@ impl Control {
         match &mut self.election.role {
             Role::Leading(leading) => {
                 // A process is admitted only once it answered a heartbeat: a delayed request proves nothing.
-                let session = leading.sessions.entry(id).or_insert_with(|| Session::new(now, false));
-                let fresh = session.newcomer.is_none_or(|(run, _, _)| run != registration.run_id);
-                if leading.current.registered(id, registration.run_id).is_none() {
+                let session = leading
+                    .sessions
+                    .entry(id)
+                    .or_insert_with(|| Session::new(now, false));
+                let fresh = session
+                    .newcomer
+                    .is_none_or(|(run, _, _)| run != registration.run_id);
+                if leading
+                    .current
+                    .registered(id, registration.run_id)
+                    .is_none()
+                {
                     leading.registrations.insert(id, registration);
                     leading.review = true;
                     if fresh {
@@ -236,7 +299,10 @@ impl Control {
                 }
             }
             Role::Follower | Role::Probing(_) | Role::Yielding { .. } | Role::Claiming(_) => {
-                let heard = self.election.controller.filter(|_| self.hears_controller(now));
+                let heard = self
+                    .election
+                    .controller
+                    .filter(|_| self.hears_controller(now));
                 if let Some(controller) = heard.filter(|to| from == id && *to != id) {
                     self.send(controller, Message::Register(registration));
                 }
@@ -247,7 +313,11 @@ impl Control {
     pub(super) fn route_alter_isr(&mut self, now: Mono, request: AlterIsr) {
         if matches!(self.election.role, Role::Leading(_)) {
             self.queue_alter_isr(request);
-        } else if let Some(to) = self.election.controller.filter(|_| self.hears_controller(now)) {
+        } else if let Some(to) = self
+            .election
+            .controller
+            .filter(|_| self.hears_controller(now))
+        {
             self.send(to, Message::AlterIsr(request));
         }
     }
@@ -268,10 +338,15 @@ impl Control {
             }
             Role::Leading(_) => Refusal::Overloaded,
             Role::Follower | Role::Probing(_) | Role::Yielding { .. } | Role::Claiming(_) => {
-                Refusal::NotController { controller: self.election.controller }
+                Refusal::NotController {
+                    controller: self.election.controller,
+                }
             }
         };
-        self.act(Action::Reply { ticket, result: Err(refusal) });
+        self.act(Action::Reply {
+            ticket,
+            result: Err(refusal),
+        });
     }
 
     pub(super) fn need_level(&mut self, level: u16) {
@@ -297,7 +372,10 @@ impl Control {
 
     pub(super) fn stop_requested(&mut self, now: Mono) {
         if self.stop.is_none() {
-            self.stop = Some(Stop { until: now + self.timing.stop, done: false });
+            self.stop = Some(Stop {
+                until: now + self.timing.stop,
+                done: false,
+            });
             self.acknowledge(now);
             if let Role::Leading(leading) = &mut self.election.role {
                 leading.review = true;
@@ -307,7 +385,9 @@ impl Control {
 
     /// Says so once nothing keeps this process from stopping any more.
     pub(super) fn progress_stop(&mut self, now: Mono) {
-        let Some(stop) = self.stop.as_ref().filter(|stop| !stop.done) else { return };
+        let Some(stop) = self.stop.as_ref().filter(|stop| !stop.done) else {
+            return;
+        };
         let cleared = self.applied.as_ref().is_none_or(|image| {
             let own = image.registered(self.me, self.config.run_id);
             own.is_none_or(|own| own.state == BrokerState::Fenced)
@@ -323,7 +403,10 @@ impl Control {
         };
         let over = now >= stop.until;
         if over || (cleared && passed) {
-            self.stop = Some(Stop { until: now, done: true });
+            self.stop = Some(Stop {
+                until: now,
+                done: true,
+            });
             self.act(Action::Stopped);
         } else if cleared && !passed {
             self.hand_over(now);

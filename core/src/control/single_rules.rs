@@ -19,7 +19,10 @@ fn e(epoch: u64) -> ControllerEpoch {
 }
 
 fn start(id: u32, boot: u64) -> Start {
-    Start { boot, run_id: fixture::run(id) }
+    Start {
+        boot,
+        run_id: fixture::run(id),
+    }
 }
 
 fn config() -> ControlConfig {
@@ -70,7 +73,9 @@ fn candidate() -> (Control, Mono) {
         now = machine.deadline().max(now);
         let actions = machine.step(now, Input::Tick);
         for message in sent(&actions).into_iter().cloned().collect::<Vec<_>>() {
-            let Message::Election { round, .. } = message else { continue };
+            let Message::Election { round, .. } = message else {
+                continue;
+            };
             let ok = Message::Ok {
                 round,
                 epoch: e(1),
@@ -92,7 +97,14 @@ fn candidate() -> (Control, Mono) {
 
 fn tell(machine: &mut Control, now: Mono, from: u32, message: Message) -> Vec<Action> {
     let from_storage = fixture::storage(from);
-    machine.step(now, Input::Message { from: b(from), from_storage, message })
+    machine.step(
+        now,
+        Input::Message {
+            from: b(from),
+            from_storage,
+            message,
+        },
+    )
 }
 
 fn claim(epoch: u64) -> Message {
@@ -112,17 +124,33 @@ fn claim_of(id: u32, epoch: u64) -> Message {
 }
 
 fn heartbeat(epoch: u64, sequence: u64) -> Message {
-    Message::Heartbeat { epoch: e(epoch), sequence, committed: At::default() }
+    Message::Heartbeat {
+        epoch: e(epoch),
+        sequence,
+        committed: At::default(),
+    }
 }
 
 fn accept(epoch: u64, base: &Image) -> (Image, Message) {
-    let at = At { epoch: e(epoch), version: base.at.version + 1 };
+    let at = At {
+        epoch: e(epoch),
+        version: base.at.version + 1,
+    };
     let next = base.apply(&[], at).unwrap();
-    let body = ImageBody::Delta { base: base.at, ops: Vec::<Op>::new() };
+    let body = ImageBody::Delta {
+        base: base.at,
+        ops: Vec::<Op>::new(),
+    };
     let expect_storage = fixture::storage(2);
     let expect_start = Some(start(2, 1));
-    let message =
-        Message::Accept { epoch: e(epoch), at, hash: next.hash, body, expect_storage, expect_start };
+    let message = Message::Accept {
+        epoch: e(epoch),
+        at,
+        hash: next.hash,
+        body,
+        expect_storage,
+        expect_start,
+    };
     (next, message)
 }
 
@@ -157,15 +185,24 @@ fn a_promise_is_persisted_before_it_is_sent_and_repeated_without_another_write()
     let answer = position(&actions, |action| matches!(action, Action::Send { .. })).unwrap();
     assert!(write < answer);
     let again = tell(&mut machine, START + 1, 3, claim(2));
-    assert_eq!((granted(&again), position(&again, is_persist)), (Some(true), None));
+    assert_eq!(
+        (granted(&again), position(&again, is_persist)),
+        (Some(true), None)
+    );
 }
 
 #[test]
 fn an_epoch_is_promised_to_one_candidate_only() {
     let mut machine = voter();
     assert_eq!(granted(&tell(&mut machine, START, 3, claim(2))), Some(true));
-    assert_eq!(granted(&tell(&mut machine, START, 1, claim_of(1, 2))), Some(false));
-    assert_eq!(granted(&tell(&mut machine, START, 1, claim_of(1, 3))), Some(true));
+    assert_eq!(
+        granted(&tell(&mut machine, START, 1, claim_of(1, 2))),
+        Some(false)
+    );
+    assert_eq!(
+        granted(&tell(&mut machine, START, 1, claim_of(1, 3))),
+        Some(true)
+    );
 }
 
 #[test]
@@ -173,14 +210,29 @@ fn a_promise_survives_a_restart() {
     let mut machine = voter();
     tell(&mut machine, START, 3, claim(2));
     let mut machine = Control::new(START, machine.hard().clone(), config());
-    assert_eq!(granted(&tell(&mut machine, START, 1, claim_of(1, 2))), Some(false));
+    assert_eq!(
+        granted(&tell(&mut machine, START, 1, claim_of(1, 2))),
+        Some(false)
+    );
 }
 
 #[test]
 fn a_replaced_or_rolled_back_volume_makes_no_promises() {
     let mut machine = voter();
-    let Message::Claim { epoch, accepted, handover, genesis, .. } = claim(2) else { panic!("not a claim") };
-    let copied = Start { run_id: fixture::run(9), ..start(2, 5) };
+    let Message::Claim {
+        epoch,
+        accepted,
+        handover,
+        genesis,
+        ..
+    } = claim(2)
+    else {
+        panic!("not a claim")
+    };
+    let copied = Start {
+        run_id: fixture::run(9),
+        ..start(2, 5)
+    };
     for (storage, known) in [
         (StorageId(Uuid::from_u128(1)), start(2, 1)),
         (fixture::storage(2), start(2, 6)),
@@ -207,7 +259,14 @@ fn a_promise_is_not_kept_for_another_volume_of_the_same_broker() {
     assert_eq!(granted(&tell(&mut machine, START, 3, claim(2))), Some(true));
     let from_storage = StorageId(Uuid::from_u128(77));
     let message = claim(2);
-    let actions = machine.step(START, Input::Message { from: b(3), from_storage, message });
+    let actions = machine.step(
+        START,
+        Input::Message {
+            from: b(3),
+            from_storage,
+            message,
+        },
+    );
     assert_eq!(granted(&actions), Some(false));
 }
 
@@ -217,20 +276,49 @@ fn a_promise_to_a_former_volume_does_not_count_for_the_new_one() {
     let (epoch, at) = (machine.hard().epoch, fixture::image(3).at);
     let promise = |to_storage| {
         let storage_id = fixture::storage(1);
-        Message::Grant { epoch, granted: true, accepted: at, image: None, to_storage, storage_id }
+        Message::Grant {
+            epoch,
+            granted: true,
+            accepted: at,
+            image: None,
+            to_storage,
+            storage_id,
+        }
     };
     let actions = tell(&mut machine, now, 1, promise(fixture::storage(99)));
     assert!(sent(&actions).is_empty(), "{actions:?}");
     let actions = tell(&mut machine, now, 1, promise(fixture::storage(2)));
-    assert!(sent(&actions).iter().any(|message| matches!(message, Message::Accept { .. })), "{actions:?}");
+    assert!(
+        sent(&actions)
+            .iter()
+            .any(|message| matches!(message, Message::Accept { .. })),
+        "{actions:?}"
+    );
 }
 
 #[test]
 fn a_voter_on_an_older_copy_of_its_volume_accepts_nothing() {
     let mut machine = voter();
     let (_, message) = accept(2, &fixture::image(3));
-    let Message::Accept { epoch, at, hash, body, expect_storage, .. } = message else { panic!("not one") };
-    let newer = Message::Accept { epoch, at, hash, body, expect_storage, expect_start: Some(start(2, 6)) };
+    let Message::Accept {
+        epoch,
+        at,
+        hash,
+        body,
+        expect_storage,
+        ..
+    } = message
+    else {
+        panic!("not one")
+    };
+    let newer = Message::Accept {
+        epoch,
+        at,
+        hash,
+        body,
+        expect_storage,
+        expect_start: Some(start(2, 6)),
+    };
     assert!(tell(&mut machine, START, 3, newer).is_empty());
     assert_eq!(machine.hard().epoch, e(1));
 }
@@ -241,16 +329,37 @@ fn a_candidate_on_an_older_copy_of_its_volume_gets_no_promise() {
     image.brokers.get_mut(&b(3)).unwrap().boot = 4;
     let mut machine = Control::new(START, hard(Some(image)), config());
     let with_boot = |boot: u64| {
-        let Message::Claim { epoch, accepted, expect_storage, expect_start, handover, genesis, .. } =
-            claim(2)
+        let Message::Claim {
+            epoch,
+            accepted,
+            expect_storage,
+            expect_start,
+            handover,
+            genesis,
+            ..
+        } = claim(2)
         else {
             panic!("not a claim")
         };
         let start = start(3, boot);
-        Message::Claim { epoch, accepted, start, expect_storage, expect_start, handover, genesis }
+        Message::Claim {
+            epoch,
+            accepted,
+            start,
+            expect_storage,
+            expect_start,
+            handover,
+            genesis,
+        }
     };
-    assert_eq!(granted(&tell(&mut machine, START, 3, with_boot(3))), Some(false));
-    assert_eq!(granted(&tell(&mut machine, START, 3, with_boot(4))), Some(true));
+    assert_eq!(
+        granted(&tell(&mut machine, START, 3, with_boot(3))),
+        Some(false)
+    );
+    assert_eq!(
+        granted(&tell(&mut machine, START, 3, with_boot(4))),
+        Some(true)
+    );
 }
 
 #[test]
@@ -269,8 +378,19 @@ fn a_program_that_can_t_read_the_cluster_s_metadata_says_so_and_stops() {
 fn a_voter_that_hears_a_controller_promises_nothing_unless_that_one_hands_over() {
     let mut machine = voter();
     tell(&mut machine, START, 3, heartbeat(2, 1));
-    assert_eq!(granted(&tell(&mut machine, START + 900, 1, claim_of(1, 3))), Some(false));
-    let Message::Claim { epoch, accepted, expect_storage, expect_start, genesis, .. } = claim_of(1, 3) else {
+    assert_eq!(
+        granted(&tell(&mut machine, START + 900, 1, claim_of(1, 3))),
+        Some(false)
+    );
+    let Message::Claim {
+        epoch,
+        accepted,
+        expect_storage,
+        expect_start,
+        genesis,
+        ..
+    } = claim_of(1, 3)
+    else {
         panic!("not a claim")
     };
     let handed = Message::Claim {
@@ -282,16 +402,25 @@ fn a_voter_that_hears_a_controller_promises_nothing_unless_that_one_hands_over()
         handover: true,
         genesis,
     };
-    assert_eq!(granted(&tell(&mut machine, START + 901, 1, handed)), Some(true));
+    assert_eq!(
+        granted(&tell(&mut machine, START + 901, 1, handed)),
+        Some(true)
+    );
 }
 
 #[test]
 fn hearsay_of_a_controller_never_renews_a_lease() {
     let mut machine = voter();
     tell(&mut machine, START, 3, heartbeat(2, 1));
-    let coordinator = Message::Coordinator { epoch: e(2), committed: At::default() };
+    let coordinator = Message::Coordinator {
+        epoch: e(2),
+        committed: At::default(),
+    };
     tell(&mut machine, START + 900, 3, coordinator);
-    assert_eq!(granted(&tell(&mut machine, START + 1_001, 1, claim_of(1, 3))), Some(true));
+    assert_eq!(
+        granted(&tell(&mut machine, START + 1_001, 1, claim_of(1, 3))),
+        Some(true)
+    );
 }
 
 #[test]
@@ -310,11 +439,22 @@ fn an_accepted_image_is_persisted_before_it_is_confirmed_and_applied_only_once_c
     let mut machine = voter();
     let (next, message) = accept(2, &fixture::image(3));
     let actions = tell(&mut machine, START, 3, message);
-    let confirmed =
-        position(&actions, |action| matches!(action, Action::Send { message: Message::Accepted { .. }, .. }));
+    let confirmed = position(&actions, |action| {
+        matches!(
+            action,
+            Action::Send {
+                message: Message::Accepted { .. },
+                ..
+            }
+        )
+    });
     assert!(position(&actions, is_persist).unwrap() < confirmed.unwrap());
     assert_eq!(machine.image(), None);
-    let committed = Message::Heartbeat { epoch: e(2), sequence: 1, committed: next.at };
+    let committed = Message::Heartbeat {
+        epoch: e(2),
+        sequence: 1,
+        committed: next.at,
+    };
     tell(&mut machine, START, 3, committed);
     assert_eq!(machine.image().map(|image| image.at), Some(next.at));
 }
@@ -324,8 +464,20 @@ fn an_image_accepted_in_an_older_epoch_is_not_applied_on_a_newer_one_s_word() {
     let mut machine = voter();
     let (lost, message) = accept(2, &fixture::image(3));
     tell(&mut machine, START, 3, message);
-    let committed = At { epoch: e(3), version: lost.at.version };
-    tell(&mut machine, START, 1, Message::Heartbeat { epoch: e(3), sequence: 1, committed });
+    let committed = At {
+        epoch: e(3),
+        version: lost.at.version,
+    };
+    tell(
+        &mut machine,
+        START,
+        1,
+        Message::Heartbeat {
+            epoch: e(3),
+            sequence: 1,
+            committed,
+        },
+    );
     assert_eq!(machine.image(), None);
 }
 
@@ -339,8 +491,14 @@ fn a_proposal_ends_a_candidacy_in_the_same_epoch_and_binds_the_promise() {
     let image = machine.hard().accepted.as_ref().unwrap().clone();
     let storage_id = fixture::storage(1);
     let to_storage = fixture::storage(2);
-    let grant =
-        Message::Grant { epoch, granted: true, accepted: image.at, image: None, to_storage, storage_id };
+    let grant = Message::Grant {
+        epoch,
+        granted: true,
+        accepted: image.at,
+        image: None,
+        to_storage,
+        storage_id,
+    };
     let actions = tell(&mut machine, now, 1, grant);
     assert!(sent(&actions).is_empty(), "{actions:?}");
     assert!(!machine.status(now).electing);
@@ -351,7 +509,11 @@ fn a_voter_that_was_stopped_for_long_does_not_campaign_when_it_wakes() {
     let mut machine = voter();
     tell(&mut machine, START, 3, heartbeat(2, 1));
     let actions = machine.step(START + 6_000, Input::Tick);
-    assert!(!actions.iter().any(|action| matches!(action, Action::Event(Event::ElectionStarted))));
+    assert!(
+        !actions
+            .iter()
+            .any(|action| matches!(action, Action::Event(Event::ElectionStarted)))
+    );
     tell(&mut machine, START + 6_001, 3, heartbeat(2, 2));
     assert_eq!(machine.status(START + 6_001).controller, Some(b(3)));
 }
@@ -368,10 +530,19 @@ fn an_empty_voter_grants_genesis_only_for_its_own_list_and_while_it_is_empty() {
         genesis: Some(list.iter().map(|id| b(*id)).collect()),
     };
     let mut empty = Control::new(START, hard(None), config());
-    assert_eq!(granted(&tell(&mut empty, START, 3, genesis(&[2, 3]))), Some(false));
-    assert_eq!(granted(&tell(&mut empty, START, 3, genesis(&[3, 2, 1]))), Some(true));
+    assert_eq!(
+        granted(&tell(&mut empty, START, 3, genesis(&[2, 3]))),
+        Some(false)
+    );
+    assert_eq!(
+        granted(&tell(&mut empty, START, 3, genesis(&[3, 2, 1]))),
+        Some(true)
+    );
     let mut member = voter();
-    assert_eq!(granted(&tell(&mut member, START, 3, genesis(&[1, 2, 3]))), Some(false));
+    assert_eq!(
+        granted(&tell(&mut member, START, 3, genesis(&[1, 2, 3]))),
+        Some(false)
+    );
 }
 
 #[test]
@@ -379,10 +550,18 @@ fn a_process_halts_once_a_newer_one_was_registered_under_its_id() {
     let mut machine = voter();
     let committed = |epoch: u64, image: Image| {
         let (at, hash) = (image.at, image.hash);
-        Message::Committed { epoch: e(epoch), at, hash, body: ImageBody::Full(Arc::new(image)) }
+        Message::Committed {
+            epoch: e(epoch),
+            at,
+            hash,
+            body: ImageBody::Full(Arc::new(image)),
+        }
     };
     let mut image = fixture::image(3);
-    image.at = At { epoch: e(2), version: 5 };
+    image.at = At {
+        epoch: e(2),
+        version: 5,
+    };
     tell(&mut machine, START, 3, committed(2, image.clone()));
     let mut newer = image.clone();
     newer.at.version = 6;
@@ -390,8 +569,15 @@ fn a_process_halts_once_a_newer_one_was_registered_under_its_id() {
     entry.run_id = fixture::run(99);
     entry.broker_epoch = crate::ids::BrokerEpoch(6);
     let actions = tell(&mut machine, START, 3, committed(2, newer));
-    assert!(actions.iter().any(|action| matches!(action, Action::Halt { .. })));
-    assert!(tell(&mut machine, START, 3, heartbeat(2, 9)).is_empty(), "it is silent from then on");
+    assert!(
+        actions
+            .iter()
+            .any(|action| matches!(action, Action::Halt { .. }))
+    );
+    assert!(
+        tell(&mut machine, START, 3, heartbeat(2, 9)).is_empty(),
+        "it is silent from then on"
+    );
 }
 
 #[test]
@@ -399,10 +585,26 @@ fn an_image_of_another_cluster_is_never_taken() {
     let mut machine = voter();
     let mut foreign = fixture::image(3);
     foreign.cluster_id = crate::ids::ClusterId(Uuid::from_u128(666));
-    foreign.at = At { epoch: e(9), version: 9 };
+    foreign.at = At {
+        epoch: e(9),
+        version: 9,
+    };
     let (at, hash) = (foreign.at, foreign.hash);
     let body = ImageBody::Full(Arc::new(foreign));
-    tell(&mut machine, START, 3, Message::Committed { epoch: e(9), at, hash, body });
+    tell(
+        &mut machine,
+        START,
+        3,
+        Message::Committed {
+            epoch: e(9),
+            at,
+            hash,
+            body,
+        },
+    );
     assert_eq!(machine.image(), None);
-    assert_eq!(machine.hard().accepted.as_ref().unwrap().at, fixture::image(3).at);
+    assert_eq!(
+        machine.hard().accepted.as_ref().unwrap().at,
+        fixture::image(3).at
+    );
 }

@@ -207,7 +207,10 @@ impl Leading {
         Self {
             epoch,
             ready: false,
-            barrier: At { epoch, version: current.at.version + 1 },
+            barrier: At {
+                epoch,
+                version: current.at.version + 1,
+            },
             current,
             inflight: None,
             commands: VecDeque::new(),
@@ -289,7 +292,12 @@ impl Session {
 
     /// Begins the session of a process that was just admitted.
     pub(super) fn admit(&mut self, now: Mono, at: At) {
-        *self = Self { must_apply: at, heard: self.heard, admitted: now, ..Self::new(now, false) };
+        *self = Self {
+            must_apply: at,
+            heard: self.heard,
+            admitted: now,
+            ..Self::new(now, false)
+        };
     }
 }
 

@@ -13,7 +13,9 @@ use std::collections::BTreeSet;
 
 impl Control {
     pub(super) fn queue_declines(&mut self, declines: Vec<Decline>) {
-        let Role::Leading(leading) = &mut self.election.role else { return };
+        let Role::Leading(leading) = &mut self.election.role else {
+            return;
+        };
         for decline in declines {
             let entry = leading.current.partition(decline.partition);
             if entry.is_some_and(|entry| entry.leader_epoch == decline.leader_epoch) {
@@ -25,17 +27,27 @@ impl Control {
 
     /// Gives declined partitions to the replicas with the most complete logs, or leaves them without a leader.
     pub(super) fn replace_declined(&mut self, now: Mono, draft: &mut Draft) {
-        let Role::Leading(leading) = &mut self.election.role else { return };
-        for Decline { partition, leader_epoch, successor } in
-            std::mem::take(&mut leading.declines).into_values()
+        let Role::Leading(leading) = &mut self.election.role else {
+            return;
+        };
+        for Decline {
+            partition,
+            leader_epoch,
+            successor,
+        } in std::mem::take(&mut leading.declines).into_values()
         {
             let image = draft.image();
-            let Some(entry) = image.partition(partition).filter(|it| it.leader_epoch == leader_epoch) else {
+            let Some(entry) = image
+                .partition(partition)
+                .filter(|it| it.leader_epoch == leader_epoch)
+            else {
                 continue;
             };
             match (successor, too_few_to_compare(image, partition)) {
                 (Some(id), _) if image.is_alive(id) && entry.isr.contains(&id) => {
-                    leading.handovers.postpone(partition, now + self.timing.complete);
+                    leading
+                        .handovers
+                        .postpone(partition, now + self.timing.complete);
                 }
                 (None, Some(alive)) => drop(leading.awaiting.insert(partition, alive)),
                 (Some(_), _) | (None, None) => continue,
@@ -50,18 +62,33 @@ impl Control {
 }
 
 /// Returns a partition's live in-sync replicas, if they are too few to compare their logs.
-pub(super) fn too_few_to_compare(image: &Image, partition: TopicPartition) -> Option<Vec<BrokerId>> {
+pub(super) fn too_few_to_compare(
+    image: &Image,
+    partition: TopicPartition,
+) -> Option<Vec<BrokerId>> {
     let entry = image.partition(partition)?;
-    let alive: Vec<_> = entry.isr.iter().copied().filter(|id| image.is_alive(*id)).collect();
-    (alive.len() < entry.logs_to_compare(&image.topics.get(&partition.topic)?.config)).then_some(alive)
+    let alive: Vec<_> = entry
+        .isr
+        .iter()
+        .copied()
+        .filter(|id| image.is_alive(*id))
+        .collect();
+    (alive.len() < entry.logs_to_compare(&image.topics.get(&partition.topic)?.config))
+        .then_some(alive)
 }
 
 /// Returns the operations that give each partition to an in-sync replica with a smaller handicap than its leader's.
 pub(super) fn relieve(image: &Image, health: &Assessment, avoid: &BTreeSet<BrokerId>) -> Vec<Op> {
     let relieved = image.partitions().filter_map(|(partition, _, entry)| {
         let leader = entry.leader.filter(|id| health.is_handicapped(*id))?;
-        let eligible = |id: &BrokerId| entry.isr.contains(id) && image.is_active(*id) && !avoid.contains(id);
-        let best = entry.replicas.iter().copied().filter(eligible).min_by_key(|id| health.handicap(*id))?;
+        let eligible =
+            |id: &BrokerId| entry.isr.contains(id) && image.is_active(*id) && !avoid.contains(id);
+        let best = entry
+            .replicas
+            .iter()
+            .copied()
+            .filter(eligible)
+            .min_by_key(|id| health.handicap(*id))?;
         if health.handicap(best) >= health.handicap(leader) {
             return None;
         }

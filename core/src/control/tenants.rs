@@ -25,7 +25,10 @@ pub(super) fn set(image: &Image, name: &str, tenant: Option<&Tenant>) -> Result<
     if let Some(tenant) = tenant.as_mut().filter(|tenant| tenant.prefix.is_empty()) {
         tenant.prefix = Tenant::default_prefix(name);
     }
-    let mut change = Change { topic: TopicId(Uuid::nil()), ops: vec![] };
+    let mut change = Change {
+        topic: TopicId(Uuid::nil()),
+        ops: vec![],
+    };
     if image.tenants.get(name) == tenant.as_ref() {
         return Ok(change);
     }
@@ -34,13 +37,19 @@ pub(super) fn set(image: &Image, name: &str, tenant: Option<&Tenant>) -> Result<
             return Err(invalid(fault));
         }
         if image.feature_level < TENANTS_LEVEL {
-            let detail = "tenants cannot be created yet: upgrade all brokers, then wait about ten minutes";
-            return Err(Refusal::NotYet { detail: detail.to_owned() });
+            let detail =
+                "tenants cannot be created yet: upgrade all brokers, then wait about ten minutes";
+            return Err(Refusal::NotYet {
+                detail: detail.to_owned(),
+            });
         }
         check_prefix(image, name, &tenant.prefix)?;
         check_room(image, name, tenant)?;
     }
-    change.ops.push(Op::SetTenant { name: name.to_owned(), tenant: tenant.map(Box::new) });
+    change.ops.push(Op::SetTenant {
+        name: name.to_owned(),
+        tenant: tenant.map(Box::new),
+    });
     Ok(change)
 }
 
@@ -53,9 +62,10 @@ fn fault(name: &str, tenant: &Tenant) -> Option<String> {
             && text.len() <= bytes_max
             && text.bytes().all(is_allowed)
     };
-    for (what, text, bytes_max) in
-        [("name", name, NAME_BYTES_MAX), ("prefix", &tenant.prefix, PREFIX_BYTES_MAX)]
-    {
+    for (what, text, bytes_max) in [
+        ("name", name, NAME_BYTES_MAX),
+        ("prefix", &tenant.prefix, PREFIX_BYTES_MAX),
+    ] {
         if !is_plain(text, bytes_max) {
             return Some(format!(
                 "{:?} is not a valid tenant {what}: use at most {bytes_max} letters, digits, '.', '_' and '-', \
@@ -64,19 +74,35 @@ fn fault(name: &str, tenant: &Tenant) -> Option<String> {
             ));
         }
     }
-    if tenant.owner.as_ref().is_some_and(|owner| owner.len() > OWNER_BYTES_MAX) {
+    if tenant
+        .owner
+        .as_ref()
+        .is_some_and(|owner| owner.len() > OWNER_BYTES_MAX)
+    {
         return Some(format!("owner can have at most {OWNER_BYTES_MAX} bytes"));
     }
-    let Quotas { publish_bytes_per_second, read_bytes_per_second, connections, .. } = tenant.quotas;
+    let Quotas {
+        publish_bytes_per_second,
+        read_bytes_per_second,
+        connections,
+        ..
+    } = tenant.quotas;
     let waited_for = [
         ("publish_bytes_per_second", publish_bytes_per_second),
         ("read_bytes_per_second", read_bytes_per_second),
         ("connections", connections),
     ];
     if let Some((quota, _)) = waited_for.iter().find(|(_, limit)| *limit == Some(0)) {
-        return Some(format!("the quota {quota} must be at least 1, or clients would retry for ever"));
+        return Some(format!(
+            "the quota {quota} must be at least 1, or clients would retry for ever"
+        ));
     }
-    let Members { service_accounts, tokens, users, user_groups } = &tenant.members;
+    let Members {
+        service_accounts,
+        tokens,
+        users,
+        user_groups,
+    } = &tenant.members;
     subjects_fault(service_accounts, tokens, users, user_groups)
 }
 
@@ -90,7 +116,11 @@ fn check_prefix(image: &Image, name: &str, prefix: &str) -> Result<(), Refusal> 
             tenant.prefix
         )));
     }
-    let mut topics = image.tenants.get(name).into_iter().flat_map(|before| image.tenant_topics(before));
+    let mut topics = image
+        .tenants
+        .get(name)
+        .into_iter()
+        .flat_map(|before| image.tenant_topics(before));
     match topics.find(|(_, topic)| !source_topic(topic.name.as_str()).starts_with(prefix)) {
         Some((_, topic)) => Err(conflict(format!(
             "the prefix of tenant {name} cannot become {prefix:?}, which does not cover its topic {}: keep the \
@@ -102,10 +132,16 @@ fn check_prefix(image: &Image, name: &str, prefix: &str) -> Result<(), Refusal> 
 }
 
 fn check_room(image: &Image, name: &str, tenant: &Tenant) -> Result<(), Refusal> {
-    let others = image.tenants.iter().filter(|(other, _)| *other != name).map(|(_, tenant)| tenant);
+    let others = image
+        .tenants
+        .iter()
+        .filter(|(other, _)| *other != name)
+        .map(|(_, tenant)| tenant);
     let all: Vec<_> = others.chain([tenant]).collect();
     if all.len() > TENANTS_MAX {
-        return Err(conflict(format!("the limit of {TENANTS_MAX} tenants is reached")));
+        return Err(conflict(format!(
+            "the limit of {TENANTS_MAX} tenants is reached"
+        )));
     }
     let bytes = serde_json::to_vec(&all).expect("plain data").len();
     if bytes > TENANTS_BYTES_MAX {
@@ -122,8 +158,12 @@ fn check_room(image: &Image, name: &str, tenant: &Tenant) -> Result<(), Refusal>
 /// # Errors
 /// [`Refusal::QuotaExceeded`].
 pub fn check_partition_quota(image: &Image, topic: &str, added: u32) -> Result<(), Refusal> {
-    let Some((name, tenant)) = image.tenant_of(topic) else { return Ok(()) };
-    let Some(quota) = tenant.quotas.partitions else { return Ok(()) };
+    let Some((name, tenant)) = image.tenant_of(topic) else {
+        return Ok(());
+    };
+    let Some(quota) = tenant.quotas.partitions else {
+        return Ok(());
+    };
     let used = image.tenant_partitions(tenant);
     if used + u64::from(added) <= quota {
         return Ok(());
@@ -146,13 +186,19 @@ mod tests {
     use proptest::prelude::*;
 
     fn cluster() -> Image {
-        Image { feature_level: TENANTS_LEVEL, ..fixture::image(1) }
+        Image {
+            feature_level: TENANTS_LEVEL,
+            ..fixture::image(1)
+        }
     }
 
     fn tenant(prefix: &str, partitions: Option<u64>) -> Tenant {
         Tenant {
             prefix: prefix.to_owned(),
-            quotas: Quotas { partitions, ..Quotas::default() },
+            quotas: Quotas {
+                partitions,
+                ..Quotas::default()
+            },
             ..Tenant::default()
         }
     }
@@ -164,12 +210,28 @@ mod tests {
     /// Creates a topic, or grows it.
     fn sized(image: &Image, name: &str, partitions: u32) -> Result<Image, Refusal> {
         let name = TopicName::try_from(name).unwrap();
-        let settings = TopicSettings { partitions: Some(partitions), ..TopicSettings::default() };
+        let settings = TopicSettings {
+            partitions: Some(partitions),
+            ..TopicSettings::default()
+        };
         let command = if image.topic_by_name(&name).is_some() {
-            Command::AlterTopic { name, change: settings, owner_uid: None, take_ownership: false }
+            Command::AlterTopic {
+                name,
+                change: settings,
+                owner_uid: None,
+                take_ownership: false,
+            }
         } else {
-            let id = TopicId(Uuid::from_u128(1_000 + u128::try_from(image.topics.len()).unwrap()));
-            Command::CreateTopic { name, id, settings, leader: None, take_ownership: false }
+            let id = TopicId(Uuid::from_u128(
+                1_000 + u128::try_from(image.topics.len()).unwrap(),
+            ));
+            Command::CreateTopic {
+                name,
+                id,
+                settings,
+                leader: None,
+                take_ownership: false,
+            }
         };
         Ok(done(image, &policy::command(image, &command)?.ops))
     }
@@ -177,7 +239,10 @@ mod tests {
     #[test]
     fn a_tenant_is_stored_with_its_default_prefix_once_all_brokers_know_tenants() {
         let plain = Tenant::default();
-        assert!(matches!(with(&fixture::image(1), "a", &plain), Err(Refusal::NotYet { .. })));
+        assert!(matches!(
+            with(&fixture::image(1), "a", &plain),
+            Err(Refusal::NotYet { .. })
+        ));
         let image = sized(&with(&cluster(), "a", &plain).unwrap(), "a.orders", 1).unwrap();
         assert_eq!(image.tenants["a"].prefix, "a.");
         assert_eq!(set(&image, "a", Some(&plain)).unwrap().ops, vec![]);
@@ -199,17 +264,60 @@ mod tests {
         for prefix in ["_", "__groups", ".", "a*", "a b", &"a".repeat(129)] {
             assert!(refusal("a", tenant(prefix, None)).contains("tenant prefix"));
         }
-        let quotas = Quotas { connections: Some(0), ..Quotas::default() };
-        assert!(refusal("a", Tenant { quotas, ..Tenant::default() }).contains("connections"));
-        let members = Members { service_accounts: vec!["worker".to_owned()], ..Members::default() };
-        assert!(refusal("a", Tenant { members, ..Tenant::default() }).contains("namespace/name"));
-        assert!(refusal("a", Tenant { owner: Some("x".repeat(513)), ..Tenant::default() }).contains("owner"));
+        let quotas = Quotas {
+            connections: Some(0),
+            ..Quotas::default()
+        };
+        assert!(
+            refusal(
+                "a",
+                Tenant {
+                    quotas,
+                    ..Tenant::default()
+                }
+            )
+            .contains("connections")
+        );
+        let members = Members {
+            service_accounts: vec!["worker".to_owned()],
+            ..Members::default()
+        };
+        assert!(
+            refusal(
+                "a",
+                Tenant {
+                    members,
+                    ..Tenant::default()
+                }
+            )
+            .contains("namespace/name")
+        );
+        assert!(
+            refusal(
+                "a",
+                Tenant {
+                    owner: Some("x".repeat(513)),
+                    ..Tenant::default()
+                }
+            )
+            .contains("owner")
+        );
     }
 
     #[test]
     fn a_prefix_changes_only_if_it_still_covers_all_topics() {
-        let image = sized(&with(&cluster(), "a", &tenant("a.", None)).unwrap(), "a.orders", 1).unwrap();
-        assert!(with(&image, "a", &tenant("b.", None)).unwrap_err().to_string().contains("a.orders"));
+        let image = sized(
+            &with(&cluster(), "a", &tenant("a.", None)).unwrap(),
+            "a.orders",
+            1,
+        )
+        .unwrap();
+        assert!(
+            with(&image, "a", &tenant("b.", None))
+                .unwrap_err()
+                .to_string()
+                .contains("a.orders")
+        );
         let narrowed = with(&image, "a", &tenant("a.o", None)).unwrap();
         assert!(narrowed.tenant_of("a.orders").is_some() && narrowed.tenant_of("a.b").is_none());
     }
@@ -229,25 +337,44 @@ mod tests {
         };
         assert_eq!(
             full_at(&Tenant::default()),
-            (TENANTS_MAX, "the limit of 1000 tenants is reached".to_owned())
+            (
+                TENANTS_MAX,
+                "the limit of 1000 tenants is reached".to_owned()
+            )
         );
         let service_accounts = vec![format!("n/{}", "x".repeat(290)); 200];
-        let members = Members { service_accounts, ..Members::default() };
-        assert!(full_at(&Tenant { members, ..Tenant::default() }).1.contains("fewer members"));
+        let members = Members {
+            service_accounts,
+            ..Members::default()
+        };
+        assert!(
+            full_at(&Tenant {
+                members,
+                ..Tenant::default()
+            })
+            .1
+            .contains("fewer members")
+        );
     }
 
     #[test]
     fn dead_letters_count_against_the_tenant_of_their_topic() {
         let image = with(&cluster(), "a", &tenant("a.", Some(2))).unwrap();
         let image = sized(&sized(&image, "a.dead", 5).unwrap(), "a.x", 2).unwrap();
-        assert!(image.tenant_of("a.dead").is_none(), "it holds the dead letters of the topic a");
+        assert!(
+            image.tenant_of("a.dead").is_none(),
+            "it holds the dead letters of the topic a"
+        );
         let refusal = sized(&image, "a.x.dead", 2).unwrap_err().to_string();
         assert!(
             refusal.starts_with("tenant a would exceed its quota `partitions`: it uses 2 of 2"),
             "{refusal}"
         );
         let over = with(&image, "a", &tenant("a.", Some(1))).unwrap();
-        assert!(sized(&over, "a.x", 2).is_ok(), "a change that adds nothing is accepted");
+        assert!(
+            sized(&over, "a.x", 2).is_ok(),
+            "a change that adds nothing is accepted"
+        );
     }
 
     proptest! {

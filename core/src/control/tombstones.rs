@@ -19,20 +19,37 @@ impl Control {
     /// Proposes an image without the tombstones that nobody needs, if there are many. Returns whether it was committed at
     /// once.
     pub(super) fn forget_deleted(&mut self, now: Mono) -> bool {
-        let Role::Leading(leading) = &mut self.election.role else { return false };
+        let Role::Leading(leading) = &mut self.election.role else {
+            return false;
+        };
         let image = &leading.current;
         if image.tombstones.len() <= KEPT || now < leading.next_forget {
             return false;
         }
         leading.next_forget = now + self.timing.tombstones;
-        let applied = leading.sessions.iter().map(|(id, session)| (*id, session.applied)).collect();
+        let applied = leading
+            .sessions
+            .iter()
+            .map(|(id, session)| (*id, session.applied))
+            .collect();
         let obeyed = obeyed_by_all(image, &applied);
-        let Some(before) = std::mem::replace(&mut leading.obeyed, obeyed) else { return false };
-        let restarted = image.brokers.values().any(|entry| entry.broker_epoch.0 > before);
-        if obeyed.is_none() || restarted || image.tombstones.values().all(|version| *version > before) {
+        let Some(before) = std::mem::replace(&mut leading.obeyed, obeyed) else {
+            return false;
+        };
+        let restarted = image
+            .brokers
+            .values()
+            .any(|entry| entry.broker_epoch.0 > before);
+        if obeyed.is_none()
+            || restarted
+            || image.tombstones.values().all(|version| *version > before)
+        {
             return false;
         }
-        let at = At { epoch: leading.epoch, version: image.at.version + 1 };
+        let at = At {
+            epoch: leading.epoch,
+            version: image.at.version + 1,
+        };
         let image = Arc::new(image.without_tombstones(before, at));
         self.send_proposal(now, image, Vec::new(), Vec::new(), Vec::new());
         matches!(&self.election.role, Role::Leading(leading) if leading.inflight.is_none())
@@ -63,7 +80,10 @@ mod tests {
     fn a_tombstone_is_needed_while_a_broker_is_away_or_behind() {
         let mut image = fixture::image(3);
         image.at.version = 9;
-        let at = |version| At { version, ..image.at };
+        let at = |version| At {
+            version,
+            ..image.at
+        };
         let mut applied: BTreeMap<_, _> = (1..=3).map(|id| (BrokerId(id), at(9))).collect();
         assert_eq!(obeyed_by_all(&image, &applied), Some(9));
         applied.insert(BrokerId(2), at(7));
@@ -74,6 +94,10 @@ mod tests {
         assert_eq!(obeyed_by_all(&image, &applied), None);
         entry.draining = true;
         image.brokers.insert(BrokerId(3), entry);
-        assert_eq!(obeyed_by_all(&image, &applied), Some(7), "it was emptied and taken away");
+        assert_eq!(
+            obeyed_by_all(&image, &applied),
+            Some(7),
+            "it was emptied and taken away"
+        );
     }
 }

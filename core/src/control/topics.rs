@@ -40,7 +40,13 @@ pub(super) fn create(
     take: bool,
     load: &mut Option<Load>,
 ) -> Result<Change, Refusal> {
-    let NewTopic { name, id, settings, extras, leader } = new;
+    let NewTopic {
+        name,
+        id,
+        settings,
+        extras,
+        leader,
+    } = new;
     not_internal(name)?;
     if let Some((topic, entry)) = image.topic_by_name(name) {
         // A proposal that is made again finds what it made, whatever became of that since.
@@ -50,9 +56,15 @@ pub(super) fn create(
             existing(image, topic, entry, (settings, extras), take)
         };
     }
-    let usual = if settings.replication_factor.is_none() { usual_copies(image)? } else { 0 };
-    let (config, partitions) =
-        (&extras.apply(image, settings, settings.settled(None, usual))?, settings.partitions.unwrap_or(1));
+    let usual = if settings.replication_factor.is_none() {
+        usual_copies(image)?
+    } else {
+        0
+    };
+    let (config, partitions) = (
+        &extras.apply(image, settings, settings.settled(None, usual))?,
+        settings.partitions.unwrap_or(1),
+    );
     check_config(image, config)?;
     check_partitions(partitions)?;
     check_partition_quota(image, name.as_str(), partitions)?;
@@ -68,22 +80,38 @@ pub(super) fn create(
             return Err(Refusal::BrokerNotFound { broker: wanted });
         }
         if !image.is_active(wanted) {
-            return Err(conflict(format!("broker {wanted} is not alive and can't lead; choose another one")));
+            return Err(conflict(format!(
+                "broker {wanted} is not alive and can't lead; choose another one"
+            )));
         }
     }
     let partitions = if extras.replicas.is_empty() {
-        (0..partitions).map(|index| load.place(index, config, leader.filter(|_| index == 0))).collect()
+        (0..partitions)
+            .map(|index| load.place(index, config, leader.filter(|_| index == 0)))
+            .collect()
     } else {
         load.assign(image, config, partitions, &extras.replicas)?
     };
-    let entry = Arc::new(TopicEntry { name: name.clone(), config: config.clone(), partitions, grown: false });
+    let entry = Arc::new(TopicEntry {
+        name: name.clone(),
+        config: config.clone(),
+        partitions,
+        grown: false,
+    });
     check_room(image, 0, entry.bytes())?;
-    Ok(Change { topic: id, ops: vec![Op::AddTopic { id, entry }] })
+    Ok(Change {
+        topic: id,
+        ops: vec![Op::AddTopic { id, entry }],
+    })
 }
 
 /// Returns the default replication factor, once all brokers of a new cluster have joined.
 fn usual_copies(image: &Image) -> Result<u32, Refusal> {
-    if let Some(founder) = image.voters.keys().find(|id| !image.brokers.contains_key(id)) {
+    if let Some(founder) = image
+        .voters
+        .keys()
+        .find(|id| !image.brokers.contains_key(id))
+    {
         let detail = format!(
             "broker {founder} has not joined this new cluster yet; retry in a second, or specify the replication factor"
         );
@@ -94,8 +122,14 @@ fn usual_copies(image: &Image) -> Result<u32, Refusal> {
 
 /// Returns how many replicas a new topic gets: three, or one on each broker if there are fewer. One that is down counts.
 pub fn default_replication_factor(image: &Image) -> u32 {
-    let staying = image.brokers.values().filter(|entry| !entry.draining).count();
-    u32::try_from(staying).unwrap_or(u32::MAX).clamp(1, REPLICATION_FACTOR_DEFAULT)
+    let staying = image
+        .brokers
+        .values()
+        .filter(|entry| !entry.draining)
+        .count();
+    u32::try_from(staying)
+        .unwrap_or(u32::MAX)
+        .clamp(1, REPLICATION_FACTOR_DEFAULT)
 }
 
 fn existing(
@@ -109,19 +143,37 @@ fn existing(
     if settings.owner.is_some() {
         check_claim(entry, config.owner.as_ref(), None, take)?;
     }
-    let wanted = TopicConfig { owner: entry.config.owner.clone(), ..config.clone() };
+    let wanted = TopicConfig {
+        owner: entry.config.owner.clone(),
+        ..config.clone()
+    };
     let mut differs = changed_settings(&entry.config, &wanted);
-    if settings.partitions.is_some_and(|count| entry.partitions.len() != size(count)) {
+    if settings
+        .partitions
+        .is_some_and(|count| entry.partitions.len() != size(count))
+    {
         differs.insert(0, "partitions".to_owned());
     }
     if !differs.is_empty() {
-        return Err(Refusal::TopicExists { name: entry.name.clone(), differs });
+        return Err(Refusal::TopicExists {
+            name: entry.name.clone(),
+            differs,
+        });
     }
     check_config(image, &config)?;
     let taken = take && settings.owner.is_some() && config.owner != entry.config.owner;
-    let owned = TopicConfig { owner: config.owner.clone(), ..entry.config.clone() };
-    let ops = taken.then_some(Op::SetTopicConfig { id: topic, config: owned });
-    Ok(Change { topic, ops: ops.into_iter().collect() })
+    let owned = TopicConfig {
+        owner: config.owner.clone(),
+        ..entry.config.clone()
+    };
+    let ops = taken.then_some(Op::SetTopicConfig {
+        id: topic,
+        config: owned,
+    });
+    Ok(Change {
+        topic,
+        ops: ops.into_iter().collect(),
+    })
 }
 
 /// Returns the operations that change a topic's settings and add partitions. What the request does not name stays as the
@@ -146,30 +198,51 @@ pub(super) fn alter(
         if copies(&wanted) != copies(&entry.config) {
             ops.extend(moves::resize(image, topic, entry, &wanted)?);
         }
-        ops.push(Op::SetTopicConfig { id: topic, config: wanted.clone() });
+        ops.push(Op::SetTopicConfig {
+            id: topic,
+            config: wanted.clone(),
+        });
     }
     if let Some(count) = change.partitions {
         check_partitions(count)?;
         let present = u32::try_from(entry.partitions.len()).expect("partitions are bounded");
         if count < present {
-            return Err(invalid(format!("{name} has {present} partitions and cannot be reduced to {count}")));
+            return Err(invalid(format!(
+                "{name} has {present} partitions and cannot be reduced to {count}"
+            )));
         }
         if count > present {
             check_partition_quota(image, name.as_str(), count - present)?;
             let mut load = Load::of(image);
             let partitions = if extras.replicas.is_empty() {
                 load.enough_for_new(&wanted)?;
-                (present..count).map(|index| load.place(index, &wanted, None)).collect()
+                (present..count)
+                    .map(|index| load.place(index, &wanted, None))
+                    .collect()
             } else {
                 load.assign(image, &wanted, count - present, &extras.replicas)?
             };
-            ops.push(Op::AddPartitions { id: topic, partitions });
+            ops.push(Op::AddPartitions {
+                id: topic,
+                partitions,
+            });
         }
     }
     if !ops.is_empty() {
         let count = change.partitions.map_or(entry.partitions.len(), size);
-        let partitions = entry.partitions.iter().cycle().take(count).cloned().collect();
-        let after = TopicEntry { name: name.clone(), config: wanted, partitions, grown: entry.grown };
+        let partitions = entry
+            .partitions
+            .iter()
+            .cycle()
+            .take(count)
+            .cloned()
+            .collect();
+        let after = TopicEntry {
+            name: name.clone(),
+            config: wanted,
+            partitions,
+            grown: entry.grown,
+        };
         check_room(image, entry.bytes(), after.bytes())?;
     }
     Ok(Change { topic, ops })
@@ -198,12 +271,18 @@ pub(super) fn delete(
     let (topic, entry) = ours(image, name)?;
     check_uid(entry, owner_uid)?;
     if let Some(said) = empty {
-        let led = entry.partitions.iter().map(|partition| (partition.leader, partition.leader_epoch));
+        let led = entry
+            .partitions
+            .iter()
+            .map(|partition| (partition.leader, partition.leader_epoch));
         if !led.eq(said.iter().map(|(leader, epoch)| (Some(*leader), *epoch))) {
             return Err(Refusal::LeadersMoved { name: name.clone() });
         }
     }
-    Ok(Change { topic, ops: vec![Op::DeleteTopic { id: topic }] })
+    Ok(Change {
+        topic,
+        ops: vec![Op::DeleteTopic { id: topic }],
+    })
 }
 
 /// Returns by what an owner is told from others; one without it claims nothing.
@@ -213,12 +292,17 @@ fn uid(owner: Option<&Value>) -> Option<&str> {
 
 fn owned(entry: &TopicEntry) -> Refusal {
     let owner = entry.config.owner.clone().unwrap_or_default();
-    Refusal::TopicOwned { name: entry.name.clone(), owner }
+    Refusal::TopicOwned {
+        name: entry.name.clone(),
+        owner,
+    }
 }
 
 /// Refuses who expects another owner of a topic than it has. One that does not exist has none.
 pub fn check_owner(image: &Image, name: &TopicName, expected: &str) -> Result<(), Refusal> {
-    image.topic_by_name(name).map_or(Ok(()), |(_, entry)| check_uid(entry, Some(expected)))
+    image
+        .topic_by_name(name)
+        .map_or(Ok(()), |(_, entry)| check_uid(entry, Some(expected)))
 }
 
 /// Refuses who says that the topic has another owner than it has.
@@ -236,20 +320,30 @@ fn check_claim(
     owner_uid: Option<&str>,
     take: bool,
 ) -> Result<(), Refusal> {
-    let Some(stored) = uid(entry.config.owner.as_ref()).filter(|_| !take) else { return Ok(()) };
+    let Some(stored) = uid(entry.config.owner.as_ref()).filter(|_| !take) else {
+        return Ok(());
+    };
     let given_up = claimed.is_none() && owner_uid == Some(stored);
-    if given_up || uid(claimed) == Some(stored) { Ok(()) } else { Err(owned(entry)) }
+    if given_up || uid(claimed) == Some(stored) {
+        Ok(())
+    } else {
+        Err(owned(entry))
+    }
 }
 
 fn check_config(image: &Image, config: &TopicConfig) -> Result<(), Refusal> {
     if config.compression.is_some() && image.feature_level < TOPIC_COMPRESSION_LEVEL {
         let detail = "topic compression is not available until about ten minutes after all brokers are \
             upgraded; until then omit compression, or compress in the producer";
-        return Err(Refusal::NotYet { detail: detail.to_owned() });
+        return Err(Refusal::NotYet {
+            detail: detail.to_owned(),
+        });
     }
     let (wanted, floor) = (config.replication_factor, config.min_isr);
     if !(1..=REPLICATION_FACTOR_MAX).contains(&wanted) {
-        return Err(invalid(format!("replication_factor is {wanted}, use 1 to {REPLICATION_FACTOR_MAX}")));
+        return Err(invalid(format!(
+            "replication_factor is {wanted}, use 1 to {REPLICATION_FACTOR_MAX}"
+        )));
     }
     if !(1..=wanted).contains(&floor) {
         return Err(invalid(format!(
@@ -258,7 +352,10 @@ fn check_config(image: &Image, config: &TopicConfig) -> Result<(), Refusal> {
         )));
     }
     let most = u64::try_from(LARGE_RECORD_BYTES_MAX).expect("a size fits 64 bits");
-    if config.max_record_bytes.is_some_and(|bytes| !(1..=most).contains(&bytes)) {
+    if config
+        .max_record_bytes
+        .is_some_and(|bytes| !(1..=most).contains(&bytes))
+    {
         return Err(invalid(format!(
             "max_record_bytes must be at least 1 and at most {most}, the limit for all topics"
         )));
@@ -270,14 +367,19 @@ fn check_config(image: &Image, config: &TopicConfig) -> Result<(), Refusal> {
         );
         return Err(Refusal::NotYet { detail });
     }
-    for (name, kept) in [("retention_ms", config.retention_ms), ("retention_bytes", config.retention_bytes)] {
+    for (name, kept) in [
+        ("retention_ms", config.retention_ms),
+        ("retention_bytes", config.retention_bytes),
+    ] {
         if kept == Some(0) {
             return Err(invalid(format!(
                 "{name} is 0, which would keep nothing: use 1 or more, or null for no limit"
             )));
         }
     }
-    let Some(owner) = &config.owner else { return Ok(()) };
+    let Some(owner) = &config.owner else {
+        return Ok(());
+    };
     if owner.to_string().len() > OWNER_BYTES_MAX || depth(owner) > OWNER_DEPTH_MAX {
         return Err(invalid(format!(
             "owner may have at most {OWNER_BYTES_MAX} bytes of JSON, nested at most {OWNER_DEPTH_MAX} deep"
@@ -300,7 +402,9 @@ fn check_partitions(partitions: u32) -> Result<(), Refusal> {
     if (1..=PARTITIONS_MAX).contains(&partitions) {
         return Ok(());
     }
-    Err(invalid(format!("partitions is {partitions}, use 1 to {PARTITIONS_MAX}")))
+    Err(invalid(format!(
+        "partitions is {partitions}, use 1 to {PARTITIONS_MAX}"
+    )))
 }
 
 #[cfg(test)]
@@ -328,23 +432,52 @@ mod tests {
             owner: owner.map(Some),
             ..TopicSettings::default()
         };
-        let id = TopicId(Uuid::from_u128(WISHES.fetch_add(1, Ordering::Relaxed).into()));
-        Command::CreateTopic { name: name(), id, settings, leader: None, take_ownership }
+        let id = TopicId(Uuid::from_u128(
+            WISHES.fetch_add(1, Ordering::Relaxed).into(),
+        ));
+        Command::CreateTopic {
+            name: name(),
+            id,
+            settings,
+            leader: None,
+            take_ownership,
+        }
     }
 
-    fn alter(owner: Option<Option<Value>>, owner_uid: Option<&str>, take_ownership: bool) -> Command {
-        let change = TopicSettings { retention_ms: Some(Some(7)), owner, ..Default::default() };
+    fn alter(
+        owner: Option<Option<Value>>,
+        owner_uid: Option<&str>,
+        take_ownership: bool,
+    ) -> Command {
+        let change = TopicSettings {
+            retention_ms: Some(Some(7)),
+            owner,
+            ..Default::default()
+        };
         let owner_uid = owner_uid.map(str::to_owned);
-        Command::AlterTopic { name: name(), change, owner_uid, take_ownership }
+        Command::AlterTopic {
+            name: name(),
+            change,
+            owner_uid,
+            take_ownership,
+        }
     }
 
     fn delete(owner_uid: Option<&str>, empty: Option<Vec<(BrokerId, LeaderEpoch)>>) -> Command {
-        Command::DeleteTopic { name: name(), owner_uid: owner_uid.map(str::to_owned), empty }
+        Command::DeleteTopic {
+            name: name(),
+            owner_uid: owner_uid.map(str::to_owned),
+            empty,
+        }
     }
 
     fn of_one() -> Image {
         let image = fixture::image(1);
-        let change = command(&image, &create(Some(json!({"uid": "one", "name": "x"})), 1, false)).unwrap();
+        let change = command(
+            &image,
+            &create(Some(json!({"uid": "one", "name": "x"})), 1, false),
+        )
+        .unwrap();
         done(&image, &change.ops)
     }
 
@@ -366,11 +499,26 @@ mod tests {
     #[test]
     fn a_topic_of_one_owner_is_not_created_or_altered_for_another() {
         let image = of_one();
-        let (one, two) = (|| Some(json!({"uid": "one"})), || Some(json!({"uid": "two"})));
-        for (owner, other) in [(one(), false), (None, false), (two(), true), (Some(json!({})), true)] {
-            assert_eq!(refused(&image, &create(owner.clone(), 1, false)), other, "{owner:?}");
+        let (one, two) = (
+            || Some(json!({"uid": "one"})),
+            || Some(json!({"uid": "two"})),
+        );
+        for (owner, other) in [
+            (one(), false),
+            (None, false),
+            (two(), true),
+            (Some(json!({})), true),
+        ] {
+            assert_eq!(
+                refused(&image, &create(owner.clone(), 1, false)),
+                other,
+                "{owner:?}"
+            );
         }
-        assert!(refused(&image, &create(two(), 5, false)), "whose it is comes before its shape");
+        assert!(
+            refused(&image, &create(two(), 5, false)),
+            "whose it is comes before its shape"
+        );
         for (owner, uid, other) in [
             (None, None, false),
             (None, Some("one"), false),
@@ -382,7 +530,11 @@ mod tests {
             (Some(None), None, true),
             (Some(None), Some("one"), false),
         ] {
-            assert_eq!(refused(&image, &alter(owner.clone(), uid, false)), other, "{owner:?} {uid:?}");
+            assert_eq!(
+                refused(&image, &alter(owner.clone(), uid, false)),
+                other,
+                "{owner:?} {uid:?}"
+            );
         }
         for (uid, other) in [(None, false), (Some("one"), false), (Some("two"), true)] {
             assert_eq!(refused(&image, &delete(uid, None)), other, "{uid:?}");
@@ -393,32 +545,60 @@ mod tests {
     fn any_change_may_be_meant_for_one_owner_only() {
         let image = of_one();
         let moves = vec![(0, vec![BrokerId(1)])];
-        let elect = Command::Elect { name: name(), partition: None, broker: None, unclean: false };
+        let elect = Command::Elect {
+            name: name(),
+            partition: None,
+            broker: None,
+            unclean: false,
+        };
         let changes = [
             create(None, 1, false),
-            Command::Reassign { name: name(), moves },
+            Command::Reassign {
+                name: name(),
+                moves,
+            },
             Command::CancelMoves { name: name() },
             elect,
         ];
         for wanted in changes {
             for (uid, other) in [("one", false), ("two", true)] {
                 let wanted = Box::new(wanted.clone());
-                let asked = Command::ForOwner { name: name(), owner_uid: uid.to_owned(), wanted };
+                let asked = Command::ForOwner {
+                    name: name(),
+                    owner_uid: uid.to_owned(),
+                    wanted,
+                };
                 assert_eq!(refused(&image, &asked), other, "{asked:?}");
             }
         }
         let wanted = Box::new(create(None, 1, false));
-        let new = Command::ForOwner { name: name(), owner_uid: "two".to_owned(), wanted };
-        assert_eq!(command(&fixture::image(1), &new).unwrap().ops.len(), 1, "nobody has it yet");
+        let new = Command::ForOwner {
+            name: name(),
+            owner_uid: "two".to_owned(),
+            wanted,
+        };
+        assert_eq!(
+            command(&fixture::image(1), &new).unwrap().ops.len(),
+            1,
+            "nobody has it yet"
+        );
     }
 
     #[test]
     fn a_topic_is_taken_over_on_request_but_not_against_the_word_who_has_it() {
         let image = of_one();
         let two = || Some(json!({"uid": "two"}));
-        let taken = done(&image, &command(&image, &create(two(), 1, true)).unwrap().ops);
+        let taken = done(
+            &image,
+            &command(&image, &create(two(), 1, true)).unwrap().ops,
+        );
         assert_eq!(owner_of(&taken), two());
-        let taken = done(&image, &command(&image, &alter(Some(two()), Some("one"), true)).unwrap().ops);
+        let taken = done(
+            &image,
+            &command(&image, &alter(Some(two()), Some("one"), true))
+                .unwrap()
+                .ops,
+        );
         assert_eq!(owner_of(&taken), two());
         assert!(refused(&image, &alter(Some(two()), Some("three"), true)));
     }
@@ -426,12 +606,26 @@ mod tests {
     #[test]
     fn a_topic_of_nobody_is_claimed_by_altering_it_and_a_creation_leaves_it_alone() {
         let image = fixture::image(1);
-        let image = done(&image, &command(&image, &create(None, 1, false)).unwrap().ops);
+        let image = done(
+            &image,
+            &command(&image, &create(None, 1, false)).unwrap().ops,
+        );
         let two = || Some(json!({"uid": "two"}));
-        assert_eq!(command(&image, &create(two(), 1, false)).unwrap().ops, vec![]);
-        let claimed = done(&image, &command(&image, &alter(Some(two()), Some("two"), false)).unwrap().ops);
+        assert_eq!(
+            command(&image, &create(two(), 1, false)).unwrap().ops,
+            vec![]
+        );
+        let claimed = done(
+            &image,
+            &command(&image, &alter(Some(two()), Some("two"), false))
+                .unwrap()
+                .ops,
+        );
         assert_eq!(owner_of(&claimed), two());
-        let drifted = done(&claimed, &command(&claimed, &alter(None, None, false)).unwrap().ops);
+        let drifted = done(
+            &claimed,
+            &command(&claimed, &alter(None, None, false)).unwrap().ops,
+        );
         assert_eq!(owner_of(&drifted), two(), "who names no owner leaves it");
     }
 
@@ -459,15 +653,24 @@ mod tests {
         let image = without(&[2], false);
         let made = done(&image, &command(&image, &wish(3, 2)).unwrap().ops);
         for (_, _, entry) in made.partitions() {
-            assert_eq!((entry.replicas.len(), entry.replicas[2]), (3, BrokerId(2)), "{entry:?}");
+            assert_eq!(
+                (entry.replicas.len(), entry.replicas[2]),
+                (3, BrokerId(2)),
+                "{entry:?}"
+            );
             assert_eq!(entry.isr, entry.replicas[..2]);
             assert_eq!(entry.leader, Some(entry.isr[0]));
         }
         let made = done(&image, &command(&image, &wish(2, 1)).unwrap().ops);
-        assert!(made.partitions().all(|(_, _, entry)| !entry.replicas.contains(&BrokerId(2))));
+        assert!(
+            made.partitions()
+                .all(|(_, _, entry)| !entry.replicas.contains(&BrokerId(2)))
+        );
         for (image, needed) in [(without(&[1, 2], false), 2), (without(&[2], true), 3)] {
             let refusal = command(&image, &wish(3, 2));
-            assert!(matches!(refusal, Err(Refusal::TooFewBrokers { wanted, .. }) if wanted == needed));
+            assert!(
+                matches!(refusal, Err(Refusal::TooFewBrokers { wanted, .. }) if wanted == needed)
+            );
         }
     }
 
@@ -482,8 +685,16 @@ mod tests {
             leader: None,
             take_ownership: false,
         };
-        let image = done(&image, &command(&image, &wish(id, 2, fixture::config(3, 2))).unwrap().ops);
-        let old = || TopicConfig { retention_ms: Some(60_000), ..fixture::config(3, 2) };
+        let image = done(
+            &image,
+            &command(&image, &wish(id, 2, fixture::config(3, 2)))
+                .unwrap()
+                .ops,
+        );
+        let old = || TopicConfig {
+            retention_ms: Some(60_000),
+            ..fixture::config(3, 2)
+        };
         for (partitions, config, expected) in [
             (2, fixture::config(3, 2), &[][..]),
             (3, fixture::config(3, 2), &["partitions"]),
@@ -492,27 +703,54 @@ mod tests {
             (2, fixture::config(1, 2), &["replication_factor"]),
             (
                 1,
-                TopicConfig { unclean_election: true, ..old() },
+                TopicConfig {
+                    unclean_election: true,
+                    ..old()
+                },
                 &["partitions", "retention_ms", "unclean_election"],
             ),
         ] {
-            match command(&image, &wish(TopicId(Uuid::from_u128(2)), partitions, config)) {
+            match command(
+                &image,
+                &wish(TopicId(Uuid::from_u128(2)), partitions, config),
+            ) {
                 Err(Refusal::TopicExists { differs, .. }) => assert_eq!(differs, expected),
-                other => assert!(expected.is_empty() && other.unwrap().ops.is_empty(), "{expected:?}"),
+                other => assert!(
+                    expected.is_empty() && other.unwrap().ops.is_empty(),
+                    "{expected:?}"
+                ),
             }
         }
         let again = command(&image, &wish(id, 2, old())).unwrap();
-        assert_eq!((again.topic, again.ops), (id, vec![]), "a proposal that is made again is no other wish");
+        assert_eq!(
+            (again.topic, again.ops),
+            (id, vec![]),
+            "a proposal that is made again is no other wish"
+        );
     }
 
     #[test]
     fn a_topic_records_that_it_has_grown_only_once_every_broker_can_store_that() {
         for (feature_level, grown) in [(GROWN_LEVEL - 1, false), (GROWN_LEVEL, true)] {
-            let image = Image { feature_level, ..of_one() };
-            let change = TopicSettings { partitions: Some(2), ..Default::default() };
-            let grow = Command::AlterTopic { name: name(), change, owner_uid: None, take_ownership: false };
+            let image = Image {
+                feature_level,
+                ..of_one()
+            };
+            let change = TopicSettings {
+                partitions: Some(2),
+                ..Default::default()
+            };
+            let grow = Command::AlterTopic {
+                name: name(),
+                change,
+                owner_uid: None,
+                take_ownership: false,
+            };
             let image = done(&image, &command(&image, &grow).unwrap().ops);
-            assert_eq!(serde_json::to_string(&image).unwrap().contains("grown"), grown);
+            assert_eq!(
+                serde_json::to_string(&image).unwrap().contains("grown"),
+                grown
+            );
         }
     }
 
@@ -523,7 +761,10 @@ mod tests {
         let long = json!("x".repeat(OWNER_BYTES_MAX));
         for owner in [deep, long] {
             let refusal = command(&image, &create(Some(owner), 1, false));
-            assert!(matches!(refusal, Err(Refusal::Invalid { .. })), "{refusal:?}");
+            assert!(
+                matches!(refusal, Err(Refusal::Invalid { .. })),
+                "{refusal:?}"
+            );
         }
     }
 
@@ -534,7 +775,10 @@ mod tests {
         assert!(command(&image, &delete(None, said(1, 1))).is_ok());
         for other in [said(2, 1), said(1, 2), Some(vec![])] {
             let refusal = command(&image, &delete(None, other));
-            assert!(matches!(refusal, Err(Refusal::LeadersMoved { .. })), "{refusal:?}");
+            assert!(
+                matches!(refusal, Err(Refusal::LeadersMoved { .. })),
+                "{refusal:?}"
+            );
         }
     }
 }

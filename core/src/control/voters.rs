@@ -17,12 +17,24 @@ pub(crate) fn restore(
     founders: &[BrokerId],
 ) -> Option<Op> {
     let lost = |id: &&BrokerId| {
-        let Some(entry) = image.brokers.get(id) else { return false };
+        let Some(entry) = image.brokers.get(id) else {
+            return false;
+        };
         let votes = image.voters.get(id) == Some(&entry.storage_id);
-        if entry.rolled_back { image.voters.contains_key(id) } else { !votes }
+        if entry.rolled_back {
+            image.voters.contains_key(id)
+        } else {
+            !votes
+        }
     };
-    let lost = founders.iter().filter(|id| ready.contains(id) && image.is_active(**id)).find(lost)?;
-    let whole = image.voters.keys().all(|id| id == lost || *id == me || ready.contains(id));
+    let lost = founders
+        .iter()
+        .filter(|id| ready.contains(id) && image.is_active(**id))
+        .find(lost)?;
+    let whole = image
+        .voters
+        .keys()
+        .all(|id| id == lost || *id == me || ready.contains(id));
     if !whole {
         return None;
     }
@@ -43,7 +55,11 @@ pub(crate) fn raise_level(
     here: &BTreeSet<BrokerId>,
     (newest, needed): (u16, u16),
 ) -> Option<Op> {
-    let holds = |id: &BrokerId| image.partitions().any(|(_, _, entry)| entry.replicas.contains(id));
+    let holds = |id: &BrokerId| {
+        image
+            .partitions()
+            .any(|(_, _, entry)| entry.replicas.contains(id))
+    };
     let counts = image
         .brokers
         .iter()
@@ -77,10 +93,20 @@ mod tests {
         let new = StorageId(Uuid::from_u128(5));
         image.brokers.get_mut(&b(1)).unwrap().storage_id = new;
         let founders = [b(1), b(2), b(3)];
-        assert_eq!(restore(&image, b(3), &ids(&[1]), &founders), None, "2 is not there");
-        let image = done(&image, &[restore(&image, b(3), &ids(&[1, 2]), &founders).unwrap()]);
+        assert_eq!(
+            restore(&image, b(3), &ids(&[1]), &founders),
+            None,
+            "2 is not there"
+        );
+        let image = done(
+            &image,
+            &[restore(&image, b(3), &ids(&[1, 2]), &founders).unwrap()],
+        );
         assert!(!image.voters.contains_key(&b(1)));
-        let image = done(&image, &[restore(&image, b(3), &ids(&[1, 2]), &founders).unwrap()]);
+        let image = done(
+            &image,
+            &[restore(&image, b(3), &ids(&[1, 2]), &founders).unwrap()],
+        );
         assert_eq!(image.voters[&b(1)], new);
         assert_eq!(restore(&image, b(3), &ids(&[1, 2]), &founders), None);
     }
@@ -91,7 +117,10 @@ mod tests {
         image.brokers.get_mut(&b(1)).unwrap().rolled_back = true;
         assert!(!image.is_voter(b(1), fixture::storage(1)));
         let founders = [b(1), b(2), b(3)];
-        let image = done(&image, &[restore(&image, b(3), &ids(&[1, 2]), &founders).unwrap()]);
+        let image = done(
+            &image,
+            &[restore(&image, b(3), &ids(&[1, 2]), &founders).unwrap()],
+        );
         assert!(!image.voters.contains_key(&b(1)));
         assert_eq!(restore(&image, b(3), &ids(&[1, 2]), &founders), None);
     }
@@ -105,13 +134,31 @@ mod tests {
             entry.versions = (1, 2);
         }
         assert_eq!(raise_level(&image, &all, &all, (1, 2)), None);
-        assert_eq!(raise_level(&image, &all, &all, (2, 0)), None, "nobody needs it");
-        assert_eq!(raise_level(&image, &ids(&[1, 2]), &all, (2, 2)), None, "3 came back just now");
+        assert_eq!(
+            raise_level(&image, &all, &all, (2, 0)),
+            None,
+            "nobody needs it"
+        );
+        assert_eq!(
+            raise_level(&image, &ids(&[1, 2]), &all, (2, 2)),
+            None,
+            "3 came back just now"
+        );
         let raised = raise_level(&image, &all, &all, (2, 2));
         assert_eq!(raised, Some(Op::SetFeatureLevel { level: 2 }));
-        assert_eq!(raise_level(&done(&image, &[raised.unwrap()]), &all, &all, (2, 2)), None);
+        assert_eq!(
+            raise_level(&done(&image, &[raised.unwrap()]), &all, &all, (2, 2)),
+            None
+        );
         image.brokers.get_mut(&b(3)).unwrap().boot = 1;
-        assert!(raise_level(&image, &ids(&[1, 2]), &all, (2, 2)).is_some(), "3 was never another program");
-        assert_eq!(raise_level(&image, &ids(&[1, 2]), &ids(&[1, 2]), (2, 2)), None, "3 is not there");
+        assert!(
+            raise_level(&image, &ids(&[1, 2]), &all, (2, 2)).is_some(),
+            "3 was never another program"
+        );
+        assert_eq!(
+            raise_level(&image, &ids(&[1, 2]), &ids(&[1, 2]), (2, 2)),
+            None,
+            "3 is not there"
+        );
     }
 }

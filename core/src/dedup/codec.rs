@@ -22,8 +22,16 @@ pub fn put(receipts: &Receipts, out: &mut impl BufMut) {
     out.put_u64_le(receipts.base_offset);
     out.put_i64_le(receipts.timestamp_ms);
     out.put_u32_le(receipts.left_ms);
-    out.put_u32_le(u32::try_from(receipts.list.len()).expect("a batch has no more receipts than records"));
-    for Receipt { key, used, piece, delta } in receipts.list.iter() {
+    out.put_u32_le(
+        u32::try_from(receipts.list.len()).expect("a batch has no more receipts than records"),
+    );
+    for Receipt {
+        key,
+        used,
+        piece,
+        delta,
+    } in receipts.list.iter()
+    {
         out.put_u64_le(key.0[0]);
         out.put_u64_le(key.0[1]);
         out.put_u64_le(used.fingerprint);
@@ -41,10 +49,23 @@ pub fn put(receipts: &Receipts, out: &mut impl BufMut) {
 pub fn take(bytes: &mut &[u8]) -> Option<Receipts> {
     let mut head = bytes.split_off(..HEAD_BYTES)?;
     let topic = TopicId(Uuid::from_u128(head.get_u128()));
-    let (base_offset, timestamp_ms, left_ms) = (head.get_u64_le(), head.get_i64_le(), head.get_u32_le());
-    let length = usize::try_from(head.get_u32_le()).ok()?.checked_mul(RECEIPT_BYTES)?;
-    let list = bytes.split_off(..length)?.chunks(RECEIPT_BYTES).map(receipt).collect::<Option<_>>()?;
-    Some(Receipts { topic, base_offset, timestamp_ms, left_ms, list })
+    let (base_offset, timestamp_ms, left_ms) =
+        (head.get_u64_le(), head.get_i64_le(), head.get_u32_le());
+    let length = usize::try_from(head.get_u32_le())
+        .ok()?
+        .checked_mul(RECEIPT_BYTES)?;
+    let list = bytes
+        .split_off(..length)?
+        .chunks(RECEIPT_BYTES)
+        .map(receipt)
+        .collect::<Option<_>>()?;
+    Some(Receipts {
+        topic,
+        base_offset,
+        timestamp_ms,
+        left_ms,
+        list,
+    })
 }
 
 fn receipt(mut bytes: &[u8]) -> Option<Receipt> {
@@ -55,8 +76,19 @@ fn receipt(mut bytes: &[u8]) -> Option<Receipt> {
         1 => Partitioner::Murmur2,
         _ => return None,
     };
-    let used = KeyUse { fingerprint, layout: Layout { partitions, partitioner } };
-    Some(Receipt { key, used, piece: bytes.get_u32_le(), delta: bytes.get_u32_le() })
+    let used = KeyUse {
+        fingerprint,
+        layout: Layout {
+            partitions,
+            partitioner,
+        },
+    };
+    Some(Receipt {
+        key,
+        used,
+        piece: bytes.get_u32_le(),
+        delta: bytes.get_u32_le(),
+    })
 }
 
 #[cfg(test)]

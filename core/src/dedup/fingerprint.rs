@@ -17,7 +17,11 @@ pub struct Fingerprint(Sha256);
 impl Fingerprint {
     /// Begins the fingerprint of a request. The key is part of it, so that equal requests of two keys cannot be told.
     pub fn new(key: KeyHash) -> Self {
-        Self(Sha256::new().chain_update(key.0[0].to_le_bytes()).chain_update(key.0[1].to_le_bytes()))
+        Self(
+            Sha256::new()
+                .chain_update(key.0[0].to_le_bytes())
+                .chain_update(key.0[1].to_le_bytes()),
+        )
     }
 
     /// Adds a named property of the request, if it has it.
@@ -67,7 +71,11 @@ impl Fingerprint {
 
     fn field(&mut self, tag: u8, bytes: &[u8]) {
         self.0.update([tag]);
-        self.0.update(u32::try_from(bytes.len()).expect("records are bounded by limits").to_le_bytes());
+        self.0.update(
+            u32::try_from(bytes.len())
+                .expect("records are bounded by limits")
+                .to_le_bytes(),
+        );
         self.0.update(bytes);
     }
 }
@@ -82,7 +90,12 @@ mod tests {
 
     fn of(key: Option<&str>, headers: &str, kind: ValueKind, value: &str) -> u64 {
         let mut print = Fingerprint::new(KeyHash([1, 2]));
-        print.record(key.map(str::as_bytes), headers.as_bytes(), kind, value.as_bytes());
+        print.record(
+            key.map(str::as_bytes),
+            headers.as_bytes(),
+            kind,
+            value.as_bytes(),
+        );
         print.finish()
     }
 
@@ -90,7 +103,10 @@ mod tests {
     fn trace_headers_and_the_order_of_headers_do_not_count() {
         let with = |headers| of(None, headers, ValueKind::Json, "1");
         assert_eq!(with(""), with(r#"{"traceparent":"a","tracestate":"b"}"#));
-        assert_eq!(with(r#"{"a":1,"b":2}"#), with(r#"{"b":2, "traceparent":"x", "a":1}"#));
+        assert_eq!(
+            with(r#"{"a":1,"b":2}"#),
+            with(r#"{"b":2, "traceparent":"x", "a":1}"#)
+        );
     }
 
     #[test]

@@ -16,7 +16,12 @@ pub fn add_witnesses(
         if entry.isr.iter().any(|id| chosen.contains(id)) {
             continue;
         }
-        match entry.leader.iter().chain(&entry.isr).find(|id| image.is_alive(**id)) {
+        match entry
+            .leader
+            .iter()
+            .chain(&entry.isr)
+            .find(|id| image.is_alive(**id))
+        {
             Some(id) => chosen.push(*id),
             None => offline = offline.or(Some(index)),
         }

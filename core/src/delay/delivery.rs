@@ -10,18 +10,27 @@ pub fn batches(Claim { to, intent, .. }: &Claim, waiting: &[Waiting]) -> BTreeMa
     let mut shares: BTreeMap<u32, BatchBuilder> = BTreeMap::new();
     for Waiting { wait, records, .. } in waiting {
         // An intent can have fewer partitions, if its broker had not heard of the new ones.
-        if wait.keyed_among.is_none_or(|before| before >= intent.partitions) {
+        if wait
+            .keyed_among
+            .is_none_or(|before| before >= intent.partitions)
+        {
             shares.entry(to.partition).or_default().append(records);
             continue;
         }
         for record in records.records() {
-            let by_key = record.key.map(|key| intent.partitioner.partition(key, intent.partitions));
+            let by_key = record
+                .key
+                .map(|key| intent.partitioner.partition(key, intent.partitions));
             let share = shares.entry(by_key.unwrap_or(to.partition)).or_default();
             share.push(record.key, record.headers, record.kind, record.value);
         }
     }
     let signed = shares.into_iter().map(|(partition, mut share)| {
-        share.producer(Producer { id: intent.producer, epoch: intent.epoch, first_sequence: 0 });
+        share.producer(Producer {
+            id: intent.producer,
+            epoch: intent.epoch,
+            first_sequence: 0,
+        });
         (partition, built(share))
     });
     signed.collect()

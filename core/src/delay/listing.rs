@@ -73,7 +73,12 @@ pub struct Cursor {
 
 impl Cursor {
     /// The position before all records.
-    pub const START: Self = Self { due_ms: i64::MIN, source: 0, origin: 0, index: 0 };
+    pub const START: Self = Self {
+        due_ms: i64::MIN,
+        source: 0,
+        origin: 0,
+        index: 0,
+    };
 
     /// Returns the query that gets what a source can contribute to a page of `limit` records from here on.
     pub fn query(self, source: u32, limit: u32) -> DelayedQuery {
@@ -83,13 +88,20 @@ impl Cursor {
             std::cmp::Ordering::Greater => (self.due_ms, 0),
         };
         // One more shows whether another page follows.
-        DelayedQuery::List { from, limit: if limit == 0 { 0 } else { limit as usize + 1 } }
+        DelayedQuery::List {
+            from,
+            limit: if limit == 0 { 0 } else { limit as usize + 1 },
+        }
     }
 }
 
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}_{}_{}_{}", self.due_ms, self.source, self.origin, self.index)
+        write!(
+            f,
+            "{}_{}_{}_{}",
+            self.due_ms, self.source, self.origin, self.index
+        )
     }
 }
 
@@ -129,22 +141,42 @@ pub struct Plan {
 pub fn plan(summaries: &[Summary], from: Cursor, limit: u32, bytes_max: usize) -> Plan {
     let mut all = Vec::new();
     for (source, summary) in (0..).zip(summaries) {
-        let cursor = |it: &Listed| Cursor { due_ms: it.due_ms, source, origin: it.origin, index: 0 };
-        all.extend(summary.listed.iter().map(|listed| (cursor(listed), *listed)));
+        let cursor = |it: &Listed| Cursor {
+            due_ms: it.due_ms,
+            source,
+            origin: it.origin,
+            index: 0,
+        };
+        all.extend(
+            summary
+                .listed
+                .iter()
+                .map(|listed| (cursor(listed), *listed)),
+        );
     }
     all.sort_unstable_by_key(|(cursor, _)| *cursor);
     let (mut parts, mut left, mut bytes) = (Vec::new(), limit, 0);
     for (at, listed) in all {
-        let first = if at == (Cursor { index: 0, ..from }) { from.index.min(listed.records) } else { 0 };
+        let first = if at == (Cursor { index: 0, ..from }) {
+            from.index.min(listed.records)
+        } else {
+            0
+        };
         bytes += listed.bytes as usize;
         if left == 0 || (bytes > bytes_max && !parts.is_empty()) {
-            return Plan { parts, next: Some(at) };
+            return Plan {
+                parts,
+                next: Some(at),
+            };
         }
         let end = listed.records.min(first.saturating_add(left));
         parts.push((at, first..end));
         left -= end - first;
         if end < listed.records {
-            return Plan { parts, next: Some(Cursor { index: end, ..at }) };
+            return Plan {
+                parts,
+                next: Some(Cursor { index: end, ..at }),
+            };
         }
     }
     Plan { parts, next: None }

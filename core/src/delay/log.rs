@@ -31,7 +31,8 @@ impl Log {
 
     /// Forgets what lies before `to`, and returns whether it is time to cut it off.
     pub(super) fn cut(&mut self, to: Offset) -> bool {
-        let ends = |pieces: &VecDeque<(Offset, u64)>, end| pieces.get(1).map_or(end, |(next, _)| *next);
+        let ends =
+            |pieces: &VecDeque<(Offset, u64)>, end| pieces.get(1).map_or(end, |(next, _)| *next);
         while !self.pieces.is_empty() && ends(&self.pieces, self.end) <= to {
             let (_, bytes) = self.pieces.pop_front().unwrap_or_default();
             self.bytes -= bytes;

@@ -63,30 +63,57 @@ impl Pending {
 
     /// Returns the number of publishes for a topic.
     pub fn publishes_for(&self, topic: TopicId) -> usize {
-        self.topics.get(&topic).map_or(0, |index| index.by_due.len())
+        self.topics
+            .get(&topic)
+            .map_or(0, |index| index.by_due.len())
     }
 
     /// Returns the bytes of each topic that has any.
     pub fn bytes_by_topic(&self) -> BTreeMap<TopicId, u64> {
-        self.topics.iter().map(|(topic, index)| (*topic, index.bytes)).collect()
+        self.topics
+            .iter()
+            .map(|(topic, index)| (*topic, index.bytes))
+            .collect()
     }
 
     /// Counts a topic's records, and lists up to `limit` of its publishes from a due time and origin on.
     pub fn summary(&self, topic: TopicId, from: (i64, Offset), limit: usize) -> Summary {
-        let Some(index) = self.topics.get(&topic) else { return Summary::default() };
-        let found = index.by_due.range(from..).take(limit).filter_map(|(_, origin)| self.find(*origin));
-        let listed = found.map(|(_, Held { due_ms, origin, records, bytes, .. })| Listed {
-            due_ms,
-            origin,
-            records,
-            bytes,
-        });
-        Summary { count: index.records, listed: listed.collect() }
+        let Some(index) = self.topics.get(&topic) else {
+            return Summary::default();
+        };
+        let found = index
+            .by_due
+            .range(from..)
+            .take(limit)
+            .filter_map(|(_, origin)| self.find(*origin));
+        let listed = found.map(
+            |(
+                _,
+                Held {
+                    due_ms,
+                    origin,
+                    records,
+                    bytes,
+                    ..
+                },
+            )| Listed {
+                due_ms,
+                origin,
+                records,
+                bytes,
+            },
+        );
+        Summary {
+            count: index.records,
+            listed: listed.collect(),
+        }
     }
 
     /// Returns the current offset of a topic's publish; `None` if it is done.
     pub fn offset_of(&self, topic: TopicId, origin: Offset) -> Option<Offset> {
-        self.find(origin).filter(|(_, held)| held.to.topic == topic).map(|(offset, _)| offset)
+        self.find(origin)
+            .filter(|(_, held)| held.to.topic == topic)
+            .map(|(offset, _)| offset)
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -107,18 +134,31 @@ impl Pending {
     }
 
     /// Iterates over a topic's publishes with an id, or over all of them, soonest first.
-    pub(super) fn matching(&self, topic: TopicId, id: Option<Uuid>) -> impl Iterator<Item = (Offset, Held)> {
+    pub(super) fn matching(
+        &self,
+        topic: TopicId,
+        id: Option<Uuid>,
+    ) -> impl Iterator<Item = (Offset, Held)> {
         let index = self.topics.get(&topic);
         let with_id = index.zip(id.map(short_id)).into_iter();
-        let with_id = with_id.flat_map(|(index, id)| index.by_id.range((id, 0)..=(id, Offset::MAX)));
-        let all = index.filter(|_| id.is_none()).into_iter().flat_map(|index| &index.by_due);
-        let origins = with_id.map(|(_, origin)| *origin).chain(all.map(|(_, origin)| *origin));
+        let with_id =
+            with_id.flat_map(|(index, id)| index.by_id.range((id, 0)..=(id, Offset::MAX)));
+        let all = index
+            .filter(|_| id.is_none())
+            .into_iter()
+            .flat_map(|index| &index.by_due);
+        let origins = with_id
+            .map(|(_, origin)| *origin)
+            .chain(all.map(|(_, origin)| *origin));
         origins.filter_map(|origin| self.find(origin))
     }
 
     /// Returns the current offsets of publishes, in their order.
     pub(super) fn offsets(&self, places: &BTreeSet<DeliveryOrder>) -> Vec<Offset> {
-        places.iter().filter_map(|(_, origin)| Some(self.find(*origin)?.0)).collect()
+        places
+            .iter()
+            .filter_map(|(_, origin)| Some(self.find(*origin)?.0))
+            .collect()
     }
 
     /// As [`Pending::offsets`], but only as many as fit one delivery. The first one always does.
@@ -128,7 +168,9 @@ impl Pending {
         for (offset, held) in found.take(DELAY_DELIVERY_REQUESTS_MAX) {
             bytes += u64::from(held.bytes);
             records += held.records as usize;
-            if (bytes > DELAY_DELIVERY_BYTES_MAX || records > BATCH_RECORDS_MAX) && !offsets.is_empty() {
+            if (bytes > DELAY_DELIVERY_BYTES_MAX || records > BATCH_RECORDS_MAX)
+                && !offsets.is_empty()
+            {
                 break;
             }
             offsets.push(offset);

@@ -94,7 +94,9 @@ impl Wait {
 
     /// Returns when the records are due, ms since 1970, given the timestamp of the record that holds them.
     pub fn due_ms(&self, timestamp_ms: i64) -> i64 {
-        self.since_ms.unwrap_or(timestamp_ms).saturating_add_unsigned(self.delay_ms)
+        self.since_ms
+            .unwrap_or(timestamp_ms)
+            .saturating_add_unsigned(self.delay_ms)
     }
 
     /// Returns the id of the records that `record` holds. Those that were stored without one get a hash of what no move changes.
@@ -162,9 +164,16 @@ pub struct Waiting {
 impl Waiting {
     /// Reads a record of the internal topic; `None` unless it holds delayed records.
     pub fn of(record: &Record<'_>) -> Option<Self> {
-        let Entry::Wait(wait) = Entry::of(record) else { return None };
+        let Entry::Wait(wait) = Entry::of(record) else {
+            return None;
+        };
         let records = waiting_in(record).ok()?;
-        Some(Self { wait, id: wait.id_of(record), timestamp_ms: record.timestamp_ms, records })
+        Some(Self {
+            wait,
+            id: wait.id_of(record),
+            timestamp_ms: record.timestamp_ms,
+            records,
+        })
     }
 }
 
@@ -221,7 +230,11 @@ pub fn push_wait(to: &mut BatchBuilder, wait: &Wait, records: &[u8]) {
 
 /// Returns the most bytes that a batch of delayed records may have.
 pub fn bytes_max(records: &Batch, allows_large: bool) -> usize {
-    if allows_large && records.count() == 1 { DELAY_LARGE_BATCH_BYTES_MAX } else { DELAY_BATCH_BYTES_MAX }
+    if allows_large && records.count() == 1 {
+        DELAY_LARGE_BATCH_BYTES_MAX
+    } else {
+        DELAY_BATCH_BYTES_MAX
+    }
 }
 
 /// Returns what has records wait; `None` if they are too large for that.
@@ -237,7 +250,15 @@ pub fn wait(wait: &Wait, records: &Batch) -> Option<Batch> {
 /// Returns the batch that moves records. `waiting` has what was read at the offset of each move.
 pub fn moved(moves: &[Move], waiting: &[Waiting]) -> Batch {
     let mut builder = BatchBuilder::new();
-    for (Move { offset, origin, intent }, waiting) in moves.iter().zip(waiting) {
+    for (
+        Move {
+            offset,
+            origin,
+            intent,
+        },
+        waiting,
+    ) in moves.iter().zip(waiting)
+    {
         let wait = Wait {
             since_ms: waiting.wait.since_ms.or(Some(waiting.timestamp_ms)),
             instead_of: Some(*offset),
@@ -254,7 +275,12 @@ pub fn moved(moves: &[Move], waiting: &[Waiting]) -> Batch {
 pub fn intents(claims: &[Claim]) -> Batch {
     let mut builder = BatchBuilder::new();
     for claim in claims {
-        builder.push(Some(INTENT), b"", ValueKind::Json, &serde_json::to_vec(claim).expect("plain data"));
+        builder.push(
+            Some(INTENT),
+            b"",
+            ValueKind::Json,
+            &serde_json::to_vec(claim).expect("plain data"),
+        );
     }
     built(builder)
 }
@@ -263,7 +289,9 @@ pub fn intents(claims: &[Claim]) -> Batch {
 pub fn done(offsets: &[Offset], stored: Option<Stored>) -> Batch {
     let value = serde_json::to_vec(offsets).expect("plain data");
     let mut builder = BatchBuilder::new();
-    let headers = stored.map(|stored| serde_json::to_vec(&stored).expect("plain data")).unwrap_or_default();
+    let headers = stored
+        .map(|stored| serde_json::to_vec(&stored).expect("plain data"))
+        .unwrap_or_default();
     builder.push(Some(DONE), &headers, ValueKind::Json, &value);
     built(builder)
 }
@@ -295,7 +323,9 @@ pub fn barrier() -> Batch {
 }
 
 pub(super) fn built(builder: BatchBuilder) -> Batch {
-    builder.build(0, Default::default(), 0).expect("it stays below the limits")
+    builder
+        .build(0, Default::default(), 0)
+        .expect("it stays below the limits")
 }
 
 #[cfg(test)]
@@ -307,8 +337,14 @@ mod tests {
 
     fn largest() -> Wait {
         Wait {
-            to: TopicPartition { topic: TopicId(Uuid::max()), partition: u32::MAX },
-            known_at: At { epoch: ControllerEpoch(u64::MAX), version: u64::MAX },
+            to: TopicPartition {
+                topic: TopicId(Uuid::max()),
+                partition: u32::MAX,
+            },
+            known_at: At {
+                epoch: ControllerEpoch(u64::MAX),
+                version: u64::MAX,
+            },
             keyed_among: Some(u32::MAX),
             delay_ms: u64::MAX,
             since_ms: Some(i64::MIN),
@@ -332,7 +368,10 @@ mod tests {
             builder.build(0, Default::default(), 0).unwrap()
         };
         let beside = records(0).bytes().len();
-        let (most, more) = (DELAY_LARGE_BATCH_BYTES_MAX - beside, DELAY_LARGE_BATCH_BYTES_MAX - beside + 1);
+        let (most, more) = (
+            DELAY_LARGE_BATCH_BYTES_MAX - beside,
+            DELAY_LARGE_BATCH_BYTES_MAX - beside + 1,
+        );
         let ordinary = wait(&largest(), &records(DELAY_BATCH_BYTES_MAX - beside)).unwrap();
         assert!(ordinary.bytes().len() <= BATCH_BYTES_MAX);
         let batch = wait(&largest(), &records(most)).unwrap();
@@ -344,10 +383,17 @@ mod tests {
 
     #[test]
     fn what_is_done_is_named_by_its_offsets() {
-        let offsets: Vec<Offset> =
-            (0..DELAY_DELIVERY_REQUESTS_MAX).map(|at| Offset::MAX - at as u64).collect();
-        assert_eq!(Entry::of(&done(&offsets, None).records().next().unwrap()), Entry::Done(offsets));
-        assert_eq!(Entry::of(&barrier().records().next().unwrap()), Entry::Other);
+        let offsets: Vec<Offset> = (0..DELAY_DELIVERY_REQUESTS_MAX)
+            .map(|at| Offset::MAX - at as u64)
+            .collect();
+        assert_eq!(
+            Entry::of(&done(&offsets, None).records().next().unwrap()),
+            Entry::Done(offsets)
+        );
+        assert_eq!(
+            Entry::of(&barrier().records().next().unwrap()),
+            Entry::Other
+        );
     }
 
     #[test]
@@ -355,7 +401,10 @@ mod tests {
         for (key, headers) in [(&b"other"[..], &b"{}"[..]), (WAIT, b"{}"), (WAIT, b"")] {
             let mut builder = BatchBuilder::new();
             builder.push(Some(key), headers, ValueKind::Bytes, b"x");
-            assert_eq!(Entry::of(&built(builder).records().next().unwrap()), Entry::Other);
+            assert_eq!(
+                Entry::of(&built(builder).records().next().unwrap()),
+                Entry::Other
+            );
         }
     }
 }

@@ -13,7 +13,8 @@ pub(super) fn assign<'a>(
     members: &[&'a ConsumerId],
     holder: impl Fn(u32) -> Option<&'a ConsumerId>,
 ) -> BTreeMap<u32, ConsumerId> {
-    let mut kept: BTreeMap<&ConsumerId, Vec<u32>> = members.iter().map(|member| (*member, vec![])).collect();
+    let mut kept: BTreeMap<&ConsumerId, Vec<u32>> =
+        members.iter().map(|member| (*member, vec![])).collect();
     let mut free = Vec::new();
     for partition in 0..partitions {
         match holder(partition).and_then(|member| kept.get_mut(member)) {
@@ -70,7 +71,9 @@ mod tests {
     use std::collections::BTreeSet;
 
     fn names(count: usize) -> Vec<ConsumerId> {
-        (0..count).map(|no| ConsumerId::try_from(format!("c{no}")).unwrap()).collect()
+        (0..count)
+            .map(|no| ConsumerId::try_from(format!("c{no}")).unwrap())
+            .collect()
     }
 
     /// Fewest partitions that any even assignment takes from their holders.

@@ -150,7 +150,10 @@ pub enum Input {
 
 /// What the shell must do.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::large_enum_variant, reason = "actions are performed at once, and most are requests")]
+#[allow(
+    clippy::large_enum_variant,
+    reason = "actions are performed at once, and most are requests"
+)]
 pub enum Action {
     /// Sends a request to the group's coordinator. An [`Input::Response`] must follow, also after a timeout.
     Ask(Call, GroupRequest),
@@ -221,14 +224,25 @@ impl Members {
     ///
     /// # Errors
     /// [`MemberError::Unknown`], or [`MemberError::StaleGeneration`].
-    pub fn assignment(&self, member: &MemberId, generation: i32) -> Result<Assignment, MemberError> {
+    pub fn assignment(
+        &self,
+        member: &MemberId,
+        generation: i32,
+    ) -> Result<Assignment, MemberError> {
         let member = self.members.get(member).ok_or(MemberError::Unknown)?;
         if member.generation() != generation {
             return Err(MemberError::StaleGeneration);
         }
-        let topics = member.shares.iter().map(|it| (it.subscribed.name.clone(), it.partitions.clone()));
+        let topics = member
+            .shares
+            .iter()
+            .map(|it| (it.subscribed.name.clone(), it.partitions.clone()));
         let (protocol, missing) = (member.protocol.clone(), member.options.missing.clone());
-        Ok(Assignment { protocol, topics: topics.collect(), missing })
+        Ok(Assignment {
+            protocol,
+            topics: topics.collect(),
+            missing,
+        })
     }
 
     /// Returns what the coordinator must be asked. A join's calls begin with those for its topics, in their order.
@@ -239,13 +253,27 @@ impl Members {
         partitions: impl Fn(TopicId) -> Option<u32>,
     ) -> Result<Vec<GroupRequest>, MemberError> {
         match request {
-            Request::Join { member, topics, session_ms, options, .. } => {
-                let shares = self.members.get(member).into_iter().flat_map(|known| &known.shares);
-                let mut before: BTreeMap<_, _> = shares.map(|it| (it.subscribed.topic, it.epoch)).collect();
+            Request::Join {
+                member,
+                topics,
+                session_ms,
+                options,
+                ..
+            } => {
+                let shares = self
+                    .members
+                    .get(member)
+                    .into_iter()
+                    .flat_map(|known| &known.shares);
+                let mut before: BTreeMap<_, _> =
+                    shares.map(|it| (it.subscribed.topic, it.epoch)).collect();
                 let mut calls = Vec::new();
                 for Subscribed { topic, owned, .. } in topics {
                     let count = partitions(*topic).ok_or(GroupError::Unavailable)?;
-                    let held = |member_epoch| Held { member_epoch, owned: Some(owned.clone()) };
+                    let held = |member_epoch| Held {
+                        member_epoch,
+                        owned: Some(owned.clone()),
+                    };
                     calls.push(join(
                         member,
                         (*topic, count),
@@ -268,8 +296,16 @@ impl Members {
                 let renew = |share: &Share| {
                     let topic = share.subscribed.topic;
                     let count = partitions(topic).ok_or(MemberError::Rejoin)?;
-                    let owned = share.partitions.iter().copied().chain(share.revoked()).collect();
-                    let held = Held { member_epoch: share.epoch, owned: Some(owned) };
+                    let owned = share
+                        .partitions
+                        .iter()
+                        .copied()
+                        .chain(share.revoked())
+                        .collect();
+                    let held = Held {
+                        member_epoch: share.epoch,
+                        owned: Some(owned),
+                    };
                     Ok(join(member, (topic, count), Some(held), None))
                 };
                 known.shares.iter().map(renew).collect()
@@ -278,23 +314,38 @@ impl Members {
                 self.forget(member);
                 Ok(vec![leave(member, None)])
             }
-            Request::Commit { group, consumer, generation, offsets, annotations, transaction } => {
+            Request::Commit {
+                group,
+                consumer,
+                generation,
+                offsets,
+                annotations,
+                transaction,
+            } => {
                 // The generation fences the commit, also at a broker that does not know the member.
-                let known = consumer.clone().and_then(|name| self.members.get(&(group.clone(), name)));
-                let epoch = known.filter(|known| known.generation() == *generation).map(|known| known.epoch);
-                let member_epoch = epoch.or(u64::try_from(*generation).ok()).filter(|epoch| *epoch > 0);
+                let known = consumer
+                    .clone()
+                    .and_then(|name| self.members.get(&(group.clone(), name)));
+                let epoch = known
+                    .filter(|known| known.generation() == *generation)
+                    .map(|known| known.epoch);
+                let member_epoch = epoch
+                    .or(u64::try_from(*generation).ok())
+                    .filter(|epoch| *epoch > 0);
                 let (consumer, instance) = consumer.as_ref().map(split).unzip();
-                let commit = |(index, (place, next)): (usize, &(TopicPartition, i64))| GroupRequest::Commit {
-                    reader: Reader::Group(group.clone()),
-                    consumer: consumer.clone(),
-                    topic: place.topic,
-                    partition: place.partition,
-                    offset: next.saturating_sub(1).max(-1),
-                    member_epoch,
-                    again: false,
-                    instance: instance.clone().flatten(),
-                    annotation: annotations.get(index).cloned(),
-                    transaction: *transaction,
+                let commit = |(index, (place, next)): (usize, &(TopicPartition, i64))| {
+                    GroupRequest::Commit {
+                        reader: Reader::Group(group.clone()),
+                        consumer: consumer.clone(),
+                        topic: place.topic,
+                        partition: place.partition,
+                        offset: next.saturating_sub(1).max(-1),
+                        member_epoch,
+                        again: false,
+                        instance: instance.clone().flatten(),
+                        annotation: annotations.get(index).cloned(),
+                        transaction: *transaction,
+                    }
                 };
                 Ok(offsets.iter().enumerate().map(commit).collect())
             }
@@ -309,10 +360,17 @@ impl Members {
         calls: Vec<GroupRequest>,
     ) -> Vec<Action> {
         let joined_by = match &request {
-            Request::Heartbeat { member, .. } => self.members.get(member).map(|known| known.joined_by),
+            Request::Heartbeat { member, .. } => {
+                self.members.get(member).map(|known| known.joined_by)
+            }
             _ => None,
         };
-        let pending = Pending { request, joined_by, calls, results: BTreeMap::new() };
+        let pending = Pending {
+            request,
+            joined_by,
+            calls,
+            results: BTreeMap::new(),
+        };
         if pending.calls.is_empty() {
             return vec![Action::Reply(ticket, self.finish(now, ticket, pending))];
         }
@@ -322,14 +380,27 @@ impl Members {
         actions
     }
 
-    fn record(&mut self, now: Mono, call: Call, result: Result<GroupReply, GroupError>) -> Option<Action> {
+    fn record(
+        &mut self,
+        now: Mono,
+        call: Call,
+        result: Result<GroupReply, GroupError>,
+    ) -> Option<Action> {
         let pending = self.pending.get_mut(&call.ticket.0)?;
         let asked = pending.calls.get_mut(call.index)?;
         // A joining member whose session has ended starts over under its name, unless it still reads: others may have read on.
-        if let (Request::Join { .. }, GroupRequest::Join { held, anew: anew @ false, .. }) =
-            (&pending.request, &mut *asked)
+        if let (
+            Request::Join { .. },
+            GroupRequest::Join {
+                held,
+                anew: anew @ false,
+                ..
+            },
+        ) = (&pending.request, &mut *asked)
             && result == Err(GroupError::Fenced)
-            && held.as_ref().is_some_and(|held| held.owned.as_ref().is_none_or(Vec::is_empty))
+            && held
+                .as_ref()
+                .is_some_and(|held| held.owned.as_ref().is_none_or(Vec::is_empty))
         {
             *anew = true;
             return Some(Action::Ask(call, asked.clone()));
@@ -339,24 +410,53 @@ impl Members {
             return None;
         }
         let pending = self.pending.remove(&call.ticket.0)?;
-        Some(Action::Reply(call.ticket, self.finish(now, call.ticket, pending)))
+        Some(Action::Reply(
+            call.ticket,
+            self.finish(now, call.ticket, pending),
+        ))
     }
 
-    fn finish(&mut self, now: Mono, ticket: Ticket, pending: Pending) -> Result<Reply, MemberError> {
-        let is_fenced = pending.results.values().any(|result| *result == Err(GroupError::Fenced));
+    fn finish(
+        &mut self,
+        now: Mono,
+        ticket: Ticket,
+        pending: Pending,
+    ) -> Result<Reply, MemberError> {
+        let is_fenced = pending
+            .results
+            .values()
+            .any(|result| *result == Err(GroupError::Fenced));
         let mut results = pending.results.into_values();
         match pending.request {
             Request::Join { member, .. } if is_fenced => {
                 self.forget(&member);
                 Err(MemberError::Unknown)
             }
-            Request::Join { member, protocol, topics, session_ms, options } => {
+            Request::Join {
+                member,
+                protocol,
+                topics,
+                session_ms,
+                options,
+            } => {
                 // The results of leaving other topics do not matter: those sessions also end by themselves.
                 let share = |(subscribed, result)| {
-                    joined(result).map(|(epoch, partitions)| Share { subscribed, epoch, partitions })
+                    joined(result).map(|(epoch, partitions)| Share {
+                        subscribed,
+                        epoch,
+                        partitions,
+                    })
                 };
-                let shares = topics.into_iter().zip(results).map(share).collect::<Result<Vec<_>, _>>()?;
-                let epoch = shares.iter().map(|share| share.epoch).max().unwrap_or_default();
+                let shares = topics
+                    .into_iter()
+                    .zip(results)
+                    .map(share)
+                    .collect::<Result<Vec<_>, _>>()?;
+                let epoch = shares
+                    .iter()
+                    .map(|share| share.epoch)
+                    .max()
+                    .unwrap_or_default();
                 let remembered_ms = session_ms.clamp(REMEMBERED_MS_MIN, GROUP_SESSION_MS_MAX);
                 let (joined_by, rejoin_by) = (ticket, None);
                 let known = Member {
@@ -382,15 +482,20 @@ impl Members {
                 }
                 let mut known = self.forget(&member).ok_or(MemberError::Rejoin)?;
                 let renewed = known.check(results);
-                let timeout = known.options.rebalance_ms.filter(|_| renewed == Err(MemberError::Rejoin));
+                let timeout = known
+                    .options
+                    .rebalance_ms
+                    .filter(|_| renewed == Err(MemberError::Rejoin));
                 known.rejoin_by = timeout.map(|timeout| known.rejoin_by.unwrap_or(now + timeout));
                 self.remember(now, member, known);
                 renewed
             }
-            Request::Leave { .. } => {
-                Ok(results.try_for_each(|result| result.map(drop)).map(|()| Reply::Done)?)
-            }
-            Request::Commit { .. } => Ok(Reply::Committed(results.map(|result| result.map(drop)).collect())),
+            Request::Leave { .. } => Ok(results
+                .try_for_each(|result| result.map(drop))
+                .map(|()| Reply::Done)?),
+            Request::Commit { .. } => Ok(Reply::Committed(
+                results.map(|result| result.map(drop)).collect(),
+            )),
         }
     }
 
@@ -433,7 +538,9 @@ impl Member {
                 Err(GroupError::Fenced) => return Err(MemberError::Unknown),
                 Err(GroupError::TakenOver) => return Err(GroupError::TakenOver.into()),
                 Err(error) => outcome = Err(error.into()),
-                Ok((_, partitions)) if partitions != share.partitions || share.revoked().next().is_some() => {
+                Ok((_, partitions))
+                    if partitions != share.partitions || share.revoked().next().is_some() =>
+                {
                     outcome = outcome.and(Err(MemberError::Rejoin));
                 }
                 Ok(_) => {}
@@ -446,7 +553,11 @@ impl Member {
 impl Share {
     /// Returns the partitions that the member must give up. They stay its own until it joins without them (G1).
     fn revoked(&self) -> impl Iterator<Item = u32> {
-        self.subscribed.owned.iter().copied().filter(|owned| !self.partitions.contains(owned))
+        self.subscribed
+            .owned
+            .iter()
+            .copied()
+            .filter(|owned| !self.partitions.contains(owned))
     }
 }
 
@@ -467,7 +578,10 @@ fn join(
         partitions,
         standby: true,
         anew: held.is_none(),
-        held: held.or(is_bound.then_some(Held { member_epoch: 0, owned: None })),
+        held: held.or(is_bound.then_some(Held {
+            member_epoch: 0,
+            owned: None,
+        })),
         instance,
         session_ms,
         profile: options.and_then(|options| options.profile.clone()),
@@ -475,15 +589,28 @@ fn join(
 }
 
 fn leave((group, id): &MemberId, topic: Option<TopicId>) -> GroupRequest {
-    GroupRequest::Leave { group: group.clone(), consumer: split(id).0, topic, member_epoch: None }
+    GroupRequest::Leave {
+        group: group.clone(),
+        consumer: split(id).0,
+        topic,
+        member_epoch: None,
+    }
 }
 
 /// Returns the epoch and partitions of a response to [`join`].
 fn joined(result: Result<GroupReply, GroupError>) -> Result<(u64, Vec<u32>), GroupError> {
     match result? {
-        GroupReply::Joined { member_epoch, partitions, .. } => {
-            Ok((member_epoch, partitions.into_iter().map(|(partition, _)| partition).collect()))
-        }
+        GroupReply::Joined {
+            member_epoch,
+            partitions,
+            ..
+        } => Ok((
+            member_epoch,
+            partitions
+                .into_iter()
+                .map(|(partition, _)| partition)
+                .collect(),
+        )),
         _ => Err(GroupError::Unavailable),
     }
 }

@@ -144,7 +144,10 @@ struct Waiting {
 
 impl Waiting {
     fn answer(self, outcome: Result<(), GroupError>) -> Action {
-        Action::Reply { ticket: self.ticket, result: outcome.and(self.result) }
+        Action::Reply {
+            ticket: self.ticket,
+            result: outcome.and(self.result),
+        }
     }
 }
 
@@ -198,7 +201,11 @@ impl Groups {
     /// Makes one that cuts its log with `spare_bytes` besides twice what is true, and does without some of its rules:
     /// for tests.
     pub fn with(spare_bytes: usize, rules: Rules) -> Self {
-        Self { log: LogSize::with(spare_bytes), rules, ..Self::default() }
+        Self {
+            log: LogSize::with(spare_bytes),
+            rules,
+            ..Self::default()
+        }
     }
 
     fn without(&self, rule: Weakening) -> bool {
@@ -220,10 +227,14 @@ impl Groups {
         self.work.begin(now);
         self.pending.begin(now);
         self.next.endings = self.transactions.begin(now);
-        self.rebalances.values_mut().for_each(|group| group.begin(now));
+        self.rebalances
+            .values_mut()
+            .for_each(|group| group.begin(now));
         self.log.opened(&self.snapshot(now));
         if !self.without(Weakening::SessionsOfBefore) {
-            self.groups.values_mut().for_each(|membership| membership.restart_sessions(now));
+            self.groups
+                .values_mut()
+                .for_each(|membership| membership.restart_sessions(now));
         }
     }
 
@@ -231,23 +242,38 @@ impl Groups {
     pub fn step(&mut self, now: Mono, input: Input) -> Vec<Action> {
         let mut actions = Vec::new();
         if let Input::Request { request, .. } = &input {
-            self.next.records.extend(request.used_group().and_then(|group| self.expiry.note_use(group)));
+            self.next.records.extend(
+                request
+                    .used_group()
+                    .and_then(|group| self.expiry.note_use(group)),
+            );
         }
         match input {
             Input::Request { ticket, .. } if self.next.replies.len() >= INBOX_MAX => {
-                actions.push(Action::Reply { ticket, result: Err(GroupError::Unavailable) });
+                actions.push(Action::Reply {
+                    ticket,
+                    result: Err(GroupError::Unavailable),
+                });
             }
-            Input::Request { ticket, request: GroupRequest::Work(request) } => {
+            Input::Request {
+                ticket,
+                request: GroupRequest::Work(request),
+            } => {
                 self.sweep(now);
                 let of = (request.group.clone(), request.topic);
                 self.work(now, ticket, request);
                 self.serve(now, &of, &mut actions);
             }
-            Input::Request { ticket, request: GroupRequest::Transaction { id, operation } } => {
+            Input::Request {
+                ticket,
+                request: GroupRequest::Transaction { id, operation },
+            } => {
                 self.sweep(now);
                 self.transaction(now, (ticket, now + WAIT_MS), &id, operation);
             }
-            Input::MarkersWritten { id, marker } => self.markers_written(now, (&id, marker), &mut actions),
+            Input::MarkersWritten { id, marker } => {
+                self.markers_written(now, (&id, marker), &mut actions)
+            }
             Input::Peeked { peek, found } => {
                 self.peeked(&peek, found.as_ref());
                 // Who could not tell is asked again when time has passed.
@@ -255,9 +281,16 @@ impl Groups {
                     self.serve(now, &(peek.group, peek.place.topic), &mut actions);
                 }
             }
-            Input::DeadLetterWritten { dead_letter, outcome } => {
+            Input::DeadLetterWritten {
+                dead_letter,
+                outcome,
+            } => {
                 self.dead_letter_written(now, &dead_letter, outcome);
-                self.serve(now, &(dead_letter.group, dead_letter.place.topic), &mut actions);
+                self.serve(
+                    now,
+                    &(dead_letter.group, dead_letter.place.topic),
+                    &mut actions,
+                );
             }
             Input::Tick => {
                 self.serve_all(now, &mut actions);
@@ -269,9 +302,15 @@ impl Groups {
                 let before = self.next.records.len();
                 let result = self.request(now, request);
                 let changes = self.next.records.len() > before;
-                self.next.replies.push(Waiting { ticket, result, changes });
+                self.next.replies.push(Waiting {
+                    ticket,
+                    result,
+                    changes,
+                });
             }
-            Input::Settled { sure, snapshot_at } => self.settled(now, (sure, snapshot_at), &mut actions),
+            Input::Settled { sure, snapshot_at } => {
+                self.settled(now, (sure, snapshot_at), &mut actions)
+            }
             Input::Metadata(image) => self.follow_topics(image),
             Input::Deleted { topics } => self.drop_topics(topics),
         }
@@ -284,13 +323,26 @@ impl Groups {
             return;
         }
         self.note_queues(now);
-        self.next.records.extend(self.transactions.take_changes(now));
-        let Round { records, replies, dead_letter, endings, .. } = &self.next;
-        if records.is_empty() && replies.is_empty() && dead_letter.is_empty() && endings.is_empty() {
+        self.next
+            .records
+            .extend(self.transactions.take_changes(now));
+        let Round {
+            records,
+            replies,
+            dead_letter,
+            endings,
+            ..
+        } = &self.next;
+        if records.is_empty() && replies.is_empty() && dead_letter.is_empty() && endings.is_empty()
+        {
             return;
         }
         let mut round = std::mem::take(&mut self.next);
-        let snapshot = if self.log.is_due() { self.snapshot(now) } else { vec![] };
+        let snapshot = if self.log.is_due() {
+            self.snapshot(now)
+        } else {
+            vec![]
+        };
         if self.without(Weakening::AnswerBeforeCommit) {
             let replies = std::mem::take(&mut round.replies).into_iter();
             actions.extend(replies.map(|waiting| waiting.answer(Ok(()))));
@@ -301,7 +353,9 @@ impl Groups {
         round.appends = !round.records.is_empty() || !snapshot.is_empty();
         actions.push(if round.appends {
             let records = std::mem::take(&mut round.records);
-            records.iter().for_each(|(key, value)| self.log.add(key, value.as_deref()));
+            records
+                .iter()
+                .for_each(|(key, value)| self.log.add(key, value.as_deref()));
             if !snapshot.is_empty() {
                 self.log.rewritten(&snapshot);
             }
@@ -312,10 +366,22 @@ impl Groups {
         self.under_way = Some(round);
     }
 
-    fn settled(&mut self, now: Mono, (sure, snapshot_at): (bool, Option<Offset>), actions: &mut Vec<Action>) {
-        let Some(round) = self.under_way.take() else { return };
+    fn settled(
+        &mut self,
+        now: Mono,
+        (sure, snapshot_at): (bool, Option<Offset>),
+        actions: &mut Vec<Action>,
+    ) {
+        let Some(round) = self.under_way.take() else {
+            return;
+        };
         if sure {
-            actions.extend(round.replies.into_iter().map(|waiting| waiting.answer(Ok(()))));
+            actions.extend(
+                round
+                    .replies
+                    .into_iter()
+                    .map(|waiting| waiting.answer(Ok(()))),
+            );
             actions.extend(round.dead_letter.into_iter().map(Action::WriteDeadLetter));
             actions.extend(round.endings.into_iter().map(Action::WriteMarkers));
             actions.extend(round.expired.into_iter().map(Action::Expired));
@@ -323,13 +389,21 @@ impl Groups {
             return;
         }
         actions.extend(round.replies.into_iter().map(|waiting| {
-            let error = if waiting.changes { GroupError::Unknown } else { GroupError::Unavailable };
+            let error = if waiting.changes {
+                GroupError::Unknown
+            } else {
+                GroupError::Unavailable
+            };
             waiting.answer(Err(error))
         }));
         // Whether they are marked is not known; if they are, the log says so.
-        let unmarked =
-            round.dead_letter.into_iter().map(|dead_letter| (dead_letter, DeadLetterOutcome::Later));
-        unmarked.for_each(|(dead_letter, outcome)| self.dead_letter_written(now, &dead_letter, outcome));
+        let unmarked = round
+            .dead_letter
+            .into_iter()
+            .map(|dead_letter| (dead_letter, DeadLetterOutcome::Later));
+        unmarked.for_each(|(dead_letter, outcome)| {
+            self.dead_letter_written(now, &dead_letter, outcome)
+        });
         if round.appends {
             // What was asked meanwhile was never handed out: it is not done, for certain.
             let next = std::mem::take(&mut self.next).replies.into_iter();
@@ -344,8 +418,12 @@ impl Groups {
     fn sweep(&mut self, now: Mono) {
         if now >= self.swept + GROUP_SESSION_MS {
             self.swept = now;
-            self.groups.values_mut().for_each(|membership| membership.expire(now, &mut self.epochs));
-            self.rebalances.values_mut().for_each(|group| group.expire(now));
+            self.groups
+                .values_mut()
+                .for_each(|membership| membership.expire(now, &mut self.epochs));
+            self.rebalances
+                .values_mut()
+                .for_each(|group| group.expire(now));
             self.transactions.expire(now);
             self.next.records.extend(self.pending.expire(now));
             self.note_changes();
@@ -372,8 +450,10 @@ impl Groups {
         });
         self.groups.retain(|group, membership| {
             if std::mem::take(&mut membership.changed) {
-                next.records
-                    .push(records::of_group(group, Some(&*membership).filter(|some| !some.is_empty())));
+                next.records.push(records::of_group(
+                    group,
+                    Some(&*membership).filter(|some| !some.is_empty()),
+                ));
             }
             !membership.is_empty()
         });
@@ -387,10 +467,15 @@ impl Groups {
                 self.rebalances.remove(group);
             }
         }
-        let Some(membership) = self.groups.get_mut(group) else { return };
+        let Some(membership) = self.groups.get_mut(group) else {
+            return;
+        };
         let live = !membership.is_empty();
         if std::mem::take(&mut membership.changed) {
-            self.next.records.push(records::of_group(group, Some(&*membership).filter(|_| live)));
+            self.next.records.push(records::of_group(
+                group,
+                Some(&*membership).filter(|_| live),
+            ));
         }
         if !live {
             self.groups.remove(group);
@@ -400,11 +485,14 @@ impl Groups {
     fn drop_topics(&mut self, topics: BTreeSet<TopicId>) {
         let new: BTreeSet<TopicId> = topics.difference(&self.deleted).copied().collect();
         if !new.is_empty() {
-            self.next.records.extend(self.positions.forget(|_, topic| new.contains(&topic)));
+            self.next
+                .records
+                .extend(self.positions.forget(|_, topic| new.contains(&topic)));
             self.drop_work(&new);
             self.next.records.extend(self.redrives.drop_topics(&new));
             for membership in self.groups.values_mut() {
-                new.iter().for_each(|topic| membership.drop_topic(*topic, &mut self.epochs));
+                new.iter()
+                    .for_each(|topic| membership.drop_topic(*topic, &mut self.epochs));
             }
             self.note_changes();
         }

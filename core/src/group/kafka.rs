@@ -47,7 +47,9 @@ impl Serialize for Opaque {
 impl<'de> Deserialize<'de> for Opaque {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let decoded = STANDARD.decode(String::deserialize(deserializer)?);
-        decoded.map(|bytes| Self(bytes.into())).map_err(serde::de::Error::custom)
+        decoded
+            .map(|bytes| Self(bytes.into()))
+            .map_err(serde::de::Error::custom)
     }
 }
 
@@ -55,18 +57,23 @@ impl<'de> Deserialize<'de> for Opaque {
 pub fn new_member_id(client_id: &str, instance: Option<&str>, random: Uuid) -> Option<ConsumerId> {
     match instance {
         // An instance id that leaves no room is used as it is, and cannot fence.
-        Some(instance) => {
-            ConsumerId::try_from(format!("{instance}-{}", random.simple())).or(instance.try_into()).ok()
-        }
+        Some(instance) => ConsumerId::try_from(format!("{instance}-{}", random.simple()))
+            .or(instance.try_into())
+            .ok(),
         None => ConsumerId::try_from(format!("{}-{random}", printable(client_id))).ok(),
     }
 }
 
 /// Returns a member's name in its group, and for a static member what distinguishes its process from others of that name.
 pub fn split(id: &ConsumerId) -> (ConsumerId, Option<String>) {
-    let is_process = |text: &str| text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let parts = id.as_str().rsplit_once('-').filter(|(_, process)| is_process(process));
-    let split = parts.and_then(|(name, process)| Some((name.try_into().ok()?, Some(process.to_owned()))));
+    let is_process =
+        |text: &str| text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let parts = id
+        .as_str()
+        .rsplit_once('-')
+        .filter(|(_, process)| is_process(process));
+    let split =
+        parts.and_then(|(name, process)| Some((name.try_into().ok()?, Some(process.to_owned()))));
     split.unwrap_or_else(|| (id.clone(), None))
 }
 

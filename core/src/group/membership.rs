@@ -13,7 +13,8 @@ use super::{GroupError, Held};
 use crate::Mono;
 use crate::ids::{ConsumerId, TopicId};
 use crate::limits::{
-    GROUP_RECORD_BYTES_MAX, GROUP_SESSION_MS, GROUP_SESSION_MS_MAX, GROUP_SESSION_MS_MIN, PARTITIONS_MAX,
+    GROUP_RECORD_BYTES_MAX, GROUP_SESSION_MS, GROUP_SESSION_MS_MAX, GROUP_SESSION_MS_MIN,
+    PARTITIONS_MAX,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -110,7 +111,10 @@ impl Membership {
     /// Returns whether a member has this name.
     pub(super) fn has(&self, name: &ConsumerId) -> bool {
         self.kafka.contains_key(name)
-            || self.topics.values().any(|sharing| sharing.members.contains_key(name))
+            || self
+                .topics
+                .values()
+                .any(|sharing| sharing.members.contains_key(name))
     }
 
     /// Returns the size of its record.
@@ -120,20 +124,30 @@ impl Membership {
 
     /// Gives every member a fresh session.
     pub(super) fn restart_sessions(&mut self, now: Mono) {
-        for member in self.topics.values_mut().flat_map(|sharing| sharing.members.values_mut()) {
+        for member in self
+            .topics
+            .values_mut()
+            .flat_map(|sharing| sharing.members.values_mut())
+        {
             member.renew(now);
             member.awaits_heartbeat = member.session_ms.is_some();
         }
-        self.kafka.values_mut().filter_map(|member| member.subscriber.as_mut()).for_each(|it| it.renew(now));
+        self.kafka
+            .values_mut()
+            .filter_map(|member| member.subscriber.as_mut())
+            .for_each(|it| it.renew(now));
     }
 
     /// Ends sessions that are over. `epochs` is the highest epoch of all groups of the coordinator.
     pub(super) fn expire(&mut self, now: Mono, epochs: &mut u64) {
-        let is_over =
-            |_: &ConsumerId, it: &mut KafkaMember| it.subscriber.as_ref().is_some_and(|it| it.expires <= now);
+        let is_over = |_: &ConsumerId, it: &mut KafkaMember| {
+            it.subscriber.as_ref().is_some_and(|it| it.expires <= now)
+        };
         let ended: BTreeMap<_, _> = self.kafka.extract_if(.., is_over).collect();
         self.changed |= !ended.is_empty();
-        self.retain(epochs, |_, name, member| member.expires > now && !ended.contains_key(name));
+        self.retain(epochs, |_, name, member| {
+            member.expires > now && !ended.contains_key(name)
+        });
     }
 
     /// Takes a member off a topic, or off all; one that joined again after `member_epoch` stays.
@@ -161,7 +175,9 @@ impl Membership {
         let mut left = Vec::new();
         for (topic, sharing) in &mut self.topics {
             let before = sharing.members.len();
-            sharing.members.retain(|name, member| stays(*topic, name, member));
+            sharing
+                .members
+                .retain(|name, member| stays(*topic, name, member));
             if sharing.members.len() != before {
                 left.push(*topic);
             }
@@ -177,26 +193,44 @@ impl Membership {
 
     /// Forgets the classic Kafka members that have no topic left.
     fn forget_profiles(&mut self) {
-        let has_topic =
-            |name: &ConsumerId| self.topics.values().any(|sharing| sharing.members.contains_key(name));
-        self.kafka.retain(|name, member| member.subscriber.is_some() || has_topic(name));
+        let has_topic = |name: &ConsumerId| {
+            self.topics
+                .values()
+                .any(|sharing| sharing.members.contains_key(name))
+        };
+        self.kafka
+            .retain(|name, member| member.subscriber.is_some() || has_topic(name));
     }
 
     /// Notes who has a name now. Whoever had it before is no longer a subscriber.
-    fn note_profile(&mut self, Joining { consumer, profile, anew, .. }: &Joining<'_>) {
+    fn note_profile(
+        &mut self,
+        Joining {
+            consumer,
+            profile,
+            anew,
+            ..
+        }: &Joining<'_>,
+    ) {
         let known = self.kafka.get(*consumer).map(|member| &member.profile);
         if known == *profile || (profile.is_none() && !anew) {
             return;
         }
         self.changed = true;
         self.kafka.remove(*consumer);
-        let member = profile.map(|profile| KafkaMember { profile: profile.clone(), subscriber: None });
-        self.kafka.extend(member.map(|member| ((*consumer).clone(), member)));
+        let member = profile.map(|profile| KafkaMember {
+            profile: profile.clone(),
+            subscriber: None,
+        });
+        self.kafka
+            .extend(member.map(|member| ((*consumer).clone(), member)));
     }
 
     /// Sets a topic's target anew. Who reads two topics alike gets equal partitions of both: joins of their records by key count on it.
     fn aim(&mut self, topic: TopicId) {
-        let Some(sharing) = self.topics.get_mut(&topic) else { return };
+        let Some(sharing) = self.topics.get_mut(&topic) else {
+            return;
+        };
         sharing.aim();
         let (partitions, members) = (sharing.partitions, &self.topics[&topic].members);
         if self.is_spread(&self.topics[&topic]) {
@@ -207,7 +241,11 @@ impl Membership {
             // A member leaves several topics at once, and the other one's target may still name it (G3).
             **id != topic && same && other.is_covered()
         };
-        let target = self.topics.iter().find(alike).map(|(_, other)| other.target.clone());
+        let target = self
+            .topics
+            .iter()
+            .find(alike)
+            .map(|(_, other)| other.target.clone());
         if let (Some(target), Some(sharing)) = (target, self.topics.get_mut(&topic)) {
             sharing.target = target;
         }
@@ -231,10 +269,23 @@ impl Membership {
         joining: &Joining<'_>,
         epochs: &mut u64,
     ) -> Result<Vec<u32>, GroupError> {
-        let Joining { consumer, topic, standby, held, anew, instance, session_ms, .. } = *joining;
+        let Joining {
+            consumer,
+            topic,
+            standby,
+            held,
+            anew,
+            instance,
+            session_ms,
+            ..
+        } = *joining;
         let partitions = joining.partitions.min(PARTITIONS_MAX);
-        let known = self.topics.get(&topic).and_then(|sharing| sharing.members.get(consumer));
-        let valid = |epoch| known.is_some_and(|member| (member.epoch..=self.epoch).contains(&epoch));
+        let known = self
+            .topics
+            .get(&topic)
+            .and_then(|sharing| sharing.members.get(consumer));
+        let valid =
+            |epoch| known.is_some_and(|member| (member.epoch..=self.epoch).contains(&epoch));
         if (held.is_some() || !anew) && self.is_anothers((consumer, instance), topic) {
             return Err(GroupError::TakenOver);
         }
@@ -243,7 +294,10 @@ impl Membership {
         }
         let held = held.filter(|_| !anew);
         if known.is_none() {
-            let count = self.topics.get(&topic).map_or(0, |sharing| sharing.members.len());
+            let count = self
+                .topics
+                .get(&topic)
+                .map_or(0, |sharing| sharing.members.len());
             if !standby && usize::try_from(partitions).is_ok_and(|partitions| count >= partitions) {
                 return Err(GroupError::Busy);
             }
@@ -251,10 +305,14 @@ impl Membership {
         let is_known = known.is_some();
         self.note_profile(joining);
         if !is_known {
-            self.admit(consumer, topic, partitions, epochs).inspect_err(|_| self.forget_profiles())?;
+            self.admit(consumer, topic, partitions, epochs)
+                .inspect_err(|_| self.forget_profiles())?;
         } else if anew {
             self.begin_epoch(epochs);
-            self.topics.get_mut(&topic).expect("the member is in it").begin_again(consumer, self.epoch);
+            self.topics
+                .get_mut(&topic)
+                .expect("the member is in it")
+                .begin_again(consumer, self.epoch);
         }
         let sharing = self.topics.get_mut(&topic).expect("the member is in it");
         // Version 0.2.0 stored targets that name members who have left.
@@ -315,7 +373,10 @@ impl Membership {
         (consumer, instance): (&ConsumerId, Option<&str>),
         topic: TopicId,
     ) -> bool {
-        let member = self.topics.get(&topic).and_then(|sharing| sharing.members.get(consumer));
+        let member = self
+            .topics
+            .get(&topic)
+            .and_then(|sharing| sharing.members.get(consumer));
         let named = member.and_then(|member| member.instance.as_deref());
         instance.is_some() && named.is_some() && named != instance
     }
@@ -333,7 +394,9 @@ impl Membership {
         let Some(member) = sharing.and_then(|sharing| sharing.members.get_mut(consumer)) else {
             return false;
         };
-        let Some(since) = member.assigned.get(&partition) else { return false };
+        let Some(since) = member.assigned.get(&partition) else {
+            return false;
+        };
         let own = member_epoch.is_none_or(|epoch| (*since..=self.epoch).contains(&epoch));
         if own && !member.awaits_heartbeat {
             member.renew(now);
@@ -346,7 +409,11 @@ impl Sharing {
     /// Returns whether every partition is meant for a current member (G3).
     fn is_covered(&self) -> bool {
         let count = usize::try_from(self.partitions).expect("partitions are few");
-        self.target.len() == count && self.target.values().all(|name| self.members.contains_key(name))
+        self.target.len() == count
+            && self
+                .target
+                .values()
+                .all(|name| self.members.contains_key(name))
     }
 
     /// Sets the target anew. What has an owner is meant for it, else for whom it was meant before.
@@ -358,7 +425,12 @@ impl Sharing {
             .flat_map(|(name, member)| member.assigned.keys().map(|partition| (*partition, *name)))
             .collect();
         let names: Vec<&ConsumerId> = members.iter().map(|(name, _)| *name).collect();
-        let holder = |partition| owned.get(&partition).copied().or_else(|| self.target.get(&partition));
+        let holder = |partition| {
+            owned
+                .get(&partition)
+                .copied()
+                .or_else(|| self.target.get(&partition))
+        };
         self.target = assign(self.partitions, &names, holder);
     }
 
@@ -366,7 +438,10 @@ impl Sharing {
     fn begin_again(&mut self, consumer: &ConsumerId, epoch: u64) {
         let member = self.members.get_mut(consumer).expect("it is known");
         member.epoch = epoch;
-        member.assigned.values_mut().for_each(|since| *since = epoch);
+        member
+            .assigned
+            .values_mut()
+            .for_each(|since| *since = epoch);
     }
 
     /// Notes which consumer of its name a member is.
@@ -388,8 +463,11 @@ impl Sharing {
         let meant = |partition: u32| self.target.get(&partition) == Some(consumer);
         // A heartbeat tells the member nothing, so that it can neither be given anything nor have taken note.
         let heartbeat = held.is_some_and(|held| held.owned.is_none());
-        let owned: Vec<u32> =
-            self.members.values().flat_map(|member| member.assigned.keys().copied()).collect();
+        let owned: Vec<u32> = self
+            .members
+            .values()
+            .flat_map(|member| member.assigned.keys().copied())
+            .collect();
         let free = (0..self.partitions).filter(|no| meant(*no) && !owned.contains(no));
         let free: Vec<u32> = if heartbeat { vec![] } else { free.collect() };
         let member = self.members.get_mut(consumer).expect("it was admitted");
@@ -397,13 +475,21 @@ impl Sharing {
         let before = member.assigned.len();
         if !heartbeat {
             // Who does not say what it holds, holds nothing between its requests.
-            let holds =
-                |no: &u32| held.and_then(|held| held.owned.as_ref()).is_some_and(|all| all.contains(no));
+            let holds = |no: &u32| {
+                held.and_then(|held| held.owned.as_ref())
+                    .is_some_and(|all| all.contains(no))
+            };
             member.assigned.retain(|no, _| meant(*no) || holds(no));
         }
         let moved = member.assigned.len() != before || !free.is_empty();
-        member.assigned.extend(free.into_iter().map(|no| (no, epoch)));
-        let given = member.assigned.keys().copied().filter(|no| heartbeat || meant(*no));
+        member
+            .assigned
+            .extend(free.into_iter().map(|no| (no, epoch)));
+        let given = member
+            .assigned
+            .keys()
+            .copied()
+            .filter(|no| heartbeat || meant(*no));
         (given.collect(), moved)
     }
 }

@@ -13,13 +13,20 @@ pub(super) struct Positions {
 
 impl Positions {
     /// Returns a position, if anybody set it; it may be −1.
-    pub(super) fn find(&self, reader: &Reader, topic: TopicId, partition: u32) -> Option<&Finished> {
-        self.finished.get(&Position(reader.clone(), topic, partition))
+    pub(super) fn find(
+        &self,
+        reader: &Reader,
+        topic: TopicId,
+        partition: u32,
+    ) -> Option<&Finished> {
+        self.finished
+            .get(&Position(reader.clone(), topic, partition))
     }
 
     /// Returns the offset of the last finished record (−1: none).
     pub(super) fn get(&self, reader: &Reader, topic: TopicId, partition: u32) -> i64 {
-        self.find(reader, topic, partition).map_or(-1, |finished| finished.offset)
+        self.find(reader, topic, partition)
+            .map_or(-1, |finished| finished.offset)
     }
 
     /// Sets a position and returns its record.
@@ -31,7 +38,9 @@ impl Positions {
 
     /// Deletes a position, and returns the record that says so if there was one.
     pub(super) fn remove(&mut self, position: &Position) -> Option<Record> {
-        self.finished.remove(position).map(|_| of_position(position, None))
+        self.finished
+            .remove(position)
+            .map(|_| of_position(position, None))
     }
 
     /// Takes a position from the log.
@@ -49,28 +58,41 @@ impl Positions {
 
     /// Returns the records of all positions.
     pub(super) fn all(&self) -> impl Iterator<Item = Record> {
-        self.finished.iter().map(|(position, finished)| of_position(position, Some(finished)))
+        self.finished
+            .iter()
+            .map(|(position, finished)| of_position(position, Some(finished)))
     }
 
     /// Returns a group's positions: topic, partition, offset.
     pub(super) fn of(&self, group: &GroupId) -> Vec<(TopicId, u32, i64)> {
-        self.of_group(group).map(|(topic, partition, finished)| (topic, partition, finished.offset)).collect()
+        self.of_group(group)
+            .map(|(topic, partition, finished)| (topic, partition, finished.offset))
+            .collect()
     }
 
     /// As [`Self::of`], with all that is stored.
-    pub(super) fn of_group(&self, group: &GroupId) -> impl Iterator<Item = (TopicId, u32, &Finished)> {
+    pub(super) fn of_group(
+        &self,
+        group: &GroupId,
+    ) -> impl Iterator<Item = (TopicId, u32, &Finished)> {
         let reader = Reader::Group(group.clone());
         let from = Position(reader.clone(), TopicId(uuid::Uuid::nil()), 0);
-        let own = self.finished.range(from..).take_while(move |(position, _)| position.0 == reader);
+        let own = self
+            .finished
+            .range(from..)
+            .take_while(move |(position, _)| position.0 == reader);
         own.map(|(Position(_, topic, partition), finished)| (*topic, *partition, finished))
     }
 
     /// Returns the groups that have positions.
     pub(super) fn groups(&self) -> BTreeSet<GroupId> {
-        let named = self.finished.keys().filter_map(|position| match &position.0 {
-            Reader::Group(group) => Some(group.clone()),
-            Reader::Consumer(_) | Reader::Anonymous => None,
-        });
+        let named = self
+            .finished
+            .keys()
+            .filter_map(|position| match &position.0 {
+                Reader::Group(group) => Some(group.clone()),
+                Reader::Consumer(_) | Reader::Anonymous => None,
+            });
         named.collect()
     }
 

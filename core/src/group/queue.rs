@@ -44,7 +44,16 @@ struct Open {
 
 impl Open {
     fn new(delivery: u64, attempt: u32, state: State) -> Self {
-        Self { delivery, attempt, key: None, alone: false, untried: false, granted_ms: 0, error: None, state }
+        Self {
+            delivery,
+            attempt,
+            key: None,
+            alone: false,
+            untried: false,
+            granted_ms: 0,
+            error: None,
+            state,
+        }
     }
 }
 
@@ -149,8 +158,15 @@ pub(super) struct Queue {
 impl Queue {
     /// Begins behind what a group has finished in another way.
     pub(super) fn behind(committed: Option<i64>) -> Self {
-        let floor = committed.and_then(|last| u64::try_from(last.saturating_add(1)).ok()).unwrap_or_default();
-        Self { floor, seen: floor, begun: committed.is_some(), ..Self::default() }
+        let floor = committed
+            .and_then(|last| u64::try_from(last.saturating_add(1)).ok())
+            .unwrap_or_default();
+        Self {
+            floor,
+            seen: floor,
+            begun: committed.is_some(),
+            ..Self::default()
+        }
     }
 
     /// Returns the offset of the last record up to which everything is finished (−1: none).
@@ -197,7 +213,12 @@ impl Queue {
     pub(super) fn counts(&self, partition: u32) -> OpenRecords {
         let finished = self.floor + self.finished_ahead();
         let finished_end = self.done.last_key_value().map_or(0, |(_, end)| *end);
-        let mut counts = OpenRecords { partition, finished, finished_end, ..self.counted };
+        let mut counts = OpenRecords {
+            partition,
+            finished,
+            finished_end,
+            ..self.counted
+        };
         for open in self.open.values() {
             match open.state {
                 State::Out { .. } => counts.out += 1,
@@ -210,7 +231,9 @@ impl Queue {
 
     /// Whether failed records wait to be handed out again.
     pub(super) fn has_retries(&self) -> bool {
-        self.open.values().any(|open| matches!(open.state, State::Waiting { .. }))
+        self.open
+            .values()
+            .any(|open| matches!(open.state, State::Waiting { .. }))
     }
 
     /// Returns how many records are finished behind one that is not.
@@ -241,7 +264,11 @@ impl Queue {
         let mut taken = Vec::new();
         while taken.len() < most {
             let (new, failed) = (self.next_new(terms), self.again.first().copied());
-            let chosen = if self.retries_next { failed.or(new) } else { new.or(failed) };
+            let chosen = if self.retries_next {
+                failed.or(new)
+            } else {
+                new.or(failed)
+            };
             let Some(offset) = chosen else { break };
             self.retries_next = !self.retries_next;
             taken.push(self.hand_out(offset, terms));
@@ -256,13 +283,24 @@ impl Queue {
     }
 
     fn hand_out(&mut self, offset: Offset, terms: &mut Terms<'_>) -> Handed {
-        let Terms { now, ack_wait_ms, .. } = *terms;
+        let Terms {
+            now, ack_wait_ms, ..
+        } = *terms;
         self.deliveries = self.deliveries.max(*terms.deliveries) + 1;
         *terms.deliveries = self.deliveries;
         self.first_delivery.get_or_insert(self.deliveries);
-        let (delivery, state) = (self.deliveries, State::Out { until: now + ack_wait_ms });
+        let (delivery, state) = (
+            self.deliveries,
+            State::Out {
+                until: now + ack_wait_ms,
+            },
+        );
         let key = self.take_free(offset);
-        let new = || Open { key, untried: true, ..Open::new(delivery, 0, State::Waiting { until: now }) };
+        let new = || Open {
+            key,
+            untried: true,
+            ..Open::new(delivery, 0, State::Waiting { until: now })
+        };
         let open = self.open.entry(offset).or_insert_with(new);
         match (std::mem::take(&mut open.untried), open.alone) {
             (true, _) => {}
@@ -274,24 +312,33 @@ impl Queue {
         open.granted_ms = ack_wait_ms;
         let attempt = open.attempt;
         self.set(offset, state);
-        Handed { offset, delivery, attempt }
+        Handed {
+            offset,
+            delivery,
+            attempt,
+        }
     }
 
     /// Puts an open record into another state.
     fn set(&mut self, offset: Offset, state: State) {
-        let Some(open) = self.open.get_mut(&offset) else { return };
+        let Some(open) = self.open.get_mut(&offset) else {
+            return;
+        };
         self.again.remove(&offset);
         self.alone.remove(&offset);
         self.times.remove(&(open.state.until(), offset));
         self.times.insert((state.until(), offset));
-        self.in_flight = self.in_flight + usize::from(state.is_out()) - usize::from(open.state.is_out());
+        self.in_flight =
+            self.in_flight + usize::from(state.is_out()) - usize::from(open.state.is_out());
         open.state = state;
         self.changed.insert(offset);
     }
 
     /// Finishes an open record, and lets the next of its key come.
     fn close(&mut self, offset: Offset) {
-        let Some(open) = self.open.remove(&offset) else { return };
+        let Some(open) = self.open.remove(&offset) else {
+            return;
+        };
         self.again.remove(&offset);
         self.alone.remove(&offset);
         self.times.remove(&(open.state.until(), offset));
@@ -328,8 +375,11 @@ impl Queue {
             }
             from = *start;
         }
-        while let Some((start, last)) =
-            self.done.range(from..=end).next().map(|(start, last)| (*start, *last))
+        while let Some((start, last)) = self
+            .done
+            .range(from..=end)
+            .next()
+            .map(|(start, last)| (*start, *last))
         {
             self.done.remove(&start);
             end = end.max(last);

@@ -49,7 +49,12 @@ pub(super) struct Finished {
 impl Finished {
     /// Returns a position that no member has committed.
     pub(super) fn at(offset: i64) -> Self {
-        Self { offset, member_epoch: 0, by: None, annotation: Annotation::default() }
+        Self {
+            offset,
+            member_epoch: 0,
+            by: None,
+            annotation: Annotation::default(),
+        }
     }
 }
 
@@ -109,15 +114,24 @@ impl Key {
             "i" => return GroupId::try_from(rest).ok().map(Self::IdleTime),
             "r" => return GroupId::try_from(rest).ok().map(Self::Rebalance),
             "t" => return GroupId::try_from(rest).ok().map(Self::Transaction),
-            "m" => return serde_json::from_str(rest).ok().map(|(group, member)| Self::Member(group, member)),
+            "m" => {
+                return serde_json::from_str(rest)
+                    .ok()
+                    .map(|(group, member)| Self::Member(group, member));
+            }
             "d" => return serde_json::from_str(rest).ok().map(Self::Redrive),
             "e" => {
                 let (producer_id, group) = rest.split_once('/')?;
-                return Some(Self::Ended(GroupId::try_from(group).ok()?, producer_id.parse().ok()?));
+                return Some(Self::Ended(
+                    GroupId::try_from(group).ok()?,
+                    producer_id.parse().ok()?,
+                ));
             }
             "p" => {
                 let (producer_id, position) = rest.split_once('/')?;
-                let Self::Position(position) = Self::parse(position.as_bytes())? else { return None };
+                let Self::Position(position) = Self::parse(position.as_bytes())? else {
+                    return None;
+                };
                 return Some(Self::Pending(position, producer_id.parse().ok()?));
             }
             _ => {}
@@ -132,7 +146,10 @@ impl Key {
         }
         let (rest, partition) = rest.rsplit_once('/')?;
         let (name, topic) = rest.rsplit_once('/').unwrap_or(("", rest));
-        let (topic, partition) = (TopicId(Uuid::try_parse(topic).ok()?), partition.parse().ok()?);
+        let (topic, partition) = (
+            TopicId(Uuid::try_parse(topic).ok()?),
+            partition.parse().ok()?,
+        );
         let reader = match kind {
             "q" => return Some(Self::Queue(GroupId::try_from(name).ok()?, topic, partition)),
             "o" => Reader::Group(GroupId::try_from(name).ok()?),
@@ -152,13 +169,23 @@ pub(super) fn of_group(group: &GroupId, membership: Option<&Membership>) -> Reco
 
 /// Returns the record of a group whose members assign, or the one that deletes it.
 pub(super) fn of_rebalance(group: &GroupId, header: Option<&impl Serialize>) -> Record {
-    (format!("r/{group}").into_bytes(), header.map(|header| serde_json::to_vec(header).expect("plain data")))
+    (
+        format!("r/{group}").into_bytes(),
+        header.map(|header| serde_json::to_vec(header).expect("plain data")),
+    )
 }
 
 /// Returns the record of a member of such a group, or the one that deletes it.
-pub(super) fn of_member(group: &GroupId, name: &ConsumerId, member: Option<&impl Serialize>) -> Record {
+pub(super) fn of_member(
+    group: &GroupId,
+    name: &ConsumerId,
+    member: Option<&impl Serialize>,
+) -> Record {
     let key = format!("m/{}", serde_json::json!([group, name]));
-    (key.into_bytes(), member.map(|member| serde_json::to_vec(member).expect("plain data")))
+    (
+        key.into_bytes(),
+        member.map(|member| serde_json::to_vec(member).expect("plain data")),
+    )
 }
 
 /// Returns the record of a position, or the one that takes it back.
@@ -169,23 +196,45 @@ pub(super) fn of_position(position: &Position, finished: Option<&Finished>) -> R
         Reader::Consumer(consumer) => format!("c/{}/{}/{partition}", consumer.as_str(), topic.0),
         Reader::Anonymous => format!("a/{}/{partition}", topic.0),
     };
-    (key.into_bytes(), finished.map(|finished| serde_json::to_vec(finished).expect("plain data")))
+    (
+        key.into_bytes(),
+        finished.map(|finished| serde_json::to_vec(finished).expect("plain data")),
+    )
 }
 
 /// Returns the record of a transactional id, or the one that deletes it.
 pub(super) fn of_transaction(id: &TransactionalId, entry: Option<&impl Serialize>) -> Record {
-    (format!("t/{id}").into_bytes(), entry.map(|entry| serde_json::to_vec(entry).expect("plain data")))
+    (
+        format!("t/{id}").into_bytes(),
+        entry.map(|entry| serde_json::to_vec(entry).expect("plain data")),
+    )
 }
 
 /// Returns the record of a producer's pending offset, or the one that deletes it.
-pub(super) fn of_pending((position, producer_id): &(Position, u64), pending: Option<&Pending>) -> Record {
-    let key = [format!("p/{producer_id}/").into_bytes(), of_position(position, None).0].concat();
-    (key, pending.map(|pending| serde_json::to_vec(pending).expect("plain data")))
+pub(super) fn of_pending(
+    (position, producer_id): &(Position, u64),
+    pending: Option<&Pending>,
+) -> Record {
+    let key = [
+        format!("p/{producer_id}/").into_bytes(),
+        of_position(position, None).0,
+    ]
+    .concat();
+    (
+        key,
+        pending.map(|pending| serde_json::to_vec(pending).expect("plain data")),
+    )
 }
 
 /// Returns the record of a producer's last transaction that ended in a group, or the one that deletes it.
-pub(super) fn of_ended((group, producer_id): &(GroupId, u64), number: Option<TransactionNumber>) -> Record {
-    (format!("e/{producer_id}/{group}").into_bytes(), number.map(|number| number.0.to_string().into_bytes()))
+pub(super) fn of_ended(
+    (group, producer_id): &(GroupId, u64),
+    number: Option<TransactionNumber>,
+) -> Record {
+    (
+        format!("e/{producer_id}/{group}").into_bytes(),
+        number.map(|number| number.0.to_string().into_bytes()),
+    )
 }
 
 /// Returns the record of what changed in a queue, or the one that takes all of it back.
@@ -194,34 +243,55 @@ pub(super) fn of_queue(
     changes: Option<&Changes>,
 ) -> Record {
     let key = format!("q/{}/{}/{partition}", group.as_str(), topic.0);
-    (key.into_bytes(), changes.map(|changes| serde_json::to_vec(changes).expect("plain data")))
+    (
+        key.into_bytes(),
+        changes.map(|changes| serde_json::to_vec(changes).expect("plain data")),
+    )
 }
 
 /// Returns the record of a group's settings for a topic, or the one that takes them back.
-pub(super) fn of_settings((group, topic): (&GroupId, TopicId), settings: Option<&Settings>) -> Record {
+pub(super) fn of_settings(
+    (group, topic): (&GroupId, TopicId),
+    settings: Option<&Settings>,
+) -> Record {
     let key = format!("s/{}/{}", group.as_str(), topic.0);
-    (key.into_bytes(), settings.map(|settings| serde_json::to_vec(settings).expect("plain data")))
+    (
+        key.into_bytes(),
+        settings.map(|settings| serde_json::to_vec(settings).expect("plain data")),
+    )
 }
 
 /// Returns the record of a change to a ledger of redriven dead letters, or the one that deletes the ledger.
 pub(super) fn of_redrive(id: &LedgerId, change: Option<&Change>) -> Record {
     let key = format!("d/{}", serde_json::to_string(id).expect("plain data"));
-    (key.into_bytes(), change.map(|change| serde_json::to_vec(change).expect("plain data")))
+    (
+        key.into_bytes(),
+        change.map(|change| serde_json::to_vec(change).expect("plain data")),
+    )
 }
 
 /// Returns the record of a group's idle time in milliseconds, or the one that resets it.
 pub(super) fn of_idle_time(group: &GroupId, idle_ms: Option<u64>) -> Record {
-    (format!("i/{}", group.as_str()).into_bytes(), idle_ms.map(|idle_ms| idle_ms.to_string().into_bytes()))
+    (
+        format!("i/{}", group.as_str()).into_bytes(),
+        idle_ms.map(|idle_ms| idle_ms.to_string().into_bytes()),
+    )
 }
 
 /// Returns the record of the highest epoch of any group so far, also of those that are gone.
 pub(super) fn of_epochs(epochs: u64) -> Record {
-    (EPOCHS.as_bytes().to_vec(), Some(serde_json::to_vec(&epochs).expect("a number")))
+    (
+        EPOCHS.as_bytes().to_vec(),
+        Some(serde_json::to_vec(&epochs).expect("a number")),
+    )
 }
 
 /// Returns the record of the highest delivery number so far, also of queues that are gone.
 pub(super) fn of_deliveries(deliveries: u64) -> Record {
-    (DELIVERIES.as_bytes().to_vec(), Some(serde_json::to_vec(&deliveries).expect("a number")))
+    (
+        DELIVERIES.as_bytes().to_vec(),
+        Some(serde_json::to_vec(&deliveries).expect("a number")),
+    )
 }
 
 /// Returns the record that a coordinator writes before it reads its log: once it is committed, so is all before it.
@@ -264,11 +334,19 @@ mod tests {
 
     #[test]
     fn positions_of_the_first_form_are_still_read() {
-        let position =
-            Position(Reader::Group(GroupId::try_from("g").unwrap()), TopicId(Uuid::from_u128(7)), 3);
+        let position = Position(
+            Reader::Group(GroupId::try_from("g").unwrap()),
+            TopicId(Uuid::from_u128(7)),
+            3,
+        );
         let key = serde_json::to_vec(&position).unwrap();
         assert_eq!(Key::parse(&key), Some(Key::Position(position)));
-        assert_eq!(serde_json::from_str::<Finished>(r#"{"offset":9}"#).unwrap().offset, 9);
+        assert_eq!(
+            serde_json::from_str::<Finished>(r#"{"offset":9}"#)
+                .unwrap()
+                .offset,
+            9
+        );
     }
 
     #[test]

@@ -170,8 +170,12 @@ impl Ledger {
 
     fn begin(&self, plan: &Plan) -> (Outcome, Option<Change>) {
         let marks = self.marks_of(plan.partition);
-        let mut new: Vec<Candidate> =
-            plan.candidates.iter().copied().filter(|one| !marks.contains(one.offset)).collect();
+        let mut new: Vec<Candidate> = plan
+            .candidates
+            .iter()
+            .copied()
+            .filter(|one| !marks.contains(one.offset))
+            .collect();
         let below = |offset: Offset| new.partition_point(|one| one.offset < offset) as u64;
         let spans: Vec<Span> = plan
             .ranges
@@ -208,10 +212,15 @@ impl Ledger {
     }
 
     /// Returns the change that adds the marks of a backup, unless they are there already.
-    pub(super) fn import(&self, partition: u32, saved: &Marks) -> Result<Option<Change>, TooManyRanges> {
+    pub(super) fn import(
+        &self,
+        partition: u32,
+        saved: &Marks,
+    ) -> Result<Option<Change>, TooManyRanges> {
         let marks = self.marks_of(partition);
-        let missing =
-            |&(start, end, count): &Span| (start, end, count.saturating_sub(marks.count(start..end)));
+        let missing = |&(start, end, count): &Span| {
+            (start, end, count.saturating_sub(marks.count(start..end)))
+        };
         let spans: Vec<Span> = saved.spans().iter().map(missing).collect();
         let after = marks.with(&spans);
         if !self.has_space(&marks, &after) {
@@ -235,14 +244,20 @@ impl Ledger {
         match change {
             Change::Whole(ledger) => *self = ledger,
             Change::Begin(intent) => {
-                self.producer = intent.batches.last().map(|batch| (intent.producer, batch.epoch));
+                self.producer = intent
+                    .batches
+                    .last()
+                    .map(|batch| (intent.producer, batch.epoch));
                 self.intent = Some(intent);
             }
             Change::Finish => {
-                let Some(intent) = self.intent.take() else { return };
+                let Some(intent) = self.intent.take() else {
+                    return;
+                };
                 self.apply(Change::Mark(intent.partition, intent.spans));
                 self.recent.extend(intent.jobs);
-                self.recent.drain(..self.recent.len().saturating_sub(REDRIVE_JOBS_REMEMBERED));
+                self.recent
+                    .drain(..self.recent.len().saturating_sub(REDRIVE_JOBS_REMEMBERED));
             }
             Change::Abandon => self.intent = None,
             Change::Mark(partition, spans) => {
@@ -264,7 +279,12 @@ impl Ledger {
 
 fn trim(all: &mut BTreeMap<u32, Marks>, log_starts: &[Offset]) {
     all.retain(|partition, marks| {
-        marks.drop_below(log_starts.get(*partition as usize).copied().unwrap_or_default());
+        marks.drop_below(
+            log_starts
+                .get(*partition as usize)
+                .copied()
+                .unwrap_or_default(),
+        );
         !marks.spans().is_empty()
     });
 }
@@ -285,7 +305,11 @@ fn batches(candidates: &[Candidate], last_epoch: u16) -> Vec<PlannedBatch> {
             _ => {
                 open.insert(one.target, (all.len(), one.is_kafka, one.bytes));
                 let epoch = all.last().map_or(last_epoch, |batch| batch.epoch) + 1;
-                all.push(PlannedBatch { target: one.target, epoch, offsets: vec![one.offset] });
+                all.push(PlannedBatch {
+                    target: one.target,
+                    epoch,
+                    offsets: vec![one.offset],
+                });
             }
         }
     }

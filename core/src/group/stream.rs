@@ -81,24 +81,37 @@ impl EventId {
     /// Reads an id as [`Stream::write_id`] writes it: `partition:offset,…@mark.partitions`. What follows the offsets may be
     /// missing. `None` if it is none.
     pub fn parse(text: &str) -> Option<Self> {
-        let (places, of) = text.split_once('@').map_or((text, None), |(places, of)| (places, Some(of)));
+        let (places, of) = text
+            .split_once('@')
+            .map_or((text, None), |(places, of)| (places, Some(of)));
         let (mark, partitions) = match of.map(|of| of.split_once('.').unwrap_or((of, ""))) {
             None => (None, None),
             Some((mark, "")) => (Some(mark), None),
             Some((mark, count)) => (Some(mark), Some(count.parse().ok()?)),
         };
-        let mark = mark.map(|mark| u32::from_str_radix(mark, 16)).transpose().ok()?;
+        let mark = mark
+            .map(|mark| u32::from_str_radix(mark, 16))
+            .transpose()
+            .ok()?;
         let place = |pair: &str| {
             let (partition, offset) = pair.split_once(':')?;
-            let offset: i64 = offset.parse().ok().filter(|offset| (-1..i64::MAX).contains(offset))?;
+            let offset: i64 = offset
+                .parse()
+                .ok()
+                .filter(|offset| (-1..i64::MAX).contains(offset))?;
             Some((partition.parse().ok()?, offset))
         };
-        Some(Self { places: places.split(',').map(place).collect::<Option<_>>()?, mark, partitions })
+        Some(Self {
+            places: places.split(',').map(place).collect::<Option<_>>()?,
+            mark,
+            partitions,
+        })
     }
 
     /// Returns how many partitions `topic` had when the client began to follow it, as far as the id tells.
     pub fn partitions_of(&self, topic: TopicId) -> Option<u32> {
-        self.partitions.filter(|_| self.mark == Some(mark_of(topic)))
+        self.partitions
+            .filter(|_| self.mark == Some(mark_of(topic)))
     }
 
     /// Returns where a client that has this event is in `topic`. In one that was made anew under the old one's name it has
@@ -145,8 +158,20 @@ fn before(offset: Offset) -> i64 {
 impl Stream {
     /// Makes a stream for a client that began to follow the topic when it had so many partitions, and whose last events were
     /// `resumed`; empty for one that comes for the first time.
-    pub fn new(topic: TopicId, partitions: u32, commits: Commits, resumed: BTreeMap<u32, i64>) -> Self {
-        Self { topic, partitions, commits, resumed, member_epoch: None, places: BTreeMap::new() }
+    pub fn new(
+        topic: TopicId,
+        partitions: u32,
+        commits: Commits,
+        resumed: BTreeMap<u32, i64>,
+    ) -> Self {
+        Self {
+            topic,
+            partitions,
+            commits,
+            resumed,
+            member_epoch: None,
+            places: BTreeMap::new(),
+        }
     }
 
     /// Whether a partition was added after the client began to follow the topic.
@@ -164,13 +189,20 @@ impl Stream {
     pub fn held(&mut self) -> Option<Held> {
         self.places.retain(|_, place| place.leaving != Some(true));
         let owned = self.places.keys().copied().collect();
-        self.member_epoch.map(|member_epoch| Held { member_epoch, owned: Some(owned) })
+        self.member_epoch.map(|member_epoch| Held {
+            member_epoch,
+            owned: Some(owned),
+        })
     }
 
     /// Whether somebody waits for what this stream is done with, so that [`Self::held`] is to be said at once. Where
     /// clients commit themselves they get until the next renewal to do so.
     pub fn is_giving_up(&self) -> bool {
-        self.commits != Commits::Manual && self.places.values().any(|place| place.leaving == Some(true))
+        self.commits != Commits::Manual
+            && self
+                .places
+                .values()
+                .any(|place| place.leaving == Some(true))
     }
 
     /// Takes the coordinator's answer.
@@ -178,7 +210,9 @@ impl Stream {
         self.member_epoch = Some(member_epoch);
         let mut change = Rebalanced::default();
         for (partition, place) in &mut self.places {
-            let stays = standings.iter().any(|standing| standing.partition == *partition);
+            let stays = standings
+                .iter()
+                .any(|standing| standing.partition == *partition);
             if !stays && place.leaving.is_none() {
                 place.leaving = Some(false);
                 change.lost.push(*partition);
@@ -206,18 +240,35 @@ impl Stream {
 
     fn begin_place(&mut self, standing: &Readable) -> Position {
         let committed = standing.committed;
-        let has = self.resumed.remove(&standing.partition).filter(|_| !standing.by_other);
-        let next = has.map(behind).or(standing.is_set.then(|| behind(committed)));
+        let has = self
+            .resumed
+            .remove(&standing.partition)
+            .filter(|_| !standing.by_other);
+        let next = has
+            .map(behind)
+            .or(standing.is_set.then(|| behind(committed)));
         let claimed = has.filter(|_| self.commits == Commits::Auto);
         let finished = committed;
         // Nothing tells a member that takes over that this one began at the first record.
         let keep = has == Some(-1) && !standing.is_set && self.commits != Commits::Never;
-        Position { next, committed, keep, claimed, finished, taken: -1, written: -1, leaving: None }
+        Position {
+            next,
+            committed,
+            keep,
+            claimed,
+            finished,
+            taken: -1,
+            written: -1,
+            leaving: None,
+        }
     }
 
     /// Returns the partitions whose start nobody has said: nothing was finished there.
     pub fn unplaced(&self) -> Vec<u32> {
-        let missing = self.places.iter().filter(|(_, place)| place.next.is_none() && place.leaving.is_none());
+        let missing = self
+            .places
+            .iter()
+            .filter(|(_, place)| place.next.is_none() && place.leaving.is_none());
         missing.map(|(partition, _)| *partition).collect()
     }
 
@@ -235,8 +286,12 @@ impl Stream {
 
     /// Returns what to read: partition, next offset, and the last record that was finished.
     pub fn cursors(&self) -> Vec<(u32, Offset, i64)> {
-        let read = self.places.iter().filter(|(_, place)| place.leaving.is_none());
-        read.filter_map(|(partition, place)| Some((*partition, place.next?, place.committed))).collect()
+        let read = self
+            .places
+            .iter()
+            .filter(|(_, place)| place.leaving.is_none());
+        read.filter_map(|(partition, place)| Some((*partition, place.next?, place.committed)))
+            .collect()
     }
 
     /// Notes that records below `end` can be read: what the client came back with counts as finished once it is among
@@ -284,8 +339,12 @@ impl Stream {
         if self.commits == Commits::Never {
             return vec![];
         }
-        let due = self.places.iter().filter(|(_, place)| place.keep || place.finished > place.committed);
-        due.map(|(partition, place)| (*partition, place.finished)).collect()
+        let due = self
+            .places
+            .iter()
+            .filter(|(_, place)| place.keep || place.finished > place.committed);
+        due.map(|(partition, place)| (*partition, place.finished))
+            .collect()
     }
 
     /// Whether records were sent that will count as finished once a further piece is taken.
@@ -306,7 +365,10 @@ impl Stream {
     /// there is no partition.
     pub fn write_id(&self, out: &mut String) {
         let mut all = self.resumed.clone();
-        let read = self.places.iter().filter(|(_, place)| place.leaving.is_none());
+        let read = self
+            .places
+            .iter()
+            .filter(|(_, place)| place.leaving.is_none());
         all.extend(read.filter_map(|(partition, place)| Some((*partition, before(place.next?)))));
         if all.is_empty() {
             return;
@@ -315,7 +377,8 @@ impl Stream {
             let comma = if index == 0 { "" } else { "," };
             write!(out, "{comma}{partition}:{offset}").expect("text can be written to memory");
         }
-        write!(out, "@{:x}.{}", mark_of(self.topic), self.partitions).expect("text can be written to memory");
+        write!(out, "@{:x}.{}", mark_of(self.topic), self.partitions)
+            .expect("text can be written to memory");
     }
 }
 

@@ -52,19 +52,27 @@ impl Participants {
 
     /// Returns one group.
     pub fn of_group(group: GroupId) -> Self {
-        Self { groups: [group].into(), ..Self::default() }
+        Self {
+            groups: [group].into(),
+            ..Self::default()
+        }
     }
 
     /// Iterates over the partitions.
     pub fn partitions(&self) -> impl Iterator<Item = TopicPartition> {
         self.topics.iter().flat_map(|(topic, partitions)| {
-            partitions.iter().map(|partition| TopicPartition { topic: *topic, partition: *partition })
+            partitions.iter().map(|partition| TopicPartition {
+                topic: *topic,
+                partition: *partition,
+            })
         })
     }
 
     /// Returns whether a partition is among them.
     pub fn has(&self, at: TopicPartition) -> bool {
-        self.topics.get(&at.topic).is_some_and(|partitions| partitions.contains(&at.partition))
+        self.topics
+            .get(&at.topic)
+            .is_some_and(|partitions| partitions.contains(&at.partition))
     }
 
     fn has_all(&self, others: &Self) -> bool {
@@ -150,7 +158,9 @@ pub enum TransactionError {
     )]
     TooManyIds,
     /// See [`PARTITIONS_MAX`] and [`GROUPS_MAX`].
-    #[error("a transaction can write to at most {PARTITIONS_MAX} partitions and {GROUPS_MAX} groups")]
+    #[error(
+        "a transaction can write to at most {PARTITIONS_MAX} partitions and {GROUPS_MAX} groups"
+    )]
     TooLarge,
 }
 

@@ -28,7 +28,11 @@ pub struct Receipt {
 
 impl From<(u32, Offset, u64)> for Receipt {
     fn from((partition, offset, delivery): (u32, Offset, u64)) -> Self {
-        Self { partition, offset, delivery }
+        Self {
+            partition,
+            offset,
+            delivery,
+        }
     }
 }
 
@@ -59,7 +63,11 @@ impl FromStr for Receipt {
             return Err(NoReceipt);
         };
         match (u32::try_from(partition), parts.next()) {
-            (Ok(partition), None) => Ok(Self { partition, offset, delivery }),
+            (Ok(partition), None) => Ok(Self {
+                partition,
+                offset,
+                delivery,
+            }),
             _ => Err(NoReceipt),
         }
     }
@@ -98,7 +106,17 @@ pub struct Verdicts {
 impl Verdicts {
     /// Returns how many records they are about.
     pub fn count(&self) -> usize {
-        [&self.done, &self.retry, &self.dead, &self.renew, &self.back, &self.gone].map(Vec::len).iter().sum()
+        [
+            &self.done,
+            &self.retry,
+            &self.dead,
+            &self.renew,
+            &self.back,
+            &self.gone,
+        ]
+        .map(Vec::len)
+        .iter()
+        .sum()
     }
 }
 
@@ -183,8 +201,13 @@ impl Condition {
     /// Returns whether a text, or none, is what is wanted.
     pub fn fits(&self, text: Option<&[u8]>) -> bool {
         let Some(text) = text else { return false };
-        self.equals.as_ref().is_none_or(|whole| whole.as_bytes() == text)
-            && self.prefix.as_ref().is_none_or(|beginning| text.starts_with(beginning.as_bytes()))
+        self.equals
+            .as_ref()
+            .is_none_or(|whole| whole.as_bytes() == text)
+            && self
+                .prefix
+                .as_ref()
+                .is_none_or(|beginning| text.starts_with(beginning.as_bytes()))
     }
 }
 
@@ -392,7 +415,11 @@ mod tests {
             (condition(None, Some("ab")), Some("a"), false),
             (condition(None, Some("")), None, false),
         ] {
-            assert_eq!(condition.fits(text.map(str::as_bytes)), fits, "{condition:?} {text:?}");
+            assert_eq!(
+                condition.fits(text.map(str::as_bytes)),
+                fits,
+                "{condition:?} {text:?}"
+            );
         }
     }
 }

@@ -36,15 +36,20 @@ impl Assessment {
 
     /// Returns the other ends of a broker's links that are down.
     pub fn cut_from(&self, id: BrokerId) -> impl Iterator<Item = BrokerId> {
-        self.faults.iter().filter_map(move |fault| match fault.cause.peer()? {
-            peer if peer == id => Some(fault.broker),
-            peer => (fault.broker == id).then_some(peer),
-        })
+        self.faults
+            .iter()
+            .filter_map(move |fault| match fault.cause.peer()? {
+                peer if peer == id => Some(fault.broker),
+                peer => (fault.broker == id).then_some(peer),
+            })
     }
 
     /// Returns whether a broker's writes have stopped completing.
     pub fn is_stalled(&self, broker: BrokerId) -> bool {
-        self.faults.contains(&Fault { broker, cause: Cause::DiskStalled })
+        self.faults.contains(&Fault {
+            broker,
+            cause: Cause::DiskStalled,
+        })
     }
 }
 
@@ -98,7 +103,11 @@ impl Cause {
 
     /// Returns the other end of a link.
     pub fn peer(self) -> Option<BrokerId> {
-        if let Self::LinkDown(peer) = self { Some(peer) } else { None }
+        if let Self::LinkDown(peer) = self {
+            Some(peer)
+        } else {
+            None
+        }
     }
 }
 
@@ -115,16 +124,30 @@ impl fmt::Display for Fault {
         match self.cause {
             Cause::DiskStalled => write!(f, "the disk of broker {id} does not complete writes"),
             Cause::DiskSlow => {
-                write!(f, "the disk of broker {id} is far slower than the other brokers' disks")
+                write!(
+                    f,
+                    "the disk of broker {id} is far slower than the other brokers' disks"
+                )
             }
             Cause::DiskFull => write!(f, "the disk of broker {id} is full"),
-            Cause::CorruptData => write!(f, "broker {id} holds corrupt data that is not repaired yet"),
-            Cause::CpuStarved => write!(f, "broker {id} gets far less CPU time than the other brokers"),
+            Cause::CorruptData => {
+                write!(f, "broker {id} holds corrupt data that is not repaired yet")
+            }
+            Cause::CpuStarved => write!(
+                f,
+                "broker {id} gets far less CPU time than the other brokers"
+            ),
             Cause::NetworkSlow => {
-                write!(f, "the network of broker {id} is far slower than that of the other brokers")
+                write!(
+                    f,
+                    "the network of broker {id} is far slower than that of the other brokers"
+                )
             }
             Cause::ConnectionLimit => {
-                write!(f, "broker {id} is at its connection limit, and refuses new clients")
+                write!(
+                    f,
+                    "broker {id} is at its connection limit, and refuses new clients"
+                )
             }
             Cause::Unreachable => write!(f, "broker {id} is unreachable"),
             Cause::LinkDown(peer) => write!(f, "the link between brokers {id} and {peer} is down"),

@@ -48,6 +48,9 @@ impl Samples {
 
     pub(super) fn delay(&self) -> Delay {
         let best = self.0.iter().min().filter(|_| self.0.len() == SAMPLES);
-        Delay { best_ms: best.copied().unwrap_or(0), worst_ms: self.0.iter().copied().max().unwrap_or(0) }
+        Delay {
+            best_ms: best.copied().unwrap_or(0),
+            worst_ms: self.0.iter().copied().max().unwrap_or(0),
+        }
     }
 }

@@ -53,9 +53,21 @@ pub fn create_topics<'a>(from: &mut Reader<'a>) -> Result<(Vec<NewTopic<'a>>, bo
         });
         let settings = settings?.unwrap_or_default();
         from.tags()?;
-        Ok((name, NewTopic { name, partitions, replication_factor, assignments, settings, repeated: false }))
+        Ok((
+            name,
+            NewTopic {
+                name,
+                partitions,
+                replication_factor,
+                assignments,
+                settings,
+                repeated: false,
+            },
+        ))
     });
-    let topics = repeats::merged(topics?.unwrap_or_default(), |first, _| first.repeated = true);
+    let topics = repeats::merged(topics?.unwrap_or_default(), |first, _| {
+        first.repeated = true
+    });
     let topics = topics.into_iter().map(|(_, topic)| topic).collect();
     let _timeout_ms = from.i32()?;
     Ok((topics, from.bool()?))
@@ -64,8 +76,11 @@ pub fn create_topics<'a>(from: &mut Reader<'a>) -> Result<(Vec<NewTopic<'a>>, bo
 /// Returns each topic as a request for the controller, or why it is invalid.
 pub fn creations(topics: &[NewTopic<'_>]) -> Vec<Result<(CreateTopicRequest, Extras), Refused>> {
     let all: Vec<_> = topics.iter().map(NewTopic::creation).collect();
-    let partitions: u64 =
-        all.iter().flatten().map(|(request, _)| u64::from(request.partitions.unwrap_or(1))).sum();
+    let partitions: u64 = all
+        .iter()
+        .flatten()
+        .map(|(request, _)| u64::from(request.partitions.unwrap_or(1)))
+        .sum();
     if partitions <= BATCH_PARTITIONS_MAX {
         return all;
     }
@@ -92,7 +107,10 @@ impl NewTopic<'_> {
         let count = |given: i32, max: u32, code, what: &str| match u32::try_from(given) {
             Ok(count) if (1..=max).contains(&count) => Ok(Some(count)),
             _ if given == -1 => Ok(None),
-            _ => Err((code, format!("the {what} is {given}: use 1 to {max}, or -1 for the default"))),
+            _ => Err((
+                code,
+                format!("the {what} is {given}: use 1 to {max}, or -1 for the default"),
+            )),
         };
         let request = CreateTopicRequest {
             name: self.name.to_owned(),
@@ -102,28 +120,52 @@ impl NewTopic<'_> {
                 Code::InvalidReplicationFactor,
                 "replication factor",
             )?,
-            partitions: count(partitions, PARTITIONS_MAX, Code::InvalidPartitions, "number of partitions")?,
+            partitions: count(
+                partitions,
+                PARTITIONS_MAX,
+                Code::InvalidPartitions,
+                "number of partitions",
+            )?,
             ..CreateTopicRequest::default()
         };
-        Ok((request, Extras { edits, replicas, ..Extras::default() }))
+        Ok((
+            request,
+            Extras {
+                edits,
+                replicas,
+                ..Extras::default()
+            },
+        ))
     }
 
     /// Returns the assignments in the order of their partitions.
     fn replicas(&self) -> Result<Vec<Vec<BrokerId>>, Refused> {
         if !self.assignments.is_empty() && (self.partitions, self.replication_factor) != (-1, -1) {
-            let why =
-                "with replica assignments, the number of partitions and the replication factor must be -1";
+            let why = "with replica assignments, the number of partitions and the replication factor must be -1";
             return Err((Code::InvalidRequest, why.to_owned()));
         }
         let invalid = |why: &str| (Code::InvalidReplicaAssignment, why.to_owned());
-        let sorted: BTreeMap<_, _> =
-            self.assignments.iter().map(|(index, brokers)| (*index, brokers)).collect();
-        if !sorted.keys().copied().eq((0..).take(self.assignments.len())) {
-            return Err(invalid("replica assignments must name each partition once, starting at 0"));
+        let sorted: BTreeMap<_, _> = self
+            .assignments
+            .iter()
+            .map(|(index, brokers)| (*index, brokers))
+            .collect();
+        if !sorted
+            .keys()
+            .copied()
+            .eq((0..).take(self.assignments.len()))
+        {
+            return Err(invalid(
+                "replica assignments must name each partition once, starting at 0",
+            ));
         }
         let brokers = |ids: &Vec<i32>| {
-            let ids: Option<Vec<_>> = ids.iter().map(|id| u32::try_from(*id).ok().map(BrokerId)).collect();
-            ids.filter(|ids| !ids.is_empty()).ok_or_else(|| invalid("each partition needs valid broker ids"))
+            let ids: Option<Vec<_>> = ids
+                .iter()
+                .map(|id| u32::try_from(*id).ok().map(BrokerId))
+                .collect();
+            ids.filter(|ids| !ids.is_empty())
+                .ok_or_else(|| invalid("each partition needs valid broker ids"))
         };
         sorted.into_values().map(brokers).collect()
     }
@@ -137,7 +179,14 @@ pub fn created(to: &mut Writer, v: i16, all: &[Created]) {
     to.i32(0).list(all, |to, (name, result)| {
         to.string(name);
         if v >= 7 {
-            to.uuid(result.as_ref().ok().and_then(|(id, _)| *id).map(|id| id.0).unwrap_or_default());
+            to.uuid(
+                result
+                    .as_ref()
+                    .ok()
+                    .and_then(|(id, _)| *id)
+                    .map(|id| id.0)
+                    .unwrap_or_default(),
+            );
         }
         write_error(to, result, true);
         match result {
@@ -171,11 +220,17 @@ pub struct TopicRef {
 pub fn delete_topics(from: &mut Reader<'_>, v: i16) -> Result<Vec<(TopicRef, bool)>, Malformed> {
     let topics = from.list(|from| {
         if v < 6 {
-            return Ok(TopicRef { name: Some(from.string()?.to_owned()), id: None });
+            return Ok(TopicRef {
+                name: Some(from.string()?.to_owned()),
+                id: None,
+            });
         }
         let (name, id) = (from.nullable_string()?.map(str::to_owned), from.uuid()?);
         from.tags()?;
-        Ok(TopicRef { name, id: (!id.is_nil()).then_some(TopicId(id)) })
+        Ok(TopicRef {
+            name,
+            id: (!id.is_nil()).then_some(TopicId(id)),
+        })
     });
     Ok(repeats::flagged(topics?.unwrap_or_default()))
 }
@@ -230,13 +285,15 @@ pub fn log_dirs(to: &mut Writer, v: i16, all: &LogDir) {
         to.i16(all.code as i16);
     }
     to.list(&[all], |to, all| {
-        to.i16(all.code as i16).string("data").list(&all.topics, |to, (name, partitions)| {
-            to.string(name).list(partitions, |to, (index, bytes)| {
-                // Nothing is moved between places.
-                to.i32(*index).offset(*bytes).i64(0).i8(0).tags();
+        to.i16(all.code as i16)
+            .string("data")
+            .list(&all.topics, |to, (name, partitions)| {
+                to.string(name).list(partitions, |to, (index, bytes)| {
+                    // Nothing is moved between places.
+                    to.i32(*index).offset(*bytes).i64(0).i8(0).tags();
+                });
+                to.tags();
             });
-            to.tags();
-        });
         if v >= 4 {
             to.offset(all.total_bytes).offset(all.free_bytes);
         }

@@ -11,21 +11,27 @@ use uuid::Uuid;
 
 /// Writes which requests are understood. With `has_transactions`, clients may use version 2 of the transaction protocol.
 pub fn api_versions(to: &mut Writer, v: i16, code: Code, has_transactions: bool) {
-    to.i16(code as i16).list(&Api::ALL, |to, (api, oldest, newest, _)| {
-        // Older clients built on librdkafka compress only where versions are named that nobody has to take any more; Kafka 4 names
-        // them too.
-        let oldest = if *api == Api::Produce { 0 } else { *oldest };
-        to.i16(*api as i16).i16(oldest).i16(*newest).tags();
-    });
+    to.i16(code as i16)
+        .list(&Api::ALL, |to, (api, oldest, newest, _)| {
+            // Older clients built on librdkafka compress only where versions are named that nobody has to take any more; Kafka 4 names
+            // them too.
+            let oldest = if *api == Api::Produce { 0 } else { *oldest };
+            to.i16(*api as i16).i16(oldest).i16(*newest).tags();
+        });
     if v >= 1 {
         to.i32(0);
     }
     let feature = |to: &mut Writer, first: i16| {
-        to.list(&["transaction.version"], |to, name| _ = to.string(name).i16(first).i16(2).tags());
+        to.list(&["transaction.version"], |to, name| {
+            _ = to.string(name).i16(first).i16(2).tags()
+        });
     };
     // The supported range, the epoch of the finalized features, and those. Clients follow the broker with the highest epoch.
-    let fields: [&dyn Fn(&mut Writer); 3] =
-        [&|to| feature(to, 1), &|to| _ = to.i64(TRANSACTIONS_LEVEL.into()), &|to| feature(to, 2)];
+    let fields: [&dyn Fn(&mut Writer); 3] = [
+        &|to| feature(to, 1),
+        &|to| _ = to.i64(TRANSACTIONS_LEVEL.into()),
+        &|to| feature(to, 2),
+    ];
     to.tagged(&fields[..if has_transactions { 3 } else { 1 }]);
 }
 
@@ -125,11 +131,18 @@ impl Metadata {
 impl TopicMetadata {
     /// Returns the entry of a topic that cannot be described.
     pub fn failed(code: Code, name: Option<String>, id: Uuid) -> Self {
-        Self { code, name, id, partitions: Vec::new(), operations: None }
+        Self {
+            code,
+            name,
+            id,
+            partitions: Vec::new(),
+            operations: None,
+        }
     }
 
     fn write(&self, to: &mut Writer, v: i16) {
-        to.i16(self.code as i16).nullable_string(self.name.as_deref().or((v < 12).then_some("")));
+        to.i16(self.code as i16)
+            .nullable_string(self.name.as_deref().or((v < 12).then_some("")));
         if v >= 10 {
             to.uuid(self.id);
         }
@@ -139,7 +152,9 @@ impl TopicMetadata {
         }
         let indexed: Vec<_> = (0_i32..).zip(&self.partitions).collect();
         to.list(&indexed, |to, (index, partition)| {
-            to.i16(partition.code as i16).i32(*index).i32(partition.leader);
+            to.i16(partition.code as i16)
+                .i32(*index)
+                .i32(partition.leader);
             if v >= 7 {
                 to.i32(partition.leader_epoch);
             }
@@ -207,7 +222,8 @@ pub fn produce(to: &mut Writer, v: i16, throttle_ms: i32, all: &[OfTopic<Produce
             optional_offset(to, produced.log_start);
         }
         if v >= 8 {
-            to.list(&[], |_, (): &()| {}).nullable_string(produced.why.as_deref());
+            to.list(&[], |_, (): &()| {})
+                .nullable_string(produced.why.as_deref());
         }
     });
     to.i32(throttle_ms).tags();
@@ -249,7 +265,8 @@ pub fn fetch(to: &mut Writer, v: i16, throttle_ms: i32, code: Code, all: &[OfTop
     }
     topics(to, all, |to, fetched| {
         // Some clients note the watermarks even of a partition that failed.
-        let known = |offset| matches!(fetched.code, Code::None | Code::OffsetOutOfRange).then_some(offset);
+        let known =
+            |offset| matches!(fetched.code, Code::None | Code::OffsetOutOfRange).then_some(offset);
         to.i16(fetched.code as i16);
         optional_offset(to, known(fetched.high_watermark));
         optional_offset(to, known(fetched.last_stable));
@@ -258,7 +275,9 @@ pub fn fetch(to: &mut Writer, v: i16, throttle_ms: i32, code: Code, all: &[OfTop
         }
         match &fetched.aborted {
             Some(all) => to.list(all, |to, aborted| {
-                to.i64(aborted.producer_id.cast_signed()).offset(aborted.first_offset).tags();
+                to.i64(aborted.producer_id.cast_signed())
+                    .offset(aborted.first_offset)
+                    .tags();
             }),
             None => to.no_list(),
         };
@@ -286,7 +305,12 @@ pub struct Listed {
 impl Listed {
     /// Returns a result without an offset.
     pub fn nothing(code: Code) -> Self {
-        Self { code, offset: None, timestamp_ms: None, leader_epoch: -1 }
+        Self {
+            code,
+            offset: None,
+            timestamp_ms: None,
+            leader_epoch: -1,
+        }
     }
 }
 
@@ -296,7 +320,8 @@ pub fn list_offsets(to: &mut Writer, v: i16, all: &[OfTopic<Listed>]) {
         to.i32(0);
     }
     topics(to, all, |to, listed| {
-        to.i16(listed.code as i16).i64(listed.timestamp_ms.unwrap_or(-1));
+        to.i16(listed.code as i16)
+            .i64(listed.timestamp_ms.unwrap_or(-1));
         optional_offset(to, listed.offset);
         if v >= 4 {
             to.i32(listed.leader_epoch);

@@ -24,7 +24,10 @@ pub(super) fn topics<'a, T>(
     mut partition: impl FnMut(&mut Reader<'a>) -> Result<(i32, T), Malformed>,
 ) -> Result<Option<Vec<OfTopic<T>>>, Malformed> {
     let topics = from.list(|from| {
-        let topic = (from.string()?.to_owned(), from.list(&mut partition)?.unwrap_or_default());
+        let topic = (
+            from.string()?.to_owned(),
+            from.list(&mut partition)?.unwrap_or_default(),
+        );
         from.tags().map(|()| topic)
     })?;
     Ok(topics.map(|topics| repeats::partitions(topics, repeats::keep_last)))
@@ -53,9 +56,14 @@ pub(super) fn write_topics<T>(
 fn outcomes() -> impl FnMut(&mut Writer, &Outcome) {
     let mut messages = 0;
     move |to, outcome| {
-        let (code, message) = outcome.as_ref().err().map(|(code, message)| (*code, &**message)).unzip();
+        let (code, message) = outcome
+            .as_ref()
+            .err()
+            .map(|(code, message)| (*code, &**message))
+            .unzip();
         messages += usize::from(message.is_some());
-        to.i16(code.unwrap_or_default() as i16).nullable_string(message.filter(|_| messages <= MESSAGES_MAX));
+        to.i16(code.unwrap_or_default() as i16)
+            .nullable_string(message.filter(|_| messages <= MESSAGES_MAX));
     }
 }
 
@@ -91,10 +99,15 @@ impl CreatePartitions {
                 let brokers = from.list(Reader::i32)?.unwrap_or_default();
                 from.tags().map(|()| brokers)
             })?;
-            from.tags().map(|()| (name, Some(NewPartitions { count, assignments })))
+            from.tags()
+                .map(|()| (name, Some(NewPartitions { count, assignments })))
         })?;
         let topics = repeats::merged(topics.unwrap_or_default(), |repeated, _| *repeated = None);
-        Ok(Self { topics, timeout_ms: from.i32()?, validate_only: from.bool()? })
+        Ok(Self {
+            topics,
+            timeout_ms: from.i32()?,
+            validate_only: from.bool()?,
+        })
     }
 
     /// Writes the response.
@@ -128,7 +141,10 @@ impl DeleteRecords {
             let before = (offset != -1).then(|| Offset::try_from(offset).unwrap_or(Offset::MAX));
             from.tags().map(|()| (index, before))
         })?;
-        Ok(Self { topics: topics.unwrap_or_default(), timeout_ms: from.i32()? })
+        Ok(Self {
+            topics: topics.unwrap_or_default(),
+            timeout_ms: from.i32()?,
+        })
     }
 
     /// Writes the response, with each partition's low watermark.
@@ -183,7 +199,11 @@ impl ElectLeaders {
             1 => Some(Election::Unclean),
             _ => None,
         };
-        Ok(Self { election, topics: topics(from, index)?, timeout_ms: from.i32()? })
+        Ok(Self {
+            election,
+            topics: topics(from, index)?,
+            timeout_ms: from.i32()?,
+        })
     }
 
     /// Writes the response.
@@ -216,7 +236,10 @@ impl AlterReassignments {
             let partition = (from.i32()?, from.list(Reader::i32)?);
             from.tags().map(|()| partition)
         })?;
-        Ok(Self { topics: topics.unwrap_or_default(), timeout_ms })
+        Ok(Self {
+            topics: topics.unwrap_or_default(),
+            timeout_ms,
+        })
     }
 
     /// Writes the response.
@@ -239,7 +262,9 @@ pub fn reassignments(to: &mut Writer, outcome: &Outcome, all: &[OfTopic<Partitio
     outcomes()(to.i32(0), outcome);
     write_topics(to, all, |to, partition| {
         for brokers in [&partition.replicas, &partition.adding, &partition.removing] {
-            to.list(brokers, |to, BrokerId(id)| _ = to.i32(i32::try_from(*id).unwrap_or(i32::MAX)));
+            to.list(brokers, |to, BrokerId(id)| {
+                _ = to.i32(i32::try_from(*id).unwrap_or(i32::MAX))
+            });
         }
     });
 }
@@ -273,32 +298,52 @@ impl DescribeCluster {
     /// # Errors
     /// [`Malformed`].
     pub fn read(from: &mut Reader<'_>, v: i16) -> Result<Self, Malformed> {
-        let (include_operations, endpoint_type) = (from.bool()?, if v >= 1 { from.i8()? } else { BROKERS });
-        Ok(Self { include_operations, endpoint_type, include_fenced: v >= 2 && from.bool()? })
+        let (include_operations, endpoint_type) =
+            (from.bool()?, if v >= 1 { from.i8()? } else { BROKERS });
+        Ok(Self {
+            include_operations,
+            endpoint_type,
+            include_fenced: v >= 2 && from.bool()?,
+        })
     }
 
     /// Writes the response.
     pub fn respond(&self, to: &mut Writer, v: i16, cluster: &Cluster) {
         let outcome: Outcome = match self.endpoint_type {
             BROKERS => Ok(()),
-            CONTROLLERS => {
-                Err((Code::MismatchedEndpointType, "this is a broker: use bootstrap.servers".into()))
-            }
-            other => Err((Code::UnsupportedEndpointType, format!("unknown endpoint type {other}").into())),
+            CONTROLLERS => Err((
+                Code::MismatchedEndpointType,
+                "this is a broker: use bootstrap.servers".into(),
+            )),
+            other => Err((
+                Code::UnsupportedEndpointType,
+                format!("unknown endpoint type {other}").into(),
+            )),
         };
-        let nothing = Cluster { id: String::new(), controller: -1, brokers: Vec::new(), operations: None };
+        let nothing = Cluster {
+            id: String::new(),
+            controller: -1,
+            brokers: Vec::new(),
+            operations: None,
+        };
         let cluster = if outcome.is_ok() { cluster } else { &nothing };
         outcomes()(to.i32(0), &outcome);
         if v >= 1 {
             to.i8(BROKERS);
         }
-        to.string(&cluster.id).i32(cluster.controller).list(&cluster.brokers, |to, (node, is_fenced)| {
-            to.i32(node.id).string(&node.host).i32(node.port.into()).nullable_string(node.rack.as_deref());
-            if v >= 2 {
-                to.i8((*is_fenced).into());
-            }
-            to.tags();
-        });
+        to.string(&cluster.id).i32(cluster.controller).list(
+            &cluster.brokers,
+            |to, (node, is_fenced)| {
+                to.i32(node.id)
+                    .string(&node.host)
+                    .i32(node.port.into())
+                    .nullable_string(node.rack.as_deref());
+                if v >= 2 {
+                    to.i8((*is_fenced).into());
+                }
+                to.tags();
+            },
+        );
         to.i32(cluster.operations.unwrap_or(i32::MIN)).tags();
     }
 }

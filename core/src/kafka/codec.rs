@@ -24,7 +24,11 @@ pub struct Reader<'a> {
 impl<'a> Reader<'a> {
     /// Reads these bytes, as a flexible version or not.
     pub fn new(bytes: &'a [u8], flexible: bool) -> Self {
-        Self { rest: bytes, flexible, elements: 0 }
+        Self {
+            rest: bytes,
+            flexible,
+            elements: 0,
+        }
     }
 
     pub(super) fn into_flexible(self, flexible: bool) -> Self {
@@ -106,7 +110,11 @@ impl<'a> Reader<'a> {
         if self.flexible {
             return Ok(self.unsigned()?.checked_sub(1));
         }
-        let length = if short { i32::from(self.i16()?) } else { self.i32()? };
+        let length = if short {
+            i32::from(self.i16()?)
+        } else {
+            self.i32()?
+        };
         Ok(usize::try_from(length).ok())
     }
 
@@ -115,11 +123,15 @@ impl<'a> Reader<'a> {
     /// # Errors
     /// [`Malformed`], also where it is no UTF-8.
     pub fn nullable_string(&mut self) -> Result<Option<&'a str>, Malformed> {
-        let Some(length) = self.length(true)? else { return Ok(None) };
+        let Some(length) = self.length(true)? else {
+            return Ok(None);
+        };
         if length > STRING_BYTES_MAX {
             return Err(Malformed);
         }
-        str::from_utf8(self.take(length)?).map(Some).map_err(|_| Malformed)
+        str::from_utf8(self.take(length)?)
+            .map(Some)
+            .map_err(|_| Malformed)
     }
 
     /// Reads a text.
@@ -149,7 +161,9 @@ impl<'a> Reader<'a> {
         &mut self,
         mut element: impl FnMut(&mut Self) -> Result<T, Malformed>,
     ) -> Result<Option<Vec<T>>, Malformed> {
-        let Some(length) = self.length(false)? else { return Ok(None) };
+        let Some(length) = self.length(false)? else {
+            return Ok(None);
+        };
         let mut all = Vec::new();
         for _ in 0..length {
             self.elements += 1;
@@ -198,7 +212,10 @@ impl Writer {
 
     /// Begins something that is only a part of an answer.
     pub fn bare() -> Self {
-        Self { out: BytesMut::new(), flexible: false }
+        Self {
+            out: BytesMut::new(),
+            flexible: false,
+        }
     }
 
     /// Returns what was written.
@@ -250,7 +267,8 @@ impl Writer {
 
     fn unsigned(&mut self, mut rest: usize) {
         while rest > 0x7f {
-            self.out.put_u8(u8::try_from(rest & 0x7f).expect("seven bits") | 0x80);
+            self.out
+                .put_u8(u8::try_from(rest & 0x7f).expect("seven bits") | 0x80);
             rest >>= 7;
         }
         self.out.put_u8(u8::try_from(rest).expect("seven bits"));
@@ -260,9 +278,12 @@ impl Writer {
         if self.flexible {
             self.unsigned(length.map_or(0, |length| length + 1));
         } else if short {
-            self.out.put_i16(length.map_or(-1, |length| i16::try_from(length).unwrap_or(i16::MAX)));
+            self.out
+                .put_i16(length.map_or(-1, |length| i16::try_from(length).unwrap_or(i16::MAX)));
         } else {
-            self.out.put_i32(length.map_or(-1, |length| i32::try_from(length).expect("bounded by limits")));
+            self.out.put_i32(length.map_or(-1, |length| {
+                i32::try_from(length).expect("bounded by limits")
+            }));
         }
     }
 
@@ -312,7 +333,10 @@ impl Writer {
         if self.flexible {
             self.unsigned(fields.len());
             for (tag, write) in fields.iter().enumerate() {
-                let mut field = Self { out: BytesMut::new(), flexible: true };
+                let mut field = Self {
+                    out: BytesMut::new(),
+                    flexible: true,
+                };
                 write(&mut field);
                 self.unsigned(tag);
                 self.unsigned(field.out.len());

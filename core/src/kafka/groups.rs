@@ -14,8 +14,13 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 
 /// The assignors that the coordinator stands in for. The last is the round-robin assignor of `KafkaJS`.
-const STANDARD_ASSIGNORS: [&str; 5] =
-    [RANGE, "roundrobin", "sticky", "cooperative-sticky", "RoundRobinAssigner"];
+const STANDARD_ASSIGNORS: [&str; 5] = [
+    RANGE,
+    "roundrobin",
+    "sticky",
+    "cooperative-sticky",
+    "RoundRobinAssigner",
+];
 /// Assignors of one member. Further ones are ignored.
 const ASSIGNORS_MAX: usize = 32;
 
@@ -46,7 +51,10 @@ impl<'a> FindCoordinator<'a> {
             return Ok(Self { transactions, keys });
         }
         let keys = vec![from.string()?];
-        Ok(Self { transactions: v >= 1 && from.i8()? != 0, keys })
+        Ok(Self {
+            transactions: v >= 1 && from.i8()? != 0,
+            keys,
+        })
     }
 
     /// Writes where they are, or why there is none.
@@ -93,24 +101,38 @@ fn subscriptions(bytes: &[u8]) -> Result<Subscriptions, Malformed> {
     let topics = repeats::unique(from.list(Reader::string)?.unwrap_or_default());
     let _own_data = from.bytes()?;
     // segmentio/kafka-go announces version 1, and omits its list.
-    let owned = if version >= 1 { partitions(&mut from).unwrap_or_default() } else { Vec::new() };
+    let owned = if version >= 1 {
+        partitions(&mut from).unwrap_or_default()
+    } else {
+        Vec::new()
+    };
     let mut owned: BTreeMap<_, _> = owned.into_iter().collect();
     let with_owned = |name: &str| {
-        let indices = owned.remove(name).into_iter().flatten().map(i32::cast_unsigned);
-        (name.to_owned(), indices.filter(|index| *index < PARTITIONS_MAX).collect())
+        let indices = owned
+            .remove(name)
+            .into_iter()
+            .flatten()
+            .map(i32::cast_unsigned);
+        (
+            name.to_owned(),
+            indices.filter(|index| *index < PARTITIONS_MAX).collect(),
+        )
     };
     Ok(topics.into_iter().map(with_owned).collect())
 }
 
 fn partitions<'a>(from: &mut Reader<'a>) -> Result<Vec<(&'a str, Vec<i32>)>, Malformed> {
-    let topics = from.list(|from| Ok((from.string()?, from.list(Reader::i32)?.unwrap_or_default())));
+    let topics =
+        from.list(|from| Ok((from.string()?, from.list(Reader::i32)?.unwrap_or_default())));
     Ok(repeats::indices(topics?.unwrap_or_default()))
 }
 
 /// Writes a subscription as a consumer would.
 fn subscription(topics: &[&str]) -> Bytes {
     let mut to = Writer::bare();
-    to.i16(0).list(topics, |to, topic| _ = to.string(topic)).no_list();
+    to.i16(0)
+        .list(topics, |to, topic| _ = to.string(topic))
+        .no_list();
     to.into_bytes()
 }
 
@@ -118,7 +140,13 @@ fn subscription(topics: &[&str]) -> Bytes {
 pub fn assigned_topics(bytes: &[u8]) -> Option<Assigned> {
     let mut from = Reader::new(bytes, false);
     let _version = from.i16().ok()?;
-    Some(partitions(&mut from).ok()?.into_iter().map(|(name, indices)| (name.to_owned(), indices)).collect())
+    Some(
+        partitions(&mut from)
+            .ok()?
+            .into_iter()
+            .map(|(name, indices)| (name.to_owned(), indices))
+            .collect(),
+    )
 }
 
 /// Somebody wants to be a member, or to stay one with other partitions.
@@ -148,9 +176,17 @@ impl<'a> JoinGroup<'a> {
     pub fn read(from: &mut Reader<'a>, v: i16) -> Result<Self, Malformed> {
         let group = from.string()?;
         let session_ms = u64::try_from(from.i32()?).unwrap_or_default();
-        let rebalance_ms = if v >= 1 { u64::try_from(from.i32()?).unwrap_or(session_ms) } else { session_ms };
+        let rebalance_ms = if v >= 1 {
+            u64::try_from(from.i32()?).unwrap_or(session_ms)
+        } else {
+            session_ms
+        };
         let member = from.string()?;
-        let instance = if v >= 5 { from.nullable_string()? } else { None };
+        let instance = if v >= 5 {
+            from.nullable_string()?
+        } else {
+            None
+        };
         let kind = from.string()?;
         let protocols = from.list(|from| {
             let protocol = (from.string()?, from.bytes()?.unwrap_or_default());
@@ -159,15 +195,26 @@ impl<'a> JoinGroup<'a> {
         });
         let mut protocols = repeats::merged(protocols?.unwrap_or_default(), |_, _| {});
         // Names are kept for as long as the member is.
-        protocols
-            .retain(|(name, _)| name.len() <= GROUP_NAME_BYTES_MAX && kind.len() <= GROUP_NAME_BYTES_MAX);
+        protocols.retain(|(name, _)| {
+            name.len() <= GROUP_NAME_BYTES_MAX && kind.len() <= GROUP_NAME_BYTES_MAX
+        });
         protocols.truncate(ASSIGNORS_MAX);
-        Ok(Self { group, member, instance, session_ms, rebalance_ms, kind, protocols })
+        Ok(Self {
+            group,
+            member,
+            instance,
+            session_ms,
+            rebalance_ms,
+            kind,
+            protocols,
+        })
     }
 
     /// Returns whether the member prefers an assignor that the coordinator stands in for.
     pub fn is_standard(&self) -> bool {
-        self.protocols.first().is_some_and(|(name, _)| STANDARD_ASSIGNORS.contains(name))
+        self.protocols
+            .first()
+            .is_some_and(|(name, _)| STANDARD_ASSIGNORS.contains(name))
     }
 
     /// Returns the subscription, if the member could follow the coordinator's assignment. Kafka Streams cannot.
@@ -175,7 +222,10 @@ impl<'a> JoinGroup<'a> {
     /// # Errors
     /// [`Malformed`], for a standard assignor. The input of any other may have its own form.
     pub fn subscription(&self) -> Result<Option<Subscriptions>, Malformed> {
-        let first = self.protocols.first().filter(|(name, _)| self.kind == CONSUMER && *name != "stream");
+        let first = self
+            .protocols
+            .first()
+            .filter(|(name, _)| self.kind == CONSUMER && *name != "stream");
         match first.map(|(_, input)| subscriptions(input)).transpose() {
             Err(Malformed) if !self.is_standard() => Ok(None),
             read => read,
@@ -196,9 +246,11 @@ pub enum Joined {
 pub fn join_group(to: &mut Writer, v: i16, joined: Result<(&str, &Joined), Code>, member: &str) {
     let (number, protocol, led) = match joined {
         Ok((_, Joined::ByCoordinator(number, protocol))) => (*number, Some(protocol), None),
-        Ok((_, Joined::ByMember(generation))) => {
-            (generation.number, Some(&generation.protocol), Some(generation))
-        }
+        Ok((_, Joined::ByMember(generation))) => (
+            generation.number,
+            Some(&generation.protocol),
+            Some(generation),
+        ),
         Err(_) => (-1, None, None),
     };
     let skips = led.is_some_and(|led| led.is_assigned && led.leader.as_str() == member);
@@ -216,14 +268,17 @@ pub fn join_group(to: &mut Writer, v: i16, joined: Result<(&str, &Joined), Code>
     if v >= 9 {
         to.i8(skips.into());
     }
-    to.string(member).list(led.map_or(&[][..], |led| &led.members), |to, (id, input)| {
-        to.string(id.as_str());
-        if v >= 5 {
-            let (name, process) = split(id);
-            to.nullable_string(process.map(|_| name.as_str()));
-        }
-        to.bytes(std::slice::from_ref(&input.0)).tags();
-    });
+    to.string(member).list(
+        led.map_or(&[][..], |led| &led.members),
+        |to, (id, input)| {
+            to.string(id.as_str());
+            if v >= 5 {
+                let (name, process) = split(id);
+                to.nullable_string(process.map(|_| name.as_str()));
+            }
+            to.bytes(std::slice::from_ref(&input.0)).tags();
+        },
+    );
     to.tags();
 }
 
@@ -244,7 +299,11 @@ impl<'a> Member<'a> {
     /// # Errors
     /// [`Malformed`].
     pub fn read(from: &mut Reader<'a>) -> Result<Self, Malformed> {
-        Ok(Self { group: from.string()?, generation: from.i32()?, member: from.string()? })
+        Ok(Self {
+            group: from.string()?,
+            generation: from.i32()?,
+            member: from.string()?,
+        })
     }
 }
 
@@ -266,14 +325,24 @@ impl<'a> SyncGroup<'a> {
     /// [`Malformed`].
     pub fn read(from: &mut Reader<'a>, v: i16) -> Result<Self, Malformed> {
         let member = Member::read(from)?;
-        let mut since = |first| if v >= first { from.nullable_string() } else { Ok(None) };
+        let mut since = |first| {
+            if v >= first {
+                from.nullable_string()
+            } else {
+                Ok(None)
+            }
+        };
         let (_instance, kind, _protocol) = (since(3)?, since(5)?, since(5)?);
         let shares = from.list(|from| {
             let share = (from.string()?, from.bytes()?.unwrap_or_default());
             from.tags()?;
             Ok(share)
         });
-        Ok(Self { member, kind, shares: repeats::merged(shares?.unwrap_or_default(), repeats::keep_last) })
+        Ok(Self {
+            member,
+            kind,
+            shares: repeats::merged(shares?.unwrap_or_default(), repeats::keep_last),
+        })
     }
 }
 
@@ -285,8 +354,10 @@ pub fn sync_group(to: &mut Writer, v: i16, synced: Result<(String, String, Opaqu
     to.i16(synced.as_ref().err().copied().unwrap_or_default() as i16);
     let synced = synced.ok();
     if v >= 5 {
-        let (kind, protocol) =
-            synced.as_ref().map(|(kind, protocol, _)| (kind.as_str(), protocol.as_str())).unzip();
+        let (kind, protocol) = synced
+            .as_ref()
+            .map(|(kind, protocol, _)| (kind.as_str(), protocol.as_str()))
+            .unzip();
         to.nullable_string(kind).nullable_string(protocol);
     }
     to.bytes(&[synced.unwrap_or_default().2.0]).tags();
@@ -319,13 +390,19 @@ pub type Leaving = (String, Option<String>);
 ///
 /// # Errors
 /// [`Malformed`].
-pub fn leave_group<'a>(from: &mut Reader<'a>, v: i16) -> Result<(&'a str, Vec<Leaving>), Malformed> {
+pub fn leave_group<'a>(
+    from: &mut Reader<'a>,
+    v: i16,
+) -> Result<(&'a str, Vec<Leaving>), Malformed> {
     let group = from.string()?;
     if v < 3 {
         return Ok((group, vec![(from.string()?.to_owned(), None)]));
     }
     let members = from.list(|from| {
-        let member = (from.string()?.to_owned(), from.nullable_string()?.map(str::to_owned));
+        let member = (
+            from.string()?.to_owned(),
+            from.nullable_string()?.map(str::to_owned),
+        );
         if v >= 5 {
             let _reason = from.nullable_string()?;
         }
@@ -344,8 +421,12 @@ pub fn left(to: &mut Writer, v: i16, code: Code, members: &[(String, Option<Stri
         to.i16(members.first().map_or(code, |(.., code)| *code) as i16);
         return;
     }
-    to.i16(code as i16).list(members, |to, (member, instance, code)| {
-        to.string(member).nullable_string(instance.as_deref()).i16(*code as i16).tags();
-    });
+    to.i16(code as i16)
+        .list(members, |to, (member, instance, code)| {
+            to.string(member)
+                .nullable_string(instance.as_deref())
+                .i16(*code as i16)
+                .tags();
+        });
     to.tags();
 }

@@ -23,7 +23,9 @@ pub(super) fn merged<K: Ord + Clone, V>(
 
 /// Returns each key once, and whether it was repeated.
 pub(super) fn flagged<K: Ord + Clone>(keys: Vec<K>) -> Vec<(K, bool)> {
-    merged(keys.into_iter().map(|key| (key, false)), |repeated, _| *repeated = true)
+    merged(keys.into_iter().map(|key| (key, false)), |repeated, _| {
+        *repeated = true
+    })
 }
 
 /// Returns each key once.
@@ -37,12 +39,17 @@ pub(super) fn partitions<K: Ord + Clone, V>(
     mut merge: impl FnMut(&mut V, V),
 ) -> Vec<(K, Vec<(i32, V)>)> {
     let topics = merged(topics, Extend::extend).into_iter();
-    topics.map(|(name, partitions)| (name, merged(partitions, &mut merge))).collect()
+    topics
+        .map(|(name, partitions)| (name, merged(partitions, &mut merge)))
+        .collect()
 }
 
 /// As [`partitions`], for partitions that are only named.
 pub(super) fn indices(topics: Vec<(&str, Vec<i32>)>) -> Vec<(&str, Vec<i32>)> {
-    merged(topics, Extend::extend).into_iter().map(|(name, indices)| (name, unique(indices))).collect()
+    merged(topics, Extend::extend)
+        .into_iter()
+        .map(|(name, indices)| (name, unique(indices)))
+        .collect()
 }
 
 /// Merges as Kafka does where it collects a request into a map.

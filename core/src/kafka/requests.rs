@@ -37,7 +37,11 @@ fn topics<'a, T>(
     let can_exist = |(name, partitions): &OfTopic<'_, T>| {
         name.len() <= TOPIC_NAME_BYTES_MAX && partitions.len() <= PARTITIONS_MAX as usize
     };
-    if topics.iter().all(can_exist) { Ok(topics) } else { Err(Malformed) }
+    if topics.iter().all(can_exist) {
+        Ok(topics)
+    } else {
+        Err(Malformed)
+    }
 }
 
 /// Records for several partitions, one batch each.
@@ -59,11 +63,21 @@ impl<'a> Produce<'a> {
     /// # Errors
     /// [`Malformed`], also for a repeated partition: its one result could not report on two batches.
     pub fn read(from: &mut Reader<'a>) -> Result<Self, Malformed> {
-        let (transactional_id, acks, timeout_ms) = (from.nullable_string()?, from.i16()?, from.i32()?);
+        let (transactional_id, acks, timeout_ms) =
+            (from.nullable_string()?, from.i16()?, from.i32()?);
         let mut repeated = false;
         let batch = |from: &mut Reader<'a>| Ok((from.i32()?, from.bytes()?.unwrap_or_default()));
         let topics = topics(from, batch, |_, _| repeated = true)?;
-        if repeated { Err(Malformed) } else { Ok(Self { transactional_id, acks, timeout_ms, topics }) }
+        if repeated {
+            Err(Malformed)
+        } else {
+            Ok(Self {
+                transactional_id,
+                acks,
+                timeout_ms,
+                topics,
+            })
+        }
     }
 }
 
@@ -104,7 +118,11 @@ impl<'a> Fetch<'a> {
         let _replica = from.i32()?;
         let (wait_ms, bytes_min, bytes_max) = (from.i32()?, from.i32()?, from.i32()?);
         let isolation = isolation(from)?;
-        let (_session, session_epoch) = if v >= 7 { (from.i32()?, from.i32()?) } else { (0, -1) };
+        let (_session, session_epoch) = if v >= 7 {
+            (from.i32()?, from.i32()?)
+        } else {
+            (0, -1)
+        };
         // Epoch 0 asks for a new session, and −1 for none.
         let is_incremental = !matches!(session_epoch, -1 | 0);
         let partition = |from: &mut Reader<'a>| {
@@ -117,10 +135,24 @@ impl<'a> Fetch<'a> {
             if v >= 5 {
                 let _log_start = from.i64()?;
             }
-            Ok((index, FetchFrom { leader_epoch, offset, bytes_max: from.i32()? }))
+            Ok((
+                index,
+                FetchFrom {
+                    leader_epoch,
+                    offset,
+                    bytes_max: from.i32()?,
+                },
+            ))
         };
         let topics = topics(from, partition, repeats::keep_last)?;
-        Ok(Self { wait_ms, bytes_min, bytes_max, isolation, is_incremental, topics })
+        Ok(Self {
+            wait_ms,
+            bytes_min,
+            bytes_max,
+            isolation,
+            is_incremental,
+            topics,
+        })
     }
 }
 
@@ -180,11 +212,22 @@ pub fn list_offsets<'a>(
     v: i16,
 ) -> Result<Vec<OfTopic<'a, Option<ListOffset>>>, Malformed> {
     let _replica = from.i32()?;
-    let isolation = if v >= 2 { isolation(from)? } else { Isolation::ReadUncommitted };
+    let isolation = if v >= 2 {
+        isolation(from)?
+    } else {
+        Isolation::ReadUncommitted
+    };
     let partition = |from: &mut Reader<'a>| {
         let index = from.i32()?;
         let leader_epoch = if v >= 4 { from.i32()? } else { -1 };
-        Ok((index, Some(ListOffset { leader_epoch, timestamp: from.i64()?, isolation })))
+        Ok((
+            index,
+            Some(ListOffset {
+                leader_epoch,
+                timestamp: from.i64()?,
+                isolation,
+            }),
+        ))
     };
     topics(from, partition, |asked, _| *asked = None)
 }
@@ -193,11 +236,18 @@ pub fn list_offsets<'a>(
 ///
 /// # Errors
 /// [`Malformed`].
-pub fn epoch_ends<'a>(from: &mut Reader<'a>, v: i16) -> Result<Vec<OfTopic<'a, (i32, i32)>>, Malformed> {
+pub fn epoch_ends<'a>(
+    from: &mut Reader<'a>,
+    v: i16,
+) -> Result<Vec<OfTopic<'a, (i32, i32)>>, Malformed> {
     if v >= 3 {
         let _replica = from.i32()?;
     }
-    topics(from, |from| Ok((from.i32()?, (from.i32()?, from.i32()?))), repeats::keep_last)
+    topics(
+        from,
+        |from| Ok((from.i32()?, (from.i32()?, from.i32()?))),
+        repeats::keep_last,
+    )
 }
 
 /// The topics of a `Metadata` request, each once.
@@ -226,7 +276,10 @@ pub struct MetadataOptions {
 ///
 /// # Errors
 /// [`Malformed`].
-pub fn metadata(from: &mut Reader<'_>, v: i16) -> Result<(WantedTopics, MetadataOptions), Malformed> {
+pub fn metadata(
+    from: &mut Reader<'_>,
+    v: i16,
+) -> Result<(WantedTopics, MetadataOptions), Malformed> {
     let topics = from.list(|from| {
         let id = if v >= 10 { from.uuid()? } else { Uuid::nil() };
         let name = from.nullable_string()?.unwrap_or_default();
@@ -245,7 +298,12 @@ pub fn metadata(from: &mut Reader<'_>, v: i16) -> Result<(WantedTopics, Metadata
     let (mut ids, names): (Vec<_>, Vec<_>) = topics.into_iter().unzip();
     ids.retain(|id| !id.is_nil());
     let wanted = match ids.is_empty() {
-        true => WantedTopics::Names(repeats::unique(names).into_iter().map(str::to_owned).collect()),
+        true => WantedTopics::Names(
+            repeats::unique(names)
+                .into_iter()
+                .map(str::to_owned)
+                .collect(),
+        ),
         false => WantedTopics::Ids(repeats::unique(ids)),
     };
     Ok((wanted, options))
@@ -274,7 +332,11 @@ pub fn token_in(message: &[u8]) -> Option<&str> {
     if message.contains('\0') {
         return message.split('\0').nth(2);
     }
-    let (scheme, token) =
-        message.split('\x01').find_map(|pair| pair.strip_prefix("auth="))?.split_once(' ')?;
-    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim_start())
+    let (scheme, token) = message
+        .split('\x01')
+        .find_map(|pair| pair.strip_prefix("auth="))?
+        .split_once(' ')?;
+    scheme
+        .eq_ignore_ascii_case("bearer")
+        .then(|| token.trim_start())
 }

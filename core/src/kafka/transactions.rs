@@ -10,7 +10,10 @@ use crate::group::transactions::TransactionError;
 use crate::record::transaction::ProducerEpoch;
 
 /// Stands for a negative producer id or epoch. No producer has it.
-const NOBODY: ProducerEpoch = ProducerEpoch { id: 1 << 63, epoch: 0 };
+const NOBODY: ProducerEpoch = ProducerEpoch {
+    id: 1 << 63,
+    epoch: 0,
+};
 
 /// A producer, as its requests name it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,7 +26,10 @@ pub struct Sender {
 
 impl Sender {
     fn read(from: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(Self { id: from.string()?.to_owned(), producer: producer(from)? })
+        Ok(Self {
+            id: from.string()?.to_owned(),
+            producer: producer(from)?,
+        })
     }
 }
 
@@ -52,16 +58,21 @@ pub fn producer_of(batch: &[u8]) -> Option<ProducerEpoch> {
 /// Returns whether a request belongs to version 2 of the transaction protocol (KIP-890). There a write adds its partition or
 /// group to the transaction, and each transaction has its own epoch.
 pub fn is_version_2(api: Api, v: i16) -> bool {
-    matches!((api, v), (Api::Produce, 12..) | (Api::TxnOffsetCommit | Api::EndTxn, 5..))
+    matches!(
+        (api, v),
+        (Api::Produce, 12..) | (Api::TxnOffsetCommit | Api::EndTxn, 5..)
+    )
 }
 
 /// Returns the code by which a client of this version understands a coordinator's refusal.
 pub fn code_of(error: TransactionError, api: Api, v: i16) -> Code {
     use TransactionError::{
-        Concurrent, Fenced, InvalidState, InvalidTimeout, TooLarge, TooManyIds, UnknownId, UnknownProducer,
+        Concurrent, Fenced, InvalidState, InvalidTimeout, TooLarge, TooManyIds, UnknownId,
+        UnknownProducer,
     };
     let fenced = match (api, v) {
-        (Api::InitProducerId, 4..) | (Api::AddPartitionsToTxn | Api::AddOffsetsToTxn | Api::EndTxn, 2..) => {
+        (Api::InitProducerId, 4..)
+        | (Api::AddPartitionsToTxn | Api::AddOffsetsToTxn | Api::EndTxn, 2..) => {
             Code::ProducerFenced
         }
         _ => Code::InvalidProducerEpoch,
@@ -102,12 +113,20 @@ impl InitProducerId {
         let id = from.nullable_string()?.map(str::to_owned);
         let timeout_ms = u64::try_from(from.i32()?).unwrap_or(0);
         let current = if v >= 3 { Some(producer(from)?) } else { None };
-        Ok(Self { id, timeout_ms, current: current.filter(|current| *current != NOBODY) })
+        Ok(Self {
+            id,
+            timeout_ms,
+            current: current.filter(|current| *current != NOBODY),
+        })
     }
 
     /// Writes the response.
     pub fn respond(to: &mut Writer, result: Result<ProducerEpoch, Code>) {
-        write_producer(to.i32(0).i16(result.err().unwrap_or_default() as i16), result.ok()).tags();
+        write_producer(
+            to.i32(0).i16(result.err().unwrap_or_default() as i16),
+            result.ok(),
+        )
+        .tags();
     }
 }
 
@@ -116,7 +135,10 @@ impl InitProducerId {
 /// # Errors
 /// [`Malformed`].
 pub fn add_partitions(from: &mut Reader<'_>) -> Result<(Sender, Places<()>), Malformed> {
-    Ok((Sender::read(from)?, cluster::topics(from, cluster::index)?.unwrap_or_default()))
+    Ok((
+        Sender::read(from)?,
+        cluster::topics(from, cluster::index)?.unwrap_or_default(),
+    ))
 }
 
 /// Writes one code for each partition.
@@ -146,10 +168,24 @@ pub fn commit_offsets<'a>(
     v: i16,
 ) -> Result<(Sender, Member<'a>, Places<Committed>), Malformed> {
     let (id, group) = (from.string()?.to_owned(), from.string()?);
-    let sender = Sender { id, producer: producer(from)? };
-    let (generation, member, _instance) =
-        if v >= 3 { (from.i32()?, from.string()?, from.nullable_string()?) } else { (-1, "", None) };
-    Ok((sender, Member { group, generation, member }, offsets::read_offsets(from, v >= 2)?))
+    let sender = Sender {
+        id,
+        producer: producer(from)?,
+    };
+    let (generation, member, _instance) = if v >= 3 {
+        (from.i32()?, from.string()?, from.nullable_string()?)
+    } else {
+        (-1, "", None)
+    };
+    Ok((
+        sender,
+        Member {
+            group,
+            generation,
+            member,
+        },
+        offsets::read_offsets(from, v >= 2)?,
+    ))
 }
 
 /// Reads an EndTxn request, which says whether to commit.
@@ -195,7 +231,11 @@ mod tests {
             (InvalidState, Api::EndTxn, 5, 48),
         ];
         for (error, api, v, code) in cases {
-            assert_eq!(code_of(error, api, v) as i16, code, "{error:?} in {api:?} {v}");
+            assert_eq!(
+                code_of(error, api, v) as i16,
+                code,
+                "{error:?} in {api:?} {v}"
+            );
         }
     }
 

@@ -15,7 +15,11 @@ const EPOCH: LeaderEpoch = LeaderEpoch(1);
 /// Returns a record of a producer. Producer 0 has no transactions.
 fn record(producer: u64, key: u8, is_tombstone: bool) -> Batch {
     let mut builder = BatchBuilder::new();
-    let (kind, value) = if is_tombstone { (ValueKind::None, "") } else { (ValueKind::Bytes, "x") };
+    let (kind, value) = if is_tombstone {
+        (ValueKind::None, "")
+    } else {
+        (ValueKind::Bytes, "x")
+    };
     // The keys of markers look like these.
     builder.push(Some(&[0, 0, 0, key]), b"", kind, value.as_bytes());
     let plain = builder.build(0, EPOCH, 5).unwrap();
@@ -32,7 +36,10 @@ fn record(producer: u64, key: u8, is_tombstone: bool) -> Batch {
 }
 
 fn view_of(log: &[Batch]) -> ReplicaView {
-    let partition = TopicPartition { topic: TopicId(Uuid::nil()), partition: 0 };
+    let partition = TopicPartition {
+        topic: TopicId(Uuid::nil()),
+        partition: 0,
+    };
     let end = log.last().map_or(0, Batch::end_offset);
     let stored = StoredReplica {
         verified: Default::default(),
@@ -52,7 +59,9 @@ fn view_of(log: &[Batch]) -> ReplicaView {
         timeout_scale: 1,
         rules: Rules::default(),
     };
-    Replicas::new(0, config, vec![stored]).view(partition).unwrap()
+    Replicas::new(0, config, vec![stored])
+        .view(partition)
+        .unwrap()
 }
 
 proptest! {
@@ -98,22 +107,37 @@ proptest! {
 
 #[test]
 fn an_index_belongs_to_a_log_only_while_its_last_offset_has_the_same_epoch() {
-    let progress = Progress { stable_end: 10, plain_end: 10, last: Some((9, LeaderEpoch(2))) };
+    let progress = Progress {
+        stable_end: 10,
+        plain_end: 10,
+        last: Some((9, LeaderEpoch(2))),
+    };
     let fits = |offsets, epochs: &[(u32, Offset)]| {
-        let epochs: Vec<_> = epochs.iter().map(|(epoch, start)| (LeaderEpoch(*epoch), *start)).collect();
+        let epochs: Vec<_> = epochs
+            .iter()
+            .map(|(epoch, start)| (LeaderEpoch(*epoch), *start))
+            .collect();
         progress.is_part_of(offsets, &epochs)
     };
     assert!(fits(0..10, &[(1, 0), (2, 5)]));
     assert!(fits(9..20, &[(2, 5), (3, 10)]));
     assert!(!fits(0..9, &[(2, 5)]), "truncated");
-    assert!(!fits(0..20, &[(2, 5), (3, 9)]), "truncated, and written again");
+    assert!(
+        !fits(0..20, &[(2, 5), (3, 9)]),
+        "truncated, and written again"
+    );
     assert!(!fits(10..20, &[(2, 5)]), "all indexed records are deleted");
     assert!(Progress::default().is_part_of(0..0, &[]));
 }
 
 #[test]
 fn among_partitions_the_append_time_decides_and_then_the_partition() {
-    let at = |appended_ms, partition, offset| Located { appended_ms, partition, offset, is_tombstone: false };
+    let at = |appended_ms, partition, offset| Located {
+        appended_ms,
+        partition,
+        offset,
+        is_tombstone: false,
+    };
     assert!(at(2, 0, 0) > at(1, 5, 9));
     assert!(at(2, 1, 0) > at(2, 0, 9));
 }

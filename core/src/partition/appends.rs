@@ -73,7 +73,8 @@ impl Group {
         self.records += count(&append);
         self.bytes += frames(&append);
         self.closed = stays_alone(&append);
-        self.keys.extend(claim_of(&append.batch).map(|claim| claim.key));
+        self.keys
+            .extend(claim_of(&append.batch).map(|claim| claim.key));
         self.appends.push(append);
     }
 }
@@ -93,11 +94,15 @@ fn frames(append: &Append) -> usize {
 impl Replicas {
     pub(super) fn gather(&mut self, partition: TopicPartition, append: Append) {
         if let Err(error) = self.admit(partition, append.acks) {
-            self.out.rest.push(Action::Acked { ticket: append.ticket, result: Err(error) });
+            self.out.rest.push(Action::Acked {
+                ticket: append.ticket,
+                result: Err(error),
+            });
             return;
         }
         let leading = self.replicas.get(&partition).and_then(Replica::leading);
-        let is_urgent = append.acks != Acks::All || leading.is_none_or(|leading| leading.isr.len() < 2);
+        let is_urgent =
+            append.acks != Acks::All || leading.is_none_or(|leading| leading.isr.len() < 2);
         self.rounds.arrived(append.batch.bytes().len(), is_urgent);
         let gathered = self.gathered.entry(partition).or_default();
         gathered.bytes += append.batch.bytes().len();
@@ -108,7 +113,9 @@ impl Replicas {
     /// Refuses what can't be appended here and now, whatever the log holds: all definite.
     fn admit(&self, partition: TopicPartition, acks: Acks) -> Result<(), AppendError> {
         let Some(leading) = self.replicas.get(&partition).and_then(Replica::leading) else {
-            return Err(AppendError::NotLeader { leader: self.leader_by_image(partition) });
+            return Err(AppendError::NotLeader {
+                leader: self.leader_by_image(partition),
+            });
         };
         if !self.has_space_for(partition) {
             return Err(AppendError::StorageFull);
@@ -129,12 +136,23 @@ impl Replicas {
     /// Places what was gathered in partitions that are not busy, stages one write of it and wakes the links to the
     /// followers. To be called after whatever may end that a partition is busy.
     pub(super) fn place_gathered(&mut self) {
-        let idle: Vec<_> =
-            self.gathered.keys().filter(|partition| !self.is_busy(**partition)).copied().collect();
+        let idle: Vec<_> = self
+            .gathered
+            .keys()
+            .filter(|partition| !self.is_busy(**partition))
+            .copied()
+            .collect();
         for partition in idle {
-            let Some(gathered) = self.gathered.remove(&partition) else { continue };
+            let Some(gathered) = self.gathered.remove(&partition) else {
+                continue;
+            };
             let now_ms = self.wall.saturating_add_unsigned(self.now);
-            let log_end = |machine: &Self| machine.replicas.get(&partition).map(|replica| replica.log.end);
+            let log_end = |machine: &Self| {
+                machine
+                    .replicas
+                    .get(&partition)
+                    .map(|replica| replica.log.end)
+            };
             let before = log_end(self);
             self.place_all(partition, gathered.appends, now_ms);
             self.touched.insert(partition);
@@ -156,7 +174,10 @@ impl Replicas {
             }
             match self.decide(partition, group.records, &append) {
                 Decision::Place => group.push(append),
-                Decision::Held { base_offset, timestamp_ms } => {
+                Decision::Held {
+                    base_offset,
+                    timestamp_ms,
+                } => {
                     self.repeat(partition, &append, base_offset, timestamp_ms);
                 }
                 Decision::Refuse(error) => self.refuse(partition, append.ticket, error),
@@ -171,22 +192,33 @@ impl Replicas {
             return Decision::Refuse(AppendError::NotLeader { leader: None });
         };
         match log.judge(&append.batch, self.rules) {
-            Verdict::Held { base_offset, timestamp_ms } => {
-                return Decision::Held { base_offset, timestamp_ms };
+            Verdict::Held {
+                base_offset,
+                timestamp_ms,
+            } => {
+                return Decision::Held {
+                    base_offset,
+                    timestamp_ms,
+                };
             }
             Verdict::Refused(error) => return Decision::Refuse(error),
             Verdict::New => {}
         }
         match claim_of(&append.batch).map(|claim| self.judge_claim(partition, claim)) {
             Some(Ok(Some((base_offset, timestamp_ms)))) => {
-                return Decision::Held { base_offset, timestamp_ms };
+                return Decision::Held {
+                    base_offset,
+                    timestamp_ms,
+                };
             }
             Some(Err(error)) => return Decision::Refuse(error),
             Some(Ok(None)) | None => {}
         }
         let log_end = log.end + u64::try_from(grouped).unwrap_or(u64::MAX);
         match append.expected_offset {
-            Some(expected) if expected != log_end => Decision::Refuse(AppendError::UnexpectedEnd { log_end }),
+            Some(expected) if expected != log_end => {
+                Decision::Refuse(AppendError::UnexpectedEnd { log_end })
+            }
             // Gaps reach this with few bytes, and a write that the store cannot number would stop the broker.
             _ if log_end + u64::from(append.batch.count()) > OFFSET_END => {
                 Decision::Refuse(AppendError::StorageFull)
@@ -196,20 +228,49 @@ impl Replicas {
     }
 
     /// Answers for records that the log holds already, once they are as safe as their publisher wants them.
-    fn repeat(&mut self, partition: TopicPartition, append: &Append, base_offset: Offset, timestamp_ms: i64) {
-        let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else { return };
+    fn repeat(
+        &mut self,
+        partition: TopicPartition,
+        append: &Append,
+        base_offset: Offset,
+        timestamp_ms: i64,
+    ) {
+        let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
+            return;
+        };
         let leader_epoch = log.epochs.epoch_at(base_offset).unwrap_or(log.leader_epoch);
-        let appended = Appended { base_offset, timestamp_ms, leader_epoch, isr: Vec::new(), duplicate: true };
+        let appended = Appended {
+            base_offset,
+            timestamp_ms,
+            leader_epoch,
+            isr: Vec::new(),
+            duplicate: true,
+        };
         let end = base_offset + u64::from(append.batch.count());
-        let done = leading.wait(append.acks, Waiting { end, ticket: append.ticket, appended });
+        let done = leading.wait(
+            append.acks,
+            Waiting {
+                end,
+                ticket: append.ticket,
+                appended,
+            },
+        );
         self.answer_now(partition, done);
     }
 
     fn answer_now(&mut self, partition: TopicPartition, done: impl IntoIterator<Item = Waiting>) {
-        let Some(leading) = self.replicas.get(&partition).and_then(Replica::leading) else { return };
+        let Some(leading) = self.replicas.get(&partition).and_then(Replica::leading) else {
+            return;
+        };
         for waiting in done {
-            let appended = Appended { isr: leading.isr.clone(), ..waiting.appended };
-            self.out.rest.push(Action::Acked { ticket: waiting.ticket, result: Ok(appended) });
+            let appended = Appended {
+                isr: leading.isr.clone(),
+                ..waiting.appended
+            };
+            self.out.rest.push(Action::Acked {
+                ticket: waiting.ticket,
+                result: Ok(appended),
+            });
         }
     }
 
@@ -217,15 +278,22 @@ impl Replicas {
     /// yet, so that the next one could not be sent to it in any case. Waiting makes one larger batch, and one commit on
     /// every replica, of what would be several.
     fn is_busy(&self, partition: TopicPartition) -> bool {
-        let led =
-            self.replicas.get(&partition).and_then(|mine| mine.leading().map(|leading| (mine, leading)));
-        let (Some((replica, leading)), Some(gathered)) = (led, self.gathered.get(&partition)) else {
+        let led = self
+            .replicas
+            .get(&partition)
+            .and_then(|mine| mine.leading().map(|leading| (mine, leading)));
+        let (Some((replica, leading)), Some(gathered)) = (led, self.gathered.get(&partition))
+        else {
             return false;
         };
         if gathered.hasty || gathered.bytes >= GATHER_BYTES_MAX || leading.isr.len() < 2 {
             return false;
         }
-        let under_way = |id| self.links.get(id).is_some_and(|link| link.carries(partition));
+        let under_way = |id| {
+            self.links
+                .get(id)
+                .is_some_and(|link| link.carries(partition))
+        };
         replica.log.synced_end < replica.log.end || leading.isr.iter().any(under_way)
     }
 
@@ -234,20 +302,33 @@ impl Replicas {
             return;
         }
         let id = self.writes.id();
-        let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else { return };
+        let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
+            return;
+        };
         let batch = merged(&group, log.end, log.leader_epoch, now_ms);
-        let how = leading.compression.filter(|_| batch.bytes().len() >= COMPRESSED_FROM_BYTES);
+        let how = leading
+            .compression
+            .filter(|_| batch.bytes().len() >= COMPRESSED_FROM_BYTES);
         let batch = how.and_then(|how| batch.compressed(how)).unwrap_or(batch);
         let mut base_offset = log.end;
         let leader_epoch = log.leader_epoch;
         let write = self.writes.stage(partition, log);
         log.append(id, write, &batch);
         for receipts in issue(&batch, group.iter().map(|append| &append.batch)) {
-            write.receipts.push(self.receipts.enter(self.now, partition, receipts));
+            write
+                .receipts
+                .push(self.receipts.enter(self.now, partition, receipts));
         }
         self.published_at = Some(self.now);
-        for id in leading.followers.keys().filter(|id| leading.is_throttled(**id)) {
-            self.links.entry(*id).or_default().note_published(batch.bytes().len());
+        for id in leading
+            .followers
+            .keys()
+            .filter(|id| leading.is_throttled(**id))
+        {
+            self.links
+                .entry(*id)
+                .or_default()
+                .note_published(batch.bytes().len());
         }
         if !leading.followers.is_empty() {
             let before = leading.tail.bytes();
@@ -261,9 +342,22 @@ impl Replicas {
         for append in group {
             let end = base_offset + u64::from(append.batch.count());
             let (timestamp_ms, isr) = (now_ms, Vec::new());
-            let appended = Appended { base_offset, timestamp_ms, leader_epoch, isr, duplicate: false };
+            let appended = Appended {
+                base_offset,
+                timestamp_ms,
+                leader_epoch,
+                isr,
+                duplicate: false,
+            };
             base_offset = end;
-            done.extend(leading.wait(append.acks, Waiting { end, ticket: append.ticket, appended }));
+            done.extend(leading.wait(
+                append.acks,
+                Waiting {
+                    end,
+                    ticket: append.ticket,
+                    appended,
+                },
+            ));
         }
         self.answer_now(partition, done);
     }
@@ -271,10 +365,15 @@ impl Replicas {
     /// Members of the ISR are behind from now on, until they prove otherwise.
     fn note_appended(&mut self, partition: TopicPartition) {
         let steady = self.steady;
-        let Some((_, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else { return };
+        let Some((_, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
+            return;
+        };
         for (id, progress) in &mut leading.followers {
             if progress.lag.is_none() && leading.isr.contains(id) {
-                progress.lag = Some(Lag { before: 0, since: Some(steady) });
+                progress.lag = Some(Lag {
+                    before: 0,
+                    since: Some(steady),
+                });
                 self.behind.insert((partition, *id));
             }
         }
@@ -294,5 +393,7 @@ fn merged(group: &[Append], base_offset: Offset, epoch: LeaderEpoch, now_ms: i64
     for append in group {
         builder.append(&append.batch);
     }
-    builder.build(base_offset, epoch, now_ms).expect("a group is made within the limits of a batch")
+    builder
+        .build(base_offset, epoch, now_ms)
+        .expect("a group is made within the limits of a batch")
 }

@@ -57,15 +57,20 @@ impl Comparison {
     ) -> Verdict {
         let mut logs = BTreeMap::from([(me, own)]);
         logs.extend(self.logs.iter().map(|(id, (_, log))| (*id, log)));
-        let missing: Vec<_> = isr.iter().filter(|id| !logs.contains_key(id)).copied().collect();
+        let missing: Vec<_> = isr
+            .iter()
+            .filter(|id| !logs.contains_key(id))
+            .copied()
+            .collect();
 
         if let Some((id, complete)) = logs.iter().find(|(_, log)| log.is_complete) {
             return lead_or_decline(own, *id, complete);
         }
         if missing.is_empty() || (is_overdue && logs.len() >= required) {
             // In the order of the ids, so that the winner finds itself when it repeats the comparison.
-            let best =
-                logs.into_iter().reduce(|best, next| if next.1.outranks(best.1) { next } else { best });
+            let best = logs
+                .into_iter()
+                .reduce(|best, next| if next.1.outranks(best.1) { next } else { best });
             let (id, best) = best.expect("the own log is among them");
             return lead_or_decline(own, id, best);
         }
@@ -77,7 +82,13 @@ impl Comparison {
 }
 
 fn lead_or_decline(own: &LogSummary, id: BrokerId, best: &LogSummary) -> Verdict {
-    if own.common_end(best) >= best.end { Verdict::Lead } else { Verdict::Decline { successor: Some(id) } }
+    if own.common_end(best) >= best.end {
+        Verdict::Lead
+    } else {
+        Verdict::Decline {
+            successor: Some(id),
+        }
+    }
 }
 
 impl Replicas {
@@ -88,17 +99,33 @@ impl Replicas {
         entry: &PartitionEntry,
         image: &Image,
     ) -> bool {
-        let is_complete = self.replicas.get(&partition).is_some_and(|replica| replica.is_complete());
-        let is_upgrading =
-            || entry.isr.iter().chain(image.voters.keys()).any(|id| predates_notices(image, *id));
+        let is_complete = self
+            .replicas
+            .get(&partition)
+            .is_some_and(|replica| replica.is_complete());
+        let is_upgrading = || {
+            entry
+                .isr
+                .iter()
+                .chain(image.voters.keys())
+                .any(|id| predates_notices(image, *id))
+        };
         !is_complete
             && entry.isr.len() > 1
             && !is_upgrading()
             && !self.rules.without(Weakening::NoLogComparison)
     }
 
-    pub(super) fn begin_comparison(&mut self, partition: TopicPartition, leader_epoch: LeaderEpoch) {
-        let comparison = Comparison { leader_epoch, since: self.steady, logs: BTreeMap::new() };
+    pub(super) fn begin_comparison(
+        &mut self,
+        partition: TopicPartition,
+        leader_epoch: LeaderEpoch,
+    ) {
+        let comparison = Comparison {
+            leader_epoch,
+            since: self.steady,
+            logs: BTreeMap::new(),
+        };
         self.comparisons.open.insert(partition, comparison);
     }
 
@@ -118,20 +145,30 @@ impl Replicas {
 
         if !self.comparisons.open.is_empty() && !self.comparisons.is_timer_set {
             self.comparisons.is_timer_set = true;
-            let work_ms =
-                u64::try_from(self.comparisons.open.len() / PARTITIONS_PER_MS).expect("it fits 64 bits");
-            self.timers.set(self.now + self.ms(REPEAT_MS + work_ms), Timer::Compare);
+            let work_ms = u64::try_from(self.comparisons.open.len() / PARTITIONS_PER_MS)
+                .expect("it fits 64 bits");
+            self.timers
+                .set(self.now + self.ms(REPEAT_MS + work_ms), Timer::Compare);
         }
     }
 
     pub(super) fn receive_compare(&mut self, from: BrokerId, message: Compare) {
-        let Some(own_epoch) = self.registered else { return };
+        let Some(own_epoch) = self.registered else {
+            return;
+        };
         match message {
             Compare::Request(terms) => {
-                let summarize =
-                    |(partition, epoch)| Some((partition, epoch, self.summarize(from, partition, epoch)?));
+                let summarize = |(partition, epoch)| {
+                    Some((partition, epoch, self.summarize(from, partition, epoch)?))
+                };
                 let logs = terms.into_iter().filter_map(summarize).collect();
-                self.notify(from, Notice::Compare(Compare::Response { broker_epoch: own_epoch, logs }));
+                self.notify(
+                    from,
+                    Notice::Compare(Compare::Response {
+                        broker_epoch: own_epoch,
+                        logs,
+                    }),
+                );
             }
             Compare::Response { broker_epoch, logs } => {
                 let mut updated = Vec::new();
@@ -154,8 +191,10 @@ impl Replicas {
         partition: TopicPartition,
         epoch: LeaderEpoch,
     ) -> Option<LogSummary> {
-        let replica =
-            self.replicas.get(&partition).filter(|replica| !matches!(replica.part, Duty::Offline))?;
+        let replica = self
+            .replicas
+            .get(&partition)
+            .filter(|replica| !matches!(replica.part, Duty::Offline))?;
         // The previous leader could otherwise still commit a record that the asking replica has acknowledged and lost.
         if epoch > replica.log.leader_epoch {
             self.set_part(partition, Duty::Follower, Some(leader));
@@ -171,9 +210,13 @@ impl Replicas {
         partitions: Vec<TopicPartition>,
     ) -> BTreeMap<BrokerId, Vec<(TopicPartition, LeaderEpoch)>> {
         let (mut requests, mut declines) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
-        let Some(image) = self.image.clone() else { return requests };
+        let Some(image) = self.image.clone() else {
+            return requests;
+        };
         for partition in partitions {
-            let Some(mut comparison) = self.comparisons.open.remove(&partition) else { continue };
+            let Some(mut comparison) = self.comparisons.open.remove(&partition) else {
+                continue;
+            };
             let leader_epoch = comparison.leader_epoch;
             match self.judge_comparison(partition, &mut comparison, &image) {
                 None => continue,
@@ -182,20 +225,28 @@ impl Replicas {
                     self.lead(partition, &image);
                     continue;
                 }
-                Some(Verdict::Decline { successor }) => {
-                    declines.push(Decline { partition, leader_epoch, successor })
-                }
+                Some(Verdict::Decline { successor }) => declines.push(Decline {
+                    partition,
+                    leader_epoch,
+                    successor,
+                }),
                 Some(Verdict::Wait(missing)) => {
-                    missing
-                        .into_iter()
-                        .for_each(|id| requests.entry(id).or_default().push((partition, leader_epoch)));
+                    missing.into_iter().for_each(|id| {
+                        requests
+                            .entry(id)
+                            .or_default()
+                            .push((partition, leader_epoch))
+                    });
                 }
             }
             self.comparisons.open.insert(partition, comparison);
         }
 
         for declines in declines.chunks(NOTICE_PARTITIONS_MAX) {
-            image.voters.keys().for_each(|voter| self.notify(*voter, Notice::Decline(declines.to_vec())));
+            image
+                .voters
+                .keys()
+                .for_each(|voter| self.notify(*voter, Notice::Decline(declines.to_vec())));
         }
         requests
     }
@@ -216,7 +267,10 @@ impl Replicas {
         }
 
         comparison.logs.retain(|id, (broker_epoch, _)| {
-            let is_same_process = image.brokers.get(id).is_some_and(|it| it.broker_epoch == *broker_epoch);
+            let is_same_process = image
+                .brokers
+                .get(id)
+                .is_some_and(|it| it.broker_epoch == *broker_epoch);
             is_same_process && image.is_alive(*id) && entry.isr.contains(id)
         });
         if !self.must_compare(partition, entry, image) {
@@ -239,11 +293,15 @@ impl Replicas {
 
     /// Takes over what the others know to be committed and deleted: a lost write may have been a deletion.
     fn learn_from_members(&mut self, partition: TopicPartition, comparison: &Comparison) {
-        let Some(replica) = self.replicas.get_mut(&partition) else { return };
+        let Some(replica) = self.replicas.get_mut(&partition) else {
+            return;
+        };
         let own = replica.summary();
         let log = &mut replica.log;
         for (_, other) in comparison.logs.values() {
-            log.high_watermark = log.high_watermark.max(other.high_watermark.min(own.common_end(other)));
+            log.high_watermark = log
+                .high_watermark
+                .max(other.high_watermark.min(own.common_end(other)));
             log.start = log.start.max(other.start.min(log.high_watermark));
         }
         log.epochs.forget_below(log.start);
@@ -254,7 +312,9 @@ impl Replicas {
 
     /// Records that a log matches that of its current leader below `end`.
     pub(super) fn note_verified(&mut self, partition: TopicPartition, end: Offset) {
-        let Some(replica) = self.replicas.get_mut(&partition) else { return };
+        let Some(replica) = self.replicas.get_mut(&partition) else {
+            return;
+        };
         if matches!(replica.completeness, Completeness::OnceMatched(target) if end >= target) {
             replica.completeness = Completeness::Complete;
         }

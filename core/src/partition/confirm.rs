@@ -14,23 +14,43 @@ use crate::rules::Weakening;
 impl Leading {
     /// Returns whether somebody waits for a member to take a request newer than those that it took.
     pub(super) fn needs_proof(&self, id: BrokerId) -> bool {
-        let proved = self.followers.get(&id).map_or(0, |progress| progress.proved);
-        self.confirming.back().is_some_and(|last| proved <= last.after) && self.may_lead_next(id)
+        let proved = self
+            .followers
+            .get(&id)
+            .map_or(0, |progress| progress.proved);
+        self.confirming
+            .back()
+            .is_some_and(|last| proved <= last.after)
+            && self.may_lead_next(id)
     }
 
     pub(super) fn may_lead_next(&self, id: BrokerId) -> bool {
-        let adding = self.asked.as_ref().is_some_and(|asked| asked.adding.contains_key(&id));
+        let adding = self
+            .asked
+            .as_ref()
+            .is_some_and(|asked| asked.adding.contains_key(&id));
         adding || self.isr.contains(&id)
     }
 
     /// Takes those to whom leadership is proven.
     pub(super) fn confirmed(&mut self, me: BrokerId) -> Vec<Confirming> {
         let adding = self.asked.iter().flat_map(|asked| asked.adding.keys());
-        let members = self.isr.iter().chain(adding).filter(|member| **member != me);
-        let proved = |member| self.followers.get(member).map_or(0, |progress| progress.proved);
+        let members = self
+            .isr
+            .iter()
+            .chain(adding)
+            .filter(|member| **member != me);
+        let proved = |member| {
+            self.followers
+                .get(member)
+                .map_or(0, |progress| progress.proved)
+        };
         let least = members.map(proved).min().unwrap_or(u64::MAX);
         let mut done = Vec::new();
-        while let Some(proven) = self.confirming.pop_front_if(|waiting| waiting.after < least) {
+        while let Some(proven) = self
+            .confirming
+            .pop_front_if(|waiting| waiting.after < least)
+        {
             done.push(proven);
         }
         done
@@ -39,12 +59,23 @@ impl Leading {
 
 impl Replicas {
     /// Takes a question; answers at once if this broker does not lead in that term.
-    pub(super) fn confirm(&mut self, ticket: Ticket, partition: TopicPartition, epoch: LeaderEpoch) {
+    pub(super) fn confirm(
+        &mut self,
+        ticket: Ticket,
+        partition: TopicPartition,
+        epoch: LeaderEpoch,
+    ) {
         let credulous = self.rules.without(Weakening::UnprovenLeadership);
         let led = self.replicas.get_mut(&partition).and_then(Replica::led);
         match led.filter(|(log, _)| log.leader_epoch == epoch) {
-            None => self.out.rest.push(Action::Confirmed { ticket, leads: false }),
-            Some(_) if credulous => self.out.rest.push(Action::Confirmed { ticket, leads: true }),
+            None => self.out.rest.push(Action::Confirmed {
+                ticket,
+                leads: false,
+            }),
+            Some(_) if credulous => self.out.rest.push(Action::Confirmed {
+                ticket,
+                leads: true,
+            }),
             Some(_) => self.answer_once_proven(partition, ticket, None),
         }
     }
@@ -53,7 +84,10 @@ impl Replicas {
     /// records among it, and a producer that was told "not stored" would give their sequence to others.
     pub(super) fn refuse(&mut self, partition: TopicPartition, ticket: Ticket, error: AppendError) {
         if self.rules.without(Weakening::UnprovenRefusal) {
-            self.out.rest.push(Action::Acked { ticket, result: Err(error) });
+            self.out.rest.push(Action::Acked {
+                ticket,
+                result: Err(error),
+            });
         } else {
             self.answer_once_proven(partition, ticket, Some(error));
         }
@@ -65,7 +99,11 @@ impl Replicas {
         ticket: Ticket,
         refusal: Option<AppendError>,
     ) {
-        let confirming = Confirming { after: self.pushed, ticket, refusal };
+        let confirming = Confirming {
+            after: self.pushed,
+            ticket,
+            refusal,
+        };
         let Some((_, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
             self.out.rest.push(confirming.answer(false, None));
             return;
@@ -78,8 +116,12 @@ impl Replicas {
     /// Tells those to whom leadership is proven.
     pub(super) fn tell_confirmed(&mut self, partition: TopicPartition) {
         let me = self.config.me;
-        let Some((_, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else { return };
+        let Some((_, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
+            return;
+        };
         let done = leading.confirmed(me).into_iter();
-        self.out.rest.extend(done.map(|asker| asker.answer(true, Some(me))));
+        self.out
+            .rest
+            .extend(done.map(|asker| asker.answer(true, Some(me))));
     }
 }

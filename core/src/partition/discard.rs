@@ -13,10 +13,12 @@ use crate::rules::Weakening;
 impl Replicas {
     /// Empties an offline replica that `entry` does not place here, if no leader can count on its records.
     pub(super) fn discard(&mut self, partition: TopicPartition, entry: &PartitionEntry) {
-        let Some(replica) = self.replicas.get_mut(&partition) else { return };
+        let Some(replica) = self.replicas.get_mut(&partition) else {
+            return;
+        };
         let leader_epoch = replica.log.leader_epoch;
-        let is_counted_on =
-            entry.leader_epoch <= leader_epoch && !self.rules.without(Weakening::DiscardInSameEpoch);
+        let is_counted_on = entry.leader_epoch <= leader_epoch
+            && !self.rules.without(Weakening::DiscardInSameEpoch);
         // A partition that has lost its leader may need every copy there is.
         if is_counted_on || entry.leader.is_none() || replica.log.end == 0 {
             return;

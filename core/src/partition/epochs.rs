@@ -34,7 +34,8 @@ impl Epochs {
     /// Drops epochs that end below `log_start`. That of the record before it is kept: whoever has that record can be
     /// compared with.
     pub(super) fn forget_below(&mut self, log_start: Offset) {
-        self.starts.drain(..self.starts.len() - self.since(log_start).len());
+        self.starts
+            .drain(..self.starts.len() - self.since(log_start).len());
     }
 
     /// Returns the epoch of the record before `offset`, and all later ones.
@@ -50,9 +51,16 @@ impl Epochs {
     }
 
     /// Returns the newest epoch not above `epoch`, and where it ends in a log that ends at `log_end`.
-    pub fn newest_up_to(&self, epoch: LeaderEpoch, log_end: Offset) -> Option<(LeaderEpoch, Offset)> {
+    pub fn newest_up_to(
+        &self,
+        epoch: LeaderEpoch,
+        log_end: Offset,
+    ) -> Option<(LeaderEpoch, Offset)> {
         let index = self.starts.iter().rposition(|start| start.0 <= epoch)?;
-        Some((self.starts[index].0, self.starts.get(index + 1).map_or(log_end, |next| next.1)))
+        Some((
+            self.starts[index].0,
+            self.starts.get(index + 1).map_or(log_end, |next| next.1),
+        ))
     }
 }
 
@@ -61,21 +69,37 @@ mod tests {
     use super::*;
 
     fn table() -> Epochs {
-        Epochs::new(vec![(LeaderEpoch(1), 0), (LeaderEpoch(3), 5), (LeaderEpoch(4), 9)])
+        Epochs::new(vec![
+            (LeaderEpoch(1), 0),
+            (LeaderEpoch(3), 5),
+            (LeaderEpoch(4), 9),
+        ])
     }
 
     #[test]
     fn an_epoch_ends_where_the_next_one_with_records_starts() {
-        assert_eq!(table().newest_up_to(LeaderEpoch(3), 12), Some((LeaderEpoch(3), 9)));
-        assert_eq!(table().newest_up_to(LeaderEpoch(2), 12), Some((LeaderEpoch(1), 5)));
-        assert_eq!(table().newest_up_to(LeaderEpoch(9), 12), Some((LeaderEpoch(4), 12)));
+        assert_eq!(
+            table().newest_up_to(LeaderEpoch(3), 12),
+            Some((LeaderEpoch(3), 9))
+        );
+        assert_eq!(
+            table().newest_up_to(LeaderEpoch(2), 12),
+            Some((LeaderEpoch(1), 5))
+        );
+        assert_eq!(
+            table().newest_up_to(LeaderEpoch(9), 12),
+            Some((LeaderEpoch(4), 12))
+        );
         assert_eq!(table().newest_up_to(LeaderEpoch(0), 12), None);
     }
 
     #[test]
     fn every_record_has_the_epoch_of_the_last_start_at_or_below_it() {
-        let epochs: Vec<_> =
-            [0, 4, 5, 8, 9].map(|offset| table().epoch_at(offset)).into_iter().flatten().collect();
+        let epochs: Vec<_> = [0, 4, 5, 8, 9]
+            .map(|offset| table().epoch_at(offset))
+            .into_iter()
+            .flatten()
+            .collect();
         assert_eq!(epochs, [1, 1, 3, 3, 4].map(LeaderEpoch));
     }
 
@@ -83,7 +107,10 @@ mod tests {
     fn truncation_forgets_epochs_that_lost_all_their_records() {
         let mut epochs = table();
         epochs.truncate(9);
-        assert_eq!(epochs.newest_up_to(LeaderEpoch(9), 9), Some((LeaderEpoch(3), 9)));
+        assert_eq!(
+            epochs.newest_up_to(LeaderEpoch(9), 9),
+            Some((LeaderEpoch(3), 9))
+        );
         assert!(epochs.enter(LeaderEpoch(5), 9));
         assert!(!epochs.enter(LeaderEpoch(5), 10));
     }
@@ -95,6 +122,9 @@ mod tests {
         assert_eq!(epochs.epoch_at(6), Some(LeaderEpoch(3)));
         assert_eq!(epochs.newest_up_to(LeaderEpoch(2), 12), None);
         epochs.forget_below(9);
-        assert_eq!([8, 9].map(|at| epochs.epoch_at(at)), [Some(LeaderEpoch(3)), Some(LeaderEpoch(4))]);
+        assert_eq!(
+            [8, 9].map(|at| epochs.epoch_at(at)),
+            [Some(LeaderEpoch(3)), Some(LeaderEpoch(4))]
+        );
     }
 }

@@ -26,18 +26,26 @@ pub(super) struct Expiry {
 
 impl Default for Expiry {
     fn default() -> Self {
-        Self { bound: BROKER_PRODUCERS_MAX, total: 0, counted: BTreeMap::new(), idlest: BTreeSet::new() }
+        Self {
+            bound: BROKER_PRODUCERS_MAX,
+            total: 0,
+            counted: BTreeMap::new(),
+            idlest: BTreeSet::new(),
+        }
     }
 }
 
 impl Expiry {
     /// Indexes the replicas that were found on disk.
     pub(super) fn load(&mut self, replicas: &mut BTreeMap<TopicPartition, Replica>) {
-        replicas.iter().for_each(|(partition, replica)| self.update(*partition, Some(replica)));
+        replicas
+            .iter()
+            .for_each(|(partition, replica)| self.update(*partition, Some(replica)));
         // The disk does not record which replicas have forgotten a producer. Near the bound, any with records may have.
         if self.total >= self.bound - self.bound / 10 {
             let used = replicas.values_mut().filter(|replica| replica.log.end > 0);
-            used.map(|replica| &mut replica.log.producers).for_each(Producers::mark_incomplete);
+            used.map(|replica| &mut replica.log.producers)
+                .for_each(Producers::mark_incomplete);
         }
     }
 
@@ -48,13 +56,20 @@ impl Expiry {
                 self.idlest.remove(&(last_use, partition));
             }
         }
-        let Some(log) = replica.map(|replica| &replica.log).filter(|log| log.producers.count() > 0) else {
+        let Some(log) = replica
+            .map(|replica| &replica.log)
+            .filter(|log| log.producers.count() > 0)
+        else {
             return;
         };
-        let (count, idlest) = (log.producers.count(), log.producers.idlest(log.high_watermark));
+        let (count, idlest) = (
+            log.producers.count(),
+            log.producers.idlest(log.high_watermark),
+        );
         self.total += count;
         self.counted.insert(partition, (count, idlest));
-        self.idlest.extend(idlest.map(|last_use| (last_use, partition)));
+        self.idlest
+            .extend(idlest.map(|last_use| (last_use, partition)));
     }
 }
 
@@ -64,11 +79,25 @@ impl Replicas {
         for partition in self.writes.staged_partitions() {
             self.expiry.update(partition, self.replicas.get(&partition));
         }
-        for _ in 0..self.expiry.total.saturating_sub(self.expiry.bound).min(EXPIRED_PER_WRITE_MAX) {
-            let Some((_, partition)) = self.expiry.idlest.first().copied() else { return };
-            if let Some(log) = self.replicas.get_mut(&partition).map(|replica| &mut replica.log) {
+        for _ in 0..self
+            .expiry
+            .total
+            .saturating_sub(self.expiry.bound)
+            .min(EXPIRED_PER_WRITE_MAX)
+        {
+            let Some((_, partition)) = self.expiry.idlest.first().copied() else {
+                return;
+            };
+            if let Some(log) = self
+                .replicas
+                .get_mut(&partition)
+                .map(|replica| &mut replica.log)
+            {
                 let forgotten = log.producers.forget_idlest(log.high_watermark);
-                self.writes.stage(partition, log).forgotten.extend(forgotten);
+                self.writes
+                    .stage(partition, log)
+                    .forgotten
+                    .extend(forgotten);
             }
             self.expiry.update(partition, self.replicas.get(&partition));
         }

@@ -25,14 +25,24 @@ impl Replicas {
         let mut waits = None;
         let mut outcomes = Vec::with_capacity(request.items.len());
         for item in &request.items {
-            let outcome = if current { self.receive_item(from, item) } else { ReplicateOutcome::Unknown };
+            let outcome = if current {
+                self.receive_item(from, item)
+            } else {
+                ReplicateOutcome::Unknown
+            };
             if matches!(outcome, ReplicateOutcome::Matched { .. }) {
-                let newest = self.replicas.get(&item.partition).and_then(|mine| mine.log.waits_for());
+                let newest = self
+                    .replicas
+                    .get(&item.partition)
+                    .and_then(|mine| mine.log.waits_for());
                 waits = waits.max(newest);
             }
             outcomes.push(outcome);
         }
-        let reply = ReplicateReply { broker_epoch: self.registered.unwrap_or(BrokerEpoch(0)), outcomes };
+        let reply = ReplicateReply {
+            broker_epoch: self.registered.unwrap_or(BrokerEpoch(0)),
+            outcomes,
+        };
         match waits.filter(|waits: &WriteId| !self.writes.is_synced(*waits)) {
             Some(write) => self.writes.answer_after(write, id, reply),
             None => self.out.rest.push(Action::Answer { id, reply }),
@@ -42,25 +52,38 @@ impl Replicas {
     /// Both processes must be the registered ones: an older process of the sender may lead nothing any more, and what was
     /// meant for an older process of this broker was meant for another log.
     fn is_current(&self, from: BrokerId, request: &ReplicateRequest) -> bool {
-        let Some(image) = self.image.as_ref().filter(|_| self.registered.is_some()) else { return false };
-        let sender = image.brokers.get(&from).is_some_and(|entry| entry.broker_epoch <= request.from_epoch);
+        let Some(image) = self.image.as_ref().filter(|_| self.registered.is_some()) else {
+            return false;
+        };
+        let sender = image
+            .brokers
+            .get(&from)
+            .is_some_and(|entry| entry.broker_epoch <= request.from_epoch);
         let receiver = self.registered == Some(request.to_epoch);
         (sender && receiver) || self.rules.without(Weakening::NoBrokerEpoch)
     }
 
     fn receive_item(&mut self, from: BrokerId, item: &ReplicateItem) -> ReplicateOutcome {
-        let in_isr = self.entry(item.partition).is_some_and(|entry| entry.isr.contains(&self.config.me));
+        let in_isr = self
+            .entry(item.partition)
+            .is_some_and(|entry| entry.isr.contains(&self.config.me));
         let rivals = self.entry(item.partition).is_some_and(|entry| {
-            entry.leader_epoch == item.leader_epoch && entry.leader.is_some_and(|leader| leader != from)
+            entry.leader_epoch == item.leader_epoch
+                && entry.leader.is_some_and(|leader| leader != from)
         });
-        let Some(replica) = self.replicas.get(&item.partition) else { return ReplicateOutcome::Unknown };
+        let Some(replica) = self.replicas.get(&item.partition) else {
+            return ReplicateOutcome::Unknown;
+        };
         let known = replica.log.leader_epoch;
         let leads = replica.leading().is_some();
         if matches!(replica.part, Duty::Offline) || !is_contiguous(item) {
             return ReplicateOutcome::Unknown;
         }
-        if item.leader_epoch < known && (leads || !self.rules.without(Weakening::IgnoreLeaderEpoch)) {
-            return ReplicateOutcome::Fenced { leader_epoch: known };
+        if item.leader_epoch < known && (leads || !self.rules.without(Weakening::IgnoreLeaderEpoch))
+        {
+            return ReplicateOutcome::Fenced {
+                leader_epoch: known,
+            };
         }
         if rivals || (leads && item.leader_epoch == known) {
             let detail = format!(
@@ -87,7 +110,9 @@ impl Replicas {
             // Until a process has responded, its items start where the leader's log ended when it learned of that process.
             replica.completeness = Completeness::OnceMatched(item.from);
         }
-        let Some(replica) = self.replicas.get(&item.partition) else { return ReplicateOutcome::Unknown };
+        let Some(replica) = self.replicas.get(&item.partition) else {
+            return ReplicateOutcome::Unknown;
+        };
         let log = &replica.log;
         if let Some(offset) = replaced(log, item) {
             return self.refuse_other_records(item, offset);
@@ -107,7 +132,11 @@ impl Replicas {
         let held = |batch: &&Batch| !starts_over && holds(log, batch, rules);
         let skipped = item.batches.iter().take_while(held).count();
         let mut new = Cow::from(&item.batches[skipped..]);
-        if let Some(rest) = new.first().filter(|_| !starts_over).and_then(|gap| lacking(log, gap)) {
+        if let Some(rest) = new
+            .first()
+            .filter(|_| !starts_over)
+            .and_then(|gap| lacking(log, gap))
+        {
             new.to_mut()[0] = rest;
         }
         if !self.has_space_for(item.partition) && (starts_over || !new.is_empty()) {
@@ -130,8 +159,10 @@ impl Replicas {
 
     /// Stops at committed records that are not the leader's.
     fn refuse_other_records(&mut self, item: &ReplicateItem, offset: Offset) -> ReplicateOutcome {
-        let high_watermark =
-            self.replicas.get(&item.partition).map_or(0, |replica| replica.log.high_watermark);
+        let high_watermark = self
+            .replicas
+            .get(&item.partition)
+            .map_or(0, |replica| replica.log.high_watermark);
         let detail = format!(
             "the leader of epoch {} and this replica have different records at offset {offset}, which is \
              below the high watermark {high_watermark}",
@@ -142,12 +173,20 @@ impl Replicas {
     }
 
     /// Deletes what the leader has deleted, on a full volume, without taking any records: that is what makes room.
-    fn make_room(&mut self, item: &ReplicateItem, starts_over: bool, held: usize) -> ReplicateOutcome {
+    fn make_room(
+        &mut self,
+        item: &ReplicateItem,
+        starts_over: bool,
+        held: usize,
+    ) -> ReplicateOutcome {
         if starts_over {
             self.append_from_leader(item.partition, Cut::Reset(item.from), &[]);
         }
         let batches = item.batches[..held].to_vec();
-        self.vouch(&ReplicateItem { batches, ..item.clone() });
+        self.vouch(&ReplicateItem {
+            batches,
+            ..item.clone()
+        });
         ReplicateOutcome::Full
     }
 
@@ -159,7 +198,9 @@ impl Replicas {
             return;
         }
         let id = self.writes.id();
-        let Some(replica) = self.replicas.get_mut(&partition) else { return };
+        let Some(replica) = self.replicas.get_mut(&partition) else {
+            return;
+        };
         let log = &mut replica.log;
         let write = self.writes.stage(partition, log);
         match cut {
@@ -177,8 +218,14 @@ impl Replicas {
         }
         for batch in new {
             // A gap that was shortened still has the receipts of the part that this log holds.
-            for receipts in batch.receipts().iter().filter(|it| it.base_offset >= batch.base_offset()) {
-                write.receipts.push(self.receipts.enter(self.now, partition, receipts.clone()));
+            for receipts in batch
+                .receipts()
+                .iter()
+                .filter(|it| it.base_offset >= batch.base_offset())
+            {
+                write
+                    .receipts
+                    .push(self.receipts.enter(self.now, partition, receipts.clone()));
             }
             log.append(id, write, &batch.clone().with_receipts(&[]));
         }
@@ -186,11 +233,17 @@ impl Replicas {
 
     /// Vouches for what the item proved, and learns what is committed and what may be deleted.
     fn vouch(&mut self, item: &ReplicateItem) -> ReplicateOutcome {
-        let Some(replica) = self.replicas.get_mut(&item.partition) else { return ReplicateOutcome::Unknown };
+        let Some(replica) = self.replicas.get_mut(&item.partition) else {
+            return ReplicateOutcome::Unknown;
+        };
         let log = &mut replica.log;
         let proven = item.batches.last().map_or(item.from, Batch::end_offset);
         // Not the own log end: behind what was proven there may be records of an older leader, never committed.
-        let match_end = if self.rules.without(Weakening::AckOwnLogEnd) { log.end } else { proven };
+        let match_end = if self.rules.without(Weakening::AckOwnLogEnd) {
+            log.end
+        } else {
+            proven
+        };
         let committed = item.high_watermark.min(proven);
         if committed > log.high_watermark {
             log.high_watermark = committed;
@@ -209,16 +262,24 @@ impl Replicas {
     }
 
     fn alarm(&mut self, id: Invariant, partition: TopicPartition, detail: String) {
-        let Some(replica) = self.replicas.get_mut(&partition) else { return };
+        let Some(replica) = self.replicas.get_mut(&partition) else {
+            return;
+        };
         if !std::mem::replace(&mut replica.alarmed, true) {
-            self.out.rest.push(Action::Alarm { id, partition, detail });
+            self.out.rest.push(Action::Alarm {
+                id,
+                partition,
+                detail,
+            });
         }
     }
 }
 
 fn is_contiguous(item: &ReplicateItem) -> bool {
     let mut end = item.from;
-    item.batches.iter().all(|batch| std::mem::replace(&mut end, batch.end_offset()) == batch.base_offset())
+    item.batches
+        .iter()
+        .all(|batch| std::mem::replace(&mut end, batch.end_offset()) == batch.base_offset())
 }
 
 /// Returns where the leader has newer records than those that were there before this log's start moved on. All of them were
@@ -227,7 +288,10 @@ fn replaced(log: &Log, item: &ReplicateItem) -> Option<Offset> {
     if item.from > log.start {
         return None;
     }
-    let last = log.start.checked_sub(1).and_then(|before| log.epochs.epoch_at(before))?;
+    let last = log
+        .start
+        .checked_sub(1)
+        .and_then(|before| log.epochs.epoch_at(before))?;
     if item.prev_epoch > last {
         return Some(item.from.saturating_sub(1));
     }
@@ -253,10 +317,15 @@ fn agrees(log: &Log, item: &ReplicateItem, rules: Rules) -> bool {
 
 fn diverged(log: &Log, item: &ReplicateItem, rules: Rules) -> ReplicateOutcome {
     if rules.without(Weakening::NoEpochSearch) {
-        return ReplicateOutcome::Diverged { epoch: item.prev_epoch, end_offset: log.end };
+        return ReplicateOutcome::Diverged {
+            epoch: item.prev_epoch,
+            end_offset: log.end,
+        };
     }
-    let (epoch, end_offset) =
-        log.epochs.newest_up_to(item.prev_epoch, log.end).unwrap_or((LeaderEpoch(0), log.start));
+    let (epoch, end_offset) = log
+        .epochs
+        .newest_up_to(item.prev_epoch, log.end)
+        .unwrap_or((LeaderEpoch(0), log.start));
     ReplicateOutcome::Diverged { epoch, end_offset }
 }
 

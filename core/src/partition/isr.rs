@@ -15,15 +15,24 @@ impl Replicas {
     /// Settles a led partition in which something moved. Returns how many publishers it acknowledged that had waited for followers.
     pub(super) fn settle(&mut self, partition: TopicPartition) -> usize {
         let me = self.config.me;
-        let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else { return 0 };
+        let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
+            return 0;
+        };
         let high_watermark = leading.high_watermark(log, me, self.rules);
         let moved = high_watermark > log.high_watermark;
         log.high_watermark = high_watermark;
         let waiting = leading.waiting_all.len();
         let done = leading.answerable(log);
-        let acknowledged = if leading.isr.len() > 1 { waiting - leading.waiting_all.len() } else { 0 };
+        let acknowledged = if leading.isr.len() > 1 {
+            waiting - leading.waiting_all.len()
+        } else {
+            0
+        };
         for (ticket, appended) in done {
-            self.out.rest.push(Action::Acked { ticket, result: Ok(appended) });
+            self.out.rest.push(Action::Acked {
+                ticket,
+                result: Ok(appended),
+            });
         }
         let before = leading.tail.bytes();
         if let Some(held) = leading.held_by_all() {
@@ -31,7 +40,10 @@ impl Replicas {
         }
         self.tail_bytes = self.tail_bytes - before + leading.tail.bytes();
         // A batch that is not in memory can be read for a follower only once it is synced.
-        let readable = leading.followers.values().any(|progress| progress.next < log.synced_end);
+        let readable = leading
+            .followers
+            .values()
+            .any(|progress| progress.next < log.synced_end);
         if moved {
             self.moved.insert(partition);
             self.seen.insert(partition);
@@ -49,8 +61,14 @@ impl Replicas {
     /// Wakes the followers whose response is needed. After `ask`, because a member that is being added must confirm leadership too.
     fn wake_awaited(&mut self, partition: TopicPartition) {
         let heard_since = self.heard_since();
-        let Some(leading) = self.replicas.get(&partition).and_then(Replica::leading) else { return };
-        for id in leading.followers.keys().filter(|id| leading.awaits_response(**id, heard_since)) {
+        let Some(leading) = self.replicas.get(&partition).and_then(Replica::leading) else {
+            return;
+        };
+        for id in leading
+            .followers
+            .keys()
+            .filter(|id| leading.awaits_response(**id, heard_since))
+        {
             self.links.entry(*id).or_default().queue.insert(partition);
             self.busy.insert(*id);
         }
@@ -68,7 +86,10 @@ impl Replicas {
 
     pub(super) fn assessed(&mut self, health: Assessment) {
         if health.impaired != self.health.impaired {
-            let led = self.replicas.iter().filter(|(_, replica)| replica.leading().is_some());
+            let led = self
+                .replicas
+                .iter()
+                .filter(|(_, replica)| replica.leading().is_some());
             self.touched.extend(led.map(|(partition, _)| *partition));
         }
         self.health = health;
@@ -80,17 +101,36 @@ impl Replicas {
         let (me, steady, lag_ms_max) = (self.config.me, self.steady, self.lag_ms_max());
         let again_at = self.now + self.ms(super::ASK_AGAIN_MS);
         let heard_since = self.heard_since();
-        let Some(own_epoch) = self.registered else { return };
+        let Some(own_epoch) = self.registered else {
+            return;
+        };
         let early = self.rules.without(Weakening::ShrinkBeforeCommit);
-        let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else { return };
-        if leading.asked.as_ref().is_some_and(|asked| !again && !asked.is_unusable) {
+        let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
+            return;
+        };
+        if leading
+            .asked
+            .as_ref()
+            .is_some_and(|asked| !again && !asked.is_unusable)
+        {
             return;
         }
-        let criteria = Criteria { steady, lag_ms_max, heard_since, impaired: &self.health.impaired };
+        let criteria = Criteria {
+            steady,
+            lag_ms_max,
+            heard_since,
+            impaired: &self.health.impaired,
+        };
         let open = leading.asked.take();
         let wanted = leading.wanted(log, me, criteria, self.rules);
-        let mut adding = open.as_ref().map(|asked| asked.adding.clone()).unwrap_or_default();
-        let isr = match (wanted.and_then(|wanted| registered_isr(leading, (me, own_epoch), &wanted)), open) {
+        let mut adding = open
+            .as_ref()
+            .map(|asked| asked.adding.clone())
+            .unwrap_or_default();
+        let isr = match (
+            wanted.and_then(|wanted| registered_isr(leading, (me, own_epoch), &wanted)),
+            open,
+        ) {
             (Some(isr), _) => isr,
             // Nothing is wanted any more, but the wish may be granted yet: withdraw it if it would be refused now, and press
             // for an outcome in any case.
@@ -100,18 +140,33 @@ impl Replicas {
             }
             (None, Some(_) | None) => return,
         };
-        adding.extend(isr.iter().copied().filter(|(id, _)| !leading.isr.contains(id)));
+        adding.extend(
+            isr.iter()
+                .copied()
+                .filter(|(id, _)| !leading.isr.contains(id)),
+        );
         if early {
-            leading.isr.retain(|member| isr.iter().any(|(id, _)| id == member));
+            leading
+                .isr
+                .retain(|member| isr.iter().any(|(id, _)| id == member));
         }
-        leading.asked = Some(Asked { isr, adding, is_unusable: false, again_at });
+        leading.asked = Some(Asked {
+            isr,
+            adding,
+            is_unusable: false,
+            again_at,
+        });
         self.timers.set(again_at, Timer::Ask(partition));
         self.send_ask(partition);
     }
 
     fn send_ask(&mut self, partition: TopicPartition) {
-        let Some(replica) = self.replicas.get(&partition) else { return };
-        let (Some(leading), Some(broker_epoch)) = (replica.leading(), self.registered) else { return };
+        let Some(replica) = self.replicas.get(&partition) else {
+            return;
+        };
+        let (Some(leading), Some(broker_epoch)) = (replica.leading(), self.registered) else {
+            return;
+        };
         let Some(asked) = &leading.asked else { return };
         self.out.rest.push(Action::AlterIsr(AlterIsr {
             partition,
@@ -136,15 +191,21 @@ impl Replicas {
     /// Starts the clock of members that have proven nothing yet, and stops it for those that are none any more.
     pub(super) fn watch_members(&mut self, partition: TopicPartition) {
         let steady = self.steady;
-        let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else { return };
+        let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
+            return;
+        };
         let Leading { isr, followers, .. } = leading;
         for (id, progress) in followers {
-            let behind = isr.contains(id) && progress.matched.is_none_or(|matched| matched < log.end);
+            let behind =
+                isr.contains(id) && progress.matched.is_none_or(|matched| matched < log.end);
             if !behind {
                 progress.lag = None;
                 self.behind.remove(&(partition, *id));
             } else if progress.lag.is_none() {
-                progress.lag = Some(Lag { before: 0, since: Some(steady) });
+                progress.lag = Some(Lag {
+                    before: 0,
+                    since: Some(steady),
+                });
                 self.behind.insert((partition, *id));
             }
         }
@@ -165,7 +226,11 @@ impl Replicas {
             return;
         }
         self.lag_at = None;
-        let judged: BTreeSet<TopicPartition> = self.behind.iter().map(|(partition, _)| *partition).collect();
+        let judged: BTreeSet<TopicPartition> = self
+            .behind
+            .iter()
+            .map(|(partition, _)| *partition)
+            .collect();
         for partition in judged {
             self.ask(partition, false);
             self.touched.insert(partition);
@@ -181,8 +246,9 @@ impl Replicas {
         self.persist_at = None;
         for partition in std::mem::take(&mut self.moved) {
             let replica = self.replicas.get_mut(&partition);
-            let moved =
-                |replica: &&mut Replica| replica.log.high_watermark > replica.log.high_watermark_written;
+            let moved = |replica: &&mut Replica| {
+                replica.log.high_watermark > replica.log.high_watermark_written
+            };
             if let Some(replica) = replica.filter(moved) {
                 self.writes.stage(partition, &mut replica.log);
             }
@@ -204,9 +270,14 @@ impl Replicas {
     }
 
     /// Returns the image's entry of a partition.
-    pub(super) fn entry(&self, partition: TopicPartition) -> Option<&crate::control::image::PartitionEntry> {
+    pub(super) fn entry(
+        &self,
+        partition: TopicPartition,
+    ) -> Option<&crate::control::image::PartitionEntry> {
         let topic = self.image.as_ref()?.topics.get(&partition.topic)?;
-        topic.partitions.get(usize::try_from(partition.partition).ok()?)
+        topic
+            .partitions
+            .get(usize::try_from(partition.partition).ok()?)
     }
 }
 

@@ -26,14 +26,17 @@ impl Replicas {
     pub(super) fn arm_keep_alive(&mut self) {
         if !self.keep_alive.armed && self.links.values().any(|link| !link.led.is_empty()) {
             self.keep_alive.armed = true;
-            self.timers.set(self.now + self.ms(KEEP_ALIVE_MS), Timer::KeepAlive);
+            self.timers
+                .set(self.now + self.ms(KEEP_ALIVE_MS), Timer::KeepAlive);
         }
     }
 
     /// Sends one item over every idle link.
     pub(super) fn keep_alive_due(&mut self) {
         let idle = self.links.iter_mut().filter(|(_, link)| link.is_idle());
-        let probes: Vec<_> = idle.filter_map(|(id, link)| Some((link.led.advance()?, *id))).collect();
+        let probes: Vec<_> = idle
+            .filter_map(|(id, link)| Some((link.led.advance()?, *id)))
+            .collect();
         for (partition, id) in probes {
             self.probe(partition, id);
         }
@@ -45,19 +48,27 @@ impl Replicas {
     pub(super) fn note_replaced(&mut self, partition: TopicPartition, epoch: LeaderEpoch) {
         if self.keep_alive.newer_epoch.is_none() {
             self.keep_alive.newer_epoch = Some((partition, epoch));
-            self.timers.set(self.now + self.ms(IMAGE_GRACE_MS), Timer::Replaced);
+            self.timers
+                .set(self.now + self.ms(IMAGE_GRACE_MS), Timer::Replaced);
         }
     }
 
     /// Asks the followers about every led partition if the image still lacks the newer epoch. A broker that receives no images
     /// is fenced, and loses all its partitions at once.
     pub(super) fn replaced_due(&mut self) {
-        let Some((partition, epoch)) = self.keep_alive.newer_epoch.take() else { return };
-        if self.entry(partition).is_none_or(|entry| entry.leader_epoch >= epoch) {
+        let Some((partition, epoch)) = self.keep_alive.newer_epoch.take() else {
+            return;
+        };
+        if self
+            .entry(partition)
+            .is_none_or(|entry| entry.leader_epoch >= epoch)
+        {
             return;
         }
         let links = self.links.iter();
-        let probes: Vec<_> = links.flat_map(|(id, link)| link.led.iter().map(|led| (led, *id))).collect();
+        let probes: Vec<_> = links
+            .flat_map(|(id, link)| link.led.iter().map(|led| (led, *id)))
+            .collect();
         for (partition, id) in probes {
             self.probe(partition, id);
         }

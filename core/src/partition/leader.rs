@@ -57,11 +57,19 @@ pub(super) struct Confirming {
 impl Confirming {
     /// Makes the answer. A publisher that was refused by a leader of before is to ask the present one.
     pub(super) fn answer(self, leads: bool, leader: Option<BrokerId>) -> Action {
-        let Self { ticket, refusal, .. } = self;
+        let Self {
+            ticket, refusal, ..
+        } = self;
         match refusal {
             None => Action::Confirmed { ticket, leads },
-            Some(error) if leads => Action::Acked { ticket, result: Err(error) },
-            Some(_) => Action::Acked { ticket, result: Err(AppendError::NotLeader { leader }) },
+            Some(error) if leads => Action::Acked {
+                ticket,
+                result: Err(error),
+            },
+            Some(_) => Action::Acked {
+                ticket,
+                result: Err(AppendError::NotLeader { leader }),
+            },
         }
     }
 }
@@ -153,7 +161,10 @@ impl Lag {
     }
 
     pub(super) fn pause(&mut self, steady: u64) {
-        *self = Self { before: self.total(steady), since: None };
+        *self = Self {
+            before: self.total(steady),
+            since: None,
+        };
     }
 
     pub(super) fn run(&mut self, steady: u64) {
@@ -182,8 +193,13 @@ impl Progress {
 
     /// Drops loaded batches that the follower has; returns whether that used them up.
     pub(super) fn drop_loaded(&mut self) -> bool {
-        let Load::Ready(batches) = &mut self.load else { return false };
-        while batches.front().is_some_and(|batch| batch.end_offset() <= self.next) {
+        let Load::Ready(batches) = &mut self.load else {
+            return false;
+        };
+        while batches
+            .front()
+            .is_some_and(|batch| batch.end_offset() <= self.next)
+        {
             batches.pop_front();
         }
         let used_up = batches.is_empty();
@@ -197,14 +213,20 @@ impl Progress {
     /// a new time begins.
     pub(super) fn judge_lag(&mut self, was_even: bool, is_even: bool, steady: u64) {
         if self.lag.is_some() && was_even {
-            self.lag = (!is_even).then_some(Lag { before: 0, since: Some(steady) });
+            self.lag = (!is_even).then_some(Lag {
+                before: 0,
+                since: Some(steady),
+            });
         }
     }
 }
 
 /// Returns how the image registers a broker.
 pub(super) fn registration(image: &Image, id: BrokerId) -> Option<(BrokerEpoch, BrokerState)> {
-    image.brokers.get(&id).map(|entry| (entry.broker_epoch, entry.state))
+    image
+        .brokers
+        .get(&id)
+        .map(|entry| (entry.broker_epoch, entry.state))
 }
 
 impl Leading {
@@ -228,7 +250,9 @@ impl Leading {
     }
 
     pub(super) fn matches(&self) -> impl Iterator<Item = (BrokerId, Option<Offset>)> + '_ {
-        self.followers.iter().map(|(id, progress)| (*id, progress.matched))
+        self.followers
+            .iter()
+            .map(|(id, progress)| (*id, progress.matched))
     }
 
     /// Returns the high watermark as it should be (R3: never below the present one).
@@ -238,19 +262,34 @@ impl Leading {
     /// losing `min_isr - 1` volumes must not lose a committed record (R1).
     pub(super) fn high_watermark(&self, log: &Log, me: BrokerId, rules: Rules) -> Offset {
         let committed = u32::try_from(self.isr.len()).unwrap_or(u32::MAX);
-        let needed = if rules.without(Weakening::CommitBelowMinIsr) { 1 } else { self.min_isr.max(1) };
+        let needed = if rules.without(Weakening::CommitBelowMinIsr) {
+            1
+        } else {
+            self.min_isr.max(1)
+        };
         // The records that this leader found are committed in its epoch, which its disk must show first (R7).
         let is_verifying = log.verifying.is_some() && !self.followers.is_empty();
         if committed < needed || is_verifying {
             return log.high_watermark;
         }
         let adding = match &self.asked {
-            Some(asked) if !rules.without(Weakening::PendingNotCounted) => Some(asked.adding.keys()),
+            Some(asked) if !rules.without(Weakening::PendingNotCounted) => {
+                Some(asked.adding.keys())
+            }
             Some(_) | None => None,
         };
         let mut end = log.synced_end.min(log.end);
-        for member in self.isr.iter().chain(adding.into_iter().flatten()).filter(|member| **member != me) {
-            match self.followers.get(member).and_then(|progress| progress.matched) {
+        for member in self
+            .isr
+            .iter()
+            .chain(adding.into_iter().flatten())
+            .filter(|member| **member != me)
+        {
+            match self
+                .followers
+                .get(member)
+                .and_then(|progress| progress.matched)
+            {
                 Some(matched) => end = end.min(matched),
                 None => return log.high_watermark,
             }
@@ -260,19 +299,30 @@ impl Leading {
 
     /// Returns the offset below which no later leader can have a record, and no live follower has one.
     pub(super) fn low_watermark(&self, log: &Log) -> Offset {
-        let counted =
-            self.followers.iter().filter(|(id, progress)| !progress.fenced || self.may_lead_next(**id));
-        counted.map(|(_, progress)| progress.log_start).fold(log.synced_start, Offset::min)
+        let counted = self
+            .followers
+            .iter()
+            .filter(|(id, progress)| !progress.fenced || self.may_lead_next(**id));
+        counted
+            .map(|(_, progress)| progress.log_start)
+            .fold(log.synced_start, Offset::min)
     }
 
     /// Takes the publishers that may be answered now.
     pub(super) fn answerable(&mut self, log: &Log) -> Vec<(Ticket, Appended)> {
         let mut done = Vec::new();
-        for (queue, end) in
-            [(&mut self.waiting_all, log.high_watermark), (&mut self.waiting_leader, log.synced_end)]
-        {
+        for (queue, end) in [
+            (&mut self.waiting_all, log.high_watermark),
+            (&mut self.waiting_leader, log.synced_end),
+        ] {
             while let Some(waiting) = queue.pop_front_if(|waiting| waiting.end <= end) {
-                done.push((waiting.ticket, Appended { isr: self.isr.clone(), ..waiting.appended }));
+                done.push((
+                    waiting.ticket,
+                    Appended {
+                        isr: self.isr.clone(),
+                        ..waiting.appended
+                    },
+                ));
             }
         }
         done
@@ -286,7 +336,11 @@ impl Leading {
             Acks::None => return Some(waiting),
         };
         // Almost always the back: only records that are sent again are in the log before others that wait.
-        let later = queue.iter().rev().take_while(|other| other.end > waiting.end).count();
+        let later = queue
+            .iter()
+            .rev()
+            .take_while(|other| other.end > waiting.end)
+            .count();
         queue.insert(queue.len() - later, waiting);
         None
     }
@@ -295,7 +349,9 @@ impl Leading {
     /// committed, and everything that earlier leaders may have (a fresh leader's high watermark lags behind theirs, but
     /// its log at the start of its term holds all of it).
     fn may_join(&self, id: BrokerId, log: &Log, heard_since: Mono, rules: Rules) -> bool {
-        let Some(progress) = self.followers.get(&id) else { return false };
+        let Some(progress) = self.followers.get(&id) else {
+            return false;
+        };
         let floor = if rules.without(Weakening::JoinAtHighWatermark) {
             log.high_watermark
         } else {
@@ -304,15 +360,20 @@ impl Leading {
         let heard = progress.matched_at.is_some_and(|at| at >= heard_since);
         // As the next leader, it would serve deleted records again.
         let trimmed = progress.log_start >= log.start;
-        heard && trimmed && progress.active && progress.matched.is_some_and(|matched| matched >= floor)
+        heard
+            && trimmed
+            && progress.active
+            && progress.matched.is_some_and(|matched| matched >= floor)
     }
 
     /// Returns whether a follower must respond to an item even if nothing has changed: to prove this leader's leadership, or to
     /// show that it is still there before it joins the ISR.
     pub(super) fn awaits_response(&self, id: BrokerId, heard_since: Mono) -> bool {
-        let unheard =
-            |progress: &Progress| progress.active && progress.matched_at.is_some_and(|at| at < heard_since);
-        self.needs_proof(id) || (!self.isr.contains(&id) && self.followers.get(&id).is_some_and(unheard))
+        let unheard = |progress: &Progress| {
+            progress.active && progress.matched_at.is_some_and(|at| at < heard_since)
+        };
+        self.needs_proof(id)
+            || (!self.isr.contains(&id) && self.followers.get(&id).is_some_and(unheard))
     }
 
     /// Returns whether a follower's catch-up may be slowed down: no publisher waits for it.
@@ -331,14 +392,23 @@ impl Leading {
         criteria: Criteria<'_>,
         rules: Rules,
     ) -> Option<Vec<BrokerId>> {
-        let Criteria { steady, lag_ms_max, heard_since, impaired } = criteria;
+        let Criteria {
+            steady,
+            lag_ms_max,
+            heard_since,
+            impaired,
+        } = criteria;
         let joining = self
             .followers
             .keys()
             .filter(|id| !self.isr.contains(id) && self.may_join(**id, log, heard_since, rules));
         let mut wanted: Vec<BrokerId> = self.isr.iter().chain(joining).copied().collect();
         let joins = wanted.len() > self.isr.len();
-        let floor = if rules.without(Weakening::NoIsrFloor) { 1 } else { self.min_isr.max(1) };
+        let floor = if rules.without(Weakening::NoIsrFloor) {
+            1
+        } else {
+            self.min_isr.max(1)
+        };
 
         let keeps_up = |id: &&BrokerId| {
             let lag_ms = |progress: &Progress| progress.lag.map_or(0, |lag| lag.total(steady));
@@ -347,16 +417,25 @@ impl Leading {
                 .is_none_or(|progress| !progress.fenced && lag_ms(progress) < lag_ms_max / 2)
         };
         let commits_without = |members: &[BrokerId], id: BrokerId| {
-            let rest = members.iter().filter(|member| **member != id).filter(keeps_up).count();
+            let rest = members
+                .iter()
+                .filter(|member| **member != id)
+                .filter(keeps_up)
+                .count();
             u32::try_from(rest).unwrap_or(u32::MAX) >= floor
         };
         // If the rest cannot commit either, the fault may be this leader's, and every follower is a possible successor.
         let mut lagging = self.lagging(steady, lag_ms_max);
-        lagging.retain(|id| commits_without(&wanted, *id) || rules.without(Weakening::FollowersBlamed));
+        lagging.retain(|id| {
+            commits_without(&wanted, *id) || rules.without(Weakening::FollowersBlamed)
+        });
 
         // A fenced member would have the whole wish refused, so it is let go where the floor allows.
-        let fenced =
-            self.followers.iter().filter(|(_, progress)| joins && progress.fenced).map(|(id, _)| *id);
+        let fenced = self
+            .followers
+            .iter()
+            .filter(|(_, progress)| joins && progress.fenced)
+            .map(|(id, _)| *id);
         for leaving in lagging.iter().copied().chain(fenced) {
             let enough = u32::try_from(wanted.len()).unwrap_or(u32::MAX) > floor;
             if enough && leaving != me {
@@ -364,7 +443,10 @@ impl Leading {
             }
         }
 
-        for id in impaired.iter().filter(|id| **id != me && !rules.without(Weakening::ImpairedStaysInIsr)) {
+        for id in impaired
+            .iter()
+            .filter(|id| **id != me && !rules.without(Weakening::ImpairedStaysInIsr))
+        {
             if commits_without(&wanted, *id) {
                 wanted.retain(|member| member != id);
             }
@@ -389,22 +471,29 @@ impl Leading {
             self.asked = None;
         }
         let usable = |(id, epoch): &(BrokerId, BrokerEpoch)| {
-            registration(image, *id).is_some_and(|found| found.0 == *epoch && found.1 != BrokerState::Fenced)
+            registration(image, *id)
+                .is_some_and(|found| found.0 == *epoch && found.1 != BrokerState::Fenced)
         };
         if let Some(asked) = &mut self.asked {
-            asked.adding.retain(|id, epoch| registration(image, *id).is_some_and(|found| found.0 == *epoch));
+            asked.adding.retain(|id, epoch| {
+                registration(image, *id).is_some_and(|found| found.0 == *epoch)
+            });
             asked.is_unusable = !asked.isr.iter().all(usable);
         }
-        let alive =
-            |id: &&BrokerId| registration(image, **id).is_some_and(|found| found.1 != BrokerState::Fenced);
+        let alive = |id: &&BrokerId| {
+            registration(image, **id).is_some_and(|found| found.1 != BrokerState::Fenced)
+        };
         self.alive = u32::try_from(self.isr.iter().filter(alive).count()).unwrap_or(u32::MAX);
     }
 
     /// Returns the members that have been behind for at least `lag_max` ms, the worst first.
     fn lagging(&self, steady: u64, lag_max: u64) -> Vec<BrokerId> {
         let total = |progress: &Progress| progress.lag.map_or(0, |lag| lag.total(steady));
-        let mut late: Vec<(u64, BrokerId)> =
-            self.followers.iter().map(|(id, progress)| (total(progress), *id)).collect();
+        let mut late: Vec<(u64, BrokerId)> = self
+            .followers
+            .iter()
+            .map(|(id, progress)| (total(progress), *id))
+            .collect();
         late.retain(|(total, id)| *total >= lag_max && self.isr.contains(id));
         late.sort_unstable_by(|one, other| other.cmp(one));
         late.into_iter().map(|(_, id)| id).collect()
@@ -415,7 +504,9 @@ impl Leading {
         self.followers
             .values()
             .map(|progress| progress.matched)
-            .try_fold(Offset::MAX, |least, matched| matched.map(|matched| least.min(matched)))
+            .try_fold(Offset::MAX, |least, matched| {
+                matched.map(|matched| least.min(matched))
+            })
     }
 }
 

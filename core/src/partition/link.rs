@@ -81,7 +81,9 @@ enum Next {
 impl Pushes {
     /// Returns whether batches of a partition are under way and not answered for.
     pub(super) fn carries(&self, partition: TopicPartition) -> bool {
-        self.outstanding.as_ref().is_some_and(|outstanding| outstanding.carried.contains(&partition))
+        self.outstanding
+            .as_ref()
+            .is_some_and(|outstanding| outstanding.carried.contains(&partition))
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -99,7 +101,9 @@ impl Pushes {
     /// Queues the deferred partitions, and returns whether there were any.
     fn queue_deferred(&mut self) -> bool {
         let any = !self.deferred.is_empty();
-        std::mem::take(&mut self.deferred).into_iter().for_each(|partition| self.queue.insert(partition));
+        std::mem::take(&mut self.deferred)
+            .into_iter()
+            .for_each(|partition| self.queue.insert(partition));
         any
     }
 
@@ -113,7 +117,11 @@ impl Pushes {
             }
         }
         let partition = loading.or_else(|| self.queue.advance())?;
-        for turns in [&mut self.queue, &mut self.wait_urgent, &mut self.wait_throttled] {
+        for turns in [
+            &mut self.queue,
+            &mut self.wait_urgent,
+            &mut self.wait_throttled,
+        ] {
             turns.remove(partition);
         }
         self.deferred.remove(&partition);
@@ -124,8 +132,10 @@ impl Pushes {
 impl Replicas {
     /// Returns the followers' brokers that have not responded for seconds. Small messages may still reach them.
     pub fn unresponsive(&self) -> BTreeSet<BrokerId> {
-        let has_failed =
-            |link: &Pushes| link.failing_since.is_some_and(|at| self.steady >= at + self.lag_ms_max());
+        let has_failed = |link: &Pushes| {
+            link.failing_since
+                .is_some_and(|at| self.steady >= at + self.lag_ms_max())
+        };
         self.links
             .iter()
             .filter(|(_, link)| !link.led.is_empty() && has_failed(link))
@@ -140,7 +150,9 @@ impl Replicas {
     }
 
     pub(super) fn wake_followers(&mut self, partition: TopicPartition) {
-        let Some(leading) = self.replicas.get(&partition).and_then(Replica::leading) else { return };
+        let Some(leading) = self.replicas.get(&partition).and_then(Replica::leading) else {
+            return;
+        };
         for id in leading.followers.keys() {
             self.links.entry(*id).or_default().queue.insert(partition);
             self.busy.insert(*id);
@@ -149,13 +161,23 @@ impl Replicas {
 
     pub(super) fn wake_deferred(&mut self) {
         if !self.rounds.is_imminent() {
-            self.busy
-                .extend(self.links.iter_mut().filter_map(|(id, link)| link.queue_deferred().then_some(*id)));
+            self.busy.extend(
+                self.links
+                    .iter_mut()
+                    .filter_map(|(id, link)| link.queue_deferred().then_some(*id)),
+            );
         }
     }
 
-    pub(super) fn add_follower(&mut self, partition: TopicPartition, id: BrokerId, progress: Progress) {
-        let Some((_, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else { return };
+    pub(super) fn add_follower(
+        &mut self,
+        partition: TopicPartition,
+        id: BrokerId,
+        progress: Progress,
+    ) {
+        let Some((_, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
+            return;
+        };
         leading.followers.insert(id, progress);
         let link = self.links.entry(id).or_default();
         if link.led.is_empty() {
@@ -167,14 +189,21 @@ impl Replicas {
     }
 
     pub(super) fn drop_follower(&mut self, partition: TopicPartition, id: BrokerId) {
-        let Some((_, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else { return };
+        let Some((_, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
+            return;
+        };
         if let Some(progress) = leading.followers.remove(&id) {
             self.forget_follower(partition, id, &progress);
         }
     }
 
     /// Releases what a follower that was removed from its partition held outside of it.
-    pub(super) fn forget_follower(&mut self, partition: TopicPartition, id: BrokerId, progress: &Progress) {
+    pub(super) fn forget_follower(
+        &mut self,
+        partition: TopicPartition,
+        id: BrokerId,
+        progress: &Progress,
+    ) {
         self.behind.remove(&(partition, id));
         self.release_load(partition, id, &progress.load);
         if let Some(link) = self.links.get_mut(&id) {
@@ -185,9 +214,15 @@ impl Replicas {
     /// Sends what there is to send to a broker, unless a request to it is under way.
     pub(super) fn pump(&mut self, id: BrokerId) {
         let now = self.now;
-        let Some(image) = self.image.as_ref().filter(|_| self.registered.is_some()) else { return };
-        let Some((to_epoch, state)) = leader::registration(image, id) else { return };
-        let Some(mut link) = self.links.remove(&id) else { return };
+        let Some(image) = self.image.as_ref().filter(|_| self.registered.is_some()) else {
+            return;
+        };
+        let Some((to_epoch, state)) = leader::registration(image, id) else {
+            return;
+        };
+        let Some(mut link) = self.links.remove(&id) else {
+            return;
+        };
         if link.outstanding.is_none() && link.ready_at <= now {
             // One item is enough to notice that a broker is back, however many partitions wait for it.
             let is_down = state == BrokerState::Fenced && link.backoff_ms > 0;
@@ -198,10 +233,19 @@ impl Replicas {
                 let carried = with_batches.map(|item| item.partition).collect();
                 self.pushed += 1;
                 let catch_up_bytes = self.catch_up_bytes(id, &link, &items);
-                link.outstanding =
-                    Some(Outstanding { number: self.pushed, to_epoch, items: sent, carried, catch_up_bytes });
+                link.outstanding = Some(Outstanding {
+                    number: self.pushed,
+                    to_epoch,
+                    items: sent,
+                    carried,
+                    catch_up_bytes,
+                });
                 let from_epoch = self.registered.unwrap_or(BrokerEpoch(0));
-                let request = ReplicateRequest { from_epoch, to_epoch, items };
+                let request = ReplicateRequest {
+                    from_epoch,
+                    to_epoch,
+                    items,
+                };
                 self.out.pushes.push(Action::Push { to: id, request });
             }
         }
@@ -210,10 +254,15 @@ impl Replicas {
 
     fn catch_up_bytes(&self, id: BrokerId, link: &Pushes, items: &[ReplicateItem]) -> usize {
         let throttled = |item: &&ReplicateItem| {
-            let leading = self.replicas.get(&item.partition).and_then(Replica::leading);
+            let leading = self
+                .replicas
+                .get(&item.partition)
+                .and_then(Replica::leading);
             leading.is_some_and(|leading| leading.is_throttled(id))
         };
-        let loaded = items.iter().filter(|item| link.loads.contains_key(&item.partition));
+        let loaded = items
+            .iter()
+            .filter(|item| link.loads.contains_key(&item.partition));
         loaded.filter(throttled).map(batch_bytes).sum()
     }
 
@@ -225,11 +274,19 @@ impl Replicas {
             from: item.from,
             end: item.batches.last().map_or(item.from, Batch::end_offset),
             log_end,
-            bounds: Bounds { log_start: item.log_start, high_watermark: item.high_watermark },
+            bounds: Bounds {
+                log_start: item.log_start,
+                high_watermark: item.high_watermark,
+            },
         })
     }
 
-    fn gather_items(&mut self, id: BrokerId, link: &mut Pushes, items_max: usize) -> Vec<ReplicateItem> {
+    fn gather_items(
+        &mut self,
+        id: BrokerId,
+        link: &mut Pushes,
+        items_max: usize,
+    ) -> Vec<ReplicateItem> {
         let mut items = Vec::new();
         let mut room = REPLICATE_BYTES_MAX;
         while items.len() < items_max
@@ -256,14 +313,22 @@ impl Replicas {
     }
 
     /// Makes the next item of a partition for a follower. `room` may be passed by the first item of a request only.
-    fn next_item(&mut self, partition: TopicPartition, id: BrokerId, room: usize, first: bool) -> Next {
+    fn next_item(
+        &mut self,
+        partition: TopicPartition,
+        id: BrokerId,
+        room: usize,
+        first: bool,
+    ) -> Next {
         let (now, steady, heard_since) = (self.now, self.steady, self.heard_since());
         let defers = first && self.rounds.is_imminent();
         let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
             return Next::Nothing;
         };
         let due = leading.awaits_response(id, heard_since);
-        let Some(progress) = leading.followers.get_mut(&id) else { return Next::Nothing };
+        let Some(progress) = leading.followers.get_mut(&id) else {
+            return Next::Nothing;
+        };
         if progress.load == Load::No {
             // What lies before is deleted; a follower that lacks it starts over here.
             progress.next = progress.next.max(log.start);
@@ -271,8 +336,12 @@ impl Replicas {
         if progress.hold_until > now || matches!(progress.load, Load::Asked(_)) {
             return Next::Nothing;
         }
-        let is_behind = progress.next < log.end || progress.matched.is_none_or(|matched| matched < log.end);
-        match progress.bounds.filter(|bounds| !is_behind && !due && bounds.log_start == log.start) {
+        let is_behind =
+            progress.next < log.end || progress.matched.is_none_or(|matched| matched < log.end);
+        match progress
+            .bounds
+            .filter(|bounds| !is_behind && !due && bounds.log_start == log.start)
+        {
             Some(bounds) if bounds.high_watermark == log.high_watermark => return Next::Nothing,
             Some(_) if defers => return Next::Later,
             Some(_) | None => {}
@@ -280,7 +349,11 @@ impl Replicas {
         if !first && room < REPLICATE_ITEM_BYTES {
             return Next::NoRoom;
         }
-        let limit = if first { None } else { Some(room - REPLICATE_ITEM_BYTES) };
+        let limit = if first {
+            None
+        } else {
+            Some(room - REPLICATE_ITEM_BYTES)
+        };
         let attach = |batch: &Batch| self.receipts.attach(now, partition, batch);
         let batches = match &progress.load {
             Load::Ready(loaded) => take(loaded.iter().map(attach), limit),
@@ -298,7 +371,11 @@ impl Replicas {
                 }
             },
         };
-        if batches.is_empty() && limit.is_some() && progress.matched.is_some() && progress.next < log.end {
+        if batches.is_empty()
+            && limit.is_some()
+            && progress.matched.is_some()
+            && progress.next < log.end
+        {
             return Next::NoRoom;
         }
         if let Some(lag) = &mut progress.lag {
@@ -311,8 +388,12 @@ impl Replicas {
     /// Takes the outcome of a request.
     pub(super) fn replied(&mut self, from: BrokerId, reply: Option<ReplicateReply>) {
         let bound = !self.rules.without(Weakening::NoBrokerEpoch);
-        let Some(link) = self.links.get_mut(&from) else { return };
-        let Some(outstanding) = link.outstanding.take() else { return };
+        let Some(link) = self.links.get_mut(&from) else {
+            return;
+        };
+        let Some(outstanding) = link.outstanding.take() else {
+            return;
+        };
         let fits = |reply: &ReplicateReply| {
             (reply.broker_epoch == outstanding.to_epoch || !bound)
                 && reply.outcomes.len() == outstanding.items.len()
@@ -325,7 +406,9 @@ impl Replicas {
         link.backoff_ms = 0;
         link.failing_since = None;
         if outstanding.catch_up_bytes > 0
-            && let Some(at) = link.throttle.charge(outstanding.catch_up_bytes, self.now, self.published_at)
+            && let Some(at) =
+                link.throttle
+                    .charge(outstanding.catch_up_bytes, self.now, self.published_at)
         {
             self.timers.set(at, Timer::Link(from));
         }
@@ -336,39 +419,63 @@ impl Replicas {
 
     /// Backs off from a broker that did not answer; what was sent to it goes again, whether it arrived or not.
     fn unanswered(&mut self, id: BrokerId, items: &[Sent]) {
-        let (now, least, most) = (self.now, self.ms(super::BACKOFF_MS), self.ms(super::BACKOFF_MS_MAX));
-        let Some(link) = self.links.get_mut(&id) else { return };
+        let (now, least, most) = (
+            self.now,
+            self.ms(super::BACKOFF_MS),
+            self.ms(super::BACKOFF_MS_MAX),
+        );
+        let Some(link) = self.links.get_mut(&id) else {
+            return;
+        };
         link.backoff_ms = (link.backoff_ms * 2).clamp(least, most);
         link.ready_at = now + link.backoff_ms;
         link.failing_since.get_or_insert(self.steady);
         self.timers.set(link.ready_at, Timer::Link(id));
         for sent in items {
             link.queue.insert(sent.partition);
-            let led = self.replicas.get_mut(&sent.partition).and_then(Replica::led);
+            let led = self
+                .replicas
+                .get_mut(&sent.partition)
+                .and_then(Replica::led);
             let Some((_, leading)) = led else { continue };
-            let Some(progress) = leading.followers.get_mut(&id) else { continue };
+            let Some(progress) = leading.followers.get_mut(&id) else {
+                continue;
+            };
             progress.bounds = None;
             // A member that lacks no record still blocks the proof of leadership.
             if leading.needs_proof(id)
                 && let Some(progress) = leading.followers.get_mut(&id)
             {
-                progress.lag.get_or_insert(Lag { before: 0, since: Some(self.steady) });
+                progress.lag.get_or_insert(Lag {
+                    before: 0,
+                    since: Some(self.steady),
+                });
                 self.behind.insert((sent.partition, id));
             }
         }
         self.arm_lag();
     }
 
-    fn learn_outcome(&mut self, id: BrokerId, request: &Outstanding, sent: Sent, outcome: ReplicateOutcome) {
+    fn learn_outcome(
+        &mut self,
+        id: BrokerId,
+        request: &Outstanding,
+        sent: Sent,
+        outcome: ReplicateOutcome,
+    ) {
         let bound = !self.rules.without(Weakening::NoBrokerEpoch);
         let own_end = self.rules.without(Weakening::AckOwnLogEnd);
         let partition = sent.partition;
         let (now, steady, retry) = (self.now, self.steady, self.ms(super::RETRY_MS));
-        let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else { return };
+        let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
+            return;
+        };
         if log.leader_epoch != sent.leader_epoch {
             return;
         }
-        let Some(progress) = leading.followers.get_mut(&id) else { return };
+        let Some(progress) = leading.followers.get_mut(&id) else {
+            return;
+        };
         // The answer of an earlier process says nothing about the log of the present one (KIP-903).
         if bound && progress.registration != Some(request.to_epoch) {
             return;
@@ -397,7 +504,10 @@ impl Replicas {
             }
             ReplicateOutcome::Diverged { epoch, end_offset } => {
                 let next = leader::agreement(log, epoch, end_offset);
-                if next < log.high_watermark && leading.isr.contains(&id) && !progress.has_lost_records {
+                if next < log.high_watermark
+                    && leading.isr.contains(&id)
+                    && !progress.has_lost_records
+                {
                     progress.has_lost_records = true;
                     self.out.rest.push(Action::RecordsLost {
                         broker: id,
@@ -413,7 +523,9 @@ impl Replicas {
                 self.set_part(partition, super::replica::Duty::Follower, None);
                 self.note_replaced(partition, leader_epoch);
             }
-            ReplicateOutcome::Fenced { .. } | ReplicateOutcome::Unknown | ReplicateOutcome::Full => {
+            ReplicateOutcome::Fenced { .. }
+            | ReplicateOutcome::Unknown
+            | ReplicateOutcome::Full => {
                 let (next, hold) = (progress.next, now + retry);
                 progress.hold_until = hold;
                 let load = std::mem::take(&mut progress.load);
@@ -426,8 +538,12 @@ impl Replicas {
 
     /// Looks for agreement from `next` on; what was proven before does not count any more.
     fn start_over(&mut self, partition: TopicPartition, id: BrokerId, next: Offset, hold: Mono) {
-        let Some((_, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else { return };
-        let Some(progress) = leading.followers.get_mut(&id) else { return };
+        let Some((_, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
+            return;
+        };
+        let Some(progress) = leading.followers.get_mut(&id) else {
+            return;
+        };
         progress.matched = None;
         progress.next = next;
         progress.bounds = None;

@@ -21,9 +21,17 @@ impl Replicas {
         has_turn: bool,
     ) {
         let steady = self.steady;
-        let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else { return };
-        let waiting = if leading.is_throttled(id) { &mut link.wait_throttled } else { &mut link.wait_urgent };
-        let Some(progress) = leading.followers.get_mut(&id) else { return };
+        let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
+            return;
+        };
+        let waiting = if leading.is_throttled(id) {
+            &mut link.wait_throttled
+        } else {
+            &mut link.wait_urgent
+        };
+        let Some(progress) = leading.followers.get_mut(&id) else {
+            return;
+        };
         if let Some(lag) = &mut progress.lag {
             lag.pause(steady);
         }
@@ -40,7 +48,12 @@ impl Replicas {
         }
         progress.load = Load::Asked(from);
         link.loads.insert(partition, log.leader_epoch);
-        self.out.rest.push(Action::Load { to: id, partition, from, bytes_max: LOAD_BYTES_MAX });
+        self.out.rest.push(Action::Load {
+            to: id,
+            partition,
+            from,
+            bytes_max: LOAD_BYTES_MAX,
+        });
     }
 
     /// Gives up loaded batches. One that is still being read keeps its place until it arrives: two reads of one partition
@@ -61,18 +74,25 @@ impl Replicas {
         mut batches: Vec<Batch>,
     ) {
         // A gap may have grown over the place where the follower's log ends.
-        if let Some(first) = batches.first_mut().filter(|first| first.is_gap() && first.base_offset() < from)
+        if let Some(first) = batches
+            .first_mut()
+            .filter(|first| first.is_gap() && first.base_offset() < from)
         {
             *first = first.gap_from(from);
         }
         let (now, retry) = (self.now, self.ms(super::RETRY_MS));
-        let Some(link) = self.links.get_mut(&id) else { return };
-        let Some(epoch) = link.loads.get(&partition).copied() else { return };
+        let Some(link) = self.links.get_mut(&id) else {
+            return;
+        };
+        let Some(epoch) = link.loads.get(&partition).copied() else {
+            return;
+        };
         self.busy.insert(id);
         let led = self.replicas.get_mut(&partition).and_then(Replica::led);
         let progress = led.and_then(|(log, leading)| {
             let progress = leading.followers.get_mut(&id)?;
-            (log.leader_epoch == epoch && progress.load == Load::Asked(from)).then_some((log, progress))
+            (log.leader_epoch == epoch && progress.load == Load::Asked(from))
+                .then_some((log, progress))
         });
         let Some((log, progress)) = progress else {
             link.loads.remove(&partition);
@@ -86,14 +106,17 @@ impl Replicas {
             progress.load = Load::No;
             progress.hold_until = now + retry;
             link.loads.remove(&partition);
-            self.timers.set(progress.hold_until, Timer::Retry(id, partition));
+            self.timers
+                .set(progress.hold_until, Timer::Retry(id, partition));
         }
     }
 }
 
 /// Returns whether batches read from disk are the log's from the one that contains `from` on.
 fn fits(log: &Log, from: Offset, batches: &[Batch]) -> bool {
-    let Some(first) = batches.first() else { return false };
+    let Some(first) = batches.first() else {
+        return false;
+    };
     let mut end = first.base_offset();
     let contiguous = batches.iter().all(|batch| {
         let follows = batch.base_offset() == end && batch.end_offset() <= log.end;

@@ -33,8 +33,9 @@ pub(super) struct Log {
 
 impl Log {
     pub(super) fn stored(stored: StoredReplica) -> Self {
-        let high_watermark =
-            stored.high_watermark.clamp(stored.log_start, stored.log_end.max(stored.log_start));
+        let high_watermark = stored
+            .high_watermark
+            .clamp(stored.log_start, stored.log_end.max(stored.log_start));
         let mut epochs = Epochs::new(stored.epochs);
         epochs.forget_below(stored.log_start);
         let mut log = Self {
@@ -57,7 +58,9 @@ impl Log {
 
     /// Draws the consequences for transactions of a new high watermark or log start.
     pub(super) fn advance_stable(&mut self) {
-        self.producers.transactions.advance(self.start..self.readable_end());
+        self.producers
+            .transactions
+            .advance(self.start..self.readable_end());
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -66,7 +69,9 @@ impl Log {
 
     /// Returns the epoch of the record before `from`; 0 if there is none, or it is deleted and no longer known.
     pub(super) fn epoch_before(&self, from: Offset) -> LeaderEpoch {
-        from.checked_sub(1).and_then(|before| self.epochs.epoch_at(before)).unwrap_or_default()
+        from.checked_sub(1)
+            .and_then(|before| self.epochs.epoch_at(before))
+            .unwrap_or_default()
     }
 
     /// Appends a batch in the write `id`, which is `write` of this log.
@@ -75,9 +80,13 @@ impl Log {
         self.end = batch.end_offset();
         self.touch(id);
         if self.epochs.enter(batch.leader_epoch(), batch.base_offset()) {
-            write.epoch_starts.push((batch.leader_epoch(), batch.base_offset()));
+            write
+                .epoch_starts
+                .push((batch.leader_epoch(), batch.base_offset()));
         }
-        write.forgotten.extend(self.producers.enter(batch, self.high_watermark, id));
+        write
+            .forgotten
+            .extend(self.producers.enter(batch, self.high_watermark, id));
         write.batches.push(batch.clone());
     }
 
@@ -104,12 +113,16 @@ impl Log {
     /// Notes that the log matches its leader's below `end`. Returns what the write `id` must store, if anything.
     pub(super) fn verify(&mut self, id: WriteId, end: Offset) -> Option<Verified> {
         let epoch = self.leader_epoch;
-        let is_known = self.verified.epoch == epoch && self.verified.end.is_none_or(|known| known >= end);
+        let is_known =
+            self.verified.epoch == epoch && self.verified.end.is_none_or(|known| known >= end);
         // A record of this epoch proves as much.
         if is_known || self.end == 0 || self.epoch_before(self.end) == epoch {
             return None;
         }
-        self.verified = Verified { epoch, end: (end < self.end).then_some(end) };
+        self.verified = Verified {
+            epoch,
+            end: (end < self.end).then_some(end),
+        };
         self.verifying = Some(id);
         Some(self.verified)
     }
@@ -168,7 +181,10 @@ mod tests {
     #[test]
     fn records_dropped_by_a_later_write_never_count_as_synced() {
         let mut log = Log::default();
-        let mut write = blank(TopicPartition { topic: TopicId(Uuid::nil()), partition: 0 });
+        let mut write = blank(TopicPartition {
+            topic: TopicId(Uuid::nil()),
+            partition: 0,
+        });
         for offset in 0..3 {
             log.append(WriteId(1), &mut write, &batch(offset, 1));
         }
@@ -184,7 +200,10 @@ mod tests {
     #[test]
     fn readers_see_only_synced_records_below_the_high_watermark() {
         let mut log = Log::default();
-        let mut write = blank(TopicPartition { topic: TopicId(Uuid::nil()), partition: 0 });
+        let mut write = blank(TopicPartition {
+            topic: TopicId(Uuid::nil()),
+            partition: 0,
+        });
         log.append(WriteId(1), &mut write, &batch(0, 1));
         log.high_watermark = 1;
         assert_eq!(log.readable_end(), 0);

@@ -30,7 +30,9 @@ pub enum AppendError {
         leader: Option<BrokerId>,
     },
     /// Fewer live in-sync replicas than `min_isr`. Definite: nothing was written.
-    #[error("too few in-sync replicas are alive: the partition has {alive}, and min_isr requires {min_isr}")]
+    #[error(
+        "too few in-sync replicas are alive: the partition has {alive}, and min_isr requires {min_isr}"
+    )]
     NotEnoughReplicas {
         /// Live in-sync replicas.
         alive: u32,
@@ -68,7 +70,9 @@ pub enum AppendError {
     #[error("the idempotency key was used for a different request")]
     KeyReused,
     /// The first request with this idempotency key was divided among other partitions. Definite.
-    #[error("the topic's partitions changed while a request with this idempotency key was in flight")]
+    #[error(
+        "the topic's partitions changed while a request with this idempotency key was in flight"
+    )]
     Repartitioned,
     /// The producer's transaction has ended or does not include the partition, or its records lie outside its open one. Definite.
     #[error("the records do not belong to the producer's open transaction")]

@@ -48,7 +48,10 @@ pub(super) enum Verdict {
     /// Append it.
     New,
     /// The log holds these very records, from this offset on, with this timestamp.
-    Held { base_offset: Offset, timestamp_ms: i64 },
+    Held {
+        base_offset: Offset,
+        timestamp_ms: i64,
+    },
     /// Do not append it.
     Refused(AppendError),
 }
@@ -73,7 +76,10 @@ pub(super) struct Producers {
 impl Producers {
     /// Takes what was stored, in the order of the log.
     pub(super) fn stored(batches: Vec<ProducerBatch>, transactions: Vec<TransactionBatch>) -> Self {
-        let mut producers = Self { transactions: Transactions::stored(transactions), ..Self::default() };
+        let mut producers = Self {
+            transactions: Transactions::stored(transactions),
+            ..Self::default()
+        };
         for batch in batches {
             producers.push(batch, None);
         }
@@ -87,7 +93,8 @@ impl Producers {
             self.by_last.remove(&last.base_offset);
         }
         held.push_back(batch);
-        self.by_last.insert(batch.base_offset, (id, (write, batch.timestamp_ms)));
+        self.by_last
+            .insert(batch.base_offset, (id, (write, batch.timestamp_ms)));
     }
 
     /// Enters a batch that is appended. Returns of whom everything below an offset is forgotten: batches that may still be
@@ -101,9 +108,14 @@ impl Producers {
         if let Some(batch) = TransactionBatch::of(batch) {
             self.transactions.enter(batch);
         }
-        let Some(batch) = ProducerBatch::of(batch) else { return Vec::new() };
+        let Some(batch) = ProducerBatch::of(batch) else {
+            return Vec::new();
+        };
         self.push(batch, Some(write));
-        let mut forgotten: Vec<_> = self.forget_old(batch.producer.id, high_watermark).into_iter().collect();
+        let mut forgotten: Vec<_> = self
+            .forget_old(batch.producer.id, high_watermark)
+            .into_iter()
+            .collect();
         while self.held.len() > PRODUCERS_MAX
             && let Some(idlest) = self.forget_idlest(high_watermark)
         {
@@ -132,17 +144,22 @@ impl Producers {
     /// Finds the producer that has been idle longest, if all its batches are committed. One with an open transaction is not idle.
     fn find_idlest(&self, high_watermark: Offset) -> Option<(Offset, Uuid, LastUse)> {
         let is_open = |id| {
-            let number = self.last(id).and_then(|batch| batch.producer.kafka_number());
+            let number = self
+                .last(id)
+                .and_then(|batch| batch.producer.kafka_number());
             number.is_some_and(|number| self.transactions.open(number).is_some())
         };
-        let mut committed =
-            self.by_last.range(..high_watermark).map(|(last, (id, last_use))| (*last, *id, *last_use));
+        let mut committed = self
+            .by_last
+            .range(..high_watermark)
+            .map(|(last, (id, last_use))| (*last, *id, *last_use));
         committed.find(|(_, id, _)| !is_open(*id))
     }
 
     /// Returns the last use of that producer.
     pub(super) fn idlest(&self, high_watermark: Offset) -> Option<LastUse> {
-        self.find_idlest(high_watermark).map(|(.., last_use)| last_use)
+        self.find_idlest(high_watermark)
+            .map(|(.., last_use)| last_use)
     }
 
     /// Forgets that producer. Returns it, and the offset below which its batches are to be removed from the disk.
@@ -168,7 +185,9 @@ impl Producers {
     pub(super) fn truncate(&mut self, to: Offset) {
         self.transactions.truncate(to);
         for (_, (id, last_use)) in self.by_last.split_off(&to) {
-            let Some(held) = self.held.get_mut(&id) else { continue };
+            let Some(held) = self.held.get_mut(&id) else {
+                continue;
+            };
             while held.pop_back_if(|batch| batch.base_offset >= to).is_some() {}
             match held.back() {
                 Some(last) => {
@@ -191,11 +210,19 @@ impl Producers {
             true => Verdict::Refused(AppendError::OutOfOrder { expected: 0 }),
             false => Verdict::New,
         };
-        let Some((held, last)) = self.held.get(&producer.id).and_then(|held| Some((held, held.back()?)))
+        let Some((held, last)) = self
+            .held
+            .get(&producer.id)
+            .and_then(|held| Some((held, held.back()?)))
         else {
             // A replica that was created after records were deleted never saw their producers.
-            let may_have_forgotten = self.incomplete || self.held.len() >= PRODUCERS_MAX || log_start > 0;
-            return if may_have_forgotten { Verdict::New } else { begin() };
+            let may_have_forgotten =
+                self.incomplete || self.held.len() >= PRODUCERS_MAX || log_start > 0;
+            return if may_have_forgotten {
+                Verdict::New
+            } else {
+                begin()
+            };
         };
         let epoch = last.producer.epoch;
         if producer.epoch > epoch {
@@ -215,7 +242,10 @@ impl Producers {
         if end > 0 {
             return Verdict::Refused(AppendError::OutOfOrder { expected: next });
         }
-        let same_epoch = held.iter().rev().take_while(|batch| batch.producer.epoch == epoch);
+        let same_epoch = held
+            .iter()
+            .rev()
+            .take_while(|batch| batch.producer.epoch == epoch);
         let mut within = same_epoch.filter_map(|batch| {
             let begins = ahead(batch.producer.first_sequence);
             let into = u64::try_from(first - begins).ok()?;
@@ -224,11 +254,14 @@ impl Producers {
             (is_repeat && end <= begins + i64::from(batch.count)).then_some((batch, into))
         });
         match within.next() {
-            Some((batch, into)) => {
-                Verdict::Held { base_offset: batch.base_offset + into, timestamp_ms: batch.timestamp_ms }
-            }
+            Some((batch, into)) => Verdict::Held {
+                base_offset: batch.base_offset + into,
+                timestamp_ms: batch.timestamp_ms,
+            },
             // Kafka clients take a duplicate for success, and older brokers would pass it on as one.
-            None if producer.is_kafka() => Verdict::Refused(AppendError::OutOfOrder { expected: next }),
+            None if producer.is_kafka() => {
+                Verdict::Refused(AppendError::OutOfOrder { expected: next })
+            }
             None => Verdict::Refused(AppendError::Duplicate),
         }
     }
@@ -244,7 +277,11 @@ mod tests {
     const ID: Uuid = Uuid::from_u128(7);
 
     fn producer(epoch: u16, first_sequence: u32) -> Producer {
-        Producer { id: ID, epoch, first_sequence }
+        Producer {
+            id: ID,
+            epoch,
+            first_sequence,
+        }
     }
 
     fn batch(producer: Producer, count: u32, base_offset: Offset) -> Batch {
@@ -257,7 +294,10 @@ mod tests {
     }
 
     fn held(base_offset: Offset) -> Verdict {
-        Verdict::Held { base_offset, timestamp_ms: 1_000 }
+        Verdict::Held {
+            base_offset,
+            timestamp_ms: 1_000,
+        }
     }
 
     #[test]
@@ -272,12 +312,20 @@ mod tests {
         producers.enter(&batch(producer(0, 42), 3, 107), 0, WriteId(0));
         assert_eq!(producers.judge(producer(0, 45), 1, 0), Verdict::New);
         assert_eq!(producers.judge(producer(0, 40), 2, 0), held(100));
-        assert_eq!(producers.judge(producer(0, 43), 2, 0), held(108), "a part of a batch");
+        assert_eq!(
+            producers.judge(producer(0, 43), 2, 0),
+            held(108),
+            "a part of a batch"
+        );
     }
 
     #[test]
     fn sequences_of_kafkas_producers_begin_anew_where_theirs_end() {
-        let of_kafka = |first_sequence| Producer { id: Producer::kafka_id(7), epoch: 0, first_sequence };
+        let of_kafka = |first_sequence| Producer {
+            id: Producer::kafka_id(7),
+            epoch: 0,
+            first_sequence,
+        };
         let last = (1 << 31) - 1;
         let mut producers = Producers::default();
         producers.enter(&batch(of_kafka(last - 1), 3, 100), 0, WriteId(0));
@@ -285,7 +333,9 @@ mod tests {
         assert_eq!(producers.judge(of_kafka(last - 1), 3, 0), held(100));
         assert_eq!(
             producers.judge(of_kafka(2), 1, 0),
-            Verdict::Refused(AppendError::OutOfOrder { expected: 1 << 31 | 1 })
+            Verdict::Refused(AppendError::OutOfOrder {
+                expected: 1 << 31 | 1
+            })
         );
         producers.enter(&batch(of_kafka(1), 1, 103), 0, WriteId(0));
         assert_eq!(producers.judge(of_kafka(last - 1), 3, 0), held(100));
@@ -294,30 +344,57 @@ mod tests {
 
     #[test]
     fn a_kafka_producer_begins_with_sequence_zero_unless_it_may_have_been_forgotten() {
-        let of_kafka =
-            |id, epoch, first_sequence| Producer { id: Producer::kafka_id(id), epoch, first_sequence };
+        let of_kafka = |id, epoch, first_sequence| Producer {
+            id: Producer::kafka_id(id),
+            epoch,
+            first_sequence,
+        };
         let refused = Verdict::Refused(AppendError::OutOfOrder { expected: 0 });
         let mut producers = Producers::default();
         assert_eq!(producers.judge(of_kafka(0, 0, 1), 1, 0), refused);
         assert_eq!(producers.judge(of_kafka(0, 0, 0), 1, 0), Verdict::New);
-        assert_eq!(producers.judge(of_kafka(0, 0, 1), 1, 50), Verdict::New, "records were deleted");
+        assert_eq!(
+            producers.judge(of_kafka(0, 0, 1), 1, 50),
+            Verdict::New,
+            "records were deleted"
+        );
         let many = u64::try_from(PRODUCERS_MAX).unwrap();
         for id in 0..=many {
             producers.enter(&batch(of_kafka(id, 0, 0), 1, id), id, WriteId(0));
         }
-        assert_eq!(producers.judge(of_kafka(0, 0, 7), 1, 0), Verdict::New, "it was forgotten");
-        assert_eq!(producers.judge(of_kafka(many, 1, 1), 1, 50), refused, "a new epoch");
+        assert_eq!(
+            producers.judge(of_kafka(0, 0, 7), 1, 0),
+            Verdict::New,
+            "it was forgotten"
+        );
+        assert_eq!(
+            producers.judge(of_kafka(many, 1, 1), 1, 50),
+            refused,
+            "a new epoch"
+        );
         assert_eq!(producers.judge(of_kafka(many, 1, 0), 1, 50), Verdict::New);
     }
 
     #[test]
     fn a_kafka_batch_that_is_not_known_to_be_stored_is_out_of_order_and_never_a_duplicate() {
-        let of_kafka = |first_sequence| Producer { id: Producer::kafka_id(7), epoch: 0, first_sequence };
+        let of_kafka = |first_sequence| Producer {
+            id: Producer::kafka_id(7),
+            epoch: 0,
+            first_sequence,
+        };
         let mut producers = Producers::default();
         producers.enter(&batch(of_kafka(5), 3, 100), 0, WriteId(0));
         let refused = Verdict::Refused(AppendError::OutOfOrder { expected: 8 });
-        assert_eq!(producers.judge(of_kafka(0), 5, 100), refused, "it was overtaken");
-        assert_eq!(producers.judge(of_kafka(5), 2, 100), refused, "a part of a batch");
+        assert_eq!(
+            producers.judge(of_kafka(0), 5, 100),
+            refused,
+            "it was overtaken"
+        );
+        assert_eq!(
+            producers.judge(of_kafka(5), 2, 100),
+            refused,
+            "a part of a batch"
+        );
         assert_eq!(producers.judge(of_kafka(5), 3, 100), held(100));
     }
 
@@ -348,7 +425,11 @@ mod tests {
         producers.enter(&batch(producer(0, u32::MAX - 1), 2, 0), 0, WriteId(0));
         assert_eq!(producers.judge(producer(0, u32::MAX), 1, 0), held(1));
         let refused = Verdict::Refused(AppendError::Duplicate);
-        assert_eq!(producers.judge(producer(0, 0), 1, 0), refused, "an epoch does not begin again");
+        assert_eq!(
+            producers.judge(producer(0, 0), 1, 0),
+            refused,
+            "an epoch does not begin again"
+        );
     }
 
     #[test]
@@ -356,13 +437,24 @@ mod tests {
         let mut producers = Producers::default();
         for sequence in 0..20 {
             // Nothing above offset 3 is committed, so nothing above it may be forgotten.
-            assert_eq!(producers.enter(&batch(producer(0, sequence), 1, sequence.into()), 3, WriteId(0)), []);
+            assert_eq!(
+                producers.enter(
+                    &batch(producer(0, sequence), 1, sequence.into()),
+                    3,
+                    WriteId(0)
+                ),
+                []
+            );
         }
         producers.truncate(3);
         assert_eq!(producers.judge(producer(0, 3), 1, 0), Verdict::New);
         assert_eq!(producers.judge(producer(0, 2), 1, 0), held(2));
         producers.truncate(0);
-        assert_eq!(producers.judge(producer(0, 77), 1, 0), Verdict::New, "nothing is left of it");
+        assert_eq!(
+            producers.judge(producer(0, 77), 1, 0),
+            Verdict::New,
+            "nothing is left of it"
+        );
     }
 
     #[test]
@@ -371,18 +463,33 @@ mod tests {
         let mut forgotten = Vec::new();
         for sequence in 0..20 {
             let offset = Offset::from(sequence);
-            forgotten.extend(producers.enter(&batch(producer(0, sequence), 1, offset), offset, WriteId(0)));
+            forgotten.extend(producers.enter(
+                &batch(producer(0, sequence), 1, offset),
+                offset,
+                WriteId(0),
+            ));
         }
-        assert_eq!(forgotten.last(), Some(&(ID, 14)), "five committed ones and the new one are kept");
+        assert_eq!(
+            forgotten.last(),
+            Some(&(ID, 14)),
+            "five committed ones and the new one are kept"
+        );
         assert_eq!(producers.judge(producer(0, 14), 1, 0), held(14));
-        assert_eq!(producers.judge(producer(0, 13), 1, 0), Verdict::Refused(AppendError::Duplicate));
+        assert_eq!(
+            producers.judge(producer(0, 13), 1, 0),
+            Verdict::Refused(AppendError::Duplicate)
+        );
     }
 
     #[test]
     fn who_was_silent_longest_is_forgotten_first_but_never_before_the_commit() {
         let mut producers = Producers::default();
         let enter = |producers: &mut Producers, id: u64, high_watermark| {
-            let producer = Producer { id: Uuid::from_u128(u128::from(id) + 1), epoch: 0, first_sequence: 0 };
+            let producer = Producer {
+                id: Uuid::from_u128(u128::from(id) + 1),
+                epoch: 0,
+                first_sequence: 0,
+            };
             producers.enter(&batch(producer, 1, id), high_watermark, WriteId(0))
         };
         let many = u64::try_from(PRODUCERS_MAX).unwrap();
@@ -397,8 +504,13 @@ mod tests {
 
     #[test]
     fn what_is_stored_is_read_back() {
-        let batches: Vec<_> = (0..3).map(|at| batch(producer(0, at), 1, at.into())).collect();
-        let producers = Producers::stored(batches.iter().filter_map(ProducerBatch::of).collect(), Vec::new());
+        let batches: Vec<_> = (0..3)
+            .map(|at| batch(producer(0, at), 1, at.into()))
+            .collect();
+        let producers = Producers::stored(
+            batches.iter().filter_map(ProducerBatch::of).collect(),
+            Vec::new(),
+        );
         assert_eq!(producers.judge(producer(0, 3), 1, 0), Verdict::New);
         assert_eq!(producers.judge(producer(0, 1), 1, 0), held(1));
     }

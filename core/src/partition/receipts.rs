@@ -48,7 +48,9 @@ impl Row {
     }
 
     fn index(&self, id: u64) -> impl Iterator<Item = (KeyHash, u32, u64, u32)> {
-        (0..).zip(self.receipts.list.iter()).map(move |(at, receipt)| (receipt.key, receipt.piece, id, at))
+        (0..)
+            .zip(self.receipts.list.iter())
+            .map(move |(at, receipt)| (receipt.key, receipt.piece, id, at))
     }
 }
 
@@ -81,9 +83,14 @@ impl Table {
     pub(super) fn load(&mut self, now: Mono, partition: TopicPartition, stored: StoredReceipts) {
         let StoredReceipts { id, receipts } = stored;
         self.next_id = self.next_id.max(id + 1);
-        let row = Row { partition, until: now + u64::from(receipts.left_ms), receipts };
+        let row = Row {
+            partition,
+            until: now + u64::from(receipts.left_ms),
+            receipts,
+        };
         self.by_key.extend(row.index(id));
-        self.by_offset.insert((partition, row.receipts.base_offset, id));
+        self.by_offset
+            .insert((partition, row.receipts.base_offset, id));
         self.change_share(row.receipts.topic, |share| {
             share.bytes += row.weight();
             share.by_expiry.insert((row.until, id));
@@ -99,7 +106,10 @@ impl Table {
         partition: TopicPartition,
         receipts: Receipts,
     ) -> StoredReceipts {
-        let stored = StoredReceipts { id: self.next_id, receipts };
+        let stored = StoredReceipts {
+            id: self.next_id,
+            receipts,
+        };
         self.load(now, partition, stored.clone());
         stored
     }
@@ -130,11 +140,15 @@ impl Table {
 
     /// Removes a row, and returns how many receipts it had.
     fn remove(&mut self, id: u64) -> usize {
-        let row = self.rows.remove(&id).expect("the indexes name only rows that exist");
+        let row = self
+            .rows
+            .remove(&id)
+            .expect("the indexes name only rows that exist");
         for entry in row.index(id) {
             self.by_key.remove(&entry);
         }
-        self.by_offset.remove(&(row.partition, row.receipts.base_offset, id));
+        self.by_offset
+            .remove(&(row.partition, row.receipts.base_offset, id));
         self.change_share(row.receipts.topic, |share| {
             share.bytes -= row.weight();
             share.by_expiry.remove(&(row.until, id));
@@ -149,7 +163,10 @@ impl Table {
             return;
         }
         self.sweep_at = now + SWEEP_MS;
-        let expired = self.shares.values().flat_map(|share| share.by_expiry.range(..=(now, u64::MAX)));
+        let expired = self
+            .shares
+            .values()
+            .flat_map(|share| share.by_expiry.range(..=(now, u64::MAX)));
         for id in expired.map(|(_, id)| *id).collect::<Vec<_>>() {
             self.remove(id);
         }
@@ -162,13 +179,21 @@ impl Table {
         }
     }
 
-    fn within(&self, partition: TopicPartition, offsets: Range<Offset>) -> impl Iterator<Item = u64> {
-        self.by_offset.range((partition, offsets.start, 0)..(partition, offsets.end, 0)).map(|(.., id)| *id)
+    fn within(
+        &self,
+        partition: TopicPartition,
+        offsets: Range<Offset>,
+    ) -> impl Iterator<Item = u64> {
+        self.by_offset
+            .range((partition, offsets.start, 0)..(partition, offsets.end, 0))
+            .map(|(.., id)| *id)
     }
 
     /// Returns a batch of the log as it is sent to a follower: with its receipts, and with what is left of their window.
     pub(super) fn attach(&self, now: Mono, partition: TopicPartition, batch: &Batch) -> Batch {
-        let rows = self.within(partition, batch.base_offset()..batch.end_offset()).map(|id| &self.rows[&id]);
+        let rows = self
+            .within(partition, batch.base_offset()..batch.end_offset())
+            .map(|id| &self.rows[&id]);
         let live = rows.filter(|row| row.until > now).map(|row| Receipts {
             left_ms: u32::try_from(row.until - now).unwrap_or(u32::MAX),
             ..row.receipts.clone()
@@ -183,7 +208,9 @@ impl Table {
         key: KeyHash,
         (first, last): (u32, u32),
     ) -> impl Iterator<Item = (&Row, &Receipt)> {
-        let entries = self.by_key.range((key, first, 0, 0)..=(key, last, u64::MAX, u32::MAX));
+        let entries = self
+            .by_key
+            .range((key, first, 0, 0)..=(key, last, u64::MAX, u32::MAX));
         entries.filter_map(move |(_, _, id, at)| {
             let row = self.rows.get(id).filter(|row| row.until > now)?;
             Some((row, row.receipts.list.get(*at as usize)?))
@@ -201,7 +228,10 @@ pub(super) fn issue<'a>(placed: &Batch, parts: impl Iterator<Item = &'a Batch>) 
     let (mut lists, mut delta) = (BTreeMap::<_, Vec<_>>::new(), 0);
     for part in parts {
         if let Some((asked, receipt)) = part.receipts().first().zip(claim_of(part)) {
-            lists.entry((asked.topic, asked.left_ms)).or_default().push(Receipt { delta, ..*receipt });
+            lists
+                .entry((asked.topic, asked.left_ms))
+                .or_default()
+                .push(Receipt { delta, ..*receipt });
         }
         delta += part.count();
     }
@@ -220,15 +250,22 @@ impl Replicas {
     /// Returns what a key was used for in any partition for which this broker is in sync. Other replicas may hold records that
     /// will be truncated.
     pub fn find_key(&self, now: Mono, key: KeyHash) -> Option<KeyUse> {
-        let is_in_sync =
-            |row: &Row| self.entry(row.partition).is_some_and(|it| it.isr.contains(&self.config.me));
+        let is_in_sync = |row: &Row| {
+            self.entry(row.partition)
+                .is_some_and(|it| it.isr.contains(&self.config.me))
+        };
         let mut known = self.receipts.of_key(now, key, (0, u32::MAX));
-        known.find(|(row, _)| is_in_sync(row)).map(|(_, receipt)| receipt.used)
+        known
+            .find(|(row, _)| is_in_sync(row))
+            .map(|(_, receipt)| receipt.used)
     }
 
     /// Returns the numbers of remembered and evicted idempotency keys.
     pub fn key_counts(&self) -> KeyCounts {
-        KeyCounts { remembered: self.receipts.by_key.len(), evicted: self.receipts.evicted }
+        KeyCounts {
+            remembered: self.receipts.by_key.len(),
+            evicted: self.receipts.evicted,
+        }
     }
 
     /// Returns the offset and timestamp of a piece that the log already holds; `None` for one that is to be appended.
@@ -240,8 +277,11 @@ impl Replicas {
         partition: TopicPartition,
         claim: &Receipt,
     ) -> Result<Option<(Offset, i64)>, AppendError> {
-        let mut same_piece = self.receipts.of_key(self.now, claim.key, (claim.piece, claim.piece));
-        let held = same_piece.find(|(row, receipt)| row.partition == partition && receipt.used == claim.used);
+        let mut same_piece = self
+            .receipts
+            .of_key(self.now, claim.key, (claim.piece, claim.piece));
+        let held = same_piece
+            .find(|(row, receipt)| row.partition == partition && receipt.used == claim.used);
         if let Some((Row { receipts, .. }, receipt)) = held {
             return Ok(Some((
                 receipts.base_offset.saturating_add(receipt.delta.into()),
@@ -249,7 +289,9 @@ impl Replicas {
             )));
         }
         match self.find_key(self.now, claim.key) {
-            Some(first) if first.fingerprint != claim.used.fingerprint => Err(AppendError::KeyReused),
+            Some(first) if first.fingerprint != claim.used.fingerprint => {
+                Err(AppendError::KeyReused)
+            }
             Some(first) if first.layout != claim.used.layout => Err(AppendError::Repartitioned),
             Some(_) | None => Ok(None),
         }
@@ -270,10 +312,33 @@ mod tests {
     /// Enters a row of a thousand receipts for the key that is named after the offset.
     fn enter(table: &mut Table, topic: TopicId, base_offset: Offset) -> KeyHash {
         let key = KeyHash::new(topic, None, &base_offset.to_string());
-        let used = KeyUse { fingerprint: 0, layout: Layout::new(Partitioner::Crc32c, 1) };
-        let list = (0..1_000).map(|piece| Receipt { key, used, piece, delta: piece }).collect();
-        let receipts = Receipts { topic, base_offset, timestamp_ms: 0, left_ms: 60_000, list };
-        table.enter(0, TopicPartition { topic, partition: 0 }, receipts);
+        let used = KeyUse {
+            fingerprint: 0,
+            layout: Layout::new(Partitioner::Crc32c, 1),
+        };
+        let list = (0..1_000)
+            .map(|piece| Receipt {
+                key,
+                used,
+                piece,
+                delta: piece,
+            })
+            .collect();
+        let receipts = Receipts {
+            topic,
+            base_offset,
+            timestamp_ms: 0,
+            left_ms: 60_000,
+            list,
+        };
+        table.enter(
+            0,
+            TopicPartition {
+                topic,
+                partition: 0,
+            },
+            receipts,
+        );
         key
     }
 
@@ -281,14 +346,19 @@ mod tests {
     fn a_busy_topic_evicts_its_own_oldest_keys_and_expiry_frees_everything() {
         let mut table = Table::default();
         let quiet = enter(&mut table, topic(1), 0);
-        let busy: Vec<_> = (0..530).map(|row| enter(&mut table, topic(2), row * 1_000)).collect();
+        let busy: Vec<_> = (0..530)
+            .map(|row| enter(&mut table, topic(2), row * 1_000))
+            .collect();
         let has = |key| table.of_key(0, key, (0, 0)).next().is_some();
         assert_eq!([quiet, busy[0], busy[529]].map(has), [true, false, true]);
         assert!(table.bytes <= DEDUP_BYTES_MAX);
         assert_eq!(table.evicted + table.by_key.len(), 531_000);
         let evicted = table.evicted;
         table.sweep(60_000);
-        assert_eq!((table.bytes, table.evicted, table.removed.len()), (0, evicted, 531));
+        assert_eq!(
+            (table.bytes, table.evicted, table.removed.len()),
+            (0, evicted, 531)
+        );
         assert!(table.by_key.is_empty() && table.by_offset.is_empty() && table.shares.is_empty());
     }
 }

@@ -38,7 +38,10 @@ pub(super) enum Duty {
 
 impl Replica {
     pub(super) fn new(log: Log) -> Self {
-        Self { log, ..Self::default() }
+        Self {
+            log,
+            ..Self::default()
+        }
     }
 
     pub(super) fn is_complete(&self) -> bool {
@@ -46,9 +49,22 @@ impl Replica {
     }
 
     pub(super) fn summary(&self) -> LogSummary {
-        let Log { start, high_watermark, end, verified, .. } = self.log;
+        let Log {
+            start,
+            high_watermark,
+            end,
+            verified,
+            ..
+        } = self.log;
         let epochs = self.log.epochs.since(high_watermark).to_vec();
-        LogSummary { start, high_watermark, end, epochs, verified, is_complete: self.is_complete() }
+        LogSummary {
+            start,
+            high_watermark,
+            end,
+            epochs,
+            verified,
+            is_complete: self.is_complete(),
+        }
     }
 
     pub(super) fn leading(&self) -> Option<&Leading> {
@@ -77,12 +93,18 @@ impl Replica {
             role,
             leader_epoch: self.log.leader_epoch,
             log_start: self.log.start,
-            low_watermark: followers
-                .map_or(self.log.synced_start, |leading| leading.low_watermark(&self.log)),
+            low_watermark: followers.map_or(self.log.synced_start, |leading| {
+                leading.low_watermark(&self.log)
+            }),
             high_watermark,
-            acked_end: followers.map_or(high_watermark, |leading| high_watermark.max(leading.epoch_start)),
+            acked_end: followers.map_or(high_watermark, |leading| {
+                high_watermark.max(leading.epoch_start)
+            }),
             log_end: self.log.end,
-            followers: followers.into_iter().flat_map(|leading| leading.matches()).collect(),
+            followers: followers
+                .into_iter()
+                .flat_map(|leading| leading.matches())
+                .collect(),
             transactions: self
                 .log
                 .producers

@@ -10,8 +10,14 @@ impl Replicas {
     pub(super) fn trim(&mut self, partition: TopicPartition, epoch: LeaderEpoch, to: Offset) {
         let unbounded = self.rules.without(Weakening::TrimUncommitted);
         let led = self.replicas.get_mut(&partition).and_then(Replica::led);
-        let Some((log, _)) = led.filter(|(log, _)| log.leader_epoch == epoch) else { return };
-        let to = if unbounded { to } else { to.min(log.high_watermark) };
+        let Some((log, _)) = led.filter(|(log, _)| log.leader_epoch == epoch) else {
+            return;
+        };
+        let to = if unbounded {
+            to
+        } else {
+            to.min(log.high_watermark)
+        };
         if to <= log.start {
             return;
         }

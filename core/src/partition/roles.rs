@@ -12,16 +12,24 @@ use std::sync::Arc;
 impl Replicas {
     /// Obeys a committed image, if it is about this process.
     pub(super) fn obey(&mut self, image: Arc<Image>) {
-        if self.image.as_ref().is_some_and(|known| known.at >= image.at) {
+        if self
+            .image
+            .as_ref()
+            .is_some_and(|known| known.at >= image.at)
+        {
             return;
         }
-        let mine = image.brokers.get(&self.config.me).filter(|entry| entry.run_id == self.config.run_id);
+        let mine = image
+            .brokers
+            .get(&self.config.me)
+            .filter(|entry| entry.run_id == self.config.run_id);
         let Some(mine) = mine.map(|entry| entry.broker_epoch) else {
             // Before registration there is nothing to do yet; afterwards a newer process has this id, and this one may
             // not serve any more.
             if self.registered.take().is_some() {
                 let all: Vec<_> = self.replicas.keys().copied().collect();
-                all.into_iter().for_each(|partition| self.go_offline(partition, None));
+                all.into_iter()
+                    .for_each(|partition| self.go_offline(partition, None));
                 self.image = Some(image);
             }
             return;
@@ -30,7 +38,11 @@ impl Replicas {
         let before = self.image.replace(Arc::clone(&image));
         let before = before.filter(|_| !first);
         // A replica that is missing at the start may have been lost. One that is placed here later is new.
-        let completeness = if first { Completeness::Unknown } else { Completeness::Complete };
+        let completeness = if first {
+            Completeness::Unknown
+        } else {
+            Completeness::Complete
+        };
         for (id, topic) in &image.topics {
             let same = before.as_ref().and_then(|before| before.topics.get(id));
             if !same.is_some_and(|same| Arc::ptr_eq(same, topic) || same == topic) {
@@ -44,9 +56,18 @@ impl Replicas {
         self.review_comparisons();
     }
 
-    fn obey_topic(&mut self, topic: TopicId, entry: &TopicEntry, image: &Image, if_new: Completeness) {
+    fn obey_topic(
+        &mut self,
+        topic: TopicId,
+        entry: &TopicEntry,
+        image: &Image,
+        if_new: Completeness,
+    ) {
         for (index, part) in (0_u32..).zip(&entry.partitions) {
-            let partition = TopicPartition { topic, partition: index };
+            let partition = TopicPartition {
+                topic,
+                partition: index,
+            };
             self.obey_partition(partition, part, part.floor(&entry.config), image, if_new);
         }
     }
@@ -67,10 +88,10 @@ impl Replicas {
             }
             return;
         }
-        let mine = self
-            .replicas
-            .entry(partition)
-            .or_insert_with(|| Replica { completeness: if_new, ..Replica::default() });
+        let mine = self.replicas.entry(partition).or_insert_with(|| Replica {
+            completeness: if_new,
+            ..Replica::default()
+        });
         let resumes = self.rules.without(Weakening::ResumeLeaderEpoch)
             && mine.leading().is_none()
             && entry.leader_epoch == mine.log.leader_epoch;
@@ -97,11 +118,15 @@ impl Replicas {
 
     /// Begins the term whose epoch was adopted last. R4: only ever with a leader epoch above all that were known before.
     pub(super) fn lead(&mut self, partition: TopicPartition, image: &Image) {
-        let (Some(topic), Some(entry)) = (image.topics.get(&partition.topic), image.partition(partition))
-        else {
+        let (Some(topic), Some(entry)) = (
+            image.topics.get(&partition.topic),
+            image.partition(partition),
+        ) else {
             return;
         };
-        let Some(replica) = self.replicas.get_mut(&partition) else { return };
+        let Some(replica) = self.replicas.get_mut(&partition) else {
+            return;
+        };
         let (min_isr, log_end) = (entry.floor(&topic.config), replica.log.end);
 
         replica.completeness = Completeness::Complete;
@@ -111,13 +136,29 @@ impl Replicas {
     }
 
     /// Learns a partition's state in an image that leaves the term as it is.
-    fn learn(&mut self, partition: TopicPartition, entry: &PartitionEntry, min_isr: u32, image: &Image) {
+    fn learn(
+        &mut self,
+        partition: TopicPartition,
+        entry: &PartitionEntry,
+        min_isr: u32,
+        image: &Image,
+    ) {
         let me = self.config.me;
-        let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else { return };
-        leading.compression = image.topics.get(&partition.topic).and_then(|topic| topic.config.compression);
+        let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
+            return;
+        };
+        leading.compression = image
+            .topics
+            .get(&partition.topic)
+            .and_then(|topic| topic.config.compression);
         leading.learn(entry, min_isr, image);
         let wanted: BTreeSet<BrokerId> = placed(entry).into_iter().filter(|id| *id != me).collect();
-        let gone: Vec<_> = leading.followers.keys().filter(|id| !wanted.contains(id)).copied().collect();
+        let gone: Vec<_> = leading
+            .followers
+            .keys()
+            .filter(|id| !wanted.contains(id))
+            .copied()
+            .collect();
         let mut fresh = Vec::new();
         for id in wanted {
             let found = leader::registration(image, id);
@@ -146,13 +187,23 @@ impl Replicas {
 
     /// Looks at all led partitions again because brokers changed state or registration.
     fn obey_brokers(&mut self, image: &Image) {
-        let led: Vec<_> =
-            self.replicas.iter().filter(|(_, mine)| mine.leading().is_some()).map(|(id, _)| *id).collect();
+        let led: Vec<_> = self
+            .replicas
+            .iter()
+            .filter(|(_, mine)| mine.leading().is_some())
+            .map(|(id, _)| *id)
+            .collect();
         for partition in led {
-            let Some(topic) = image.topics.get(&partition.topic) else { continue };
-            let entry =
-                usize::try_from(partition.partition).ok().and_then(|index| topic.partitions.get(index));
-            let known = self.replicas.get(&partition).map(|mine| mine.log.leader_epoch);
+            let Some(topic) = image.topics.get(&partition.topic) else {
+                continue;
+            };
+            let entry = usize::try_from(partition.partition)
+                .ok()
+                .and_then(|index| topic.partitions.get(index));
+            let known = self
+                .replicas
+                .get(&partition)
+                .map(|mine| mine.log.leader_epoch);
             if let Some(entry) = entry.filter(|entry| Some(entry.leader_epoch) == known) {
                 self.learn(partition, entry, entry.floor(&topic.config), image);
             }
@@ -164,15 +215,38 @@ impl Replicas {
         let missing = |id: &TopicId| !image.topics.contains_key(id);
         let suspects: BTreeSet<TopicId> = match before {
             Some(before) => {
-                let dead = image.tombstones.keys().filter(|id| !before.tombstones.contains_key(id));
-                before.topics.keys().chain(dead).filter(|id| missing(id)).copied().collect()
+                let dead = image
+                    .tombstones
+                    .keys()
+                    .filter(|id| !before.tombstones.contains_key(id));
+                before
+                    .topics
+                    .keys()
+                    .chain(dead)
+                    .filter(|id| missing(id))
+                    .copied()
+                    .collect()
             }
-            None => self.replicas.keys().map(|id| id.topic).filter(missing).collect(),
+            None => self
+                .replicas
+                .keys()
+                .map(|id| id.topic)
+                .filter(missing)
+                .collect(),
         };
         for topic in suspects {
-            let range =
-                TopicPartition { topic, partition: 0 }..=TopicPartition { topic, partition: u32::MAX };
-            let held: Vec<_> = self.replicas.range(range).map(|(partition, _)| *partition).collect();
+            let range = TopicPartition {
+                topic,
+                partition: 0,
+            }..=TopicPartition {
+                topic,
+                partition: u32::MAX,
+            };
+            let held: Vec<_> = self
+                .replicas
+                .range(range)
+                .map(|(partition, _)| *partition)
+                .collect();
             for partition in held {
                 self.go_offline(partition, None);
                 if image.tombstones.contains_key(&topic) {
@@ -186,27 +260,52 @@ impl Replicas {
     }
 
     pub(super) fn go_offline(&mut self, partition: TopicPartition, leader: Option<BrokerId>) {
-        if self.replicas.get(&partition).is_some_and(|mine| !matches!(mine.part, Duty::Offline)) {
+        if self
+            .replicas
+            .get(&partition)
+            .is_some_and(|mine| !matches!(mine.part, Duty::Offline))
+        {
             self.set_part(partition, Duty::Offline, leader);
         }
     }
 
     /// Changes what a replica does. Of a leader's publishers, those whose records are in the log can't be told whether
     /// they are kept; those whose records are not were definitely refused.
-    pub(super) fn set_part(&mut self, partition: TopicPartition, part: Duty, leader: Option<BrokerId>) {
-        let Some(replica) = self.replicas.get_mut(&partition) else { return };
+    pub(super) fn set_part(
+        &mut self,
+        partition: TopicPartition,
+        part: Duty,
+        leader: Option<BrokerId>,
+    ) {
+        let Some(replica) = self.replicas.get_mut(&partition) else {
+            return;
+        };
         let old = std::mem::replace(&mut replica.part, part);
         self.seen.insert(partition);
         let Duty::Leader(old) = old else { return };
         self.tail_bytes -= old.tail.bytes();
         for waiting in old.waiting_all.into_iter().chain(old.waiting_leader) {
-            self.out.rest.push(Action::Acked { ticket: waiting.ticket, result: Err(AppendError::Unknown) });
+            self.out.rest.push(Action::Acked {
+                ticket: waiting.ticket,
+                result: Err(AppendError::Unknown),
+            });
         }
-        self.out.rest.extend(old.confirming.into_iter().map(|asker| asker.answer(false, leader)));
-        let gathered = self.gathered.remove(&partition).into_iter().flat_map(|gathered| gathered.appends);
+        self.out.rest.extend(
+            old.confirming
+                .into_iter()
+                .map(|asker| asker.answer(false, leader)),
+        );
+        let gathered = self
+            .gathered
+            .remove(&partition)
+            .into_iter()
+            .flat_map(|gathered| gathered.appends);
         for append in gathered {
             let result = Err(AppendError::NotLeader { leader });
-            self.out.rest.push(Action::Acked { ticket: append.ticket, result });
+            self.out.rest.push(Action::Acked {
+                ticket: append.ticket,
+                result,
+            });
         }
         for (id, progress) in old.followers {
             self.forget_follower(partition, id, &progress);
@@ -215,7 +314,9 @@ impl Replicas {
 
     /// Adopts a leader epoch: from now on items of older leaders are refused.
     pub(super) fn adopt(&mut self, partition: TopicPartition, epoch: LeaderEpoch) {
-        let Some(replica) = self.replicas.get_mut(&partition) else { return };
+        let Some(replica) = self.replicas.get_mut(&partition) else {
+            return;
+        };
         let write = self.writes.stage(partition, &mut replica.log);
         if self.rules.without(Weakening::TruncateToHighWatermark) {
             let high_watermark = replica.log.high_watermark;
@@ -236,5 +337,10 @@ impl Replicas {
 
 /// Returns every broker that holds or is to hold the partition.
 pub(super) fn placed(entry: &PartitionEntry) -> BTreeSet<BrokerId> {
-    entry.replicas.iter().chain(&entry.adding).copied().collect()
+    entry
+        .replicas
+        .iter()
+        .chain(&entry.adding)
+        .copied()
+        .collect()
 }

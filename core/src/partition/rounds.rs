@@ -60,7 +60,12 @@ impl Rounds {
 
     /// Notes a commit whose publishers wait for followers.
     pub(super) fn started(&mut self, now: Mono) {
-        (self.phase, self.started) = (Phase::InFlight { until: now + IN_FLIGHT_MS }, now);
+        (self.phase, self.started) = (
+            Phase::InFlight {
+                until: now + IN_FLIGHT_MS,
+            },
+            now,
+        );
     }
 
     /// Returns whether waiting records may be appended now. To be called once in each step, with the publishers that it acknowledged.
@@ -71,13 +76,21 @@ impl Rounds {
             Phase::Open => {}
             Phase::InFlight { until } if now < until => return false,
             Phase::InFlight { .. } => {}
-            Phase::Returning { acknowledged, returned, until } => {
+            Phase::Returning {
+                acknowledged,
+                returned,
+                until,
+            } => {
                 if returned < acknowledged && now < until {
                     return false;
                 }
                 let longer = (2 * self.skipped_last + 1).min(SKIPPED_MAX);
                 // Publishers at a fixed rate bring two thirds as many records in this time, and gain nothing by waiting.
-                self.skipped_last = if 4 * returned >= 3 * acknowledged { 0 } else { longer };
+                self.skipped_last = if 4 * returned >= 3 * acknowledged {
+                    0
+                } else {
+                    longer
+                };
                 self.skip = self.skipped_last;
             }
         }
@@ -97,7 +110,11 @@ impl Rounds {
             }
             Phase::Open | Phase::InFlight { .. } => {
                 let until = now + (2 * (now - self.started)).clamp(RETURN_MS_MIN, RETURN_MS_MAX);
-                self.phase = Phase::Returning { acknowledged: new, returned: 0, until };
+                self.phase = Phase::Returning {
+                    acknowledged: new,
+                    returned: 0,
+                    until,
+                };
             }
         }
     }

@@ -38,16 +38,25 @@ impl LogSummary {
 
     /// Returns an offset below which both logs hold the same records. It is exact unless it is below a high watermark.
     pub(super) fn common_end(&self, other: &Self) -> Offset {
-        let shared_epochs =
-            self.epochs.iter().filter_map(|(epoch, _)| Some(self.end_of(*epoch)?.min(other.end_of(*epoch)?)));
+        let shared_epochs = self
+            .epochs
+            .iter()
+            .filter_map(|(epoch, _)| Some(self.end_of(*epoch)?.min(other.end_of(*epoch)?)));
         let committed = self.high_watermark.min(other.high_watermark);
-        let unknown = self.unknown_end().min(other.end).max(other.unknown_end().min(self.end));
+        let unknown = self
+            .unknown_end()
+            .min(other.end)
+            .max(other.unknown_end().min(self.end));
         shared_epochs.fold(committed.max(unknown), Offset::max)
     }
 
     /// Ranks the records from `offset` on: first by whether any is known to be committed, then by the newest leader that had them.
     fn rank(&self, offset: Offset) -> Option<(bool, LeaderEpoch)> {
-        let mut newest = self.epochs.last().map(|(epoch, _)| *epoch).unwrap_or_default();
+        let mut newest = self
+            .epochs
+            .last()
+            .map(|(epoch, _)| *epoch)
+            .unwrap_or_default();
         if self.verified.end.is_none_or(|end| end > offset) {
             newest = newest.max(self.verified.epoch);
         }
@@ -55,13 +64,23 @@ impl LogSummary {
     }
 
     fn end_of(&self, epoch: LeaderEpoch) -> Option<Offset> {
-        let index = self.epochs.binary_search_by_key(&epoch, |(epoch, _)| *epoch).ok()?;
-        Some(self.epochs.get(index + 1).map_or(self.end, |(_, start)| *start))
+        let index = self
+            .epochs
+            .binary_search_by_key(&epoch, |(epoch, _)| *epoch)
+            .ok()?;
+        Some(
+            self.epochs
+                .get(index + 1)
+                .map_or(self.end, |(_, start)| *start),
+        )
     }
 
     /// A log that has started over knows no epoch below its start. Those records are deleted, so any log counts as equal there.
     fn unknown_end(&self) -> Offset {
-        let is_known = self.epochs.first().is_some_and(|(_, start)| *start < self.high_watermark);
+        let is_known = self
+            .epochs
+            .first()
+            .is_some_and(|(_, start)| *start < self.high_watermark);
         if is_known { 0 } else { self.start }
     }
 }
@@ -71,12 +90,26 @@ mod tests {
     use super::*;
 
     fn log(epochs: &[(u32, Offset)], high_watermark: Offset, end: Offset) -> LogSummary {
-        let epochs = epochs.iter().map(|(epoch, start)| (LeaderEpoch(*epoch), *start)).collect();
-        LogSummary { high_watermark, end, epochs, ..LogSummary::default() }
+        let epochs = epochs
+            .iter()
+            .map(|(epoch, start)| (LeaderEpoch(*epoch), *start))
+            .collect();
+        LogSummary {
+            high_watermark,
+            end,
+            epochs,
+            ..LogSummary::default()
+        }
     }
 
     fn verified(log: LogSummary, epoch: u32, end: Option<Offset>) -> LogSummary {
-        LogSummary { verified: Verified { epoch: LeaderEpoch(epoch), end }, ..log }
+        LogSummary {
+            verified: Verified {
+                epoch: LeaderEpoch(epoch),
+                end,
+            },
+            ..log
+        }
     }
 
     #[track_caller]
@@ -86,13 +119,19 @@ mod tests {
 
     #[test]
     fn a_prefix_loses_even_if_a_newer_leader_has_verified_it() {
-        assert_wins(&log(&[(1, 0)], 0, 20), &verified(log(&[(1, 0)], 10, 10), 5, None));
+        assert_wins(
+            &log(&[(1, 0)], 0, 20),
+            &verified(log(&[(1, 0)], 10, 10), 5, None),
+        );
         assert_wins(&log(&[(1, 0)], 0, 1), &LogSummary::default());
     }
 
     #[test]
     fn equal_logs_do_not_outrank_each_other() {
-        let (one, other) = (verified(log(&[(2, 5)], 9, 9), 7, None), log(&[(1, 0), (2, 5)], 3, 9));
+        let (one, other) = (
+            verified(log(&[(2, 5)], 9, 9), 7, None),
+            log(&[(1, 0), (2, 5)], 3, 9),
+        );
         assert!(!one.outranks(&other) && !other.outranks(&one));
     }
 
@@ -107,12 +146,22 @@ mod tests {
 
     #[test]
     fn a_log_that_differs_below_a_high_watermark_loses() {
-        assert_wins(&log(&[(2, 5)], 8, 8), &verified(log(&[(1, 0)], 2, 30), 9, Some(5)));
+        assert_wins(
+            &log(&[(2, 5)], 8, 8),
+            &verified(log(&[(1, 0)], 2, 30), 9, Some(5)),
+        );
     }
 
     #[test]
     fn a_log_that_has_started_over_is_compared_from_its_start() {
-        let empty = verified(LogSummary { start: 100, ..log(&[], 100, 100) }, 9, None);
+        let empty = verified(
+            LogSummary {
+                start: 100,
+                ..log(&[], 100, 100)
+            },
+            9,
+            None,
+        );
         assert_wins(&log(&[(1, 0)], 50, 150), &empty);
         assert_wins(&empty, &log(&[(1, 0)], 50, 90));
     }

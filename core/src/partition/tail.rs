@@ -24,7 +24,11 @@ impl Tail {
 
     /// Drops batches that end at or below `offset`: every follower has them.
     pub(super) fn forget_below(&mut self, offset: Offset) {
-        while self.batches.front().is_some_and(|batch| batch.end_offset() <= offset) {
+        while self
+            .batches
+            .front()
+            .is_some_and(|batch| batch.end_offset() <= offset)
+        {
             self.pop();
         }
     }
@@ -46,7 +50,9 @@ impl Tail {
 
     /// Returns the batches from the one that contains `offset` on; `None` if that one is not in memory.
     pub(super) fn from(&self, offset: Offset) -> Option<impl Iterator<Item = &Batch>> {
-        let skipped = self.batches.partition_point(|batch| batch.end_offset() <= offset);
+        let skipped = self
+            .batches
+            .partition_point(|batch| batch.end_offset() <= offset);
         let first = self.batches.get(skipped)?;
         (first.base_offset() <= offset).then(|| self.batches.range(skipped..))
     }
@@ -72,8 +78,10 @@ mod tests {
         let mut tail = Tail::default();
         tail.push(batch(10, 3, 1));
         tail.push(batch(13, 2, 1));
-        let starts =
-            |offset| tail.from(offset).map(|found| found.map(Batch::base_offset).collect::<Vec<_>>());
+        let starts = |offset| {
+            tail.from(offset)
+                .map(|found| found.map(Batch::base_offset).collect::<Vec<_>>())
+        };
         assert_eq!(starts(10), Some(vec![10, 13]));
         assert_eq!(starts(12), Some(vec![10, 13]));
         assert_eq!(starts(13), Some(vec![13]));

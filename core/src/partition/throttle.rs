@@ -45,7 +45,12 @@ impl Throttle {
     }
 
     /// Notes that the follower has responded to `bytes` of catch-up. Returns the end of the pause, if one is due.
-    pub(super) fn charge(&mut self, bytes: usize, now: Mono, published_at: Option<Mono>) -> Option<Mono> {
+    pub(super) fn charge(
+        &mut self,
+        bytes: usize,
+        now: Mono,
+        published_at: Option<Mono>,
+    ) -> Option<Mono> {
         let began = std::mem::replace(&mut self.busy_since, now);
         let covered = bytes.min(self.credit);
         self.credit -= covered;

@@ -32,7 +32,12 @@ impl TransactionBatch {
     /// Returns what is remembered of a batch; `None` if it belongs to no transaction.
     pub fn of(batch: &Batch) -> Option<Self> {
         let (producer, part) = batch.transaction()?;
-        Some(Self { producer, part, base_offset: batch.base_offset(), end_offset: batch.end_offset() })
+        Some(Self {
+            producer,
+            part,
+            base_offset: batch.base_offset(),
+            end_offset: batch.end_offset(),
+        })
     }
 }
 
@@ -63,26 +68,42 @@ struct Known {
 impl ReplicaView {
     /// Returns the offset below which every transaction is committed or aborted for good.
     pub fn last_stable(&self) -> Offset {
-        let unstable_from = self.transactions.0.as_ref().and_then(|known| known.unstable_from);
-        unstable_from.map_or(self.high_watermark, |from| from.max(self.log_start).min(self.high_watermark))
+        let unstable_from = self
+            .transactions
+            .0
+            .as_ref()
+            .and_then(|known| known.unstable_from);
+        unstable_from.map_or(self.high_watermark, |from| {
+            from.max(self.log_start).min(self.high_watermark)
+        })
     }
 
     /// Returns the offset after the last record that readers of committed records get.
     pub fn visible_end(&self) -> Offset {
         let stable = self.last_stable();
-        let last_run =
-            self.transactions.0.as_ref().map(|known| &known.hidden).filter(|run| run.end >= stable);
+        let last_run = self
+            .transactions
+            .0
+            .as_ref()
+            .map(|known| &known.hidden)
+            .filter(|run| run.end >= stable);
         last_run.map_or(stable, |run| run.start.max(self.log_start).min(stable))
     }
 
     /// Returns whether a batch below [`Self::last_stable`] holds records of an aborted transaction.
     pub fn is_aborted(&self, batch: &Batch) -> bool {
-        self.after_aborted(batch.base_offset()) > batch.base_offset() && !batch.is_gap() && !batch.is_marker()
+        self.after_aborted(batch.base_offset()) > batch.base_offset()
+            && !batch.is_gap()
+            && !batch.is_marker()
     }
 
     /// Returns the end of the run of aborted records and abort markers that contains an offset, or else that offset.
     pub fn after_aborted(&self, offset: Offset) -> Offset {
-        self.transactions.0.as_ref().and_then(|known| known.aborted.end_of(offset)).unwrap_or(offset)
+        self.transactions
+            .0
+            .as_ref()
+            .and_then(|known| known.aborted.end_of(offset))
+            .unwrap_or(offset)
     }
 
     /// Returns whether readers of committed records must skip a batch below [`Self::last_stable`].
@@ -92,12 +113,19 @@ impl ReplicaView {
 
     /// Iterates over the transactions that are open at the log's end.
     pub fn open_transactions(&self) -> impl Iterator<Item = OpenTransaction> {
-        self.transactions.0.iter().flat_map(|known| known.open.values().copied())
+        self.transactions
+            .0
+            .iter()
+            .flat_map(|known| known.open.values().copied())
     }
 
     /// Returns whether a producer has an open transaction in this epoch.
     pub fn has_open(&self, producer: ProducerEpoch) -> bool {
-        let open = self.transactions.0.as_ref().and_then(|known| known.open.get(&producer.id));
+        let open = self
+            .transactions
+            .0
+            .as_ref()
+            .and_then(|known| known.open.get(&producer.id));
         open.is_some_and(|open| open.producer == producer)
     }
 }
@@ -123,7 +151,9 @@ impl Transactions {
     /// Takes what was stored, in the order of the log.
     pub(super) fn stored(batches: Vec<TransactionBatch>) -> Self {
         let mut transactions = Self::default();
-        batches.into_iter().for_each(|batch| transactions.enter(batch));
+        batches
+            .into_iter()
+            .for_each(|batch| transactions.enter(batch));
         transactions
     }
 
@@ -149,30 +179,47 @@ impl Transactions {
     pub(super) fn advance(&mut self, committed: Range<Offset>) {
         let Some(state) = &mut self.0 else { return };
         state.known.aborted.forget_below(committed.start);
-        let deleted = state.unstable.partition_point(|batch| batch.end_offset <= committed.start);
+        let deleted = state
+            .unstable
+            .partition_point(|batch| batch.end_offset <= committed.start);
         if deleted > 0 {
             state.unstable.drain(..deleted);
             state.index_again();
         }
         while let Some(first) = state.unstable.front().copied() {
             let id = first.producer.id;
-            let marker = state.markers.range((id, first.base_offset)..=(id, Offset::MAX)).next();
-            let Some((_, outcome)) = marker.filter(|((_, offset), _)| *offset < committed.end) else { break };
+            let marker = state
+                .markers
+                .range((id, first.base_offset)..=(id, Offset::MAX))
+                .next();
+            let Some((_, outcome)) = marker.filter(|((_, offset), _)| *offset < committed.end)
+            else {
+                break;
+            };
             state.settle(first, *outcome);
         }
     }
 
     /// Returns the batches that the store no longer needs, each once.
     pub(super) fn take_resolved(&mut self) -> Vec<Offset> {
-        self.0.as_mut().map(|state| std::mem::take(&mut state.resolved)).unwrap_or_default()
+        self.0
+            .as_mut()
+            .map(|state| std::mem::take(&mut state.resolved))
+            .unwrap_or_default()
     }
 
     /// Returns what readers may know. Only a weakened rule `ignores_open` transactions.
     pub(super) fn view(&self, ignores_open: bool) -> TransactionsView {
         TransactionsView(self.0.as_ref().map(|state| {
-            let unstable_from =
-                state.unstable.front().map(|first| first.base_offset).filter(|_| !ignores_open);
-            Arc::new(Known { unstable_from, ..state.known.clone() })
+            let unstable_from = state
+                .unstable
+                .front()
+                .map(|first| first.base_offset)
+                .filter(|_| !ignores_open);
+            Arc::new(Known {
+                unstable_from,
+                ..state.known.clone()
+            })
         }))
     }
 }
@@ -184,7 +231,10 @@ impl State {
             self.markers.insert((id, batch.base_offset), batch.part);
             Arc::make_mut(open).remove(&id);
         } else if !open.contains_key(&id) {
-            let opened = OpenTransaction { producer: batch.producer, first_offset: batch.base_offset };
+            let opened = OpenTransaction {
+                producer: batch.producer,
+                first_offset: batch.base_offset,
+            };
             Arc::make_mut(open).insert(id, opened);
         }
     }

@@ -36,9 +36,14 @@ impl Turns {
 
     /// Returns the partition whose turn it is. It stays a member.
     pub(super) fn advance(&mut self) -> Option<TopicPartition> {
-        let ahead = self.cursor.and_then(|cursor| self.members.range(cursor..).next());
+        let ahead = self
+            .cursor
+            .and_then(|cursor| self.members.range(cursor..).next());
         let next = *ahead.or_else(|| self.members.first())?;
-        self.cursor = Some(TopicPartition { partition: next.partition.saturating_add(1), ..next });
+        self.cursor = Some(TopicPartition {
+            partition: next.partition.saturating_add(1),
+            ..next
+        });
         Some(next)
     }
 }

@@ -25,12 +25,20 @@ impl Writes {
     /// Returns the staged change of a partition, to be added to. The bounds are filled in when the write is issued.
     pub(super) fn stage(&mut self, partition: TopicPartition, log: &mut Log) -> &mut ReplicaWrite {
         log.touch(WriteId(self.sealed));
-        self.staged.entry(partition).or_insert_with(|| blank(partition))
+        self.staged
+            .entry(partition)
+            .or_insert_with(|| blank(partition))
     }
 
     /// Stages that everything of a partition is dropped.
     pub(super) fn stage_delete(&mut self, partition: TopicPartition) {
-        self.staged.insert(partition, ReplicaWrite { delete: true, ..blank(partition) });
+        self.staged.insert(
+            partition,
+            ReplicaWrite {
+                delete: true,
+                ..blank(partition)
+            },
+        );
     }
 
     pub(super) fn staged_partitions(&self) -> impl Iterator<Item = TopicPartition> {
@@ -39,7 +47,9 @@ impl Writes {
 
     /// Returns whether batches are staged, which a truncation in the same write would come before.
     pub(super) fn appends(&self, partition: TopicPartition) -> bool {
-        self.staged.get(&partition).is_some_and(|write| !write.batches.is_empty())
+        self.staged
+            .get(&partition)
+            .is_some_and(|write| !write.batches.is_empty())
     }
 
     /// Keeps an answer until the write is synced.
@@ -84,7 +94,9 @@ impl Replicas {
         self.writes.sealed += 1;
         let mut staged = std::mem::take(&mut self.writes.staged);
         for (partition, write) in &mut staged {
-            let Some(replica) = self.replicas.get_mut(partition).filter(|_| !write.delete) else { continue };
+            let Some(replica) = self.replicas.get_mut(partition).filter(|_| !write.delete) else {
+                continue;
+            };
             let log = &mut replica.log;
             write.resolved = log.producers.transactions.take_resolved();
             write.leader_epoch = log.leader_epoch;
@@ -98,24 +110,44 @@ impl Replicas {
         if let Some(last) = staged.values_mut().next_back() {
             last.removed_receipts = std::mem::take(&mut self.receipts.removed);
         }
-        self.writes.outstanding.push_back((id, staged.keys().copied().collect()));
-        self.out.writes.push(Action::Write { id, writes: staged.into_values().collect() });
+        self.writes
+            .outstanding
+            .push_back((id, staged.keys().copied().collect()));
+        self.out.writes.push(Action::Write {
+            id,
+            writes: staged.into_values().collect(),
+        });
     }
 
     /// Learns that a write, and all before it, is synced.
     pub(super) fn written(&mut self, id: WriteId) {
         self.writes.synced = self.writes.synced.max(Some(id));
-        while let Some((done, partitions)) = self.writes.outstanding.pop_front_if(|(done, _)| *done <= id) {
+        while let Some((done, partitions)) = self
+            .writes
+            .outstanding
+            .pop_front_if(|(done, _)| *done <= id)
+        {
             for partition in partitions {
-                let Some(replica) = self.replicas.get_mut(&partition) else { continue };
+                let Some(replica) = self.replicas.get_mut(&partition) else {
+                    continue;
+                };
                 replica.log.written(done);
                 self.seen.insert(partition);
                 self.touched.insert(partition);
             }
         }
-        while let Some(first) = self.writes.answers.first_entry().filter(|first| *first.key() <= id) {
+        while let Some(first) = self
+            .writes
+            .answers
+            .first_entry()
+            .filter(|first| *first.key() <= id)
+        {
             let answers = first.remove();
-            self.out.rest.extend(answers.into_iter().map(|(id, reply)| Action::Answer { id, reply }));
+            self.out.rest.extend(
+                answers
+                    .into_iter()
+                    .map(|(id, reply)| Action::Answer { id, reply }),
+            );
         }
     }
 }

@@ -77,5 +77,8 @@ pub struct Decline {
 
 /// Returns whether a broker is registered with a release that does not understand notices.
 pub fn predates_notices(image: &Image, id: BrokerId) -> bool {
-    image.brokers.get(&id).is_some_and(|entry| entry.versions.1 < NOTICE_LEVEL)
+    image
+        .brokers
+        .get(&id)
+        .is_some_and(|entry| entry.versions.1 < NOTICE_LEVEL)
 }

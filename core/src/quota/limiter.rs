@@ -35,7 +35,12 @@ impl Limiter {
         let rate = bytes_per_second.map_or(0, |rate| i128::from(rate.max(1)));
         if self.rate == 0 || rate == 0 {
             let full = rate * i128::from(CLUSTER_CREDIT_MS);
-            *self = Self { cluster: full, share: full, filled_at: now, ..Self::default() };
+            *self = Self {
+                cluster: full,
+                share: full,
+                filled_at: now,
+                ..Self::default()
+            };
         }
         self.rate = rate;
     }
@@ -53,7 +58,8 @@ impl Limiter {
         }
         let repaid_in =
             |balance: i128, rate: i128| balance.min(0).unsigned_abs().div_ceil(rate.unsigned_abs());
-        let wait_ms = repaid_in(self.cluster, self.rate).max(repaid_in(self.share, self.share_rate()));
+        let wait_ms =
+            repaid_in(self.cluster, self.rate).max(repaid_in(self.share, self.share_rate()));
         let wait_ms = u64::try_from(wait_ms).unwrap_or(u64::MAX);
         if wait_ms > 0 {
             self.throttles_until = now.saturating_add(wait_ms).saturating_add(EXCHANGE_MS);
@@ -84,12 +90,17 @@ impl Limiter {
     fn fill(&mut self, now: Mono) {
         let elapsed_ms = i128::from(now.saturating_sub(self.filled_at));
         let filled = |balance: i128, rate: i128, capacity_ms: u64| {
-            balance.saturating_add(rate.saturating_mul(elapsed_ms)).min(rate * i128::from(capacity_ms))
+            balance
+                .saturating_add(rate.saturating_mul(elapsed_ms))
+                .min(rate * i128::from(capacity_ms))
         };
         // No share is saved up while the cluster bucket is in debt. All brokers would spend it at once when the debt ends, and so
         // begin the next one: the tenant's writes would come in waves of several times its rate.
         let debt_free_ms = (elapsed_ms + self.cluster.min(0) / self.rate.max(1)).max(0);
-        let share_max = self.share.max(0).saturating_add(self.share_rate().saturating_mul(debt_free_ms));
+        let share_max = self
+            .share
+            .max(0)
+            .saturating_add(self.share_rate().saturating_mul(debt_free_ms));
         self.cluster = filled(self.cluster, self.rate, CLUSTER_CREDIT_MS);
         self.share = filled(self.share, self.share_rate(), BURST_MS).min(share_max);
         self.filled_at = self.filled_at.max(now);

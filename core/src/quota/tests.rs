@@ -13,12 +13,19 @@ const RUN_SECONDS: u64 = 200;
 const SEEDS: u64 = 24;
 
 fn tenants(quotas: Quotas) -> Arc<Tenants> {
-    let tenant = Tenant { prefix: "a.".into(), quotas, ..Tenant::default() };
+    let tenant = Tenant {
+        prefix: "a.".into(),
+        quotas,
+        ..Tenant::default()
+    };
     Arc::new(BTreeMap::from([(A.to_owned(), tenant)]).into())
 }
 
 fn rate(limit: u64) -> Quotas {
-    Quotas { publish_bytes_per_second: Some(limit), ..Quotas::default() }
+    Quotas {
+        publish_bytes_per_second: Some(limit),
+        ..Quotas::default()
+    }
 }
 
 fn ledger(now: Mono, quotas: Quotas) -> Ledger {
@@ -28,12 +35,27 @@ fn ledger(now: Mono, quotas: Quotas) -> Ledger {
 }
 
 fn wait_ms(ledger: &mut Ledger, now: Mono) -> u64 {
-    ledger.check_rate(now, A, Rate::Publish).map_or_else(|exceeded| exceeded.wait_ms, |()| 0)
+    ledger
+        .check_rate(now, A, Rate::Publish)
+        .map_or_else(|exceeded| exceeded.wait_ms, |()| 0)
 }
 
 fn published(total_bytes: u64) -> Report {
-    let flows = [Flow { total_bytes, ..Flow::default() }, Flow::default()];
-    [(A.to_owned(), Used { flows, ..Used::default() })].into()
+    let flows = [
+        Flow {
+            total_bytes,
+            ..Flow::default()
+        },
+        Flow::default(),
+    ];
+    [(
+        A.to_owned(),
+        Used {
+            flows,
+            ..Used::default()
+        },
+    )]
+    .into()
 }
 
 #[test]
@@ -42,8 +64,14 @@ fn a_request_larger_than_a_second_of_quota_is_admitted_and_then_repaid() {
     assert_eq!(wait_ms(&mut ledger, 0), 0);
     ledger.charge(0, A, Rate::Publish, 11 * RATE);
     let exceeded = ledger.check_rate(0, A, Rate::Publish).unwrap_err();
-    assert_eq!(exceeded.to_string(), "tenant a has reached its quota publish_bytes_per_second of 100000");
-    assert_eq!([0, 9_999, 10_000].map(|now| wait_ms(&mut ledger, now)), [10_000, 1, 0]);
+    assert_eq!(
+        exceeded.to_string(),
+        "tenant a has reached its quota publish_bytes_per_second of 100000"
+    );
+    assert_eq!(
+        [0, 9_999, 10_000].map(|now| wait_ms(&mut ledger, now)),
+        [10_000, 1, 0]
+    );
     assert_eq!(ledger.check_rate(0, A, Rate::Read), Ok(()));
     assert_eq!(ledger.check_rate(0, "other", Rate::Publish), Ok(()));
 }
@@ -58,7 +86,11 @@ fn a_debt_is_repaid_at_the_new_rate_and_ends_with_its_quota() {
     ledger.charge(0, A, Rate::Publish, 100 * RATE);
     assert_eq!(wait_ms(&mut ledger, 0), 0);
     ledger.configure(0, &tenants(rate(RATE)));
-    assert_eq!(wait_ms(&mut ledger, 0), 0, "what was used without a quota is no debt");
+    assert_eq!(
+        wait_ms(&mut ledger, 0),
+        0,
+        "what was used without a quota is no debt"
+    );
 }
 
 #[test]
@@ -82,7 +114,11 @@ fn only_the_growth_between_two_reports_is_debited() {
         ledger.merge(0, other, published(total));
         wait_ms(&mut ledger, 0)
     };
-    assert_eq!(merged(1_000 * RATE), 0, "the first report has bytes of long ago");
+    assert_eq!(
+        merged(1_000 * RATE),
+        0,
+        "the first report has bytes of long ago"
+    );
     assert_eq!(merged(1_006 * RATE), 2_000);
     assert_eq!(merged(1_006 * RATE), 2_000, "a repeated one adds nothing");
     assert_eq!(merged(RATE), 2_000, "that broker has restarted");
@@ -91,24 +127,46 @@ fn only_the_growth_between_two_reports_is_debited() {
 
 #[test]
 fn stored_bytes_and_connections_add_up_until_a_report_is_too_old() {
-    let quotas = Quotas { stored_bytes: Some(100), connections: Some(3), ..Quotas::default() };
+    let quotas = Quotas {
+        stored_bytes: Some(100),
+        connections: Some(3),
+        ..Quotas::default()
+    };
     let (mut here, mut there) = (ledger(0, quotas), ledger(0, quotas));
     here.measure(0, |_| (40, 1));
     there.measure(0, |_| (60, 2));
-    assert_eq!((here.check_storage(A), here.check_connection(A, 1)), (Ok(()), Ok(())));
+    assert_eq!(
+        (here.check_storage(A), here.check_connection(A, 1)),
+        (Ok(()), Ok(()))
+    );
     here.merge(0, BrokerId(2), there.report(0));
     here.sum_reports(0);
-    assert_eq!((here.usage(A).stored_bytes, here.usage(A).connections), (100, 3));
+    assert_eq!(
+        (here.usage(A).stored_bytes, here.usage(A).connections),
+        (100, 3)
+    );
     assert_eq!(here.check_storage(A).unwrap_err().quota, Quota::StoredBytes);
-    assert_eq!(here.check_connection(A, 1).unwrap_err().quota, Quota::Connections);
+    assert_eq!(
+        here.check_connection(A, 1).unwrap_err().quota,
+        Quota::Connections
+    );
     assert_eq!(here.check_connection(A, 0), Ok(()));
     here.measure(REPORT_AGE_MS_MAX + 1, |_| (40, 1));
-    assert_eq!((here.usage(A).stored_bytes, here.check_storage(A)), (40, Ok(())));
+    assert_eq!(
+        (here.usage(A).stored_bytes, here.check_storage(A)),
+        (40, Ok(()))
+    );
 }
 
 #[test]
 fn dead_letters_are_admitted_below_twice_the_stored_bytes() {
-    let mut ledger = ledger(0, Quotas { stored_bytes: Some(100), ..Quotas::default() });
+    let mut ledger = ledger(
+        0,
+        Quotas {
+            stored_bytes: Some(100),
+            ..Quotas::default()
+        },
+    );
     for (stored, is_admitted) in [(100, true), (199, true), (200, false), (0, true)] {
         ledger.measure(0, |_| (stored, 0));
         assert_eq!(ledger.check_dead_letter(A).is_ok(), is_admitted, "{stored}");
@@ -120,7 +178,12 @@ fn the_rate_that_is_shown_is_the_recent_average() {
     let mut ledger = ledger(0, Quotas::default());
     assert_eq!(ledger.report(0), Report::new());
     for second in 0..20 {
-        ledger.charge(second * 1_000, A, Rate::Read, if second < 10 { 700 } else { 0 });
+        ledger.charge(
+            second * 1_000,
+            A,
+            Rate::Read,
+            if second < 10 { 700 } else { 0 },
+        );
         ledger.measure(second * 1_000, |_| (0, 0));
         match second {
             1..10 => assert_eq!(ledger.usage(A).read_bytes_per_second, 700),
@@ -156,7 +219,9 @@ fn run_observed(
     mut admitted: impl FnMut(Mono, u64),
 ) -> Vec<(u64, u64)> {
     let mut ledgers: Vec<_> = (0..brokers).map(|_| ledger(0, rate(RATE))).collect();
-    let phases: Vec<_> = (0..brokers).map(|_| rng.random_range(0..EXCHANGE_MS / STEP_MS) * STEP_MS).collect();
+    let phases: Vec<_> = (0..brokers)
+        .map(|_| rng.random_range(0..EXCHANGE_MS / STEP_MS) * STEP_MS)
+        .collect();
     let mut outcomes = vec![(0, 0); brokers];
     for now in (0..RUN_SECONDS * 1_000 / STEP_MS).map(|step| step * STEP_MS) {
         for me in 0..brokers {
@@ -175,7 +240,8 @@ fn run_observed(
                 ledgers[me] = ledger(now, rate(RATE));
             }
             ledgers[me].measure(now, |_| (0, 0));
-            for other in (0..brokers).filter(|other| *other != me && !rng.random_bool(faults.loss)) {
+            for other in (0..brokers).filter(|other| *other != me && !rng.random_bool(faults.loss))
+            {
                 let report = ledgers[other].report(now);
                 ledgers[me].merge(now, BrokerId(u32::try_from(other).unwrap()), report);
             }
@@ -197,13 +263,32 @@ fn a_tenant_that_offers_too_much_gets_about_its_rate_and_no_broker_starves() {
         let brokers = rng.random_range(1..=5);
         // Brokers get busy at different times, so that their buckets differ.
         let loads: Vec<_> = (0..brokers)
-            .map(|_| (rng.random_range(0..10_000), rng.random_range(2 * RATE..50 * RATE)))
+            .map(|_| {
+                (
+                    rng.random_range(0..10_000),
+                    rng.random_range(2 * RATE..50 * RATE),
+                )
+            })
             .collect();
-        let offered = |broker: usize, now| if now >= loads[broker].0 { loads[broker].1 } else { 0 };
+        let offered = |broker: usize, now| {
+            if now >= loads[broker].0 {
+                loads[broker].1
+            } else {
+                0
+            }
+        };
         let outcomes = run(rng, brokers, Faults::default(), offered);
-        assert!((90..=106).contains(&percent(&outcomes)), "seed {seed}: {outcomes:?}");
+        assert!(
+            (90..=106).contains(&percent(&outcomes)),
+            "seed {seed}: {outcomes:?}"
+        );
         let fair = RATE * RUN_SECONDS / u64::try_from(brokers).unwrap();
-        assert!(outcomes.iter().all(|(admitted, _)| *admitted > fair * 3 / 4), "seed {seed}: {outcomes:?}");
+        assert!(
+            outcomes
+                .iter()
+                .all(|(admitted, _)| *admitted > fair * 3 / 4),
+            "seed {seed}: {outcomes:?}"
+        );
     }
 }
 
@@ -216,9 +301,16 @@ fn a_steady_overload_is_admitted_evenly_and_not_in_waves() {
         let observe = |now, bytes| *windows.entry(now / WINDOW_MS).or_default() += bytes;
         run_observed(rng, brokers, Faults::default(), |_, _| 2 * RATE, observe);
         // By then the first burst is repaid.
-        let largest = windows.range(20_000 / WINDOW_MS..).map(|(_, bytes)| *bytes).max().unwrap();
+        let largest = windows
+            .range(20_000 / WINDOW_MS..)
+            .map(|(_, bytes)| *bytes)
+            .max()
+            .unwrap();
         let percent = 100 * largest / (RATE * WINDOW_MS / 1_000);
-        assert!(percent <= 140, "seed {seed}: {brokers} brokers admitted {percent} % of the rate");
+        assert!(
+            percent <= 140,
+            "seed {seed}: {brokers} brokers admitted {percent} % of the rate"
+        );
     }
 }
 
@@ -227,11 +319,17 @@ fn a_busy_broker_and_quiet_ones_together_get_most_of_the_rate() {
     for seed in 0..SEEDS {
         let rng = &mut StdRng::seed_from_u64(seed);
         let quiet = rng.random_range(RATE / 100..RATE / 5);
-        let outcomes =
-            run(rng, 3, Faults::default(), |broker, _| if broker == 0 { 10 * RATE } else { quiet });
-        assert!((85..=104).contains(&percent(&outcomes)), "seed {seed}: {outcomes:?}");
+        let outcomes = run(rng, 3, Faults::default(), |broker, _| {
+            if broker == 0 { 10 * RATE } else { quiet }
+        });
         assert!(
-            outcomes[1..].iter().all(|(admitted, refused)| admitted > refused),
+            (85..=104).contains(&percent(&outcomes)),
+            "seed {seed}: {outcomes:?}"
+        );
+        assert!(
+            outcomes[1..]
+                .iter()
+                .all(|(admitted, refused)| admitted > refused),
             "seed {seed}: {outcomes:?}"
         );
     }
@@ -244,7 +342,11 @@ fn bursts_and_moving_between_brokers_gain_nothing() {
         let (period_ms, moves) = (rng.random_range(100..4_000), rng.random_bool(0.5));
         let offered = |broker: usize, now: Mono| {
             let turn = usize::try_from(now / period_ms).unwrap();
-            let is_active = if moves { turn % 5 == broker } else { turn % 2 == 0 };
+            let is_active = if moves {
+                turn % 5 == broker
+            } else {
+                turn % 2 == 0
+            };
             if is_active { 100 * RATE } else { 0 }
         };
         let outcomes = run(rng, 5, Faults::default(), offered);
@@ -256,8 +358,19 @@ fn bursts_and_moving_between_brokers_gain_nothing() {
 fn lost_reports_and_restarts_loosen_the_limit_only_a_little() {
     for seed in 0..SEEDS {
         let rng = &mut StdRng::seed_from_u64(seed);
-        let outcomes = run(rng, 3, Faults { loss: 0.2, restart: 0.01 }, |_, _| 10 * RATE);
-        assert!((90..=115).contains(&percent(&outcomes)), "seed {seed}: {outcomes:?}");
+        let outcomes = run(
+            rng,
+            3,
+            Faults {
+                loss: 0.2,
+                restart: 0.01,
+            },
+            |_, _| 10 * RATE,
+        );
+        assert!(
+            (90..=115).contains(&percent(&outcomes)),
+            "seed {seed}: {outcomes:?}"
+        );
     }
 }
 
@@ -265,10 +378,19 @@ fn lost_reports_and_restarts_loosen_the_limit_only_a_little() {
 fn a_tenant_within_its_rate_is_never_throttled() {
     for seed in 0..SEEDS {
         let rng = &mut StdRng::seed_from_u64(seed);
-        let weights: Vec<u64> = (0..rng.random_range(1..=5)).map(|_| rng.random_range(1..100)).collect();
-        let offered = |broker: usize, _| RATE * 9 / 10 * weights[broker] / weights.iter().sum::<u64>();
-        let faults = Faults { loss: rng.random_range(0.0..0.9), restart: 0.02 };
+        let weights: Vec<u64> = (0..rng.random_range(1..=5))
+            .map(|_| rng.random_range(1..100))
+            .collect();
+        let offered =
+            |broker: usize, _| RATE * 9 / 10 * weights[broker] / weights.iter().sum::<u64>();
+        let faults = Faults {
+            loss: rng.random_range(0.0..0.9),
+            restart: 0.02,
+        };
         let outcomes = run(rng, weights.len(), faults, offered);
-        assert!(outcomes.iter().all(|(_, refused)| *refused == 0), "seed {seed}: {outcomes:?}");
+        assert!(
+            outcomes.iter().all(|(_, refused)| *refused == 0),
+            "seed {seed}: {outcomes:?}"
+        );
     }
 }

@@ -34,18 +34,29 @@ impl Compression {
     /// # Errors
     /// [`BatchError::Flags`] for what this build does not know.
     pub(super) fn of(flags: u16) -> Result<Option<Self>, BatchError> {
-        let known = Self::ALL.into_iter().find_map(|(code, how)| (code == flags).then_some(how));
-        if flags == 0 || known.is_some() { Ok(known) } else { Err(BatchError::Flags { flags }) }
+        let known = Self::ALL
+            .into_iter()
+            .find_map(|(code, how)| (code == flags).then_some(how));
+        if flags == 0 || known.is_some() {
+            Ok(known)
+        } else {
+            Err(BatchError::Flags { flags })
+        }
     }
 
     fn flags(self) -> u16 {
-        Self::ALL.into_iter().find_map(|(code, how)| (how == self).then_some(code)).expect("all are listed")
+        Self::ALL
+            .into_iter()
+            .find_map(|(code, how)| (how == self).then_some(code))
+            .expect("all are listed")
     }
 
     fn compress(self, frames: &[u8]) -> Vec<u8> {
         match self {
             Self::Lz4 => lz4_flex::block::compress(frames),
-            Self::Zstd => zstd::bulk::compress(frames, ZSTD_EFFORT).expect("memory can be compressed"),
+            Self::Zstd => {
+                zstd::bulk::compress(frames, ZSTD_EFFORT).expect("memory can be compressed")
+            }
         }
     }
 
@@ -71,14 +82,23 @@ impl Batch {
             return Some(BATCH_BYTES_MAX);
         }
         self.compression()?;
-        let frames = self.bytes.get(HEADER_BYTES..HEADER_BYTES + LENGTH_BYTES).map_or(0, |it| u32_at(it, 0));
-        Some((frames as usize).saturating_add(HEADER_BYTES).min(self.bytes_max()))
+        let frames = self
+            .bytes
+            .get(HEADER_BYTES..HEADER_BYTES + LENGTH_BYTES)
+            .map_or(0, |it| u32_at(it, 0));
+        Some(
+            (frames as usize)
+                .saturating_add(HEADER_BYTES)
+                .min(self.bytes_max()),
+        )
     }
 
     /// Returns the same records with compressed frames, or `None` if that saves nothing.
     pub fn compressed(&self, how: Compression) -> Option<Self> {
         let frames = (self.form() == 0).then(|| &self.bytes[HEADER_BYTES..])?;
-        let length = u32::try_from(frames.len()).expect("batches are bounded by limits").to_le_bytes();
+        let length = u32::try_from(frames.len())
+            .expect("batches are bounded by limits")
+            .to_le_bytes();
         let compressed = how.compress(frames);
         (LENGTH_BYTES + compressed.len() < frames.len())
             .then(|| self.with_frames(self.flags() | how.flags(), &[&length, &compressed]))
@@ -103,12 +123,20 @@ impl Batch {
 
     /// Returns the frames without compression; what they hold is not looked at.
     pub(super) fn frames(&self) -> Result<Bytes, BatchError> {
-        let Some(how) = self.compression() else { return Ok(self.bytes.slice(HEADER_BYTES..)) };
+        let Some(how) = self.compression() else {
+            return Ok(self.bytes.slice(HEADER_BYTES..));
+        };
         let body = &self.bytes[HEADER_BYTES..];
-        let length = if body.len() < LENGTH_BYTES { usize::MAX } else { u32_at(body, 0) as usize };
+        let length = if body.len() < LENGTH_BYTES {
+            usize::MAX
+        } else {
+            u32_at(body, 0) as usize
+        };
         // Nothing is reserved for a length that can't be.
         let fits = length <= self.bytes_max() - HEADER_BYTES;
-        let frames = fits.then(|| how.decompress(&body[LENGTH_BYTES..], length)).flatten();
+        let frames = fits
+            .then(|| how.decompress(&body[LENGTH_BYTES..], length))
+            .flatten();
         frames.map(Bytes::from).ok_or(BatchError::Compression)
     }
 
@@ -117,7 +145,11 @@ impl Batch {
         let mut bytes = BytesMut::with_capacity(length);
         bytes.put_slice(&self.bytes[..HEADER_BYTES]);
         frames.iter().for_each(|part| bytes.put_slice(part));
-        bytes[4..8].copy_from_slice(&u32::try_from(length).expect("bounded by limits").to_le_bytes());
+        bytes[4..8].copy_from_slice(
+            &u32::try_from(length)
+                .expect("bounded by limits")
+                .to_le_bytes(),
+        );
         bytes[40..42].copy_from_slice(&flags.to_le_bytes());
         let sum = crc(&bytes[CRC_FROM..]);
         bytes[36..40].copy_from_slice(&sum.to_le_bytes());
@@ -134,7 +166,11 @@ mod tests {
 
     fn batch(records: u32) -> Batch {
         let mut builder = BatchBuilder::new();
-        builder.producer(Producer { id: uuid::Uuid::from_u128(7), epoch: 3, first_sequence: 9 });
+        builder.producer(Producer {
+            id: uuid::Uuid::from_u128(7),
+            epoch: 3,
+            first_sequence: 9,
+        });
         for number in 0..records {
             let value = format!("{{\"order\":{number},\"status\":\"created\"}}");
             builder.push(Some(b"k"), b"", ValueKind::Json, value.as_bytes());
@@ -147,7 +183,11 @@ mod tests {
         let plain = batch(200);
         for (_, how) in Compression::ALL {
             let small = plain.compressed(how).unwrap();
-            assert!(small.bytes().len() * 2 < plain.bytes().len(), "{how:?}: {} bytes", small.bytes().len());
+            assert!(
+                small.bytes().len() * 2 < plain.bytes().len(),
+                "{how:?}: {} bytes",
+                small.bytes().len()
+            );
             let read = Batch::decode(small.bytes().clone()).unwrap();
             assert_eq!(
                 (read.compression(), read.count(), read.producer()),
@@ -166,9 +206,16 @@ mod tests {
         for (_, how) in Compression::ALL {
             let good = batch(200).compressed(how).unwrap();
             for length in [0, 1, 5_000, u32::MAX] {
-                let body = [&length.to_le_bytes(), &good.bytes()[HEADER_BYTES + LENGTH_BYTES..]].concat();
+                let body = [
+                    &length.to_le_bytes(),
+                    &good.bytes()[HEADER_BYTES + LENGTH_BYTES..],
+                ]
+                .concat();
                 let lie = good.with_frames(how.flags(), &[&body]);
-                assert!(Batch::decode(lie.bytes().clone()).unwrap().plain().is_err(), "{how:?} {length}");
+                assert!(
+                    Batch::decode(lie.bytes().clone()).unwrap().plain().is_err(),
+                    "{how:?} {length}"
+                );
             }
             let nothing = good.with_frames(how.flags(), &[]);
             assert_eq!(nothing.plain(), Err(BatchError::Compression));

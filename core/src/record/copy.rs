@@ -34,7 +34,10 @@ impl Batch {
     ///
     /// # Errors
     /// As [`Batch::plain`].
-    pub fn kafka_forms(&self, wanted: Range<Offset>) -> Result<Vec<(Offset, KafkaForm)>, BatchError> {
+    pub fn kafka_forms(
+        &self,
+        wanted: Range<Offset>,
+    ) -> Result<Vec<(Offset, KafkaForm)>, BatchError> {
         let mut forms = Vec::new();
         if !self.is_kafka() {
             return Ok(forms);
@@ -50,7 +53,11 @@ impl Batch {
                 timestamp_ms: self.kafka_timestamp_ms(&record),
                 text: record.value.is_some_and(|value| *value != *plain),
                 json_null: record.value == Some(b"null".as_slice()),
-                header_order: record.headers.iter().map(|(name, _)| name.to_owned()).collect(),
+                header_order: record
+                    .headers
+                    .iter()
+                    .map(|(name, _)| name.to_owned())
+                    .collect(),
             };
             forms.push((offset, form));
         }
@@ -63,12 +70,19 @@ impl Batch {
     /// [`BatchError::Limits`] if it is too large, [`BatchError::Frame`] if a form is missing.
     pub fn in_kafka_form(&self, forms: &[&KafkaForm]) -> Result<Self, BatchError> {
         let first_ms = forms.first().map_or(0, |form| form.timestamp_ms);
-        let max_ms = forms.iter().map(|form| form.timestamp_ms).fold(first_ms, i64::max);
+        let max_ms = forms
+            .iter()
+            .map(|form| form.timestamp_ms)
+            .fold(first_ms, i64::max);
         let (mut out, mut reader) = (Writer::new(self.bytes.len()), headers::Reader::new());
         for (delta, record) in (0..).zip(self.records()) {
-            let form = forms.get(delta as usize).ok_or(BatchError::Frame { frame: delta })?;
+            let form = forms
+                .get(delta as usize)
+                .ok_or(BatchError::Frame { frame: delta })?;
             let is_text = form.text && record.kind == ValueKind::Json;
-            let text = is_text.then(|| serde_json::from_slice::<String>(record.value).ok()).flatten();
+            let text = is_text
+                .then(|| serde_json::from_slice::<String>(record.value).ok())
+                .flatten();
             let value = match record.kind {
                 ValueKind::None => form.json_null.then_some(b"null".as_slice()),
                 ValueKind::Json | ValueKind::Bytes => {
@@ -77,7 +91,13 @@ impl Batch {
             };
             let headers = reader.read(record.headers, &form.header_order);
             let (timestamp_delta, key) = (form.timestamp_ms.wrapping_sub(first_ms), record.key);
-            out.push(&KafkaRecord { delta, timestamp_delta, key, value, headers });
+            out.push(&KafkaRecord {
+                delta,
+                timestamp_delta,
+                key,
+                value,
+                headers,
+            });
         }
         let (count, producer) = (self.count(), self.producer());
         let builder = BatchBuilder {
@@ -86,7 +106,11 @@ impl Batch {
             producer,
             flags: kafka::FLAGS,
         };
-        builder.build(self.base_offset(), self.leader_epoch(), self.base_timestamp_ms())
+        builder.build(
+            self.base_offset(),
+            self.leader_epoch(),
+            self.base_timestamp_ms(),
+        )
     }
 }
 
@@ -106,15 +130,21 @@ impl Record<'_> {
         let Members(own) = serde_json::from_slice(self.headers).unwrap_or_default();
         let own = own.iter().filter(|(name, _)| is_kept(name));
         let own = own.map(|(name, value)| format!("{}:{}", quoted(name), value.get()));
-        let added = set
-            .iter()
-            .filter_map(|(name, value)| Some(format!("{}:{}", quoted(name), quoted(value.as_ref()?))));
+        let added = set.iter().filter_map(|(name, value)| {
+            Some(format!("{}:{}", quoted(name), quoted(value.as_ref()?)))
+        });
         let members = own.chain(added).collect::<Vec<_>>().join(",");
-        let headers = if members.is_empty() { members } else { format!("{{{members}}}") };
+        let headers = if members.is_empty() {
+            members
+        } else {
+            format!("{{{members}}}")
+        };
         let mut builder = BatchBuilder::new();
         builder.push(self.key, headers.as_bytes(), self.kind, self.value);
         let plain = builder.build(0, LeaderEpoch::default(), 0)?;
-        let Some(mut form) = form.cloned() else { return Ok(plain) };
+        let Some(mut form) = form.cloned() else {
+            return Ok(plain);
+        };
         form.header_order.retain(|name| is_kept(name));
         plain.in_kafka_form(&[&form])
     }
@@ -152,7 +182,17 @@ mod tests {
     use proptest::prelude::*;
 
     fn bytes() -> impl Strategy<Value = Option<Vec<u8>>> {
-        let texts = ["null", "\"a\"", "a", "", " 1", "{\n\"a\": 1.0}", "1e999", r#"{"base64":"AA=="}"#, "[]"];
+        let texts = [
+            "null",
+            "\"a\"",
+            "a",
+            "",
+            " 1",
+            "{\n\"a\": 1.0}",
+            "1e999",
+            r#"{"base64":"AA=="}"#,
+            "[]",
+        ];
         let text = prop::sample::select(texts.to_vec()).prop_map(|text| text.as_bytes().to_vec());
         prop::option::of(prop_oneof![text, prop::collection::vec(any::<u8>(), 0..6)])
     }
@@ -182,10 +222,21 @@ mod tests {
     #[test]
     fn a_copy_keeps_the_order_and_text_of_headers_and_replaces_those_that_are_set() {
         let headers = br#"{"z":1.10,"old":"x","a":12345678901234567890123,"gone":1}"#;
-        let record =
-            Record { offset: 0, timestamp_ms: 0, key: None, headers, kind: ValueKind::None, value: b"" };
-        let copy = record.copy(None, &[("old", Some("new".to_owned())), ("gone", None)]).unwrap();
+        let record = Record {
+            offset: 0,
+            timestamp_ms: 0,
+            key: None,
+            headers,
+            kind: ValueKind::None,
+            value: b"",
+        };
+        let copy = record
+            .copy(None, &[("old", Some("new".to_owned())), ("gone", None)])
+            .unwrap();
         let copied = copy.records().next().unwrap().headers;
-        assert_eq!(str::from_utf8(copied).unwrap(), r#"{"z":1.10,"a":12345678901234567890123,"old":"new"}"#);
+        assert_eq!(
+            str::from_utf8(copied).unwrap(),
+            r#"{"z":1.10,"a":12345678901234567890123,"old":"new"}"#
+        );
     }
 }

@@ -74,7 +74,9 @@ fn check_number(text: &[u8], at: usize) -> Result<usize, &'static str> {
     let number = &text[at..at + length];
     // Only an exponent or hundreds of digits leave the range, so plain numbers are not parsed.
     if length > 300 || number.iter().any(|byte| matches!(byte, b'e' | b'E')) {
-        let value: Option<f64> = std::str::from_utf8(number).ok().and_then(|number| number.parse().ok());
+        let value: Option<f64> = std::str::from_utf8(number)
+            .ok()
+            .and_then(|number| number.parse().ok());
         if !value.is_some_and(f64::is_finite) {
             return Err("a number is beyond the range of a double");
         }

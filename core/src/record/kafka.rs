@@ -8,7 +8,8 @@ pub(super) mod timestamps;
 mod writer;
 
 use super::{
-    Batch, BatchBuilder, BatchError, FRAME_BYTES, HEADER_BYTES, Producer, ValueKind, check_json_text, crc,
+    Batch, BatchBuilder, BatchError, FRAME_BYTES, HEADER_BYTES, Producer, ValueKind,
+    check_json_text, crc,
 };
 use crate::ids::LeaderEpoch;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, LARGE_BATCH_BYTES_MAX};
@@ -53,7 +54,9 @@ pub enum KafkaBatchError {
     #[error("the batch is corrupt")]
     Damaged,
     /// Of a format that Kafka itself has given up.
-    #[error("message format {0} is not supported: use a client that writes format 2 (Kafka 0.11 or newer)")]
+    #[error(
+        "message format {0} is not supported: use a client that writes format 2 (Kafka 0.11 or newer)"
+    )]
     OldFormat(u8),
     /// A marker, or a batch of a transaction where none is expected, or the other way round.
     #[error(
@@ -110,21 +113,35 @@ pub(super) struct KafkaRecord<'a> {
 
 impl<'a> KafkaRecord<'a> {
     pub(super) fn without_headers(key: &'a [u8], value: &'a [u8]) -> Self {
-        Self { delta: 0, timestamp_delta: 0, key: Some(key), value: Some(value), headers: Headers::default() }
+        Self {
+            delta: 0,
+            timestamp_delta: 0,
+            key: Some(key),
+            value: Some(value),
+            headers: Headers::default(),
+        }
     }
 
     /// Returns the headers, value kind and value of the plain record. A value is JSON if every reader can parse it, otherwise a
     /// string if it is text, otherwise bytes. With `exact`, text stays bytes, so that Kafka clients would get it back unchanged.
     pub(super) fn plain(&self, exact: bool) -> (Vec<u8>, ValueKind, Cow<'a, [u8]>) {
         let headers = self.headers.to_json();
-        let Some(value) = self.value else { return (headers, ValueKind::None, Cow::Borrowed(&[])) };
-        let Ok(text) = str::from_utf8(value) else { return (headers, ValueKind::Bytes, value.into()) };
-        let is_json = serde_json::from_str::<&RawValue>(text).is_ok_and(|raw| raw.get().len() == value.len());
+        let Some(value) = self.value else {
+            return (headers, ValueKind::None, Cow::Borrowed(&[]));
+        };
+        let Ok(text) = str::from_utf8(value) else {
+            return (headers, ValueKind::Bytes, value.into());
+        };
+        let is_json =
+            serde_json::from_str::<&RawValue>(text).is_ok_and(|raw| raw.get().len() == value.len());
         if is_json && check_json_text(value).is_ok() {
             return (headers, ValueKind::Json, value.into());
         }
         let beside = self.key.map_or(0, <[u8]>::len) + headers.len();
-        match (!exact).then(|| super::large::json_string(text, beside)).flatten() {
+        match (!exact)
+            .then(|| super::large::json_string(text, beside))
+            .flatten()
+        {
             Some(string) => (headers, ValueKind::Json, string.into()),
             None => (headers, ValueKind::Bytes, value.into()),
         }
@@ -164,7 +181,11 @@ impl Producer {
             return distance;
         }
         let distance = distance.rem_euclid(ALL);
-        if distance < ALL / 2 { distance } else { distance - ALL }
+        if distance < ALL / 2 {
+            distance
+        } else {
+            distance - ALL
+        }
     }
 }
 
@@ -200,8 +221,15 @@ impl Batch {
                 return Err(KafkaBatchError::TooLarge);
             }
             let producer = Producer::of_kafka(sent);
-            let builder = BatchBuilder { frames: BytesMut::from(inner), count, producer, flags: FLAGS };
-            builder.build(0, LeaderEpoch::default(), 0).map_err(|_| KafkaBatchError::TooLarge)
+            let builder = BatchBuilder {
+                frames: BytesMut::from(inner),
+                count,
+                producer,
+                flags: FLAGS,
+            };
+            builder
+                .build(0, LeaderEpoch::default(), 0)
+                .map_err(|_| KafkaBatchError::TooLarge)
         };
         let batch = wrap(sent)?;
         let sizes = batch.check_kafka_records(HEADERS_MAX, bytes_max)?;
@@ -218,11 +246,22 @@ impl Batch {
         let mut batches = Vec::new();
         while !fetched.is_empty() {
             let length = usize::try_from(u32::from_be_bytes(be(fetched.get(..HEAD)?, 8))).ok()?;
-            let inner = fetched.split_off(..length.checked_add(12)?).filter(|inner| inner.len() >= HEAD)?;
+            let inner = fetched
+                .split_off(..length.checked_add(12)?)
+                .filter(|inner| inner.len() >= HEAD)?;
             let count = u32::from_be_bytes(be(inner, 23)).saturating_add(1);
-            let builder = BatchBuilder { frames: BytesMut::from(inner), count, producer: None, flags: FLAGS };
+            let builder = BatchBuilder {
+                frames: BytesMut::from(inner),
+                count,
+                producer: None,
+                flags: FLAGS,
+            };
             let epoch = LeaderEpoch(u32::from_be_bytes(be(inner, 12)));
-            batches.push(builder.build(u64::from_be_bytes(be(inner, 0)), epoch, 0).ok()?);
+            batches.push(
+                builder
+                    .build(u64::from_be_bytes(be(inner, 0)), epoch, 0)
+                    .ok()?,
+            );
         }
         Some(batches)
     }
@@ -240,17 +279,30 @@ impl Batch {
         }
     }
 
-    fn check_kafka_records(&self, headers_max: u32, bytes_max: usize) -> Result<KafkaSizes, KafkaBatchError> {
-        let body = self.kafka_body_within(bytes_max).map_err(|error| match error {
-            BatchError::Limits { .. } => KafkaBatchError::TooLarge,
-            _ => KafkaBatchError::Damaged,
-        })?;
+    fn check_kafka_records(
+        &self,
+        headers_max: u32,
+        bytes_max: usize,
+    ) -> Result<KafkaSizes, KafkaBatchError> {
+        let body = self
+            .kafka_body_within(bytes_max)
+            .map_err(|error| match error {
+                BatchError::Limits { .. } => KafkaBatchError::TooLarge,
+                _ => KafkaBatchError::Damaged,
+            })?;
         let (mut next, mut count, mut plain_bytes, mut record_bytes_max) = (0, 0, HEADER_BYTES, 0);
         let (mut timestamp_delta_max, mut key_and_headers_bytes_max) = (i64::MIN, 0);
         for record in records(&body, 0) {
-            let record = record.ok().filter(|record| (next..self.count()).contains(&record.delta));
-            let KafkaRecord { delta, timestamp_delta, key, value, headers } =
-                record.ok_or(KafkaBatchError::Damaged)?;
+            let record = record
+                .ok()
+                .filter(|record| (next..self.count()).contains(&record.delta));
+            let KafkaRecord {
+                delta,
+                timestamp_delta,
+                key,
+                value,
+                headers,
+            } = record.ok_or(KafkaBatchError::Damaged)?;
             if headers.count() > headers_max {
                 return Err(KafkaBatchError::TooManyHeaders);
             }
@@ -285,8 +337,12 @@ impl Batch {
 
     /// Returns the latest timestamp that a Kafka producer gave the records; for other batches, that of the broker.
     pub fn max_producer_timestamp_ms(&self) -> i64 {
-        let sent = self.bytes().get(HEADER_BYTES + MAX_TIMESTAMP_AT..).filter(|_| self.is_kafka());
-        sent.and_then(<[u8]>::first_chunk).map_or(self.max_timestamp_ms(), |bytes| i64::from_be_bytes(*bytes))
+        let sent = self
+            .bytes()
+            .get(HEADER_BYTES + MAX_TIMESTAMP_AT..)
+            .filter(|_| self.is_kafka());
+        sent.and_then(<[u8]>::first_chunk)
+            .map_or(self.max_timestamp_ms(), |bytes| i64::from_be_bytes(*bytes))
     }
 
     /// Returns the records of a Kafka batch as one plain batch. With `exact`, text that is not JSON stays bytes: that is how
@@ -295,22 +351,36 @@ impl Batch {
     /// # Errors
     /// [`BatchError::Limits`] if they do not fit into one batch; otherwise as [`Batch::plain`].
     pub fn plain_of_kafka(&self, exact: bool) -> Result<Self, BatchError> {
-        let mut builder = BatchBuilder { producer: self.producer(), ..BatchBuilder::new() };
+        let mut builder = BatchBuilder {
+            producer: self.producer(),
+            ..BatchBuilder::new()
+        };
         for record in records(&self.kafka_body()?, 0) {
             let record = record?;
             if record.delta != builder.count() {
-                return Err(BatchError::Frame { frame: record.delta });
+                return Err(BatchError::Frame {
+                    frame: record.delta,
+                });
             }
             let (headers, kind, value) = record.plain(exact);
             builder.push(record.key, &headers, kind, &value);
             if builder.len() > BATCH_BYTES_MAX {
-                return Err(BatchError::Limits { count: self.count(), length: builder.len() });
+                return Err(BatchError::Limits {
+                    count: self.count(),
+                    length: builder.len(),
+                });
             }
         }
         if builder.count() != self.count() {
-            return Err(BatchError::Frame { frame: builder.count() });
+            return Err(BatchError::Frame {
+                frame: builder.count(),
+            });
         }
-        builder.build(self.base_offset(), self.leader_epoch(), self.base_timestamp_ms())
+        builder.build(
+            self.base_offset(),
+            self.leader_epoch(),
+            self.base_timestamp_ms(),
+        )
     }
 
     /// Returns the timestamp that Kafka clients see on one of this batch's records.
@@ -344,7 +414,10 @@ impl Batch {
         let inner = &self.bytes[HEADER_BYTES..];
         let mut out = inner[..HEAD].to_vec();
         out[57..61].copy_from_slice(&count.to_be_bytes());
-        out.extend(compressed(u16::from_be_bytes(be(inner, 21)) & CODEC, records));
+        out.extend(compressed(
+            u16::from_be_bytes(be(inner, 21)) & CODEC,
+            records,
+        ));
         sign(&mut out);
         out
     }
@@ -379,7 +452,10 @@ fn check_head(sent: &[u8], attributes: u8) -> Result<(u32, u32), KafkaBatchError
     if magic != 2 {
         return Err(OldFormat(magic));
     }
-    let length = sent.len().checked_sub(12).and_then(|length| i32::try_from(length).ok());
+    let length = sent
+        .len()
+        .checked_sub(12)
+        .and_then(|length| i32::try_from(length).ok());
     if sent.len() < HEAD || Some(i32::from_be_bytes(be(sent, 8))) != length {
         return Err(Damaged);
     }
@@ -393,7 +469,11 @@ fn check_head(sent: &[u8], attributes: u8) -> Result<(u32, u32), KafkaBatchError
     }
     let span = u32::from_be_bytes(be(sent, 23)).saturating_add(1);
     let count = u32::from_be_bytes(be(sent, 57));
-    if (1..=span).contains(&count) { Ok((span, count)) } else { Err(Damaged) }
+    if (1..=span).contains(&count) {
+        Ok((span, count))
+    } else {
+        Err(Damaged)
+    }
 }
 
 /// Returns whether the records are compressed with LZ4 in blocks that need each other, which Java's clients can't read.
@@ -427,7 +507,9 @@ fn take_varint(rest: &mut &[u8]) -> Option<i64> {
 
 /// Takes bytes with their length in front; a negative length means none.
 fn take_bytes<'a>(rest: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
-    let Ok(length) = usize::try_from(take_varint(rest)?) else { return Some(None) };
+    let Ok(length) = usize::try_from(take_varint(rest)?) else {
+        return Some(None);
+    };
     let (bytes, others) = rest.split_at_checked(length)?;
     *rest = others;
     Some(Some(bytes))
@@ -438,11 +520,19 @@ pub(super) fn take_piece<'a>(rest: &mut &'a [u8]) -> Option<Piece<'a>> {
     let whole = *rest;
     let record = take_record(rest)?;
     let bytes = &whole[..whole.len() - rest.len()];
-    Some(Piece { delta: record.delta, key: record.key, deletes: record.value.is_none(), bytes })
+    Some(Piece {
+        delta: record.delta,
+        key: record.key,
+        deletes: record.value.is_none(),
+        bytes,
+    })
 }
 
 /// Iterates over the records of an uncompressed body, from a place in the batch on. Earlier ones are skipped without parsing them.
-pub(super) fn records(body: &[u8], from: u32) -> impl Iterator<Item = Result<KafkaRecord<'_>, BatchError>> {
+pub(super) fn records(
+    body: &[u8],
+    from: u32,
+) -> impl Iterator<Item = Result<KafkaRecord<'_>, BatchError>> {
     let (mut rest, mut ahead, mut frame) = (body, body, from);
     while take_start(&mut ahead).is_some_and(|(delta, ..)| delta < from) {
         rest = ahead;
@@ -472,7 +562,13 @@ fn take_start<'a>(rest: &mut &'a [u8]) -> Option<(u32, i64, &'a [u8])> {
 fn take_record<'a>(rest: &mut &'a [u8]) -> Option<KafkaRecord<'a>> {
     let (delta, timestamp_delta, mut record) = take_start(rest)?;
     let (key, value) = (take_bytes(&mut record)?, take_bytes(&mut record)?);
-    Some(KafkaRecord { delta, timestamp_delta, key, value, headers: Headers::parse(record)? })
+    Some(KafkaRecord {
+        delta,
+        timestamp_delta,
+        key,
+        value,
+        headers: Headers::parse(record)?,
+    })
 }
 
 fn put_varint(out: &mut Vec<u8>, number: i64) {
@@ -485,7 +581,9 @@ fn put_varint(out: &mut Vec<u8>, number: i64) {
 }
 
 fn put_bytes(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
-    let length = bytes.map_or(-1, |bytes| i64::try_from(bytes.len()).expect("bounded by limits"));
+    let length = bytes.map_or(-1, |bytes| {
+        i64::try_from(bytes.len()).expect("bounded by limits")
+    });
     put_varint(out, length);
     out.extend_from_slice(bytes.unwrap_or_default());
 }
@@ -508,7 +606,9 @@ mod tests {
         builder.push(None, b"", ValueKind::Json, br#""a text""#);
         builder.push(Some(b""), b"", ValueKind::Bytes, b"\xff\0");
         builder.push(Some(b"gone"), b"", ValueKind::None, b"");
-        builder.build(40, LeaderEpoch(3), 1_700_000_000_000).unwrap()
+        builder
+            .build(40, LeaderEpoch(3), 1_700_000_000_000)
+            .unwrap()
     }
 
     /// As a client would send what it read; with a producer of its own.
@@ -547,7 +647,9 @@ mod tests {
         };
         let zipped = |bytes: &[u8]| {
             let mut out = Vec::new();
-            flate2::read::GzEncoder::new(bytes, flate2::Compression::fast()).read_to_end(&mut out).unwrap();
+            flate2::read::GzEncoder::new(bytes, flate2::Compression::fast())
+                .read_to_end(&mut out)
+                .unwrap();
             out
         };
         let lz4 = |bytes: &[u8]| {
@@ -569,11 +671,18 @@ mod tests {
             let plain = kept.plain_of_kafka(true).unwrap();
             assert_eq!(
                 kept.producer(),
-                Some(Producer { id: Producer::kafka_id(7), epoch: 2, first_sequence: 9 })
+                Some(Producer {
+                    id: Producer::kafka_id(7),
+                    epoch: 2,
+                    first_sequence: 9
+                })
             );
             let placed = kept.placed(40, LeaderEpoch(3), 1_700_000_000_000);
             let read = Batch::decode(placed.bytes().clone()).unwrap();
-            assert_eq!(read.plain().unwrap(), plain.placed(40, LeaderEpoch(3), 1_700_000_000_000));
+            assert_eq!(
+                read.plain().unwrap(),
+                plain.placed(40, LeaderEpoch(3), 1_700_000_000_000)
+            );
             let records = |batch: &Batch| format!("{:?}", batch.records().collect::<Vec<_>>());
             assert_eq!(records(&read.plain().unwrap()), records(&ours()));
             // Nothing but its place is changed for readers.
@@ -587,7 +696,13 @@ mod tests {
         let fetched = [ours().to_kafka().unwrap().to_vec(), sent(2, snapped)];
         let whole = fetched.concat();
         let wrapped = Batch::of_fetched(&whole).unwrap();
-        assert_eq!(wrapped.iter().map(|batch| batch.to_kafka().unwrap()).collect::<Vec<_>>(), fetched);
+        assert_eq!(
+            wrapped
+                .iter()
+                .map(|batch| batch.to_kafka().unwrap())
+                .collect::<Vec<_>>(),
+            fetched
+        );
         assert_eq!(wrapped[0].end_offset(), ours().end_offset());
         assert_eq!(Batch::of_fetched(&whole[..whole.len() - 1]), None);
     }
@@ -605,24 +720,48 @@ mod tests {
             let (_, kind, value) = record.plain(false);
             (kind, value.into_owned())
         };
-        assert_eq!(plain(b"{\"a\": 1}"), (ValueKind::Json, b"{\"a\": 1}".into()));
+        assert_eq!(
+            plain(b"{\"a\": 1}"),
+            (ValueKind::Json, b"{\"a\": 1}".into())
+        );
         let deep = "[".repeat(101) + &"]".repeat(101);
         for text in ["a text", " 1", "", "1e999", r#""\ud800""#, &deep] {
-            assert_eq!(plain(text.as_bytes()), (ValueKind::Json, serde_json::to_vec(text).unwrap()));
+            assert_eq!(
+                plain(text.as_bytes()),
+                (ValueKind::Json, serde_json::to_vec(text).unwrap())
+            );
         }
-        assert_eq!(plain(&vec![0; 750_000]).0, ValueKind::Bytes, "the string would not fit into a batch");
+        assert_eq!(
+            plain(&vec![0; 750_000]).0,
+            ValueKind::Bytes,
+            "the string would not fit into a batch"
+        );
     }
 
     #[test]
     fn a_record_with_too_many_headers_is_refused_but_stays_readable_once_stored() {
         let with = |count: u32| {
             let (mut out, headers) = (Writer::new(0), (0..count).map(|_| ("", None)).collect());
-            out.push(&KafkaRecord { delta: 0, timestamp_delta: 0, key: None, value: None, headers });
+            out.push(&KafkaRecord {
+                delta: 0,
+                timestamp_delta: 0,
+                key: None,
+                value: None,
+                headers,
+            });
             out.finish(1, 0, 0)
         };
         assert!(Batch::of_kafka(&with(HEADERS_MAX)).is_ok());
-        assert_eq!(Batch::of_kafka(&with(HEADERS_MAX + 1)), Err(KafkaBatchError::TooManyHeaders));
-        let stored = BatchBuilder { frames: with(200_000), count: 1, producer: None, flags: FLAGS };
+        assert_eq!(
+            Batch::of_kafka(&with(HEADERS_MAX + 1)),
+            Err(KafkaBatchError::TooManyHeaders)
+        );
+        let stored = BatchBuilder {
+            frames: with(200_000),
+            count: 1,
+            producer: None,
+            flags: FLAGS,
+        };
         let stored = stored.build(0, LeaderEpoch(1), 0).unwrap();
         assert!(stored.check_kafka().is_ok());
         let plain = stored.dense().unwrap().remove(0);
@@ -643,7 +782,10 @@ mod tests {
             let bytes = signed(bytes);
             assert_eq!(Batch::of_kafka(&bytes), Err(KafkaBatchError::TooLarge));
             let (batch, _) = Batch::of_kafka_within(&bytes, false, LARGE_BATCH_BYTES_MAX).unwrap();
-            assert!(batch.dense().unwrap()[0].records().next().unwrap().value == value, "codec {codec}");
+            assert!(
+                batch.dense().unwrap()[0].records().next().unwrap().value == value,
+                "codec {codec}"
+            );
         }
     }
 
@@ -651,15 +793,21 @@ mod tests {
     fn a_changed_batch_in_any_compression_is_refused_or_readable() {
         for codec in 0..=4 {
             let good = sent(codec, |records| compressed(codec, records));
-            for (at, byte) in
-                (CRC_FROM..good.len()).flat_map(|at| [0, 1, 0x7f, 0x80, 0xff].map(|byte| (at, byte)))
+            for (at, byte) in (CRC_FROM..good.len())
+                .flat_map(|at| [0, 1, 0x7f, 0x80, 0xff].map(|byte| (at, byte)))
             {
                 let mut changed = good.clone();
                 changed[at] = byte;
-                let Ok((batch, _)) = Batch::of_kafka(&signed(changed)) else { continue };
-                let stored = Batch::decode(batch.placed(40, LeaderEpoch(3), 7).bytes().clone()).unwrap();
+                let Ok((batch, _)) = Batch::of_kafka(&signed(changed)) else {
+                    continue;
+                };
+                let stored =
+                    Batch::decode(batch.placed(40, LeaderEpoch(3), 7).bytes().clone()).unwrap();
                 let is_readable = stored.dense().is_ok() && stored.kafka_forms(0..100).is_ok();
-                assert!(is_readable && stored.to_kafka().is_ok(), "codec {codec}, byte {at} = {byte}");
+                assert!(
+                    is_readable && stored.to_kafka().is_ok(),
+                    "codec {codec}, byte {at} = {byte}"
+                );
             }
         }
     }
@@ -679,6 +827,9 @@ mod tests {
         }
         let mut transactional = good;
         transactional[22] |= 0x10;
-        assert_eq!(Batch::of_kafka(&signed(transactional)), Err(KafkaBatchError::Transactional));
+        assert_eq!(
+            Batch::of_kafka(&signed(transactional)),
+            Err(KafkaBatchError::Transactional)
+        );
     }
 }

@@ -6,7 +6,9 @@
 use super::Batch;
 use crate::control::image::TopicConfig;
 use crate::ids::TopicName;
-use crate::limits::{BATCH_BYTES_MAX, KEY_AND_HEADERS_BYTES_MAX, LARGE_BATCH_BYTES_MAX, RECORD_BYTES_MAX};
+use crate::limits::{
+    BATCH_BYTES_MAX, KEY_AND_HEADERS_BYTES_MAX, LARGE_BATCH_BYTES_MAX, RECORD_BYTES_MAX,
+};
 use std::io::Cursor;
 
 /// The feature level from which a topic may raise its record limit above [`RECORD_BYTES_MAX`].
@@ -20,7 +22,11 @@ impl Batch {
 
     /// Returns the most bytes that a batch of this form may have, compressed or not.
     pub(super) fn bytes_max(&self) -> usize {
-        if self.count() == 1 || self.is_kafka() { LARGE_BATCH_BYTES_MAX } else { BATCH_BYTES_MAX }
+        if self.count() == 1 || self.is_kafka() {
+            LARGE_BATCH_BYTES_MAX
+        } else {
+            BATCH_BYTES_MAX
+        }
     }
 }
 
@@ -33,7 +39,12 @@ pub fn raises_record_limit(max_record_bytes: Option<u64>) -> bool {
 ///
 /// # Errors
 /// The limit that it exceeds, for the producer.
-pub fn check_record_size(topic: &TopicName, most: usize, bytes: usize, beside: usize) -> Result<(), String> {
+pub fn check_record_size(
+    topic: &TopicName,
+    most: usize,
+    bytes: usize,
+    beside: usize,
+) -> Result<(), String> {
     if bytes > most {
         return Err(format!(
             "a record has {bytes} bytes of key, headers and value; topic {topic} accepts at most {most} \
@@ -54,10 +65,16 @@ pub fn check_record_size(topic: &TopicName, most: usize, bytes: usize, beside: u
 pub(super) fn json_string(text: &str, beside: usize) -> Option<Vec<u8>> {
     const DEAD_LETTER_BYTES: usize = 64 << 10;
     let is_large = text.len() > RECORD_BYTES_MAX;
-    let batch_bytes = if is_large { LARGE_BATCH_BYTES_MAX } else { BATCH_BYTES_MAX };
+    let batch_bytes = if is_large {
+        LARGE_BATCH_BYTES_MAX
+    } else {
+        BATCH_BYTES_MAX
+    };
     let bytes_max = (batch_bytes - DEAD_LETTER_BYTES).checked_sub(beside)?;
     if !is_large {
-        return serde_json::to_vec(text).ok().filter(|string| string.len() <= bytes_max);
+        return serde_json::to_vec(text)
+            .ok()
+            .filter(|string| string.len() <= bytes_max);
     }
     // A buffer of fixed size ends the attempt early. Its pages are not touched before they are written.
     let mut buffer = Cursor::new(vec![0; bytes_max].into_boxed_slice());
@@ -71,7 +88,9 @@ pub(super) fn json_string(text: &str, beside: usize) -> Option<Vec<u8>> {
 impl TopicConfig {
     /// Returns the most bytes of key, headers and value that a published record may have.
     pub fn record_bytes_max(&self) -> usize {
-        self.max_record_bytes.map_or(RECORD_BYTES_MAX, |bytes| usize::try_from(bytes).unwrap_or(usize::MAX))
+        self.max_record_bytes.map_or(RECORD_BYTES_MAX, |bytes| {
+            usize::try_from(bytes).unwrap_or(usize::MAX)
+        })
     }
 
     /// Returns whether the topic's record limit is above the default.
@@ -81,7 +100,11 @@ impl TopicConfig {
 
     /// Returns the most bytes that a published batch may have, compressed or not.
     pub fn batch_bytes_max(&self) -> usize {
-        if self.allows_large_records() { LARGE_BATCH_BYTES_MAX } else { BATCH_BYTES_MAX }
+        if self.allows_large_records() {
+            LARGE_BATCH_BYTES_MAX
+        } else {
+            BATCH_BYTES_MAX
+        }
     }
 }
 
@@ -90,7 +113,9 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::ids::LeaderEpoch;
-    use crate::record::{BatchBuilder, BatchError, Compression, FRAME_BYTES, HEADER_BYTES, ValueKind};
+    use crate::record::{
+        BatchBuilder, BatchError, Compression, FRAME_BYTES, HEADER_BYTES, ValueKind,
+    };
 
     fn batch(lengths: &[usize]) -> Result<Batch, BatchError> {
         let mut builder = BatchBuilder::new();
@@ -105,15 +130,23 @@ mod tests {
         let most = LARGE_BATCH_BYTES_MAX - HEADER_BYTES - FRAME_BYTES;
         let largest = batch(&[most]).unwrap();
         assert!(largest.is_large() && Batch::decode(largest.bytes().clone()).is_ok());
-        assert!(!batch(&[BATCH_BYTES_MAX - HEADER_BYTES - FRAME_BYTES]).unwrap().is_large());
+        assert!(
+            !batch(&[BATCH_BYTES_MAX - HEADER_BYTES - FRAME_BYTES])
+                .unwrap()
+                .is_large()
+        );
         for lengths in [&[most + 1][..], &[BATCH_BYTES_MAX, 0]] {
-            assert!(matches!(batch(lengths), Err(BatchError::Limits { .. })), "{lengths:?}");
+            assert!(
+                matches!(batch(lengths), Err(BatchError::Limits { .. })),
+                "{lengths:?}"
+            );
         }
     }
 
     #[test]
     fn text_becomes_a_string_unless_its_escapes_exceed_the_batch_of_its_size_class() {
-        let length = |text: &str, times| json_string(&text.repeat(times), 0).map(|string| string.len());
+        let length =
+            |text: &str, times| json_string(&text.repeat(times), 0).map(|string| string.len());
         assert_eq!(length("\0", RECORD_BYTES_MAX), None);
         assert_eq!(length("\"", 5 << 20), Some((10 << 20) + 2));
         assert_eq!(length("\0", 3 << 20), None);
@@ -127,6 +160,9 @@ mod tests {
         assert_eq!(compressed.plain(), Ok(large));
         let mut bytes = compressed.bytes().to_vec();
         bytes[44] = 2;
-        assert_eq!(Batch::decode_header(bytes.into()).unwrap().plain(), Err(BatchError::Compression));
+        assert_eq!(
+            Batch::decode_header(bytes.into()).unwrap().plain(),
+            Err(BatchError::Compression)
+        );
     }
 }

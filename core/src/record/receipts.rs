@@ -16,20 +16,29 @@ impl Batch {
     #[must_use]
     pub fn claimed(self, claim: Option<&Claim>, piece: usize) -> Self {
         let piece = u32::try_from(piece).expect("requests are bounded by limits");
-        Self { receipts: claim.map(|claim| claim.receipts(piece)), ..self }
+        Self {
+            receipts: claim.map(|claim| claim.receipts(piece)),
+            ..self
+        }
     }
 
     /// Returns the batch with these receipts.
     #[must_use]
     pub fn with_receipts(self, receipts: &[Receipts]) -> Self {
-        Self { receipts: (!receipts.is_empty()).then(|| Arc::from(receipts)), ..self }
+        Self {
+            receipts: (!receipts.is_empty()).then(|| Arc::from(receipts)),
+            ..self
+        }
     }
 
     /// Returns the result of `change` with this batch's receipts. Every method that changes a batch's bytes drops them.
     #[must_use]
     pub fn keeping_receipts(mut self, change: impl FnOnce(Self) -> Self) -> Self {
         let receipts = self.receipts.take();
-        Self { receipts, ..change(self) }
+        Self {
+            receipts,
+            ..change(self)
+        }
     }
 
     /// Returns its receipts.
@@ -39,7 +48,11 @@ impl Batch {
 
     /// Returns how many bytes it takes on a link.
     pub fn link_length(&self) -> usize {
-        self.bytes.len() + self.receipts.as_ref().map_or(0, |_| PREFIX_BYTES + self.receipts_length())
+        self.bytes.len()
+            + self
+                .receipts
+                .as_ref()
+                .map_or(0, |_| PREFIX_BYTES + self.receipts_length())
     }
 
     fn receipts_length(&self) -> usize {
@@ -50,7 +63,9 @@ impl Batch {
     pub fn put_receipts(&self, out: &mut impl BufMut) {
         let Some(all) = &self.receipts else { return };
         out.put_slice(MAGIC);
-        out.put_u32_le(u32::try_from(self.receipts_length()).expect("receipts are bounded by limits"));
+        out.put_u32_le(
+            u32::try_from(self.receipts_length()).expect("receipts are bounded by limits"),
+        );
         all.iter().for_each(|receipts| codec::put(receipts, out));
     }
 

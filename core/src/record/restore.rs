@@ -44,11 +44,20 @@ impl Batch {
 
     /// Returns gaps that cover a range of offsets.
     pub fn gaps(span: Range<Offset>) -> impl Iterator<Item = Self> {
-        span.clone().step_by(GAP_OFFSETS_MAX as usize).map(move |base| {
-            let count = u32::try_from(span.end - base).unwrap_or(u32::MAX).min(GAP_OFFSETS_MAX);
-            let gap = BatchBuilder { count, flags: super::sparse::SPARSE, ..BatchBuilder::new() };
-            gap.build(base, LeaderEpoch(0), 0).expect("a gap has offsets and no bytes")
-        })
+        span.clone()
+            .step_by(GAP_OFFSETS_MAX as usize)
+            .map(move |base| {
+                let count = u32::try_from(span.end - base)
+                    .unwrap_or(u32::MAX)
+                    .min(GAP_OFFSETS_MAX);
+                let gap = BatchBuilder {
+                    count,
+                    flags: super::sparse::SPARSE,
+                    ..BatchBuilder::new()
+                };
+                gap.build(base, LeaderEpoch(0), 0)
+                    .expect("a gap has offsets and no bytes")
+            })
     }
 
     /// Checks that a broker could have stored the batch, so that readers of both protocols can read it. The limits of a
@@ -78,12 +87,16 @@ impl Batch {
         // JSON is copied into responses as it is: other text there could pose as further records.
         let is_json = |text| serde_json::from_slice::<&RawValue>(text).is_ok();
         let invalid = dense.iter().flat_map(Self::records).find(|record| {
-            let headers =
-                record.headers.first().is_none_or(|first| *first == b'{' && is_json(record.headers));
+            let headers = record
+                .headers
+                .first()
+                .is_none_or(|first| *first == b'{' && is_json(record.headers));
             !headers || (record.kind == ValueKind::Json && !is_json(record.value))
         });
         invalid.map_or(Ok(()), |record| {
-            Err(BatchError::Frame { frame: u32::try_from(record.offset - self.base_offset()).unwrap_or(0) })
+            Err(BatchError::Frame {
+                frame: u32::try_from(record.offset - self.base_offset()).unwrap_or(0),
+            })
         })
     }
 }
@@ -96,7 +109,11 @@ mod tests {
 
     fn batch(headers: &[u8], value: &[u8]) -> Batch {
         let mut builder = BatchBuilder::new();
-        builder.producer(Producer { id: uuid::Uuid::from_u128(7), epoch: 3, first_sequence: 9 });
+        builder.producer(Producer {
+            id: uuid::Uuid::from_u128(7),
+            epoch: 3,
+            first_sequence: 9,
+        });
         for _ in 0..40 {
             builder.push(Some(b"key"), headers, ValueKind::Json, value);
         }
@@ -104,8 +121,15 @@ mod tests {
     }
 
     fn forms(plain: &Batch) -> Vec<Batch> {
-        let kafka = Batch::of_kafka(&plain.to_kafka().unwrap()).unwrap().0.placed(100, LeaderEpoch(2), 1_000);
-        let whole = [plain.clone(), plain.compressed(Compression::Zstd).unwrap(), kafka];
+        let kafka = Batch::of_kafka(&plain.to_kafka().unwrap())
+            .unwrap()
+            .0
+            .placed(100, LeaderEpoch(2), 1_000);
+        let whole = [
+            plain.clone(),
+            plain.compressed(Compression::Zstd).unwrap(),
+            kafka,
+        ];
         let thin = |batch: &Batch| match batch.thinned(|record| record.offset % 3 == 0).unwrap().0 {
             Thinned::Some(thin) => thin,
             other => panic!("{other:?}"),
@@ -119,25 +143,49 @@ mod tests {
             stored.check_stored().unwrap();
             let restored = stored.without_producer().restored(LeaderEpoch(2), 9_000);
             let restored = Batch::decode(restored.bytes().clone()).unwrap();
-            assert_eq!((restored.producer(), restored.max_timestamp_ms()), (None, 9_000));
+            assert_eq!(
+                (restored.producer(), restored.max_timestamp_ms()),
+                (None, 9_000)
+            );
             assert_eq!(restored.to_kafka(), stored.to_kafka());
             let (before, after) = (stored.dense().unwrap(), restored.dense().unwrap());
-            assert!(before.iter().flat_map(Batch::records).eq(after.iter().flat_map(Batch::records)));
+            assert!(
+                before
+                    .iter()
+                    .flat_map(Batch::records)
+                    .eq(after.iter().flat_map(Batch::records))
+            );
         }
     }
 
     #[test]
     fn what_no_broker_stores_is_refused() {
-        for (headers, value) in [(&b""[..], &b"1},{\"value\":2"[..]), (b"[]", b"1"), (b"{", b"1")] {
+        for (headers, value) in [
+            (&b""[..], &b"1},{\"value\":2"[..]),
+            (b"[]", b"1"),
+            (b"{", b"1"),
+        ] {
             let plain = batch(headers, value);
             assert!(plain.check_stored().is_err());
-            assert!(plain.compressed(Compression::Lz4).unwrap().check_stored().is_err());
+            assert!(
+                plain
+                    .compressed(Compression::Lz4)
+                    .unwrap()
+                    .check_stored()
+                    .is_err()
+            );
         }
         let kafka = forms(&batch(b"", b"1")).pop().unwrap();
         for at in [8, 16, 17, 22, 26, 60] {
             let mut inner = kafka.bytes()[crate::record::HEADER_BYTES..].to_vec();
             inner[at] ^= 0x10;
-            assert!(kafka.with_frames(kafka.flags(), &[&inner]).check_stored().is_err(), "byte {at}");
+            assert!(
+                kafka
+                    .with_frames(kafka.flags(), &[&inner])
+                    .check_stored()
+                    .is_err(),
+                "byte {at}"
+            );
         }
         assert!(Batch::gaps(0..5).next().unwrap().check_stored().is_err());
     }
@@ -145,8 +193,14 @@ mod tests {
     #[test]
     fn gaps_cover_their_range_exactly() {
         let gaps: Vec<_> = Batch::gaps(7..5_000_000_000).collect();
-        assert_eq!((gaps.len(), gaps[0].base_offset(), gaps[2].end_offset()), (3, 7, 5_000_000_000));
-        assert!(gaps.windows(2).all(|pair| pair[0].end_offset() == pair[1].base_offset()));
+        assert_eq!(
+            (gaps.len(), gaps[0].base_offset(), gaps[2].end_offset()),
+            (3, 7, 5_000_000_000)
+        );
+        assert!(
+            gaps.windows(2)
+                .all(|pair| pair[0].end_offset() == pair[1].base_offset())
+        );
         assert_eq!(Batch::gaps(7..7).count(), 0);
     }
 }

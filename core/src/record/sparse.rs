@@ -41,7 +41,12 @@ impl Batch {
     /// # Errors
     /// [`BatchError::Limits`] for one without offsets.
     pub fn gap(count: u32, producer: Producer) -> Result<Self, BatchError> {
-        let builder = BatchBuilder { count, producer: Some(producer), flags: SPARSE, ..BatchBuilder::new() };
+        let builder = BatchBuilder {
+            count,
+            producer: Some(producer),
+            flags: SPARSE,
+            ..BatchBuilder::new()
+        };
         builder.build(0, LeaderEpoch(0), 0)
     }
 
@@ -59,13 +64,25 @@ impl Batch {
     ///
     /// # Errors
     /// As [`Batch::plain`].
-    pub fn thinned(&self, mut keep: impl FnMut(Keyed<'_>) -> bool) -> Result<(Thinned, u32), BatchError> {
+    pub fn thinned(
+        &self,
+        mut keep: impl FnMut(Keyed<'_>) -> bool,
+    ) -> Result<(Thinned, u32), BatchError> {
         let body = self.body()?;
         let (mut kept, mut all, mut left) = (Vec::with_capacity(body.len()), 0, 0);
         for piece in self.pieces(&body) {
-            let Piece { delta, key, deletes, bytes } = piece?;
+            let Piece {
+                delta,
+                key,
+                deletes,
+                bytes,
+            } = piece?;
             all += 1;
-            if keep(Keyed { offset: self.base_offset() + u64::from(delta), key, deletes }) {
+            if keep(Keyed {
+                offset: self.base_offset() + u64::from(delta),
+                key,
+                deletes,
+            }) {
                 left += 1;
                 kept.extend_from_slice(bytes);
             }
@@ -83,7 +100,11 @@ impl Batch {
         if self.is_gap() {
             return Ok(Bytes::new());
         }
-        if self.is_kafka() { self.kafka_body() } else { self.frames() }
+        if self.is_kafka() {
+            self.kafka_body()
+        } else {
+            self.frames()
+        }
     }
 
     fn pieces<'a>(&self, body: &'a [u8]) -> impl Iterator<Item = Result<Piece<'a>, BatchError>> {
@@ -91,7 +112,11 @@ impl Batch {
         std::iter::from_fn(move || {
             let frame = index;
             index += 1;
-            let take = if is_kafka { kafka::take_piece } else { take_frame };
+            let take = if is_kafka {
+                kafka::take_piece
+            } else {
+                take_frame
+            };
             (!rest.is_empty()).then(|| take(&mut rest).ok_or(BatchError::Frame { frame }))
         })
     }
@@ -101,7 +126,9 @@ impl Batch {
             return self.with_frames(self.flags() | SPARSE, &[&self.kafka_with(records, pieces)]);
         }
         let plain = self.with_frames(SPARSE, &[pieces]);
-        self.compression().and_then(|how| plain.compressed(how)).unwrap_or(plain)
+        self.compression()
+            .and_then(|how| plain.compressed(how))
+            .unwrap_or(plain)
     }
 
     /// Returns the place of the batch without its records. It still says whose they were, for brokers to tell what is sent again.
@@ -166,7 +193,12 @@ fn take_frame<'a>(rest: &mut &'a [u8]) -> Option<Piece<'a>> {
     let key = &bytes[super::FRAME_BYTES..super::FRAME_BYTES + u32_at(bytes, 13) as usize];
     let kind = bytes[12];
     let key = (kind & super::KIND_HAS_KEY != 0).then_some(key);
-    Some(Piece { delta: u32_at(bytes, 4), key, deletes: kind & 3 == 0, bytes })
+    Some(Piece {
+        delta: u32_at(bytes, 4),
+        key,
+        deletes: kind & 3 == 0,
+        bytes,
+    })
 }
 
 #[cfg(test)]
@@ -176,15 +208,22 @@ mod tests {
     use crate::record::{Compression, ValueKind};
     use proptest::prelude::*;
 
-    const PRODUCER: Producer = Producer { id: uuid::Uuid::from_u128(7), epoch: 3, first_sequence: 9 };
+    const PRODUCER: Producer = Producer {
+        id: uuid::Uuid::from_u128(7),
+        epoch: 3,
+        first_sequence: 9,
+    };
 
     fn batch(records: u32) -> Batch {
         let mut builder = BatchBuilder::new();
         builder.producer(PRODUCER);
         for number in 0..records {
             let value = format!("{{\"order\":{number},\"status\":\"created\"}}");
-            let (kind, value) =
-                if number % 5 == 4 { (ValueKind::None, "") } else { (ValueKind::Json, &*value) };
+            let (kind, value) = if number % 5 == 4 {
+                (ValueKind::None, "")
+            } else {
+                (ValueKind::Json, &*value)
+            };
             let key = (number % 3 != 2).then_some(b"key".as_slice());
             builder.push(key, b"{\"a\":\"1\"}", kind, value.as_bytes());
         }
@@ -199,15 +238,23 @@ mod tests {
             let (mut head, body) = (sent.to_vec(), &sent[61..]);
             head[22] = codec;
             let packed = plain.with_frames(0x100, &[&head]).kafka_with(records, body);
-            Batch::of_kafka(&packed).unwrap().0.placed(40, LeaderEpoch(2), 1_000)
+            Batch::of_kafka(&packed)
+                .unwrap()
+                .0
+                .placed(40, LeaderEpoch(2), 1_000)
         });
-        let compressed =
-            [Compression::Lz4, Compression::Zstd].into_iter().filter_map(|how| plain.compressed(how));
+        let compressed = [Compression::Lz4, Compression::Zstd]
+            .into_iter()
+            .filter_map(|how| plain.compressed(how));
         of_kafka.chain(compressed).chain([plain.clone()]).collect()
     }
 
     fn content(batches: &[Batch]) -> Vec<String> {
-        batches.iter().flat_map(Batch::records).map(|record| format!("{record:?}")).collect()
+        batches
+            .iter()
+            .flat_map(Batch::records)
+            .map(|record| format!("{record:?}"))
+            .collect()
     }
 
     proptest! {
@@ -253,16 +300,27 @@ mod tests {
         let place = |base, epoch| batch(10).placed(base, LeaderEpoch(epoch), 5);
         let first = place(0, 1).gap_after(None);
         let both = place(10, 1).gap_after(Some(&first));
-        assert_eq!((both.base_offset(), both.end_offset(), both.producer()), (0, 20, None));
+        assert_eq!(
+            (both.base_offset(), both.end_offset(), both.producer()),
+            (0, 20, None)
+        );
         assert_eq!(Batch::decode(both.bytes().clone()).unwrap(), both);
         assert!(both.is_gap() && both.dense().unwrap().is_empty());
         let rest = both.gap_from(7);
         assert_eq!((rest.base_offset(), rest.end_offset()), (7, 20));
         for other in [place(10, 2), place(11, 1)] {
-            assert_eq!(other.gap_after(Some(&first)).base_offset(), other.base_offset());
+            assert_eq!(
+                other.gap_after(Some(&first)).base_offset(),
+                other.base_offset()
+            );
         }
         // Brokers tell by it what a producer sends again.
-        assert_eq!(place(10, 1).gap_after(Some(&place(0, 1).emptied())).base_offset(), 10);
+        assert_eq!(
+            place(10, 1)
+                .gap_after(Some(&place(0, 1).emptied()))
+                .base_offset(),
+            10
+        );
         assert_eq!(place(0, 1).emptied().producer(), Some(PRODUCER));
     }
 }

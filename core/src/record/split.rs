@@ -23,7 +23,11 @@ impl Batch {
     ///
     /// # Errors
     /// As [`Batch::plain`].
-    pub fn dense_in(&self, wanted: Range<Offset>, bytes_max: usize) -> Result<Vec<Self>, BatchError> {
+    pub fn dense_in(
+        &self,
+        wanted: Range<Offset>,
+        bytes_max: usize,
+    ) -> Result<Vec<Self>, BatchError> {
         if self.end_offset() <= wanted.start {
             return Ok(Vec::new());
         }
@@ -32,7 +36,14 @@ impl Batch {
         }
         let from = self.delta_of(wanted.start) / WINDOW * WINDOW;
         let (open, done) = (BatchBuilder::new(), Vec::new());
-        let mut runs = Runs { of: self, wanted, bytes_left: bytes_max, begin: 0, open, done };
+        let mut runs = Runs {
+            of: self,
+            wanted,
+            bytes_left: bytes_max,
+            begin: 0,
+            open,
+            done,
+        };
         if self.is_kafka() {
             for record in kafka::records(&self.kafka_body()?, from) {
                 let record = record?;
@@ -100,9 +111,16 @@ impl Runs<'_> {
             return Ok(());
         }
         // A sequence belongs to the whole batch.
-        run.producer = self.of.producer().filter(|_| run.count() == self.of.count());
+        run.producer = self
+            .of
+            .producer()
+            .filter(|_| run.count() == self.of.count());
         self.bytes_left = self.bytes_left.saturating_sub(run.len());
-        self.done.push(run.build(base_offset, self.of.leader_epoch(), self.of.base_timestamp_ms())?);
+        self.done.push(run.build(
+            base_offset,
+            self.of.leader_epoch(),
+            self.of.base_timestamp_ms(),
+        )?);
         Ok(())
     }
 }
@@ -129,12 +147,20 @@ mod tests {
         }
         let (batch, sizes) = Batch::of_kafka(&out.finish(count, 5, 5)).unwrap();
         let placed = batch.placed(100, LeaderEpoch(1), 7);
-        (Batch::decode(placed.bytes().clone()).unwrap(), sizes.is_large)
+        (
+            Batch::decode(placed.bytes().clone()).unwrap(),
+            sizes.is_large,
+        )
     }
 
     fn spans(batches: Result<Vec<Batch>, BatchError>) -> Vec<(Offset, Offset)> {
-        let checked = batches.unwrap().into_iter().map(|batch| Batch::decode(batch.bytes().clone()).unwrap());
-        checked.map(|batch| (batch.base_offset(), batch.end_offset())).collect()
+        let checked = batches
+            .unwrap()
+            .into_iter()
+            .map(|batch| Batch::decode(batch.bytes().clone()).unwrap());
+        checked
+            .map(|batch| (batch.base_offset(), batch.end_offset()))
+            .collect()
     }
 
     #[test]
@@ -142,9 +168,18 @@ mod tests {
         assert!(!stored(10_000, b"1").1);
         let (batch, is_large) = stored(25_000, b"1");
         assert!(is_large);
-        assert_eq!(spans(batch.dense()), [(100, 10_100), (10_100, 20_100), (20_100, 25_100)]);
-        assert_eq!(spans(batch.dense_in(15_000..15_001, usize::MAX)), [(10_100, 20_100)]);
-        assert_eq!(spans(batch.dense_in(10_099..10_101, usize::MAX)), [(100, 10_100), (10_100, 20_100)]);
+        assert_eq!(
+            spans(batch.dense()),
+            [(100, 10_100), (10_100, 20_100), (20_100, 25_100)]
+        );
+        assert_eq!(
+            spans(batch.dense_in(15_000..15_001, usize::MAX)),
+            [(10_100, 20_100)]
+        );
+        assert_eq!(
+            spans(batch.dense_in(10_099..10_101, usize::MAX)),
+            [(100, 10_100), (10_100, 20_100)]
+        );
         assert_eq!(spans(batch.dense_in(10_099..30_000, 1)), [(100, 10_100)]);
     }
 
@@ -159,12 +194,30 @@ mod tests {
     #[test]
     fn a_large_kafka_batch_can_be_compacted() {
         let (batch, _) = stored(25_000, b"1");
-        let thinned = batch.thinned(|record| record.offset == 100 || record.offset >= 20_000).unwrap();
-        let (Thinned::Some(thin), 5_101) = thinned else { panic!("{thinned:?}") };
+        let thinned = batch
+            .thinned(|record| record.offset == 100 || record.offset >= 20_000)
+            .unwrap();
+        let (Thinned::Some(thin), 5_101) = thinned else {
+            panic!("{thinned:?}")
+        };
         let thin = Batch::decode(thin.bytes().clone()).unwrap();
         assert!(thin.check_kafka().unwrap().is_large);
-        assert_eq!(spans(thin.dense()), [(100, 101), (20_000, 20_100), (20_100, 25_100)]);
-        assert_eq!(spans(thin.dense_in(101..102, usize::MAX)), [(20_000, 20_100)], "the next record");
-        assert_eq!(spans(Batch::decode(thin.emptied().bytes().clone()).unwrap().dense()), []);
+        assert_eq!(
+            spans(thin.dense()),
+            [(100, 101), (20_000, 20_100), (20_100, 25_100)]
+        );
+        assert_eq!(
+            spans(thin.dense_in(101..102, usize::MAX)),
+            [(20_000, 20_100)],
+            "the next record"
+        );
+        assert_eq!(
+            spans(
+                Batch::decode(thin.emptied().bytes().clone())
+                    .unwrap()
+                    .dense()
+            ),
+            []
+        );
     }
 }

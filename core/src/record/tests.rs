@@ -14,7 +14,11 @@ fn valid(records: &[Parts]) -> Vec<u8> {
         let kind = [ValueKind::None, ValueKind::Json, ValueKind::Bytes][usize::from(kind % 3)];
         builder.push(key.as_deref(), b"", kind, value);
     }
-    builder.build(7, LeaderEpoch(1), 1_700_000_000_000).unwrap().bytes().to_vec()
+    builder
+        .build(7, LeaderEpoch(1), 1_700_000_000_000)
+        .unwrap()
+        .bytes()
+        .to_vec()
 }
 
 /// One way in which bytes go wrong; places are taken modulo the length.
@@ -28,7 +32,14 @@ enum Damage {
 }
 
 fn damage() -> impl Strategy<Value = Damage> {
-    let number = prop_oneof![Just(0), Just(1), Just(u32::MAX), Just(1 << 31), 0_u32..200, any::<u32>()];
+    let number = prop_oneof![
+        Just(0),
+        Just(1),
+        Just(u32::MAX),
+        Just(1 << 31),
+        0_u32..200,
+        any::<u32>()
+    ];
     prop_oneof![
         (any::<usize>(), any::<u8>()).prop_map(|(at, bits)| Damage::Flip(at, bits)),
         any::<usize>().prop_map(Damage::Truncate),
@@ -81,14 +92,22 @@ fn signed(mut bytes: Vec<u8>) -> Vec<u8> {
 /// Reads everything of a batch, and returns whether it was one.
 fn read(bytes: Vec<u8>) -> bool {
     let given = bytes.len();
-    let Ok(batch) = Batch::decode(Bytes::from(bytes)) else { return false };
+    let Ok(batch) = Batch::decode(Bytes::from(bytes)) else {
+        return false;
+    };
     assert!(batch.bytes().len() <= given);
     // Damage may make a batch a compressed one.
-    let Ok(batch) = batch.plain() else { return false };
+    let Ok(batch) = batch.plain() else {
+        return false;
+    };
     let length = batch.bytes().len();
-    let parts =
-        |record: Record<'_>| record.key.map_or(0, <[u8]>::len) + record.headers.len() + record.value.len();
-    let read: usize = batch.records().map(|record| parts(record) + FRAME_BYTES).sum();
+    let parts = |record: Record<'_>| {
+        record.key.map_or(0, <[u8]>::len) + record.headers.len() + record.value.len()
+    };
+    let read: usize = batch
+        .records()
+        .map(|record| parts(record) + FRAME_BYTES)
+        .sum();
     assert_eq!(read + HEADER_BYTES, length, "frames fill the batch");
     let placed = batch.placed(1_000, LeaderEpoch(9), 5);
     assert_eq!(Batch::decode(placed.bytes().clone()).unwrap(), placed);
@@ -138,7 +157,13 @@ fn a_base_timestamp_that_a_client_made_up_can_be_read() {
     bytes[20..28].copy_from_slice(&i64::MAX.to_le_bytes());
     bytes[HEADER_BYTES + 8..HEADER_BYTES + 12].copy_from_slice(&1_u32.to_le_bytes());
     let batch = Batch::decode(Bytes::from(signed(bytes))).unwrap();
-    assert_eq!(batch.records().map(|record| record.timestamp_ms).collect::<Vec<_>>(), [i64::MAX]);
+    assert_eq!(
+        batch
+            .records()
+            .map(|record| record.timestamp_ms)
+            .collect::<Vec<_>>(),
+        [i64::MAX]
+    );
 }
 
 #[test]
@@ -146,5 +171,8 @@ fn a_key_that_is_not_there_hides_no_bytes() {
     let mut bytes = valid(&[(Some(b"hidden".to_vec()), b"1".to_vec(), 1)]);
     bytes[HEADER_BYTES + 12] &= !KIND_HAS_KEY;
     let refused = Batch::decode(Bytes::from(signed(bytes)));
-    assert!(matches!(refused, Err(BatchError::Frame { frame: 0 })), "{refused:?}");
+    assert!(
+        matches!(refused, Err(BatchError::Frame { frame: 0 })),
+        "{refused:?}"
+    );
 }

@@ -42,13 +42,22 @@ impl TimeSearch {
             TimeQuery::AtOrAfter(ms) => (true, ms),
             TimeQuery::Greatest => (false, 0),
         };
-        Self { offsets, stops_at_first, floor_ms: Some(floor_ms), found: None }
+        Self {
+            offsets,
+            stops_at_first,
+            floor_ms: Some(floor_ms),
+            found: None,
+        }
     }
 
     /// Returns a search that starts over, and ignores timestamps below the one found so far.
     #[must_use]
     pub fn restarted(self) -> Self {
-        Self { floor_ms: self.found.map(|found| found.timestamp_ms).or(self.floor_ms), found: None, ..self }
+        Self {
+            floor_ms: self.found.map(|found| found.timestamp_ms).or(self.floor_ms),
+            found: None,
+            ..self
+        }
     }
 
     /// Returns the lowest timestamp that could still change the result, or `None` if the result is final.
@@ -66,28 +75,52 @@ impl TimeSearch {
     /// # Errors
     /// As [`Batch::plain`].
     pub fn examine(&mut self, batch: &Batch) -> Result<(), BatchError> {
-        if batch.is_gap() || self.floor_ms.is_none_or(|floor| batch.max_producer_timestamp_ms() < floor) {
+        if batch.is_gap()
+            || self
+                .floor_ms
+                .is_none_or(|floor| batch.max_producer_timestamp_ms() < floor)
+        {
             return Ok(());
         }
         let leader_epoch = batch.leader_epoch();
-        let mut note = |offset, timestamp_ms| self.note(Timestamped { offset, timestamp_ms, leader_epoch });
+        let mut note = |offset, timestamp_ms| {
+            self.note(Timestamped {
+                offset,
+                timestamp_ms,
+                leader_epoch,
+            })
+        };
         if batch.is_kafka() {
             for record in kafka::records(&batch.kafka_body()?, 0) {
                 let record = record?;
-                note(batch.base_offset() + u64::from(record.delta), batch.kafka_timestamp_ms(&record));
+                note(
+                    batch.base_offset() + u64::from(record.delta),
+                    batch.kafka_timestamp_ms(&record),
+                );
             }
         } else {
-            let plain = if batch.is_sparse() { batch.listed()? } else { batch.plain()? };
-            plain.records().for_each(|record| note(record.offset, record.timestamp_ms));
+            let plain = if batch.is_sparse() {
+                batch.listed()?
+            } else {
+                batch.plain()?
+            };
+            plain
+                .records()
+                .for_each(|record| note(record.offset, record.timestamp_ms));
         }
         Ok(())
     }
 
     fn note(&mut self, record: Timestamped) {
-        let is_match = self.floor_ms.is_some_and(|floor| record.timestamp_ms >= floor);
+        let is_match = self
+            .floor_ms
+            .is_some_and(|floor| record.timestamp_ms >= floor);
         if is_match && self.offsets.contains(&record.offset) {
             self.found = Some(record);
-            self.floor_ms = record.timestamp_ms.checked_add(1).filter(|_| !self.stops_at_first);
+            self.floor_ms = record
+                .timestamp_ms
+                .checked_add(1)
+                .filter(|_| !self.stops_at_first);
         }
     }
 }
@@ -107,21 +140,36 @@ mod tests {
         builder.build(base, LeaderEpoch(1), timestamp_ms).unwrap()
     }
 
-    fn search(query: TimeQuery, offsets: Range<Offset>, batches: &[Batch]) -> Option<(Offset, i64)> {
+    fn search(
+        query: TimeQuery,
+        offsets: Range<Offset>,
+        batches: &[Batch],
+    ) -> Option<(Offset, i64)> {
         let mut search = TimeSearch::new(query, offsets);
-        batches.iter().for_each(|batch| search.examine(batch).unwrap());
-        search.found().map(|found| (found.offset, found.timestamp_ms))
+        batches
+            .iter()
+            .for_each(|batch| search.examine(batch).unwrap());
+        search
+            .found()
+            .map(|found| (found.offset, found.timestamp_ms))
     }
 
     #[test]
     fn only_remaining_records_within_the_offsets_are_found_in_any_form_of_batch() {
         let compressed = batch(0, 10).compressed(Compression::Lz4).unwrap();
-        let (Thinned::Some(sparse), _) = batch(6, 20).thinned(|record| record.offset == 8).unwrap() else {
+        let (Thinned::Some(sparse), _) = batch(6, 20).thinned(|record| record.offset == 8).unwrap()
+        else {
             panic!("one record is kept")
         };
         let batches = [compressed, batch(3, 99).emptied(), sparse, batch(9, 20)];
-        assert_eq!(search(TimeQuery::AtOrAfter(0), 1..12, &batches), Some((1, 10)));
-        assert_eq!(search(TimeQuery::AtOrAfter(11), 0..12, &batches), Some((8, 20)));
+        assert_eq!(
+            search(TimeQuery::AtOrAfter(0), 1..12, &batches),
+            Some((1, 10))
+        );
+        assert_eq!(
+            search(TimeQuery::AtOrAfter(11), 0..12, &batches),
+            Some((8, 20))
+        );
         assert_eq!(search(TimeQuery::AtOrAfter(11), 0..8, &batches), None);
         assert_eq!(search(TimeQuery::Greatest, 0..12, &batches), Some((8, 20)));
     }
@@ -130,6 +178,9 @@ mod tests {
     fn the_greatest_timestamp_may_be_the_last_number_but_not_a_missing_one() {
         assert_eq!(search(TimeQuery::Greatest, 0..3, &[batch(0, -1)]), None);
         let batches = [batch(0, 5), batch(3, i64::MAX), batch(6, i64::MAX)];
-        assert_eq!(search(TimeQuery::Greatest, 0..9, &batches), Some((3, i64::MAX)));
+        assert_eq!(
+            search(TimeQuery::Greatest, 0..9, &batches),
+            Some((3, i64::MAX))
+        );
     }
 }

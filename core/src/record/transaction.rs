@@ -75,8 +75,15 @@ impl Marker {
             epoch,
             first_sequence: number.0,
         });
-        let builder = BatchBuilder { frames: inner, count: 1, producer, flags: kafka::FLAGS };
-        builder.build(0, LeaderEpoch::default(), 0).expect("a marker is small")
+        let builder = BatchBuilder {
+            frames: inner,
+            count: 1,
+            producer,
+            flags: kafka::FLAGS,
+        };
+        builder
+            .build(0, LeaderEpoch::default(), 0)
+            .expect("a marker is small")
     }
 }
 
@@ -100,23 +107,37 @@ impl Producer {
 impl Batch {
     /// Returns whose transaction the batch belongs to, and as what.
     pub fn transaction(&self) -> Option<(ProducerEpoch, Part)> {
-        let inner = self.bytes[HEADER_BYTES..].get(..kafka::HEAD).filter(|_| self.is_kafka())?;
+        let inner = self.bytes[HEADER_BYTES..]
+            .get(..kafka::HEAD)
+            .filter(|_| self.is_kafka())?;
         if inner[ATTRIBUTES_AT] & TRANSACTIONAL == 0 {
             return None;
         }
         let id = u64::from_be_bytes(*inner[PRODUCER_ID_AT..].first_chunk()?);
-        let producer =
-            ProducerEpoch { id, epoch: u16::from_be_bytes(*inner[PRODUCER_EPOCH_AT..].first_chunk()?) };
+        let producer = ProducerEpoch {
+            id,
+            epoch: u16::from_be_bytes(*inner[PRODUCER_EPOCH_AT..].first_chunk()?),
+        };
         if inner[ATTRIBUTES_AT] & CONTROL == 0 {
             return Some((producer, Part::Records));
         }
-        let record = kafka::records(&self.bytes[HEADER_BYTES + kafka::HEAD..], 0).next()?.ok()?;
-        Some((producer, if record.key?.last() == Some(&1) { Part::Commit } else { Part::Abort }))
+        let record = kafka::records(&self.bytes[HEADER_BYTES + kafka::HEAD..], 0)
+            .next()?
+            .ok()?;
+        Some((
+            producer,
+            if record.key?.last() == Some(&1) {
+                Part::Commit
+            } else {
+                Part::Abort
+            },
+        ))
     }
 
     /// Returns whether it ends a transaction, and so holds nothing for consumers.
     pub fn is_marker(&self) -> bool {
-        self.transaction().is_some_and(|(_, part)| part != Part::Records)
+        self.transaction()
+            .is_some_and(|(_, part)| part != Part::Records)
     }
 
     /// Returns records of a committed transaction as ordinary ones, which need no marker. Other batches stay as they are.
@@ -142,7 +163,9 @@ impl Batch {
 
     /// Returns the note of [`Batch::verified`], if the batch is not placed yet.
     pub(crate) fn verified_for(&self) -> Option<TransactionNumber> {
-        u32::try_from(self.base_offset().checked_sub(1)?).ok().map(TransactionNumber)
+        u32::try_from(self.base_offset().checked_sub(1)?)
+            .ok()
+            .map(TransactionNumber)
     }
 }
 
@@ -156,7 +179,15 @@ pub(crate) mod tests {
 
     /// Returns one record of a transaction.
     pub(crate) fn sample(producer: ProducerEpoch, sequence: u32) -> Batch {
-        let mut sent = Marker { producer, commits: true, number: None }.batch(0).to_kafka().unwrap().to_vec();
+        let mut sent = Marker {
+            producer,
+            commits: true,
+            number: None,
+        }
+        .batch(0)
+        .to_kafka()
+        .unwrap()
+        .to_vec();
         sent[ATTRIBUTES_AT] = TRANSACTIONAL;
         sent[PRODUCER_EPOCH_AT + 2..][..4].copy_from_slice(&sequence.to_be_bytes());
         kafka::sign(&mut sent);
@@ -166,9 +197,19 @@ pub(crate) mod tests {
     #[test]
     fn batches_say_what_they_are_to_their_transaction() {
         for (commits, part) in [(true, Part::Commit), (false, Part::Abort)] {
-            let marker = Marker { producer: PRODUCER, commits, number: Some(TransactionNumber(9)) }.batch(5);
-            let stored =
-                Batch::decode(marker.with_append_time().placed(4, LeaderEpoch(1), 6).bytes().clone());
+            let marker = Marker {
+                producer: PRODUCER,
+                commits,
+                number: Some(TransactionNumber(9)),
+            }
+            .batch(5);
+            let stored = Batch::decode(
+                marker
+                    .with_append_time()
+                    .placed(4, LeaderEpoch(1), 6)
+                    .bytes()
+                    .clone(),
+            );
             assert_eq!(stored.unwrap().transaction(), Some((PRODUCER, part)));
         }
         let records = sample(PRODUCER, 0).verified(TransactionNumber(u32::MAX));
@@ -176,19 +217,30 @@ pub(crate) mod tests {
         assert_eq!(records.transaction(), Some((PRODUCER, Part::Records)));
         assert_eq!(records.emptied().transaction(), None);
         let ordinary = records.without_transaction();
-        assert_eq!((ordinary.transaction(), ordinary.check_kafka().is_ok()), (None, true));
+        assert_eq!(
+            (ordinary.transaction(), ordinary.check_kafka().is_ok()),
+            (None, true)
+        );
     }
 
     #[test]
     fn clients_and_imports_bring_no_markers_and_no_unexpected_transactions() {
-        let marker = Marker { producer: PRODUCER, commits: true, number: None }.batch(0);
+        let marker = Marker {
+            producer: PRODUCER,
+            commits: true,
+            number: None,
+        }
+        .batch(0);
         let (records, refused) = (sample(PRODUCER, 0), Some(KafkaBatchError::Transactional));
         for batch in [&marker, &records] {
             assert_eq!(Batch::of_kafka(&batch.to_kafka().unwrap()).err(), refused);
             assert_eq!(batch.check_kafka().err(), refused);
         }
         for batch in [marker, records.without_transaction()] {
-            assert_eq!(Batch::of_kafka_in_transaction(&batch.to_kafka().unwrap()).err(), refused);
+            assert_eq!(
+                Batch::of_kafka_in_transaction(&batch.to_kafka().unwrap()).err(),
+                refused
+            );
         }
     }
 

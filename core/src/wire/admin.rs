@@ -17,8 +17,9 @@ pub use batch::{CreateTopicsRequest, TopicResult, TopicsCreated};
 pub use brokers::{BrokerDescription, BrokerList, BrokerStanding};
 pub use events::{ClusterEvent, EventList};
 pub use groups::{
-    AssignedPartition, GroupAssignment, GroupDeleted, GroupDetail, GroupList, GroupPartition, GroupReset,
-    GroupStatus, GroupSummary, MemberDetail, ResetGroupRequest, ResetPartition, ResetTo,
+    AssignedPartition, GroupAssignment, GroupDeleted, GroupDetail, GroupList, GroupPartition,
+    GroupReset, GroupStatus, GroupSummary, MemberDetail, ResetGroupRequest, ResetPartition,
+    ResetTo,
 };
 pub use options::{TopicOptions, WithOptions};
 pub use partitioner::Partitioner;

@@ -484,8 +484,9 @@ mod tests {
     #[test]
     fn short_keys_use_every_partition() {
         for partitions in [2, 3, 4, 8] {
-            let used: std::collections::BTreeSet<_> =
-                (b'a'..=b'z').map(|key| partition_of_key(&[key], partitions)).collect();
+            let used: std::collections::BTreeSet<_> = (b'a'..=b'z')
+                .map(|key| partition_of_key(&[key], partitions))
+                .collect();
             assert_eq!(used.len(), partitions as usize, "{partitions} partitions");
         }
     }

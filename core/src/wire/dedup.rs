@@ -10,7 +10,8 @@ pub const IDEMPOTENCY_KEY_HEADER: &str = "idempotency-key";
 /// # Errors
 /// The rule that it breaks.
 pub fn check_idempotency_key(key: &str) -> Result<(), &'static str> {
-    if (1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&key.len()) && key.bytes().all(|byte| byte.is_ascii_graphic())
+    if (1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&key.len())
+        && key.bytes().all(|byte| byte.is_ascii_graphic())
     {
         return Ok(());
     }

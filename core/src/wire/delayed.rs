@@ -26,7 +26,13 @@ pub struct Scheduled {
 impl Scheduled {
     /// Creates a response.
     pub fn new(topic: String, due_ms: i64, count: usize, id: String) -> Self {
-        Self { topic, due_ms, count, id: Some(id), duplicate: false }
+        Self {
+            topic,
+            due_ms,
+            count,
+            id: Some(id),
+            duplicate: false,
+        }
     }
 }
 

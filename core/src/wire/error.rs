@@ -172,8 +172,12 @@ impl utoipa::PartialSchema for ErrorCode {
         let extended = ExtendedCode::ALL.iter().map(|code| code.as_str());
         utoipa::openapi::ObjectBuilder::new()
             .schema_type(utoipa::openapi::schema::Type::String)
-            .description(Some("The cause of an error. Codes are stable, so programs can match them."))
-            .enum_values(Some(Self::ALL.iter().map(|code| code.as_str()).chain(extended)))
+            .description(Some(
+                "The cause of an error. Codes are stable, so programs can match them.",
+            ))
+            .enum_values(Some(
+                Self::ALL.iter().map(|code| code.as_str()).chain(extended),
+            ))
             .into()
     }
 }
@@ -333,15 +337,33 @@ mod tests {
 
     #[test]
     fn a_code_of_a_newer_broker_is_read_as_other() {
-        assert_eq!(serde_json::from_str::<ErrorCode>("\"FROM_THE_FUTURE\"").unwrap(), ErrorCode::Other);
+        assert_eq!(
+            serde_json::from_str::<ErrorCode>("\"FROM_THE_FUTURE\"").unwrap(),
+            ErrorCode::Other
+        );
     }
 
     #[test]
     fn every_form_of_detail_is_read_back() {
-        let field = FieldError { kind: "missing".into(), loc: vec!["body".into()], msg: "add it".into() };
-        let topic = Detail::Topic { error: ErrorCode::TopicExists, topic: "a".into(), message: "b".into() };
-        for detail in [Detail::Text("text".into()), Detail::Fields(vec![field]), topic] {
-            let problem = Problem { detail, ..Problem::new(ErrorCode::Conflict, "") };
+        let field = FieldError {
+            kind: "missing".into(),
+            loc: vec!["body".into()],
+            msg: "add it".into(),
+        };
+        let topic = Detail::Topic {
+            error: ErrorCode::TopicExists,
+            topic: "a".into(),
+            message: "b".into(),
+        };
+        for detail in [
+            Detail::Text("text".into()),
+            Detail::Fields(vec![field]),
+            topic,
+        ] {
+            let problem = Problem {
+                detail,
+                ..Problem::new(ErrorCode::Conflict, "")
+            };
             let text = serde_json::to_string(&problem).unwrap();
             assert_eq!(serde_json::from_str::<Problem>(&text).unwrap(), problem);
         }

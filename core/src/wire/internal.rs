@@ -2,8 +2,8 @@
 
 use crate::control::image::{Image, ImageHash, Op};
 use crate::ids::{
-    At, BrokerEpoch, BrokerId, ClusterId, ControllerEpoch, LeaderEpoch, Offset, PartEpoch, RunId, Start,
-    StorageId, TopicPartition,
+    At, BrokerEpoch, BrokerId, ClusterId, ControllerEpoch, LeaderEpoch, Offset, PartEpoch, RunId,
+    Start, StorageId, TopicPartition,
 };
 use crate::record::Batch;
 use serde::{Deserialize, Serialize};
@@ -41,7 +41,11 @@ pub fn misdirected(
     theirs: Option<ClusterId>,
 ) -> Option<Misdirected> {
     let foreign = mine.is_some() && theirs.is_some() && mine != theirs;
-    if to != me { Some(Misdirected::OtherBroker) } else { foreign.then_some(Misdirected::OtherCluster) }
+    if to != me {
+        Some(Misdirected::OtherBroker)
+    } else {
+        foreign.then_some(Misdirected::OtherCluster)
+    }
 }
 
 /// A request body of `POST /internal/messages`: control messages in order of sending. Delivery may fail, repeat or reorder.
@@ -272,9 +276,13 @@ impl Message {
     pub fn holds_image(&self) -> bool {
         matches!(
             self,
-            Self::Accept { body: ImageBody::Full(_), .. }
-                | Self::Committed { body: ImageBody::Full(_), .. }
-                | Self::Grant { image: Some(_), .. }
+            Self::Accept {
+                body: ImageBody::Full(_),
+                ..
+            } | Self::Committed {
+                body: ImageBody::Full(_),
+                ..
+            } | Self::Grant { image: Some(_), .. }
         )
     }
 }
@@ -319,7 +327,10 @@ pub struct Registration {
 impl Registration {
     /// Returns the start of the process.
     pub fn start(&self) -> Start {
-        Start { boot: self.boot, run_id: self.run_id }
+        Start {
+            boot: self.boot,
+            run_id: self.run_id,
+        }
     }
 }
 

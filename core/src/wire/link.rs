@@ -95,7 +95,9 @@ pub fn put(number: u32, kind: Kind, parts: &[&[u8]], out: &mut BytesMut) {
 /// # Errors
 /// See [`FrameError`]. Nothing is reserved for a length that can't be.
 pub fn take(input: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
-    let Some(mut head) = input.get(..HEAD_BYTES) else { return Ok(None) };
+    let Some(mut head) = input.get(..HEAD_BYTES) else {
+        return Ok(None);
+    };
     let length = usize::try_from(head.get_u32_le()).unwrap_or(usize::MAX);
     let (number, kind) = (head.get_u32_le(), head.get_u8());
     if length > LINK_BODY_BYTES_MAX {
@@ -119,7 +121,11 @@ pub fn take(input: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
         return Ok(None);
     }
     input.advance(HEAD_BYTES);
-    Ok(Some(Frame { number, kind, body: input.split_to(length).freeze() }))
+    Ok(Some(Frame {
+        number,
+        kind,
+        body: input.split_to(length).freeze(),
+    }))
 }
 
 /// Head of a client's request that another broker answers.
@@ -161,9 +167,14 @@ pub enum KafkaRequest {
 /// Writes records for a client of another broker.
 pub fn write_fetched(all: &[Fetched]) -> Vec<u8> {
     let length = |fetched: &Fetched| fetched.batches.iter().map(Bytes::len).sum::<usize>();
-    let heads: Vec<_> = all.iter().map(|fetched| (fetched, length(fetched))).collect();
+    let heads: Vec<_> = all
+        .iter()
+        .map(|fetched| (fetched, length(fetched)))
+        .collect();
     let mut written = write_head(&heads).to_vec();
-    all.iter().flat_map(|fetched| &fetched.batches).for_each(|batch| written.extend_from_slice(batch));
+    all.iter()
+        .flat_map(|fetched| &fetched.batches)
+        .for_each(|batch| written.extend_from_slice(batch));
     written
 }
 
@@ -173,7 +184,10 @@ pub fn read_fetched(whole: Bytes) -> Option<Vec<Fetched>> {
     let with_batches = |(fetched, length): (Fetched, usize)| {
         let batches = (length <= body.len()).then(|| body.split_to(length))?;
         Some(Fetched {
-            batches: Some(batches).filter(|all| !all.is_empty()).into_iter().collect(),
+            batches: Some(batches)
+                .filter(|all| !all.is_empty())
+                .into_iter()
+                .collect(),
             ..fetched
         })
     };
@@ -226,7 +240,10 @@ impl AppendRequest {
             Acks::None => 2,
         });
         // No log ends as far as the greatest number.
-        head.put_u64_le(self.expected_offset.map_or(ANY_END, |end| end.min(ANY_END - 1)));
+        head.put_u64_le(
+            self.expected_offset
+                .map_or(ANY_END, |end| end.min(ANY_END - 1)),
+        );
         head.put_u32_le(self.timeout_ms);
         self.batch.put_receipts(&mut head);
         head.freeze()
@@ -242,8 +259,10 @@ impl AppendRequest {
         }
         let mut topic = [0; 16];
         body.copy_to_slice(&mut topic);
-        let partition =
-            TopicPartition { topic: TopicId(Uuid::from_bytes(topic)), partition: body.get_u32_le() };
+        let partition = TopicPartition {
+            topic: TopicId(Uuid::from_bytes(topic)),
+            partition: body.get_u32_le(),
+        };
         let acks = match body.get_u8() {
             0 => Acks::All,
             1 => Acks::Leader,
@@ -251,7 +270,13 @@ impl AppendRequest {
         };
         let expected_offset = Some(body.get_u64_le()).filter(|end| *end != ANY_END);
         let timeout_ms = body.get_u32_le();
-        Ok(Self { partition, acks, expected_offset, timeout_ms, batch: Batch::take_from_link(&mut body)? })
+        Ok(Self {
+            partition,
+            acks,
+            expected_offset,
+            timeout_ms,
+            batch: Batch::take_from_link(&mut body)?,
+        })
     }
 }
 
@@ -267,29 +292,55 @@ mod tests {
         let mut builder = BatchBuilder::new();
         builder.push(Some(b"k"), b"", ValueKind::Bytes, b"v");
         let batch = builder.build(0, LeaderEpoch(0), 9).unwrap();
-        let partition = TopicPartition { topic: TopicId(Uuid::from_u128(7)), partition: 3 };
-        AppendRequest { partition, acks, expected_offset, timeout_ms: 250, batch }
+        let partition = TopicPartition {
+            topic: TopicId(Uuid::from_u128(7)),
+            partition: 3,
+        };
+        AppendRequest {
+            partition,
+            acks,
+            expected_offset,
+            timeout_ms: 250,
+            batch,
+        }
     }
 
     #[test]
     fn an_append_is_read_back_unchanged() {
-        for (acks, end) in [(Acks::All, None), (Acks::Leader, Some(0)), (Acks::None, Some(u64::MAX - 1))] {
+        for (acks, end) in [
+            (Acks::All, None),
+            (Acks::Leader, Some(0)),
+            (Acks::None, Some(u64::MAX - 1)),
+        ] {
             let request = request(acks, end);
             let body = [&request.head()[..], request.batch.bytes()].concat();
             assert_eq!(AppendRequest::decode(body.clone().into()).unwrap(), request);
             for cut in 0..body.len() {
-                assert!(AppendRequest::decode(Bytes::copy_from_slice(&body[..cut])).is_err(), "{cut} bytes");
+                assert!(
+                    AppendRequest::decode(Bytes::copy_from_slice(&body[..cut])).is_err(),
+                    "{cut} bytes"
+                );
             }
         }
     }
 
     #[test]
     fn a_head_is_parted_from_its_body_and_a_lie_about_its_length_is_noticed() {
-        let head = AnswerHead { status: 200, headers: vec![("a".to_owned(), "b".to_owned())] };
+        let head = AnswerHead {
+            status: 200,
+            headers: vec![("a".to_owned(), "b".to_owned())],
+        };
         let whole = [&write_head(&head)[..], b"body"].concat();
-        assert_eq!(read_head(whole.clone().into()), Some((head, Bytes::from_static(b"body"))));
+        assert_eq!(
+            read_head(whole.clone().into()),
+            Some((head, Bytes::from_static(b"body")))
+        );
         for cut in 0..whole.len() - 4 {
-            assert_eq!(read_head::<AnswerHead>(Bytes::copy_from_slice(&whole[..cut])), None, "{cut} bytes");
+            assert_eq!(
+                read_head::<AnswerHead>(Bytes::copy_from_slice(&whole[..cut])),
+                None,
+                "{cut} bytes"
+            );
         }
     }
 
@@ -297,14 +348,21 @@ mod tests {
     fn records_for_a_client_of_another_broker_come_back_with_their_partitions() {
         let fetched = |high_watermark, batches: &'static [u8]| Fetched {
             high_watermark,
-            batches: Some(Bytes::from_static(batches)).filter(|all| !all.is_empty()).into_iter().collect(),
+            batches: Some(Bytes::from_static(batches))
+                .filter(|all| !all.is_empty())
+                .into_iter()
+                .collect(),
             ..Fetched::default()
         };
         let all = [fetched(3, b"abc"), fetched(0, b""), fetched(9, b"d")];
         let written = write_fetched(&all);
         assert_eq!(read_fetched(written.clone().into()), Some(all.to_vec()));
         for cut in 0..written.len() {
-            assert_eq!(read_fetched(Bytes::copy_from_slice(&written[..cut])), None, "{cut} bytes");
+            assert_eq!(
+                read_fetched(Bytes::copy_from_slice(&written[..cut])),
+                None,
+                "{cut} bytes"
+            );
         }
     }
 
@@ -333,7 +391,12 @@ mod tests {
     #[test]
     fn an_invented_length_or_kind_ends_the_connection_and_reserves_nothing() {
         let mut input = BytesMut::from(&[0xff, 0xff, 0xff, 0x7f, 0, 0, 0, 0, 1][..]);
-        assert_eq!(take(&mut input), Err(FrameError::TooLong { length: 0x7fff_ffff }));
+        assert_eq!(
+            take(&mut input),
+            Err(FrameError::TooLong {
+                length: 0x7fff_ffff
+            })
+        );
         assert!(input.capacity() < 1_000);
         let mut input = BytesMut::from(&b"GET / HTTP/1.1"[..]);
         assert!(take(&mut input).is_err());

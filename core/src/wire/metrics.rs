@@ -10,14 +10,23 @@ const OPEN_METRICS: &str = "application/openmetrics-text";
 /// format a counter has its `_total` in its description too: without it, the counter has no type and no help.
 pub fn negotiated(open: String, accept: &str) -> (&'static str, String) {
     if accept.contains(OPEN_METRICS) {
-        return ("application/openmetrics-text; version=1.0.0; charset=utf-8", open);
+        return (
+            "application/openmetrics-text; version=1.0.0; charset=utf-8",
+            open,
+        );
     }
-    let types = open.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" counter"));
+    let types = open
+        .lines()
+        .filter_map(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" counter"));
     let counters: BTreeSet<&str> = types.filter(|name| !name.ends_with("_total")).collect();
     let mut plain = String::with_capacity(open.len());
-    for line in open.lines().filter(|line| !line.starts_with("# UNIT ") && *line != "# EOF") {
-        let about =
-            ["# HELP ", "# TYPE "].into_iter().find_map(|kind| Some((kind, line.strip_prefix(kind)?)));
+    for line in open
+        .lines()
+        .filter(|line| !line.starts_with("# UNIT ") && *line != "# EOF")
+    {
+        let about = ["# HELP ", "# TYPE "]
+            .into_iter()
+            .find_map(|kind| Some((kind, line.strip_prefix(kind)?)));
         let counter = about.and_then(|(kind, rest)| Some((kind, rest.split_once(' ')?)));
         let written = match counter.filter(|(_, (name, _))| counters.contains(name)) {
             Some((kind, (name, text))) => writeln!(plain, "{kind}{name}_total {text}"),
@@ -37,6 +46,13 @@ mod tests {
         let open = "# HELP a_reads Reads.\n# TYPE a_reads counter\na_reads_total 3\n# HELP b B.\n# TYPE b gauge\n# UNIT b seconds\nb 1\n# EOF\n";
         let plain = "# HELP a_reads_total Reads.\n# TYPE a_reads_total counter\na_reads_total 3\n# HELP b B.\n# TYPE b gauge\nb 1\n";
         assert_eq!(negotiated(open.to_owned(), "text/html, */*").1, plain);
-        assert_eq!(negotiated(open.to_owned(), "application/openmetrics-text;version=1.0.0").1, open);
+        assert_eq!(
+            negotiated(
+                open.to_owned(),
+                "application/openmetrics-text;version=1.0.0"
+            )
+            .1,
+            open
+        );
     }
 }

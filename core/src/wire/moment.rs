@@ -26,8 +26,9 @@ pub fn time_meant(number: i128) -> Option<(Unit, i64)> {
         (Unit::Microseconds, 1_000_000),
         (Unit::Nanoseconds, 1_000_000_000),
     ];
-    let (unit, per_second) =
-        units.into_iter().find(|(_, per_second)| SECONDS.contains(&(number / per_second)))?;
+    let (unit, per_second) = units
+        .into_iter()
+        .find(|(_, per_second)| SECONDS.contains(&(number / per_second)))?;
     Some((unit, i64::try_from(number * 1_000 / per_second).ok()?))
 }
 
@@ -45,7 +46,14 @@ mod tests {
         ] {
             assert_eq!(time_meant(number), Some((unit, 1_797_646_553_000)));
         }
-        for number in [0, -1, 1_500, 500_000_000, 9_999_999_999, i128::from(u64::MAX)] {
+        for number in [
+            0,
+            -1,
+            1_500,
+            500_000_000,
+            9_999_999_999,
+            i128::from(u64::MAX),
+        ] {
             assert_eq!(time_meant(number), None, "{number}");
         }
     }

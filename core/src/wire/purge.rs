@@ -28,18 +28,27 @@ impl PurgeRequest {
 
     /// Deletes the records below an offset.
     pub fn before_offset(offset: Offset) -> Self {
-        Self { before_offset: Some(offset), ..Self::default() }
+        Self {
+            before_offset: Some(offset),
+            ..Self::default()
+        }
     }
 
     /// Deletes the records that were appended before a time, in ms since 1970.
     pub fn before_ms(ms: i64) -> Self {
-        Self { before_ms: Some(ms), ..Self::default() }
+        Self {
+            before_ms: Some(ms),
+            ..Self::default()
+        }
     }
 
     /// Limits the purge to one partition.
     #[must_use]
     pub fn in_partition(self, partition: u32) -> Self {
-        Self { partition: Some(partition), ..self }
+        Self {
+            partition: Some(partition),
+            ..self
+        }
     }
 }
 
@@ -57,9 +66,16 @@ pub struct Purged {
 impl Purged {
     /// Returns the response for these partitions and their log starts.
     pub fn new(topic: impl Into<String>, log_starts: &[(u32, Offset)]) -> Self {
-        let partitions =
-            log_starts.iter().map(|&(partition, log_start)| PurgedPartition { partition, log_start });
-        Self { topic: topic.into(), partitions: partitions.collect() }
+        let partitions = log_starts
+            .iter()
+            .map(|&(partition, log_start)| PurgedPartition {
+                partition,
+                log_start,
+            });
+        Self {
+            topic: topic.into(),
+            partitions: partitions.collect(),
+        }
     }
 }
 

@@ -101,7 +101,11 @@ pub struct RedriveRequest {
 impl RedriveRequest {
     /// Returns the first request of a redrive of these dead letters, or of all.
     pub fn new(topic: impl Into<String>, dead_letters: Option<Vec<DeadLetterId>>) -> Self {
-        Self { topic: topic.into(), dead_letters, after: None }
+        Self {
+            topic: topic.into(),
+            dead_letters,
+            after: None,
+        }
     }
 }
 
@@ -128,7 +132,11 @@ pub struct Redriven {
 impl Redriven {
     /// Returns the result of a redrive that has done nothing yet.
     pub fn new(group: impl Into<String>, topic: impl Into<String>) -> Self {
-        Self { group: group.into(), topic: topic.into(), ..Self::default() }
+        Self {
+            group: group.into(),
+            topic: topic.into(),
+            ..Self::default()
+        }
     }
 
     /// Adds the response to the next request of the same redrive.
@@ -156,6 +164,10 @@ pub struct SkippedDeadLetter {
 impl SkippedDeadLetter {
     /// Reports the dead letter at this place as skipped.
     pub fn new(partition: u32, offset: Offset, reason: impl Into<String>) -> Self {
-        Self { partition, offset, reason: reason.into() }
+        Self {
+            partition,
+            offset,
+            reason: reason.into(),
+        }
     }
 }

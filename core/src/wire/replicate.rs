@@ -14,7 +14,10 @@ use uuid::Uuid;
 
 const REQUEST_BYTES: usize = 20;
 const ITEM_BYTES: usize = 56;
-const _: () = assert!(ITEM_BYTES <= REPLICATE_ITEM_BYTES, "the bound of an item without batches must hold");
+const _: () = assert!(
+    ITEM_BYTES <= REPLICATE_ITEM_BYTES,
+    "the bound of an item without batches must hold"
+);
 
 /// Why bytes are not a replication request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -53,7 +56,11 @@ pub enum ReplicateDecodeError {
 /// Returns the request's bytes. The batches are copied once, into the body.
 pub fn encode(request: &ReplicateRequest) -> Bytes {
     let batches = |item: &ReplicateItem| item.batches.iter().map(Batch::link_length).sum::<usize>();
-    let length = request.items.iter().map(|item| ITEM_BYTES + batches(item)).sum::<usize>();
+    let length = request
+        .items
+        .iter()
+        .map(|item| ITEM_BYTES + batches(item))
+        .sum::<usize>();
     let mut bytes = BytesMut::with_capacity(REQUEST_BYTES + length);
     let field = |length: usize| u32::try_from(length).expect("requests are bounded by limits");
     bytes.put_u64_le(request.from_epoch.0);
@@ -82,7 +89,9 @@ pub fn encode(request: &ReplicateRequest) -> Bytes {
 /// See [`ReplicateDecodeError`]; nothing is taken.
 pub fn decode(mut bytes: Bytes) -> Result<ReplicateRequest, ReplicateDecodeError> {
     if bytes.len() > REPLICATE_BODY_BYTES_MAX {
-        return Err(ReplicateDecodeError::TooLong { length: bytes.len() });
+        return Err(ReplicateDecodeError::TooLong {
+            length: bytes.len(),
+        });
     }
     need(&bytes, REQUEST_BYTES)?;
     let from_epoch = BrokerEpoch(bytes.get_u64_le());
@@ -95,22 +104,36 @@ pub fn decode(mut bytes: Bytes) -> Result<ReplicateRequest, ReplicateDecodeError
         items.push(decode_item(&mut bytes, index)?);
     }
     if bytes.is_empty() {
-        Ok(ReplicateRequest { from_epoch, to_epoch, items })
+        Ok(ReplicateRequest {
+            from_epoch,
+            to_epoch,
+            items,
+        })
     } else {
-        Err(ReplicateDecodeError::Length { have: bytes.len(), want: 0 })
+        Err(ReplicateDecodeError::Length {
+            have: bytes.len(),
+            want: 0,
+        })
     }
 }
 
 fn need(bytes: &Bytes, want: usize) -> Result<(), ReplicateDecodeError> {
     let have = bytes.len();
-    if have < want { Err(ReplicateDecodeError::Length { have, want }) } else { Ok(()) }
+    if have < want {
+        Err(ReplicateDecodeError::Length { have, want })
+    } else {
+        Ok(())
+    }
 }
 
 fn decode_item(bytes: &mut Bytes, item: usize) -> Result<ReplicateItem, ReplicateDecodeError> {
     need(bytes, ITEM_BYTES)?;
     let mut topic = [0; 16];
     bytes.copy_to_slice(&mut topic);
-    let partition = TopicPartition { topic: TopicId(Uuid::from_bytes(topic)), partition: bytes.get_u32_le() };
+    let partition = TopicPartition {
+        topic: TopicId(Uuid::from_bytes(topic)),
+        partition: bytes.get_u32_le(),
+    };
     let leader_epoch = LeaderEpoch(bytes.get_u32_le());
     let from = bytes.get_u64_le();
     let prev_epoch = LeaderEpoch(bytes.get_u32_le());
@@ -130,7 +153,15 @@ fn decode_item(bytes: &mut Bytes, item: usize) -> Result<ReplicateItem, Replicat
         end = batch.end_offset();
         batches.push(batch);
     }
-    Ok(ReplicateItem { partition, leader_epoch, from, prev_epoch, batches, high_watermark, log_start })
+    Ok(ReplicateItem {
+        partition,
+        leader_epoch,
+        from,
+        prev_epoch,
+        batches,
+        high_watermark,
+        log_start,
+    })
 }
 
 #[cfg(test)]
@@ -157,7 +188,10 @@ mod tests {
                 batch
             });
             ReplicateItem {
-                partition: TopicPartition { topic: TopicId(Uuid::from_u128(*topic)), partition: *partition },
+                partition: TopicPartition {
+                    topic: TopicId(Uuid::from_u128(*topic)),
+                    partition: *partition,
+                },
                 leader_epoch: LeaderEpoch(*epoch),
                 from: *from,
                 prev_epoch: LeaderEpoch(epoch / 2),
@@ -166,7 +200,11 @@ mod tests {
                 log_start: from / 3,
             }
         });
-        ReplicateRequest { from_epoch: BrokerEpoch(7), to_epoch: BrokerEpoch(8), items: items.collect() }
+        ReplicateRequest {
+            from_epoch: BrokerEpoch(7),
+            to_epoch: BrokerEpoch(8),
+            items: items.collect(),
+        }
     }
 
     proptest! {
@@ -201,7 +239,10 @@ mod tests {
         let error = decode(bytes.freeze()).unwrap_err();
         assert!(matches!(
             error,
-            ReplicateDecodeError::Batch { item: 0, source: BatchError::Checksum { .. } }
+            ReplicateDecodeError::Batch {
+                item: 0,
+                source: BatchError::Checksum { .. }
+            }
         ));
     }
 
@@ -209,7 +250,10 @@ mod tests {
     fn batches_that_do_not_start_where_the_item_says_are_refused() {
         let mut wrong = request(&[(1, 2, 3, 40, vec![2, 1])]);
         wrong.items[0].from = 41;
-        assert_eq!(decode(encode(&wrong)), Err(ReplicateDecodeError::Gap { item: 0 }));
+        assert_eq!(
+            decode(encode(&wrong)),
+            Err(ReplicateDecodeError::Gap { item: 0 })
+        );
     }
 
     #[test]
@@ -218,6 +262,9 @@ mod tests {
         bytes.put_u64_le(1);
         bytes.put_u64_le(1);
         bytes.put_u32_le(u32::MAX);
-        assert!(matches!(decode(bytes.freeze()), Err(ReplicateDecodeError::Length { .. })));
+        assert!(matches!(
+            decode(bytes.freeze()),
+            Err(ReplicateDecodeError::Length { .. })
+        ));
     }
 }

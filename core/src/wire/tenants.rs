@@ -106,6 +106,10 @@ pub struct TenantDescription {
 impl TenantDescription {
     /// Describes a tenant.
     pub fn new(name: String, tenant: Tenant, usage: Usage) -> Self {
-        Self { name, tenant, usage }
+        Self {
+            name,
+            tenant,
+            usage,
+        }
     }
 }

@@ -27,21 +27,42 @@ pub struct TransactionList {
 
 impl TransactionList {
     /// Lists the incomplete transactions among these; with a topic, only those that write to it.
-    pub fn new(mut all: Vec<(TransactionalId, Description)>, topic: Option<&str>, image: &Image) -> Self {
+    pub fn new(
+        mut all: Vec<(TransactionalId, Description)>,
+        topic: Option<&str>,
+        image: &Image,
+    ) -> Self {
         all.retain(|(_, description)| {
-            let mut topics = description.participants.topics.keys().filter_map(|id| image.topics.get(id));
+            let mut topics = description
+                .participants
+                .topics
+                .keys()
+                .filter_map(|id| image.topics.get(id));
             description.open_ms.is_some()
                 && topic.is_none_or(|name| topics.any(|entry| entry.name.as_str() == name))
         });
         all.sort_by_key(|(_, description)| std::cmp::Reverse(description.open_ms));
         let listed = all.iter().take(TRANSACTIONS_LISTED_MAX);
-        let transactions = listed.map(|(id, it)| TransactionDetail::new(id.as_str(), it, image)).collect();
-        Self { transactions, total: all.len(), hanging: Vec::new(), unreachable_brokers: Vec::new() }
+        let transactions = listed
+            .map(|(id, it)| TransactionDetail::new(id.as_str(), it, image))
+            .collect();
+        Self {
+            transactions,
+            total: all.len(),
+            hanging: Vec::new(),
+            unreachable_brokers: Vec::new(),
+        }
     }
 
     /// Adds what the leaders of partitions reported.
-    pub fn set_hanging(&mut self, mut hanging: Vec<HangingTransaction>, unreachable_brokers: Vec<BrokerId>) {
-        hanging.sort_by(|one, other| (&one.topic, one.partition).cmp(&(&other.topic, other.partition)));
+    pub fn set_hanging(
+        &mut self,
+        mut hanging: Vec<HangingTransaction>,
+        unreachable_brokers: Vec<BrokerId>,
+    ) {
+        hanging.sort_by(|one, other| {
+            (&one.topic, one.partition).cmp(&(&other.topic, other.partition))
+        });
         hanging.truncate(TRANSACTIONS_LISTED_MAX);
         (self.hanging, self.unreachable_brokers) = (hanging, unreachable_brokers);
     }
@@ -74,10 +95,19 @@ pub struct TransactionDetail {
 impl TransactionDetail {
     /// Describes a transaction, without the topics that have been deleted.
     pub fn new(transactional_id: &str, description: &Description, image: &Image) -> Self {
-        let Description { producer, state, timeout_ms, open_ms, participants } = description;
+        let Description {
+            producer,
+            state,
+            timeout_ms,
+            open_ms,
+            participants,
+        } = description;
         let topics = participants.topics.iter().filter_map(|(id, partitions)| {
             let topic = image.topics.get(id)?.name.to_string();
-            Some(TransactionTopic { topic, partitions: partitions.iter().copied().collect() })
+            Some(TransactionTopic {
+                topic,
+                partitions: partitions.iter().copied().collect(),
+            })
         });
         let mut topics: Vec<_> = topics.collect();
         topics.sort_by(|one, other| one.topic.cmp(&other.topic));
@@ -97,7 +127,11 @@ impl TransactionDetail {
             timeout_ms: *timeout_ms,
             open_ms: *open_ms,
             topics,
-            groups: participants.groups.iter().map(ToString::to_string).collect(),
+            groups: participants
+                .groups
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
         }
     }
 }
@@ -132,7 +166,12 @@ pub struct HangingTransaction {
 
 impl HangingTransaction {
     /// Describes one.
-    pub fn new(topic: String, partition: u32, first_offset: Offset, producer: ProducerEpoch) -> Self {
+    pub fn new(
+        topic: String,
+        partition: u32,
+        first_offset: Offset,
+        producer: ProducerEpoch,
+    ) -> Self {
         Self {
             topic,
             partition,
@@ -160,6 +199,10 @@ pub struct AbortHangingRequest {
 impl AbortHangingRequest {
     /// Names a transaction by where it begins.
     pub fn new(topic: impl Into<String>, partition: u32, first_offset: Offset) -> Self {
-        Self { topic: topic.into(), partition, first_offset }
+        Self {
+            topic: topic.into(),
+            partition,
+            first_offset,
+        }
     }
 }

@@ -89,11 +89,37 @@ struct FlatRecord {
 
 impl From<FlatRecord> for TakenRecord {
     fn from(flat: FlatRecord) -> Self {
-        let FlatRecord { receipt, attempt, partition, offset, ts_ms, .. } = flat;
-        let FlatRecord { key, key_encoding, value, value_encoding, headers, .. } = flat;
-        let record =
-            ReadRecord { partition, offset, ts_ms, key, key_encoding, value, value_encoding, headers };
-        Self { receipt, attempt, record }
+        let FlatRecord {
+            receipt,
+            attempt,
+            partition,
+            offset,
+            ts_ms,
+            ..
+        } = flat;
+        let FlatRecord {
+            key,
+            key_encoding,
+            value,
+            value_encoding,
+            headers,
+            ..
+        } = flat;
+        let record = ReadRecord {
+            partition,
+            offset,
+            ts_ms,
+            key,
+            key_encoding,
+            value,
+            value_encoding,
+            headers,
+        };
+        Self {
+            receipt,
+            attempt,
+            record,
+        }
     }
 }
 

@@ -32,7 +32,10 @@ pub(super) struct Roll {
 
 impl Roll {
     pub(super) fn new(scope: Option<String>) -> Self {
-        Self { scope, ..Self::default() }
+        Self {
+            scope,
+            ..Self::default()
+        }
     }
 
     pub(super) fn begin_list(&mut self) {
@@ -53,7 +56,11 @@ impl Roll {
     }
 
     pub(super) fn created(&mut self, namespace: String, uid: String) {
-        self.namespaces.entry(namespace).or_default().uids.insert(uid);
+        self.namespaces
+            .entry(namespace)
+            .or_default()
+            .uids
+            .insert(uid);
     }
 
     pub(super) fn deleted(&mut self, namespace: String, uid: &str, now_ms: i64) {
@@ -64,7 +71,9 @@ impl Roll {
 
     /// Updates the brokers' lists of the namespaces in this scope. They stay as they are until the accounts have been listed.
     pub(super) fn update(&self, lists: &mut BTreeMap<String, ServiceAccounts>, now_ms: i64) {
-        let Some(listed_ms) = self.listed_ms else { return };
+        let Some(listed_ms) = self.listed_ms else {
+            return;
+        };
         for name in self.namespaces.keys() {
             lists.entry(name.clone()).or_default();
         }
@@ -82,7 +91,8 @@ impl Roll {
 
     /// Forgets the deleted namespaces for which the brokers have no room.
     pub(super) fn prune(&mut self, sent: &BTreeMap<String, ServiceAccounts>) {
-        self.namespaces.retain(|name, namespace| !namespace.uids.is_empty() || sent.contains_key(name));
+        self.namespaces
+            .retain(|name, namespace| !namespace.uids.is_empty() || sent.contains_key(name));
     }
 }
 
@@ -101,7 +111,13 @@ pub(super) fn trim(
     let mut excess = size(document).saturating_sub(bytes_max);
     let lists = document.namespaces.iter();
     let mut order: Vec<_> = lists
-        .map(|(name, list)| (!matters(name), name.len() + json!(list).to_string().len(), name.clone()))
+        .map(|(name, list)| {
+            (
+                !matters(name),
+                name.len() + json!(list).to_string().len(),
+                name.clone(),
+            )
+        })
         .collect();
     order.sort();
     let mut missed = Vec::new();
@@ -142,7 +158,10 @@ mod tests {
         let moment = START + 3_600_000;
         roll.created("shop".to_owned(), "b".to_owned());
         roll.deleted("shop".to_owned(), "b", moment);
-        assert!(lists(&roll, moment)["shop"].complete_before_ms < moment, "newer accounts may be unknown");
+        assert!(
+            lists(&roll, moment)["shop"].complete_before_ms < moment,
+            "newer accounts may be unknown"
+        );
         let settled = lists(&roll, moment + 2 * MARGIN_MS);
         assert!(settled["shop"].complete_before_ms > moment);
         assert_eq!(settled["shop"].uids, ["a".to_owned()].into());
@@ -165,13 +184,22 @@ mod tests {
     fn too_many_accounts_cost_the_namespaces_that_do_not_matter_first() {
         let mut roll = listed(None, &[]);
         for account in 0..100_000 {
-            roll.created(format!("team-{}", account % 1_000), format!("{account:036}"));
+            roll.created(
+                format!("team-{}", account % 1_000),
+                format!("{account:036}"),
+            );
         }
         let mut document = AccountKeys::default();
         document.namespaces = lists(&roll, START);
-        assert_eq!(trim(&mut document, 64 << 10, |name| name == "team-999"), [""; 0]);
+        assert_eq!(
+            trim(&mut document, 64 << 10, |name| name == "team-999"),
+            [""; 0]
+        );
         assert!(size(&document) <= 64 << 10 && document.namespaces.len() > 10);
         assert!(document.namespaces.contains_key("team-999"));
-        assert_eq!(trim(&mut document, 1_000, |name| name == "team-999"), ["team-999"]);
+        assert_eq!(
+            trim(&mut document, 1_000, |name| name == "team-999"),
+            ["team-999"]
+        );
     }
 }

@@ -55,7 +55,11 @@ impl Brokers {
     ///
     /// # Cancel safety
     /// As [`Brokers::create`].
-    pub async fn configure(&self, group: &str, settings: &WorkSettings) -> Result<WorkStatus, CallError> {
+    pub async fn configure(
+        &self,
+        group: &str,
+        settings: &WorkSettings,
+    ) -> Result<WorkStatus, CallError> {
         self.client.admin().configure_group(group, settings).await
     }
 }

@@ -59,14 +59,20 @@ pub struct Objects {
 }
 
 fn version(topic: &Topic) -> Option<u64> {
-    topic.metadata.resource_version.as_deref().and_then(|version| version.parse().ok())
+    topic
+        .metadata
+        .resource_version
+        .as_deref()
+        .and_then(|version| version.parse().ok())
 }
 
 /// Returns whether an object has changed in what a pass acts on. Passes write status and finalizers themselves; what others
 /// do to these is put right at the next resync.
 fn concerns_a_pass(old: &Topic, new: &Topic) -> bool {
     let (was, is) = (&old.metadata, &new.metadata);
-    was.uid != is.uid || was.generation != is.generation || was.deletion_timestamp != is.deletion_timestamp
+    was.uid != is.uid
+        || was.generation != is.generation
+        || was.deletion_timestamp != is.deletion_timestamp
 }
 
 impl Objects {
@@ -91,7 +97,10 @@ impl Objects {
             }
             self.remove(&key);
         }
-        self.by_topic.entry(topic.topic_name().to_owned()).or_default().insert(key.clone());
+        self.by_topic
+            .entry(topic.topic_name().to_owned())
+            .or_default()
+            .insert(key.clone());
         let topic = Arc::new(topic);
         let entry = Entry {
             topic,
@@ -139,7 +148,10 @@ impl Objects {
 
     /// Returns the objects that want a topic.
     pub fn wanting(&self, topic: &str) -> Vec<Key> {
-        self.by_topic.get(topic).map(|keys| keys.iter().cloned().collect()).unwrap_or_default()
+        self.by_topic
+            .get(topic)
+            .map(|keys| keys.iter().cloned().collect())
+            .unwrap_or_default()
     }
 
     /// Returns the oldest other object of the same namespace that wants the same topic.
@@ -162,29 +174,49 @@ impl Objects {
                 && tenancy.standing(namespace) != Standing::Ignored
                 && !tenancy.is_foreign_topic(namespace, name)
         };
-        let named = self.oldest_other(key, |topic| stays(topic) && may_have(&Key::of(topic).namespace));
+        let named = self.oldest_other(key, |topic| {
+            stays(topic) && may_have(&Key::of(topic).namespace)
+        });
         if named.is_some() || stays(owner) {
             return named;
         }
         // An object that has had no pass yet is not indexed under its full name.
         let prefix = tenancy.prefix(&key.namespace);
-        let neighbors = self.entries.iter().filter(|(other, _)| other.namespace == key.namespace);
-        let mut unnamed =
-            neighbors.map(|(_, entry)| &entry.topic).filter(|topic| stays(topic) && !topic.had_topic());
+        let neighbors = self
+            .entries
+            .iter()
+            .filter(|(other, _)| other.namespace == key.namespace);
+        let mut unnamed = neighbors
+            .map(|(_, entry)| &entry.topic)
+            .filter(|topic| stays(topic) && !topic.had_topic());
         Owner::of(unnamed.find(|topic| prefixed(prefix, topic.declared_name()) == name)?)
     }
 
     fn oldest_other(&self, key: &Key, counts: impl Fn(&Topic) -> bool) -> Option<Owner> {
         let name = self.entries.get(key)?.topic.topic_name();
-        let others = self.by_topic.get(name)?.iter().filter(|other| *other != key);
+        let others = self
+            .by_topic
+            .get(name)?
+            .iter()
+            .filter(|other| *other != key);
         let topics = others.filter_map(|other| Some(&self.entries.get(other)?.topic));
-        let owners = topics.filter(|topic| counts(topic)).filter_map(|topic| Owner::of(topic));
-        owners.reduce(|oldest, owner| if owner.goes_before(&oldest, None) { owner } else { oldest })
+        let owners = topics
+            .filter(|topic| counts(topic))
+            .filter_map(|topic| Owner::of(topic));
+        owners.reduce(|oldest, owner| {
+            if owner.goes_before(&oldest, None) {
+                owner
+            } else {
+                oldest
+            }
+        })
     }
 
     /// Returns whether an object of that identity is there.
     pub fn has_uid(&self, key: &Key, uid: &str) -> bool {
-        self.entries.get(key).is_some_and(|entry| entry.topic.metadata.uid.as_deref() == Some(uid))
+        self.entries
+            .get(key)
+            .is_some_and(|entry| entry.topic.metadata.uid.as_deref() == Some(uid))
     }
 
     /// Returns all entries.
@@ -201,18 +233,25 @@ mod tests {
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
     fn topic(name: &str, topic_name: &str, uid: &str, second: i64, version: u64) -> Topic {
-        let spec = TopicSpec { topic_name: Some(topic_name.to_owned()), ..TopicSpec::default() };
+        let spec = TopicSpec {
+            topic_name: Some(topic_name.to_owned()),
+            ..TopicSpec::default()
+        };
         let mut topic = Topic::new(name, spec);
         topic.metadata.namespace = Some("n".to_owned());
         topic.metadata.uid = Some(uid.to_owned());
         topic.metadata.generation = Some(1);
         topic.metadata.resource_version = Some(version.to_string());
-        topic.metadata.creation_timestamp = Some(Time(jiff::Timestamp::from_second(second).unwrap()));
+        topic.metadata.creation_timestamp =
+            Some(Time(jiff::Timestamp::from_second(second).unwrap()));
         topic
     }
 
     fn key(name: &str) -> Key {
-        Key { namespace: "n".to_owned(), name: name.to_owned() }
+        Key {
+            namespace: "n".to_owned(),
+            name: name.to_owned(),
+        }
     }
 
     #[test]
@@ -223,8 +262,14 @@ mod tests {
         let mut late = topic("a", "t", "1", 0, 4);
         late.metadata.generation = Some(9);
         assert!(!objects.put(late, now));
-        assert_eq!(objects.get(&key("a")).unwrap().topic.metadata.generation, Some(1));
-        assert!(!objects.put(topic("a", "t", "1", 0, 5), now), "the same version again");
+        assert_eq!(
+            objects.get(&key("a")).unwrap().topic.metadata.generation,
+            Some(1)
+        );
+        assert!(
+            !objects.put(topic("a", "t", "1", 0, 5), now),
+            "the same version again"
+        );
     }
 
     #[test]
@@ -236,7 +281,10 @@ mod tests {
         labelled.metadata.labels = Some([("a".to_owned(), "b".to_owned())].into());
         assert!(!objects.put(labelled, now));
         let mut meddled = topic("a", "t", "1", 0, 3);
-        meddled.status = Some(TopicStatus { isr: Some("9/9".to_owned()), ..TopicStatus::default() });
+        meddled.status = Some(TopicStatus {
+            isr: Some("9/9".to_owned()),
+            ..TopicStatus::default()
+        });
         assert!(!objects.put(meddled, now));
         let mut changed = topic("a", "t", "1", 0, 4);
         changed.metadata.generation = Some(2);
@@ -258,7 +306,10 @@ mod tests {
         assert_eq!(rival("d"), None);
         let (_, others) = objects.remove(&key("b")).unwrap();
         assert_eq!(others, [key("a"), key("c")], "they are looked at again");
-        assert_eq!(objects.rival(&key("a")).map(|owner| owner.name).as_deref(), Some("c"));
+        assert_eq!(
+            objects.rival(&key("a")).map(|owner| owner.name).as_deref(),
+            Some("c")
+        );
     }
 
     #[test]
@@ -272,14 +323,24 @@ mod tests {
         objects.put(going(topic("a", "t", "1", 10, 1)), now);
         assert_eq!(objects.heir(&key("a"), &Tenancy::default()), None);
         objects.put(going(topic("b", "t", "2", 20, 1)), now);
-        assert_eq!(objects.heir(&key("a"), &Tenancy::default()), None, "it goes too");
+        assert_eq!(
+            objects.heir(&key("a"), &Tenancy::default()),
+            None,
+            "it goes too"
+        );
         objects.put(topic("c", "t", "3", 40, 1), now);
         objects.put(topic("d", "t", "4", 30, 1), now);
         assert_eq!(
-            objects.heir(&key("a"), &Tenancy::default()).map(|owner| owner.name).as_deref(),
+            objects
+                .heir(&key("a"), &Tenancy::default())
+                .map(|owner| owner.name)
+                .as_deref(),
             Some("d")
         );
-        assert_eq!(objects.rival(&key("d")).map(|owner| owner.name).as_deref(), Some("a"));
+        assert_eq!(
+            objects.rival(&key("d")).map(|owner| owner.name).as_deref(),
+            Some("a")
+        );
     }
 
     #[test]
@@ -290,12 +351,21 @@ mod tests {
         foreign.metadata.namespace = Some("other".to_owned());
         objects.put(foreign, now);
         objects.put(topic("a", "t", "1", 10, 1), now);
-        assert_eq!((objects.rival(&key("a")), objects.heir(&key("a"), &Tenancy::default())), (None, None));
+        assert_eq!(
+            (
+                objects.rival(&key("a")),
+                objects.heir(&key("a"), &Tenancy::default())
+            ),
+            (None, None)
+        );
         assert_eq!(objects.foreign_rival(&key("a")).unwrap().name, "b");
         let mut giving = topic("a", "t", "1", 10, 2);
         giving.spec.transfer_to = Some("other".to_owned());
         objects.put(giving, now);
-        assert_eq!(objects.heir(&key("a"), &Tenancy::default()).unwrap().name, "b");
+        assert_eq!(
+            objects.heir(&key("a"), &Tenancy::default()).unwrap().name,
+            "b"
+        );
     }
 
     #[test]
@@ -306,9 +376,15 @@ mod tests {
         owner.metadata.resource_version = Some("2".to_owned());
         owner.metadata.deletion_timestamp = Some(Time(jiff::Timestamp::UNIX_EPOCH));
         owner.spec.transfer_to = Some("plain".to_owned());
-        owner.status = Some(TopicStatus { topic_name: Some("n.t".to_owned()), ..TopicStatus::default() });
+        owner.status = Some(TopicStatus {
+            topic_name: Some("n.t".to_owned()),
+            ..TopicStatus::default()
+        });
         objects.put(owner, now);
-        assert_eq!((objects.wanting("t").len(), objects.wanting("n.t").len()), (0, 1));
+        assert_eq!(
+            (objects.wanting("t").len(), objects.wanting("n.t").len()),
+            (0, 1)
+        );
         let mut stranger = topic("b", "n.t", "2", 5, 1);
         stranger.metadata.namespace = Some("plain".to_owned());
         objects.put(stranger, now);
@@ -324,9 +400,15 @@ mod tests {
         let mut objects = Objects::default();
         objects.put(topic("a", "t", "1", 0, 5), now);
         objects.get_mut(&key("a")).unwrap().observed_at = Some(now);
-        assert!(objects.put(topic("a", "u", "2", 1, 3), now), "versions of two objects say nothing");
+        assert!(
+            objects.put(topic("a", "u", "2", 1, 3), now),
+            "versions of two objects say nothing"
+        );
         assert_eq!(objects.get(&key("a")).unwrap().observed_at, None);
-        assert_eq!((objects.wanting("t").len(), objects.wanting("u").len()), (0, 1));
+        assert_eq!(
+            (objects.wanting("t").len(), objects.wanting("u").len()),
+            (0, 1)
+        );
         assert!(objects.has_uid(&key("a"), "2") && !objects.has_uid(&key("a"), "1"));
     }
 }

@@ -32,10 +32,14 @@ pub(super) async fn every(brokers: Brokers, interval: Duration, to: mpsc::Sender
     let mut unanswered = 0;
     loop {
         let groups = brokers.groups().await;
-        let groups = groups.inspect_err(|error| debug!(%error, "groups could not be surveyed")).ok();
+        let groups = groups
+            .inspect_err(|error| debug!(%error, "groups could not be surveyed"))
+            .ok();
         let groups = renewed(groups, &mut unanswered);
         let owners = brokers.owners().await;
-        let owners = owners.inspect_err(|error| debug!(%error, "topics could not be surveyed")).ok();
+        let owners = owners
+            .inspect_err(|error| debug!(%error, "topics could not be surveyed"))
+            .ok();
         if to.send(Survey { groups, owners }).await.is_err() {
             return;
         }
@@ -45,7 +49,11 @@ pub(super) async fn every(brokers: Brokers, interval: Duration, to: mpsc::Sender
 
 /// Returns what is known of groups from now on, if that changes.
 fn renewed(found: Option<Groups>, unanswered: &mut u32) -> Option<Groups> {
-    *unanswered = if found.is_some() { 0 } else { unanswered.saturating_add(1) };
+    *unanswered = if found.is_some() {
+        0
+    } else {
+        unanswered.saturating_add(1)
+    };
     found.or_else(|| (*unanswered >= UNANSWERED_MAX).then(Groups::new))
 }
 
@@ -60,11 +68,18 @@ pub(super) fn unmanaged<'a>(
         // Something other than an object of ours manages it, unless it is only assigned to a namespace.
         Some(None) => stored.as_ref().and_then(Assignment::read).is_none(),
         Some(Some(owner)) => {
-            let key = Key { namespace: owner.namespace, name: owner.name };
+            let key = Key {
+                namespace: owner.namespace,
+                name: owner.name,
+            };
             !watched.contains(&key.namespace) || objects.has_uid(&key, &owner.uid)
         }
     };
-    owners.iter().filter(|(_, stored)| !owned(stored)).map(|(topic, _)| topic.as_str()).collect()
+    owners
+        .iter()
+        .filter(|(_, stored)| !owned(stored))
+        .map(|(topic, _)| topic.as_str())
+        .collect()
 }
 
 #[cfg(test)]
@@ -74,12 +89,24 @@ mod tests {
 
     #[test]
     fn figures_that_can_not_be_renewed_are_forgotten_after_a_while() {
-        let some = Groups::from([("a".to_owned(), GroupsStatus { count: 1, ..GroupsStatus::default() })]);
+        let some = Groups::from([(
+            "a".to_owned(),
+            GroupsStatus {
+                count: 1,
+                ..GroupsStatus::default()
+            },
+        )]);
         let mut unanswered = 0;
         for _ in 0..2 {
-            assert_eq!(renewed(Some(some.clone()), &mut unanswered), Some(some.clone()));
+            assert_eq!(
+                renewed(Some(some.clone()), &mut unanswered),
+                Some(some.clone())
+            );
             let after: Vec<_> = (0..4).map(|_| renewed(None, &mut unanswered)).collect();
-            assert_eq!(after, [None, None, Some(Groups::new()), Some(Groups::new())]);
+            assert_eq!(
+                after,
+                [None, None, Some(Groups::new()), Some(Groups::new())]
+            );
         }
     }
 
@@ -90,11 +117,17 @@ mod tests {
             ("by-hand".to_owned(), None),
             ("gone".to_owned(), Some(owner("here"))),
             ("elsewhere".to_owned(), Some(owner("there"))),
-            ("retained".to_owned(), Some(json!({"kind": "Namespace", "namespace": "here"}))),
+            (
+                "retained".to_owned(),
+                Some(json!({"kind": "Namespace", "namespace": "here"})),
+            ),
             ("other-kind".to_owned(), Some(json!("a script"))),
         ]
         .into();
         let watched = Watched::Namespaces(["here".to_owned()].into());
-        assert_eq!(unmanaged(&owners, &watched, &Objects::default()), ["by-hand", "gone", "retained"]);
+        assert_eq!(
+            unmanaged(&owners, &watched, &Objects::default()),
+            ["by-hand", "gone", "retained"]
+        );
     }
 }

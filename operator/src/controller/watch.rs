@@ -17,7 +17,12 @@ type Item<K> = (usize, Result<Event<DeserializeGuard<K>>, watcher::Error>);
 
 /// A kind of objects that can be watched.
 pub(crate) trait Kind:
-    Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned + Send + 'static
+    Resource<DynamicType = (), Scope = NamespaceResourceScope>
+    + Clone
+    + Debug
+    + DeserializeOwned
+    + Send
+    + 'static
 {
 }
 
@@ -66,7 +71,13 @@ struct Scope {
 
 impl Scope {
     fn new(namespace: Option<String>) -> Self {
-        Self { namespace, listing: BTreeSet::new(), listed: false, refused: false, told: None }
+        Self {
+            namespace,
+            listing: BTreeSet::new(),
+            listed: false,
+            refused: false,
+            told: None,
+        }
     }
 }
 
@@ -93,7 +104,10 @@ impl<K: Kind> Watch<K> {
                 .boxed()
         };
         let events = select_all(namespaces.iter().enumerate().map(stream));
-        Self { events, scopes: namespaces.into_iter().map(Scope::new).collect() }
+        Self {
+            events,
+            scopes: namespaces.into_iter().map(Scope::new).collect(),
+        }
     }
 
     /// Returns how many namespaces can't be looked into.
@@ -104,7 +118,10 @@ impl<K: Kind> Watch<K> {
     /// One of several namespaces that is gone must not hold up the others. If none could be listed, nothing is known.
     fn complete(&self) -> bool {
         self.scopes.iter().any(|scope| scope.listed)
-            && self.scopes.iter().all(|scope| scope.listed || scope.refused)
+            && self
+                .scopes
+                .iter()
+                .all(|scope| scope.listed || scope.refused)
     }
 
     /// Waits for the next thing that is seen. It never ends: a watch that fails begins anew.
@@ -143,9 +160,15 @@ impl<K: Kind> Watch<K> {
                 scope.told = None;
                 let keys = std::mem::take(&mut scope.listing);
                 let namespace = scope.namespace.clone();
-                Some(Seen::Listed { keys, namespace, complete: self.complete() })
+                Some(Seen::Listed {
+                    keys,
+                    namespace,
+                    complete: self.complete(),
+                })
             }
-            Ok(Event::Apply(object)) => readable(object, None).map(|object| Seen::Object(Box::new(object))),
+            Ok(Event::Apply(object)) => {
+                readable(object, None).map(|object| Seen::Object(Box::new(object)))
+            }
             Ok(Event::Delete(object)) => Some(Seen::Gone(match object.0 {
                 Ok(object) => Key::of(&object),
                 Err(invalid) => key(&invalid.metadata),
@@ -153,7 +176,9 @@ impl<K: Kind> Watch<K> {
             Err(failure) => {
                 tell::<K>(scope, &failure);
                 scope.refused = is_refusal(&failure);
-                scope.refused.then(|| Seen::Refused { complete: self.complete() })
+                scope.refused.then(|| Seen::Refused {
+                    complete: self.complete(),
+                })
             }
         }
     }
@@ -167,7 +192,10 @@ fn key(metadata: &k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta) ->
 }
 
 /// Returns the object if this operator understands it; one of a newer version must not keep it from all others.
-fn readable<K: Kind>(object: DeserializeGuard<K>, listing: Option<&mut BTreeSet<Key>>) -> Option<K> {
+fn readable<K: Kind>(
+    object: DeserializeGuard<K>,
+    listing: Option<&mut BTreeSet<Key>>,
+) -> Option<K> {
     let (key, read) = match object.0 {
         Ok(object) => (Key::of(&object), Some(object)),
         Err(invalid) => {
@@ -185,7 +213,9 @@ fn readable<K: Kind>(object: DeserializeGuard<K>, listing: Option<&mut BTreeSet<
 /// Returns whether a namespace can't be listed although the API server is well: there is no right to, or no namespace. A
 /// definition that is not installed is another 404, and concerns all of them.
 fn is_refusal(failure: &watcher::Error) -> bool {
-    let watcher::Error::InitialListFailed(kube::Error::Api(status)) = failure else { return false };
+    let watcher::Error::InitialListFailed(kube::Error::Api(status)) = failure else {
+        return false;
+    };
     let kind = status.details.as_ref().map(|details| details.kind.as_str());
     status.code == 403 || status.code == 404 && kind == Some("namespaces")
 }
@@ -196,8 +226,7 @@ fn tell<K: Kind>(scope: &mut Scope, failure: &watcher::Error) {
     if scope.told.as_ref() == Some(&text) {
         return;
     }
-    let missing =
-        matches!(failure, watcher::Error::InitialListFailed(kube::Error::Api(status)) if status.code == 404);
+    let missing = matches!(failure, watcher::Error::InitialListFailed(kube::Error::Api(status)) if status.code == 404);
     if is_refusal(failure) {
         warn!(
             namespace = ?scope.namespace, error = %text,
@@ -223,14 +252,22 @@ mod tests {
     type Object = DeserializeGuard<Topic>;
 
     fn watch(namespaces: &[&str]) -> Watch<Topic> {
-        let scopes = namespaces.iter().map(|name| Scope::new(Some((*name).to_owned()))).collect();
-        Watch { scopes, events: SelectAll::new() }
+        let scopes = namespaces
+            .iter()
+            .map(|name| Scope::new(Some((*name).to_owned())))
+            .collect();
+        Watch {
+            scopes,
+            events: SelectAll::new(),
+        }
     }
 
     fn failed(code: u16, kind: &str) -> Result<Event<Object>, watcher::Error> {
         let status = serde_json::json!({"code": code, "details": {"kind": kind}});
         let status: Status = serde_json::from_value(status).expect("a status");
-        Err(watcher::Error::InitialListFailed(kube::Error::Api(status.boxed())))
+        Err(watcher::Error::InitialListFailed(kube::Error::Api(
+            status.boxed(),
+        )))
     }
 
     fn complete(seen: Option<Seen<Topic>>) -> Option<bool> {
@@ -244,13 +281,28 @@ mod tests {
     fn a_namespace_that_can_not_be_listed_does_not_hold_up_the_others() {
         for (code, kind) in [(403, "topics"), (404, "namespaces")] {
             let mut before = watch(&["gone", "here"]);
-            assert_eq!(complete(before.understand(0, failed(code, kind))), Some(false));
-            assert_eq!(complete(before.understand(1, Ok(Event::InitDone))), Some(true));
+            assert_eq!(
+                complete(before.understand(0, failed(code, kind))),
+                Some(false)
+            );
+            assert_eq!(
+                complete(before.understand(1, Ok(Event::InitDone))),
+                Some(true)
+            );
             let mut after = watch(&["gone", "here"]);
-            assert_eq!(complete(after.understand(1, Ok(Event::InitDone))), Some(false));
-            assert_eq!(complete(after.understand(0, failed(code, kind))), Some(true));
+            assert_eq!(
+                complete(after.understand(1, Ok(Event::InitDone))),
+                Some(false)
+            );
+            assert_eq!(
+                complete(after.understand(0, failed(code, kind))),
+                Some(true)
+            );
             assert_eq!(after.refused(), 1);
-            assert_eq!(complete(after.understand(0, Ok(Event::InitDone))), Some(true));
+            assert_eq!(
+                complete(after.understand(0, Ok(Event::InitDone))),
+                Some(true)
+            );
             assert_eq!(after.refused(), 0, "it is there again");
         }
     }
@@ -259,10 +311,17 @@ mod tests {
     fn without_the_definition_or_any_listing_everything_waits() {
         let mut watch = watch(&["one", "two"]);
         watch.understand(0, Ok(Event::InitDone));
-        assert_eq!(complete(watch.understand(1, failed(404, ""))), None, "the definition is not there");
+        assert_eq!(
+            complete(watch.understand(1, failed(404, ""))),
+            None,
+            "the definition is not there"
+        );
         assert_eq!(complete(watch.understand(1, failed(500, "topics"))), None);
         assert_eq!(watch.refused(), 0);
         let mut alone = self::watch(&["one"]);
-        assert_eq!(complete(alone.understand(0, failed(403, "topics"))), Some(false));
+        assert_eq!(
+            complete(alone.understand(0, failed(403, "topics"))),
+            Some(false)
+        );
     }
 }

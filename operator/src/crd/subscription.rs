@@ -22,7 +22,11 @@ use serde::{Deserialize, Serialize};
     derive = "PartialEq",
     doc = "Work queue settings of a consumer group for one topic. Groups also work without a Subscription. Its status shows the group's progress.",
     printcolumn(name = "Topic", type_ = "string", json_path = ".spec.topic"),
-    printcolumn(name = "Unfinished", type_ = "integer", json_path = ".status.unfinished"),
+    printcolumn(
+        name = "Unfinished",
+        type_ = "integer",
+        json_path = ".status.unfinished"
+    ),
     printcolumn(name = "Out", type_ = "integer", json_path = ".status.out"),
     printcolumn(name = "Retries", type_ = "integer", json_path = ".status.retries"),
     printcolumn(
@@ -35,10 +39,29 @@ use serde::{Deserialize, Serialize};
         type_ = "string",
         json_path = r#".status.conditions[?(@.type=="Ready")].reason"#
     ),
-    printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"),
-    printcolumn(name = "Group", type_ = "string", json_path = ".status.group", priority = 1),
-    printcolumn(name = "Paused", type_ = "boolean", json_path = ".status.paused", priority = 1),
-    printcolumn(name = "Waiting", type_ = "integer", json_path = ".status.waitingWorkers", priority = 1),
+    printcolumn(
+        name = "Age",
+        type_ = "date",
+        json_path = ".metadata.creationTimestamp"
+    ),
+    printcolumn(
+        name = "Group",
+        type_ = "string",
+        json_path = ".status.group",
+        priority = 1
+    ),
+    printcolumn(
+        name = "Paused",
+        type_ = "boolean",
+        json_path = ".status.paused",
+        priority = 1
+    ),
+    printcolumn(
+        name = "Waiting",
+        type_ = "integer",
+        json_path = ".status.waitingWorkers",
+        priority = 1
+    ),
     printcolumn(
         name = "Dead-Letters",
         type_ = "string",
@@ -156,7 +179,11 @@ fn ordered() -> bool {
 impl Subscription {
     /// Returns the group's name without a tenant's prefix.
     pub fn group(&self) -> &str {
-        self.spec.group.as_deref().or(self.metadata.name.as_deref()).unwrap_or_default()
+        self.spec
+            .group
+            .as_deref()
+            .or(self.metadata.name.as_deref())
+            .unwrap_or_default()
     }
 }
 
@@ -276,7 +303,10 @@ mod tests {
         let usual = Settings::default();
         assert_eq!(spec.max_attempts, usual.max_attempts);
         assert_eq!(milliseconds(&spec.ack_wait), Some(usual.ack_wait_ms));
-        assert_eq!((spec.ordered, spec.filter.len()), (usual.ordered, usual.filter.len()));
+        assert_eq!(
+            (spec.ordered, spec.filter.len()),
+            (usual.ordered, usual.filter.len())
+        );
         assert_eq!(spec.from == Start::Latest, usual.from_end);
         let fields = fields();
         let expected = [
@@ -294,11 +324,26 @@ mod tests {
     #[test]
     fn the_bounds_are_those_of_the_brokers() {
         let fields = fields();
-        assert_eq!(fields["maxAttempts"]["maximum"].as_f64(), Some(f64::from(WORK_ATTEMPTS_MAX)));
+        assert_eq!(
+            fields["maxAttempts"]["maximum"].as_f64(),
+            Some(f64::from(WORK_ATTEMPTS_MAX))
+        );
         assert_eq!(fields["filter"]["maxItems"], WORK_CONDITIONS_MAX);
         assert_eq!(fields["group"]["maxLength"], GROUP_NAME_BYTES_MAX);
-        let rule = fields["ackWait"]["x-kubernetes-validations"][0]["rule"].as_str().unwrap().to_owned();
-        let bounds: Vec<_> = rule.split('\'').skip(1).step_by(2).map(milliseconds).collect();
-        assert_eq!(bounds, [Some(WORK_ACK_WAIT_MS.0), Some(WORK_ACK_WAIT_MS.1)], "{rule}");
+        let rule = fields["ackWait"]["x-kubernetes-validations"][0]["rule"]
+            .as_str()
+            .unwrap()
+            .to_owned();
+        let bounds: Vec<_> = rule
+            .split('\'')
+            .skip(1)
+            .step_by(2)
+            .map(milliseconds)
+            .collect();
+        assert_eq!(
+            bounds,
+            [Some(WORK_ACK_WAIT_MS.0), Some(WORK_ACK_WAIT_MS.1)],
+            "{rule}"
+        );
     }
 }

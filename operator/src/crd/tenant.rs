@@ -3,7 +3,9 @@
 #![allow(clippy::duplicated_attributes, reason = "columns are alike")]
 
 use super::{ByteSize, byte_size_schema};
-use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{CustomResourceDefinition, JSON};
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
+    CustomResourceDefinition, JSON,
+};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::{CustomResource, CustomResourceExt, KubeSchema};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
@@ -11,7 +13,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 /// The name prefix, quotas and users of the namespace that has this object's name.
-#[derive(CustomResource, KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(
+    CustomResource, KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize,
+)]
 #[kube(
     group = "pubsub.dev",
     version = "v1alpha1",
@@ -67,7 +71,10 @@ impl Tenant {
     /// Returns the prefix that the spec asks for.
     pub fn prefix(&self) -> String {
         let name = self.metadata.name.as_deref().unwrap_or_default();
-        self.spec.prefix.clone().unwrap_or_else(|| pubsub_core::wire::tenants::Tenant::default_prefix(name))
+        self.spec
+            .prefix
+            .clone()
+            .unwrap_or_else(|| pubsub_core::wire::tenants::Tenant::default_prefix(name))
     }
 }
 
@@ -144,7 +151,9 @@ pub struct Amounts {
 }
 
 /// Empty: the operator writes this object.
-#[derive(CustomResource, KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(
+    CustomResource, KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize,
+)]
 #[kube(
     group = "pubsub.dev",
     version = "v1alpha1",
@@ -168,17 +177,31 @@ fn count_schema(_: &mut SchemaGenerator) -> Schema {
 /// Returns the definitions of `Tenant` and `TenantUsage`.
 pub(super) fn definitions() -> [CustomResourceDefinition; 2] {
     let (mut tenant, mut usage) = (Tenant::crd(), TenantUsage::crd());
-    for (tenant, usage) in tenant.spec.versions.iter_mut().zip(&mut usage.spec.versions) {
-        usage.additional_printer_columns.clone_from(&tenant.additional_printer_columns);
+    for (tenant, usage) in tenant
+        .spec
+        .versions
+        .iter_mut()
+        .zip(&mut usage.spec.versions)
+    {
+        usage
+            .additional_printer_columns
+            .clone_from(&tenant.additional_printer_columns);
         // So that one request writes the whole copy.
         usage.subresources = None;
-        let Some(schema) = tenant.schema.as_mut().and_then(|schema| schema.open_api_v3_schema.as_mut())
+        let Some(schema) = tenant
+            .schema
+            .as_mut()
+            .and_then(|schema| schema.open_api_v3_schema.as_mut())
         else {
             continue;
         };
         // The spec may be omitted, but the rule for the prefix needs one.
         schema.required = None;
-        if let Some(spec) = schema.properties.as_mut().and_then(|fields| fields.get_mut("spec")) {
+        if let Some(spec) = schema
+            .properties
+            .as_mut()
+            .and_then(|fields| fields.get_mut("spec"))
+        {
             spec.default = Some(JSON(json!({"quotas": {}})));
         }
     }

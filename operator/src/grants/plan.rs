@@ -30,11 +30,21 @@ pub(super) fn name(home: &str, namespace: &str, name: &str) -> String {
 }
 
 /// Plans all objects, those of the operator's namespace first. Where a limit is reached, the older objects count.
-pub(super) fn plan<'a>(home: &str, tenancy: &Tenancy, objects: &'a [Grant]) -> Vec<(&'a Grant, Planned)> {
-    let mut objects: Vec<_> =
-        objects.iter().map(|object| (object.namespace().unwrap_or_default(), object)).collect();
+pub(super) fn plan<'a>(
+    home: &str,
+    tenancy: &Tenancy,
+    objects: &'a [Grant],
+) -> Vec<(&'a Grant, Planned)> {
+    let mut objects: Vec<_> = objects
+        .iter()
+        .map(|object| (object.namespace().unwrap_or_default(), object))
+        .collect();
     objects.sort_by_key(|(namespace, object)| {
-        (namespace != home, object.creation_timestamp(), object.name_any())
+        (
+            namespace != home,
+            object.creation_timestamp(),
+            object.name_any(),
+        )
     });
     let (mut counts, mut total) = (BTreeMap::<String, usize>::new(), 0);
     let mut admit = |namespace: &str, grant| {
@@ -52,7 +62,9 @@ pub(super) fn plan<'a>(home: &str, tenancy: &Tenancy, objects: &'a [Grant]) -> V
     let planned = |(namespace, object): (String, &'a Grant)| {
         let planned = match tenancy.standing(&namespace) {
             _ if namespace == home => Ok(GrantSpec::from(&object.spec)),
-            Standing::Tenant(prefix) => confined(object, prefix).and_then(|grant| admit(&namespace, grant)),
+            Standing::Tenant(prefix) => {
+                confined(object, prefix).and_then(|grant| admit(&namespace, grant))
+            }
             Standing::Pending => Err((TENANT_NOT_READY, tenancy::tenant_not_ready(&namespace))),
             Standing::Plain | Standing::Ignored => Err((
                 IGNORED,
@@ -69,10 +81,18 @@ pub(super) fn plan<'a>(home: &str, tenancy: &Tenancy, objects: &'a [Grant]) -> V
 fn confined(object: &Grant, prefix: &str) -> Planned {
     let refuse = |message: String| Err(("Refused", message));
     if object.spec.allow.contains(&Allowed::Monitor) {
-        return refuse("a tenant cannot grant monitor: remove it, or ask an administrator".to_owned());
+        return refuse(
+            "a tenant cannot grant monitor: remove it, or ask an administrator".to_owned(),
+        );
     }
     let mut grant = GrantSpec::from(&object.spec);
-    let lists = [&grant.service_accounts, &grant.users, &grant.user_groups, &grant.topics, &grant.groups];
+    let lists = [
+        &grant.service_accounts,
+        &grant.users,
+        &grant.user_groups,
+        &grant.topics,
+        &grant.groups,
+    ];
     let entries = grant.tokens.len() + lists.iter().map(|list| list.len()).sum::<usize>();
     if entries > TENANT_ENTRIES_MAX {
         return refuse(format!(
@@ -95,8 +115,11 @@ mod tests {
     use serde_json::{Value, json};
 
     fn object(namespace: &str, second: usize, changes: &Value) -> Grant {
-        let mut spec = json!({"serviceAccounts": ["other/*"], "topics": ["orders"], "allow": ["read"]});
-        spec.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+        let mut spec =
+            json!({"serviceAccounts": ["other/*"], "topics": ["orders"], "allow": ["read"]});
+        spec.as_object_mut()
+            .unwrap()
+            .extend(changes.as_object().unwrap().clone());
         let mut object = Grant::new(&format!("g{second}"), serde_json::from_value(spec).unwrap());
         object.metadata.namespace = Some(namespace.to_owned());
         let created = jiff::Timestamp::from_second(second.try_into().unwrap()).unwrap();
@@ -105,16 +128,20 @@ mod tests {
     }
 
     fn planned(namespace: &str, changes: &Value) -> Planned {
-        plan("home", &tenancy(), &[object(namespace, 0, changes)]).remove(0).1
+        plan("home", &tenancy(), &[object(namespace, 0, changes)])
+            .remove(0)
+            .1
     }
 
     #[test]
     fn a_tenant_grants_only_what_has_its_prefix() {
-        let wide =
-            json!({"topics": ["*", "other.*", "n.orders", "n*"], "groups": ["*"], "userGroups": ["corp:b"]});
+        let wide = json!({"topics": ["*", "other.*", "n.orders", "n*"], "groups": ["*"], "userGroups": ["corp:b"]});
         let grant = planned("n", &wide).unwrap();
         assert_eq!(grant.topics, ["n.*", "n.other.*", "n.orders", "n.n*"]);
-        assert_eq!((grant.groups, grant.user_groups), (vec!["n.*".to_owned()], vec!["corp:b".to_owned()]));
+        assert_eq!(
+            (grant.groups, grant.user_groups),
+            (vec!["n.*".to_owned()], vec!["corp:b".to_owned()])
+        );
         assert_eq!(planned("home", &wide).unwrap().topics[0], "*");
     }
 
@@ -124,16 +151,28 @@ mod tests {
         assert!(planned("home", &monitor).is_ok());
         for (namespace, changes, reason) in [
             ("n", monitor, "Refused"),
-            ("n", json!({"topics": vec!["t"; TENANT_ENTRIES_MAX]}), "Refused"),
+            (
+                "n",
+                json!({"topics": vec!["t"; TENANT_ENTRIES_MAX]}),
+                "Refused",
+            ),
             ("n", json!({"topics": ["*x"]}), "Refused"),
             ("waiting", json!({}), TENANT_NOT_READY),
             ("plain", json!({}), IGNORED),
             ("stranger", json!({}), IGNORED),
         ] {
-            assert_eq!(planned(namespace, &changes).unwrap_err().0, reason, "{namespace}: {changes}");
+            assert_eq!(
+                planned(namespace, &changes).unwrap_err().0,
+                reason,
+                "{namespace}: {changes}"
+            );
         }
         let without_tenancy = [object("n", 0, &json!({}))];
-        assert!(plan("home", &Tenancy::default(), &without_tenancy)[0].1.is_err());
+        assert!(
+            plan("home", &Tenancy::default(), &without_tenancy)[0]
+                .1
+                .is_err()
+        );
     }
 
     #[test]
@@ -142,9 +181,14 @@ mod tests {
         let mut objects = vec![object("home", 9_999, &json!({}))];
         let mut accepted = |teams: std::ops::Range<usize>| {
             for team in teams.map(|team| format!("t{team}")) {
-                tenancy.tenants.insert(team.clone(), Some(format!("{team}.")));
-                objects
-                    .extend((0..2 * TENANT_GRANTS_MAX).rev().map(|second| object(&team, second, &json!({}))));
+                tenancy
+                    .tenants
+                    .insert(team.clone(), Some(format!("{team}.")));
+                objects.extend(
+                    (0..2 * TENANT_GRANTS_MAX)
+                        .rev()
+                        .map(|second| object(&team, second, &json!({}))),
+                );
             }
             let planned = plan("home", &tenancy, &objects).into_iter();
             planned
@@ -154,7 +198,10 @@ mod tests {
         };
         let one = accepted(0..1);
         assert_eq!(one.len(), 1 + TENANT_GRANTS_MAX);
-        assert_eq!([&one[0], &one[1], &one[TENANT_GRANTS_MAX]], ["g9999", "g0", "g31"]);
+        assert_eq!(
+            [&one[0], &one[1], &one[TENANT_GRANTS_MAX]],
+            ["g9999", "g0", "g31"]
+        );
         assert_eq!(accepted(1..100).len(), 1 + ALL_TENANTS_GRANTS_MAX);
     }
 }

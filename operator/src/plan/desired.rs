@@ -53,13 +53,21 @@ pub struct Difference {
 
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {} instead of {}", self.field, self.found, self.declared)
+        write!(
+            f,
+            "{}: {} instead of {}",
+            self.field, self.found, self.declared
+        )
     }
 }
 
 /// Returns differences in one line.
 pub fn listed(differences: &[Difference]) -> String {
-    differences.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+    differences
+        .iter()
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 /// Returns the options that go with the creation of a topic, or with a change that corrects these differences.
@@ -70,19 +78,30 @@ pub fn options(spec: &TopicSpec, differences: &[Difference]) -> TopicOptions {
     });
     let window = spec.dedup_window.as_deref().and_then(amount::milliseconds);
     // Brokers of 0.2.0 refuse the setting, so the default is named only to restore it.
-    let is_named = window.is_some() || differences.iter().any(|difference| difference.field == "dedupWindow");
-    TopicOptions::default().with_partitioner(partitioner).with_dedup_window_ms(is_named.then_some(window))
+    let is_named = window.is_some()
+        || differences
+            .iter()
+            .any(|difference| difference.field == "dedupWindow");
+    TopicOptions::default()
+        .with_partitioner(partitioner)
+        .with_dedup_window_ms(is_named.then_some(window))
 }
 
 fn dedup_window(text: &str) -> Result<u64, String> {
     let window = amount::milliseconds(text).filter(|ms| *ms <= DEDUP_WINDOW_MS_MAX);
-    window.ok_or_else(|| format!("dedupWindow {text:?} is not a valid window; use a value from 1ms to 7d"))
+    window.ok_or_else(|| {
+        format!("dedupWindow {text:?} is not a valid window; use a value from 1ms to 7d")
+    })
 }
 
 fn size(field: &str, given: Option<&ByteSize>) -> Result<Option<u64>, String> {
     let read = |size: &ByteSize| {
-        amount::bytes(&size.0)
-            .ok_or_else(|| format!("{field} {:?} is not a valid size; use a value such as 1Gi", size.0))
+        amount::bytes(&size.0).ok_or_else(|| {
+            format!(
+                "{field} {:?} is not a valid size; use a value such as 1Gi",
+                size.0
+            )
+        })
     };
     given.map(read).transpose()
 }
@@ -95,13 +114,17 @@ impl Desired {
     pub fn of(spec: &TopicSpec) -> Result<Self, String> {
         let duration = |text: &String| {
             amount::milliseconds(text).ok_or_else(|| {
-                format!("retention.duration {text:?} is not a valid duration; use a value such as 168h")
+                format!(
+                    "retention.duration {text:?} is not a valid duration; use a value such as 168h"
+                )
             })
         };
         let max_record_bytes = size("maxRecordBytes", spec.max_record_bytes.as_ref())?;
         let largest = u64::try_from(LARGE_RECORD_BYTES_MAX).unwrap_or(u64::MAX);
         if let Some(bytes) = max_record_bytes.filter(|bytes| *bytes > largest) {
-            return Err(format!("maxRecordBytes {bytes} exceeds the brokers' limit of {largest}; lower it"));
+            return Err(format!(
+                "maxRecordBytes {bytes} exceeds the brokers' limit of {largest}; lower it"
+            ));
         }
         if let (Some(fewest), None) = (spec.min_in_sync_replicas, spec.replication_factor)
             && fewest > USUAL_REPLICATION_FACTOR
@@ -160,30 +183,73 @@ impl Desired {
         let mut compare = |field, is: Option<String>, declared: Option<String>| {
             if is != declared {
                 let shown = |value: Option<String>| value.unwrap_or_else(|| "none".to_owned());
-                found.push(Difference { field, found: shown(is), declared: shown(declared) });
+                found.push(Difference {
+                    field,
+                    found: shown(is),
+                    declared: shown(declared),
+                });
             }
         };
         let text = |number: Option<u64>| number.map(|number| number.to_string());
         let config = &topic.config;
-        compare("partitions", Some(topic.partition_count.to_string()), Some(self.partitions.to_string()));
+        compare(
+            "partitions",
+            Some(topic.partition_count.to_string()),
+            Some(self.partitions.to_string()),
+        );
         let factor = self.replication_factor.unwrap_or(config.replication_factor);
-        compare("replicationFactor", Some(config.replication_factor.to_string()), Some(factor.to_string()));
+        compare(
+            "replicationFactor",
+            Some(config.replication_factor.to_string()),
+            Some(factor.to_string()),
+        );
         compare(
             "minInSyncReplicas",
             Some(config.min_isr.to_string()),
             Some(self.min_isr(factor).to_string()),
         );
-        compare("retention.duration", text(config.retention_ms), text(self.retention_ms));
-        compare("retention.bytesPerPartition", text(config.retention_bytes), text(self.retention_bytes));
-        compare("maxRecordBytes", text(config.max_record_bytes), text(self.max_record_bytes));
-        compare("dedupWindow", text(config.dedup_window_ms), text(self.dedup_window_ms));
+        compare(
+            "retention.duration",
+            text(config.retention_ms),
+            text(self.retention_ms),
+        );
+        compare(
+            "retention.bytesPerPartition",
+            text(config.retention_bytes),
+            text(self.retention_bytes),
+        );
+        compare(
+            "maxRecordBytes",
+            text(config.max_record_bytes),
+            text(self.max_record_bytes),
+        );
+        compare(
+            "dedupWindow",
+            text(config.dedup_window_ms),
+            text(self.dedup_window_ms),
+        );
         let named = |how: Option<Compression>| how.map(|how| format!("{how:?}"));
-        compare("compression", named(config.compression), named(self.compression));
-        let unclean = (config.unclean_election.to_string(), self.unclean_election.to_string());
+        compare(
+            "compression",
+            named(config.compression),
+            named(self.compression),
+        );
+        let unclean = (
+            config.unclean_election.to_string(),
+            self.unclean_election.to_string(),
+        );
         compare("uncleanElection", Some(unclean.0), Some(unclean.1));
-        compare("cleanupPolicy", Some(policy(config.compact)), Some(policy(self.compact)));
+        compare(
+            "cleanupPolicy",
+            Some(policy(config.compact)),
+            Some(policy(self.compact)),
+        );
         let partitioner = self.partitioner.unwrap_or(config.partitioner);
-        compare("partitioner", Some(format!("{:?}", config.partitioner)), Some(format!("{partitioner:?}")));
+        compare(
+            "partitioner",
+            Some(format!("{:?}", config.partitioner)),
+            Some(format!("{partitioner:?}")),
+        );
         found
     }
 
@@ -200,11 +266,19 @@ impl Desired {
 
     /// Returns the request that puts differences right and writes the owner down.
     pub fn alteration(&self, differences: &[Difference], owner: Value) -> TopicSettings {
-        let differs = |field: &str| differences.iter().any(|difference| difference.field == field);
-        let factor = self.replication_factor.filter(|_| differs("replicationFactor"));
+        let differs = |field: &str| {
+            differences
+                .iter()
+                .any(|difference| difference.field == field)
+        };
+        let factor = self
+            .replication_factor
+            .filter(|_| differs("replicationFactor"));
         // Brokers may choose it anew along with the factor, even where it is as declared: so it is always named with one.
         let min_isr = factor.map(|factor| self.min_isr(factor)).or_else(|| {
-            let found = differences.iter().find(|difference| difference.field == "minInSyncReplicas");
+            let found = differences
+                .iter()
+                .find(|difference| difference.field == "minInSyncReplicas");
             found.and_then(|difference| difference.declared.parse().ok())
         });
         TopicSettings {

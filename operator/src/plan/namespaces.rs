@@ -12,8 +12,9 @@ use pubsub_core::wire::admin::TopicDescription;
 
 /// Returns the name of a topic's dead-letter topic, or of the topic whose dead letters it holds.
 pub fn companion(name: &str) -> Option<String> {
-    let other =
-        name.strip_suffix(DEAD_LETTERS).map_or_else(|| format!("{name}{DEAD_LETTERS}"), str::to_owned);
+    let other = name
+        .strip_suffix(DEAD_LETTERS)
+        .map_or_else(|| format!("{name}{DEAD_LETTERS}"), str::to_owned);
     TopicName::try_from(other.as_str()).is_ok().then_some(other)
 }
 
@@ -38,9 +39,12 @@ pub(super) fn check(
     }
     topic.map_or(Ok(()), |topic| allowed(name, topic, claim))?;
     let stays = assignment.is_some_and(|assignment| assignment.namespace == claim.me.namespace);
-    let follows = |dead_letters: &TopicDescription| topic.is_some() && dead_letters.config.owner.is_none();
+    let follows =
+        |dead_letters: &TopicDescription| topic.is_some() && dead_letters.config.owner.is_none();
     match companion {
-        Some(dead_letters) if !stays && !follows(dead_letters) => allowed(name, dead_letters, claim),
+        Some(dead_letters) if !stays && !follows(dead_letters) => {
+            allowed(name, dead_letters, claim)
+        }
         Some(_) | None => Ok(()),
     }
 }
@@ -50,7 +54,11 @@ fn assignment(topic: &TopicDescription) -> Option<Assignment> {
 }
 
 /// Checks that the records of `holder`, which is the topic `name` or its companion, may go to the claiming object.
-fn allowed(name: &str, holder: &TopicDescription, claim: &Claim) -> Result<(), (Objection, String)> {
+fn allowed(
+    name: &str,
+    holder: &TopicDescription,
+    claim: &Claim,
+) -> Result<(), (Objection, String)> {
     let (held, mine) = (&holder.name, &claim.me.namespace);
     let subject = match held == name {
         true => format!("topic {name}"),
@@ -86,7 +94,10 @@ mod tests {
     use serde_json::{Value, json};
 
     fn named(name: &str, owner: Option<Value>) -> TopicDescription {
-        let mut found = TopicDescription { name: name.to_owned(), ..topic(1, 3) };
+        let mut found = TopicDescription {
+            name: name.to_owned(),
+            ..topic(1, 3)
+        };
         found.config.owner = owner;
         found
     }
@@ -95,46 +106,124 @@ mod tests {
     fn a_namespace_acquires_only_its_own_records_or_those_that_it_was_given() {
         use Objection::{ExistsUnmanaged, NameConflict};
         let of = |namespace: &str| Some(Some(json!({"kind": "Namespace", "namespace": namespace})));
-        let given = Some(Some(json!({"kind": "Topic", "namespace": "other", "transferTo": "n"})));
+        let given = Some(Some(
+            json!({"kind": "Topic", "namespace": "other", "transferTo": "n"}),
+        ));
         let (absent, unmanaged) = (None, Some(None));
         // The topic, its companion, and the objection for an ordinary namespace and for one that may adopt unmanaged topics.
         let cases = [
             ("jobs", absent.clone(), absent.clone(), None, None),
             ("jobs", of("n"), absent.clone(), None, None),
-            ("jobs", of("other"), absent.clone(), Some(NameConflict), Some(NameConflict)),
-            ("jobs", unmanaged.clone(), absent.clone(), Some(ExistsUnmanaged), None),
+            (
+                "jobs",
+                of("other"),
+                absent.clone(),
+                Some(NameConflict),
+                Some(NameConflict),
+            ),
+            (
+                "jobs",
+                unmanaged.clone(),
+                absent.clone(),
+                Some(ExistsUnmanaged),
+                None,
+            ),
             ("jobs", given.clone(), unmanaged.clone(), None, None),
-            ("jobs", given.clone(), of("other"), Some(NameConflict), Some(NameConflict)),
+            (
+                "jobs",
+                given.clone(),
+                of("other"),
+                Some(NameConflict),
+                Some(NameConflict),
+            ),
             ("jobs", of("n"), of("other"), None, None),
             ("jobs", absent.clone(), of("n"), None, None),
-            ("jobs", absent.clone(), of("other"), Some(NameConflict), Some(NameConflict)),
-            ("jobs", absent.clone(), unmanaged.clone(), Some(ExistsUnmanaged), None),
+            (
+                "jobs",
+                absent.clone(),
+                of("other"),
+                Some(NameConflict),
+                Some(NameConflict),
+            ),
+            (
+                "jobs",
+                absent.clone(),
+                unmanaged.clone(),
+                Some(ExistsUnmanaged),
+                None,
+            ),
             ("jobs.dead", absent.clone(), absent.clone(), None, None),
             ("jobs.dead", unmanaged.clone(), of("n"), None, None),
-            ("jobs.dead", unmanaged.clone(), of("other"), Some(NameConflict), Some(NameConflict)),
-            ("jobs.dead", absent.clone(), of("other"), Some(NameConflict), Some(NameConflict)),
-            ("jobs.dead", absent.clone(), unmanaged.clone(), Some(ExistsUnmanaged), None),
-            ("jobs.dead", unmanaged, absent.clone(), Some(ExistsUnmanaged), None),
+            (
+                "jobs.dead",
+                unmanaged.clone(),
+                of("other"),
+                Some(NameConflict),
+                Some(NameConflict),
+            ),
+            (
+                "jobs.dead",
+                absent.clone(),
+                of("other"),
+                Some(NameConflict),
+                Some(NameConflict),
+            ),
+            (
+                "jobs.dead",
+                absent.clone(),
+                unmanaged.clone(),
+                Some(ExistsUnmanaged),
+                None,
+            ),
+            (
+                "jobs.dead",
+                unmanaged,
+                absent.clone(),
+                Some(ExistsUnmanaged),
+                None,
+            ),
             ("jobs.dead", of("n"), of("other"), None, None),
-            ("jobs.dead", of("other"), absent, Some(NameConflict), Some(NameConflict)),
+            (
+                "jobs.dead",
+                of("other"),
+                absent,
+                Some(NameConflict),
+                Some(NameConflict),
+            ),
         ];
         for (name, topic, other, ordinary, trusted) in cases {
             let topic = topic.map(|owner| named(name, owner));
-            let other = other.zip(companion(name)).map(|(owner, name)| named(&name, owner));
+            let other = other
+                .zip(companion(name))
+                .map(|(owner, name)| named(&name, owner));
             for (may_adopt_unmanaged, expected) in [(false, ordinary), (true, trusted)] {
-                let claim =
-                    Claim { companion: other.clone(), may_adopt_unmanaged, ..claim_of(owner("me", 1, 1)) };
+                let claim = Claim {
+                    companion: other.clone(),
+                    may_adopt_unmanaged,
+                    ..claim_of(owner("me", 1, 1))
+                };
                 let found = check(name, topic.as_ref(), &claim).err();
-                assert_eq!(found.map(|(objection, _)| objection), expected, "{name}: {topic:?} {claim:?}");
+                assert_eq!(
+                    found.map(|(objection, _)| objection),
+                    expected,
+                    "{name}: {topic:?} {claim:?}"
+                );
             }
         }
     }
 
     #[test]
     fn a_tenant_adopts_what_its_pods_created_but_not_what_was_assigned_elsewhere() {
-        let claim = Claim { may_adopt_unmanaged: false, has_own_prefix: true, ..claim_of(owner("me", 1, 1)) };
+        let claim = Claim {
+            may_adopt_unmanaged: false,
+            has_own_prefix: true,
+            ..claim_of(owner("me", 1, 1))
+        };
         assert!(check("n.jobs", Some(&named("n.jobs", None)), &claim).is_ok());
-        let assigned = named("n.jobs", Some(json!({"kind": "Namespace", "namespace": "other"})));
+        let assigned = named(
+            "n.jobs",
+            Some(json!({"kind": "Namespace", "namespace": "other"})),
+        );
         assert!(check("n.jobs", Some(&assigned), &claim).is_err());
     }
 

@@ -12,7 +12,12 @@ use tracing::{info, warn};
 impl Pass<'_> {
     /// Makes the topic; returns what came of it if that was no success.
     pub(super) async fn create(&mut self, request: &CreateTopicRequest) -> Option<Found> {
-        let created = match self.context.brokers.create(request, &options(&self.topic.spec, &[])).await {
+        let created = match self
+            .context
+            .brokers
+            .create(request, &options(&self.topic.spec, &[]))
+            .await
+        {
             Ok(created) => created,
             Err(error) => return Some(self.refused(&error)),
         };
@@ -23,10 +28,18 @@ impl Pass<'_> {
         info!(topic = %self.me, id = %created.id, "topic created");
         let before = self.topic.status.as_ref();
         let old_cluster = before.and_then(|status| status.cluster_id.as_deref());
-        let new_cluster = self.observed.as_ref().and_then(|observed| observed.cluster_id.as_deref());
+        let new_cluster = self
+            .observed
+            .as_ref()
+            .and_then(|observed| observed.cluster_id.as_deref());
         match before.and_then(|status| status.topic_id.as_deref()) {
-            None => self.note("Created", &format!("topic {} was created", self.name)).await,
-            Some(id) if old_cluster.is_some() && new_cluster.is_some() && old_cluster != new_cluster => {
+            None => {
+                self.note("Created", &format!("topic {} was created", self.name))
+                    .await
+            }
+            Some(id)
+                if old_cluster.is_some() && new_cluster.is_some() && old_cluster != new_cluster =>
+            {
                 let text = format!(
                     "topic {} was created in cluster {}; the records of the previous topic in cluster {} (id {id}) were not carried over",
                     self.name,
@@ -70,21 +83,37 @@ impl Pass<'_> {
         info!(topic = %self.me, why = ?change.why, differences, "topic changed");
         match change.why {
             Why::Updated if change.differences.is_empty() => {}
-            Why::Updated => self.note("Updated", &format!("changed: {differences}")).await,
+            Why::Updated => {
+                self.note("Updated", &format!("changed: {differences}"))
+                    .await
+            }
             Why::Drifted => {
                 self.context.metrics.drifts.inc();
                 self.warn(
                     "DriftCorrected",
-                    &format!("the topic had been changed outside the operator; corrected: {differences}"),
+                    &format!(
+                        "the topic had been changed outside the operator; corrected: {differences}"
+                    ),
                 )
                 .await;
             }
             Why::Adopted if change.differences.is_empty() => {
-                self.note("Adopted", &format!("existing topic {} was adopted", self.name)).await;
+                self.note(
+                    "Adopted",
+                    &format!("existing topic {} was adopted", self.name),
+                )
+                .await;
             }
-            Why::Adopted => self.note("Adopted", &format!("existing topic was changed: {differences}")).await,
+            Why::Adopted => {
+                self.note(
+                    "Adopted",
+                    &format!("existing topic was changed: {differences}"),
+                )
+                .await
+            }
             Why::TakenOver => {
-                self.warn("TakenOver", "the topic was taken over from a newer object").await;
+                self.warn("TakenOver", "the topic was taken over from a newer object")
+                    .await;
             }
         }
         None
@@ -104,9 +133,10 @@ impl Pass<'_> {
         }
         let message = error.to_string();
         match problem.code {
-            ErrorCode::TooFewBrokers => {
-                Found::new(Outcome::Waiting(Obstacle::InsufficientBrokers, message), Again::BackOff)
-            }
+            ErrorCode::TooFewBrokers => Found::new(
+                Outcome::Waiting(Obstacle::InsufficientBrokers, message),
+                Again::BackOff,
+            ),
             // The topic is not as it was a moment ago, or a change of it is under way: look again.
             ErrorCode::TopicOwned
             | ErrorCode::TopicExists

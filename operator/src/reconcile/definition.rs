@@ -16,12 +16,14 @@ impl Pass<'_> {
         let deleted = match api.get_metadata(Topic::crd_name()).await {
             Ok(definition) => {
                 // If a CRD is removed by force, its objects stay in etcd and reappear when it is installed again.
-                let is_reinstalled =
-                    definition.metadata.creation_timestamp >= self.topic.metadata.deletion_timestamp;
+                let is_reinstalled = definition.metadata.creation_timestamp
+                    >= self.topic.metadata.deletion_timestamp;
                 Ok(is_reinstalled || definition.metadata.deletion_timestamp.is_some())
             }
             // By default the operator has no cluster-wide permissions.
-            Err(kube::Error::Api(status)) if status.code == 403 => self.is_terminating_in_discovery().await,
+            Err(kube::Error::Api(status)) if status.code == 403 => {
+                self.is_terminating_in_discovery().await
+            }
             Err(error) => Err(error),
         };
 
@@ -36,8 +38,15 @@ impl Pass<'_> {
         // A deletion increments the generation, so objects that are deleted together share this wait.
         tokio::time::sleep_until(self.job.generation_since + DISCOVERY_LAG_MAX).await;
 
-        let served = self.context.kube.list_api_group_resources(&Topic::api_version(&())).await?;
-        let topics = served.resources.iter().find(|resource| resource.name == Topic::plural(&()));
+        let served = self
+            .context
+            .kube
+            .list_api_group_resources(&Topic::api_version(&()))
+            .await?;
+        let topics = served
+            .resources
+            .iter()
+            .find(|resource| resource.name == Topic::plural(&()));
         Ok(topics.is_none_or(|topics| topics.verbs.iter().all(|verb| verb != "create")))
     }
 }

@@ -64,7 +64,10 @@ impl Pass<'_> {
         if !self.has_finalizer() {
             return Ok(None);
         }
-        let is_foreign = self.job.tenancy.is_foreign_topic(&self.me.namespace, &self.name);
+        let is_foreign = self
+            .job
+            .tenancy
+            .is_foreign_topic(&self.me.namespace, &self.name);
         if is_foreign || !needs_finalizer(self.topic.spec.deletion_policy) {
             return self.let_go().await;
         }
@@ -73,13 +76,20 @@ impl Pass<'_> {
         {
             // Without asking the brokers: the heir finds the topic with an owner that is gone, and takes it.
             info!(topic = %self.me, %heir, "topic is handed over to another object");
-            let text = format!("topic {} is not deleted: Topic {heir} declares it too", self.name);
+            let text = format!(
+                "topic {} is not deleted: Topic {heir} declares it too",
+                self.name
+            );
             self.note("PassedOn", &text).await;
             return self.let_go().await;
         }
         if self.definition_was_deleted().await? {
-            let text = format!("the Topic CRD was deleted; topic {} and its records are kept", self.name);
-            self.forsake("definition_deleted", "DefinitionDeleted", &text).await;
+            let text = format!(
+                "the Topic CRD was deleted; topic {} and its records are kept",
+                self.name
+            );
+            self.forsake("definition_deleted", "DefinitionDeleted", &text)
+                .await;
             return self.let_go().await;
         }
         self.delete_topic().await
@@ -88,13 +98,19 @@ impl Pass<'_> {
     async fn delete_topic(&mut self) -> Result<Option<Found>, kube::Error> {
         let observed = match self.observe().await {
             Ok(observed) => observed,
-            Err(_) => return self.without_brokers("no broker responds for this cluster").await,
+            Err(_) => {
+                return self
+                    .without_brokers("no broker responds for this cluster")
+                    .await;
+            }
         };
         match Ownership::of(&observed, &self.me.uid) {
             // Only what is known to be this object's is deleted.
             Ownership::Ours => {}
             Ownership::Others => return self.let_go().await,
-            Ownership::Unsure => return self.without_brokers("the cluster has no controller").await,
+            Ownership::Unsure => {
+                return self.without_brokers("the cluster has no controller").await;
+            }
             Ownership::Missing => match self.context.brokers.confirmed(&self.name).await {
                 Ok(None) => return self.let_go().await,
                 // The next pass sees it too.
@@ -109,19 +125,33 @@ impl Pass<'_> {
             },
         }
         if self.keep_dead_letters().await.is_err() {
-            return self.without_brokers("the brokers did not assign the dead-letter topic").await;
+            return self
+                .without_brokers("the brokers did not assign the dead-letter topic")
+                .await;
         }
         let if_empty = self.topic.spec.deletion_policy == DeletionPolicy::DeleteIfEmpty;
-        match self.context.brokers.delete(&self.name, &self.me.uid, if_empty).await {
+        match self
+            .context
+            .brokers
+            .delete(&self.name, &self.me.uid, if_empty)
+            .await
+        {
             Ok(_) => {
                 info!(topic = %self.me, "topic deleted");
-                self.note("Deleted", &format!("topic {} and its records were deleted", self.name)).await;
+                self.note(
+                    "Deleted",
+                    &format!("topic {} and its records were deleted", self.name),
+                )
+                .await;
                 self.let_go().await
             }
             Err(error) if if_empty && observed.controller && error.problem().is_none() => {
                 let text = "the brokers cannot confirm that the topic is empty; wait until they can, or set deletionPolicy to \
                     Delete or Retain";
-                Ok(Some(Found::new(Outcome::Deleting(text.to_owned()), Again::BackOff)))
+                Ok(Some(Found::new(
+                    Outcome::Deleting(text.to_owned()),
+                    Again::BackOff,
+                )))
             }
             Err(error) => self.not_deleted(&error).await,
         }
@@ -133,24 +163,43 @@ impl Pass<'_> {
         if owner.is_none() || self.name.ends_with(DEAD_LETTERS) {
             return Ok(());
         }
-        match self.companion().await?.filter(|topic| topic.config.owner.is_none()) {
-            Some(topic) => self.context.brokers.set_owner(&topic.name, &self.me.uid, owner).await,
+        match self
+            .companion()
+            .await?
+            .filter(|topic| topic.config.owner.is_none())
+        {
+            Some(topic) => {
+                self.context
+                    .brokers
+                    .set_owner(&topic.name, &self.me.uid, owner)
+                    .await
+            }
             None => Ok(()),
         }
     }
 
     async fn not_deleted(&mut self, error: &CallError) -> Result<Option<Found>, kube::Error> {
         let Some(problem) = error.problem() else {
-            return self.without_brokers("the brokers did not delete the topic in time").await;
+            return self
+                .without_brokers("the brokers did not delete the topic in time")
+                .await;
         };
         let message = error.to_string();
         match problem.code {
             ErrorCode::TopicOwned => self.let_go().await,
             ErrorCode::TopicNotEmpty => {
-                let text =
-                    format!("{message}; wait until it is empty, or set deletionPolicy to Delete or Retain");
-                let told = self.topic.status.iter().flat_map(|status| &status.conditions);
-                if !told.into_iter().any(|condition| condition.reason == "NotEmpty") {
+                let text = format!(
+                    "{message}; wait until it is empty, or set deletionPolicy to Delete or Retain"
+                );
+                let told = self
+                    .topic
+                    .status
+                    .iter()
+                    .flat_map(|status| &status.conditions);
+                if !told
+                    .into_iter()
+                    .any(|condition| condition.reason == "NotEmpty")
+                {
                     self.warn("NotEmpty", &text).await;
                 }
                 Ok(Some(Found::new(Outcome::NotEmpty(text), Again::Resync)))
@@ -160,7 +209,9 @@ impl Pass<'_> {
     }
 
     async fn without_brokers(&mut self, what: &str) -> Result<Option<Found>, kube::Error> {
-        let since = *self.held_up_since.insert(self.job.held_up_since.unwrap_or_else(Instant::now));
+        let since = *self
+            .held_up_since
+            .insert(self.job.held_up_since.unwrap_or_else(Instant::now));
         if self.cluster_is_gone().await {
             self.forsake(
                 "cluster_gone",
@@ -183,14 +234,20 @@ impl Pass<'_> {
             self.forsake("deadline", "DeletionDeadline", &text).await;
             return self.let_go().await;
         }
-        let text =
-            format!("{what}; the finalizer is removed once that has lasted for {} s", deadline.as_secs());
+        let text = format!(
+            "{what}; the finalizer is removed once that has lasted for {} s",
+            deadline.as_secs()
+        );
         Ok(Some(Found::new(Outcome::Deleting(text), Again::BackOff)))
     }
 
     async fn forsake(&self, cause: &'static str, reason: &str, text: &str) {
         warn!(topic = %self.me, cause, "finalizer removed without deleting the topic");
-        self.context.metrics.released.get_or_create(&CauseLabel { cause }).inc();
+        self.context
+            .metrics
+            .released
+            .get_or_create(&CauseLabel { cause })
+            .inc();
         self.warn(reason, text).await;
     }
 
@@ -206,7 +263,8 @@ mod tests {
     use super::*;
     use crate::crd::{FINALIZER, TopicStatus};
     use crate::fixtures::{
-        agreeing_api_server, cut_off, job, object, observed, owner, refusal, scripted_api_server, topic,
+        agreeing_api_server, cut_off, job, object, observed, owner, refusal, scripted_api_server,
+        topic,
     };
     use crate::owner::Owner;
     use crate::reconcile::{Context, Job, reconcile};
@@ -217,11 +275,17 @@ mod tests {
 
     #[tokio::test]
     async fn the_deadline_counts_from_when_brokers_stopped_answering_and_not_from_the_deletion() {
-        let kube = scripted_api_server(|_, path, _| match path.contains("customresourcedefinitions") {
-            true => (StatusCode::OK, json!({"metadata": {}}).to_string()),
-            false => refusal(500),
-        });
-        let context = Context { kube: kube.await, ..cut_off() };
+        let kube =
+            scripted_api_server(
+                |_, path, _| match path.contains("customresourcedefinitions") {
+                    true => (StatusCode::OK, json!({"metadata": {}}).to_string()),
+                    false => refusal(500),
+                },
+            );
+        let context = Context {
+            kube: kube.await,
+            ..cut_off()
+        };
         let released = || {
             let cause = CauseLabel { cause: "deadline" };
             context.metrics.released.get_or_create(&cause).get()
@@ -231,11 +295,18 @@ mod tests {
         object.metadata.deletion_timestamp = Some(Time(jiff::Timestamp::UNIX_EPOCH));
         let first = job(object);
         let done = reconcile(&context, first.clone()).await;
-        assert_eq!(released(), 0, "it was deleted long ago, and they are away only now");
+        assert_eq!(
+            released(),
+            0,
+            "it was deleted long ago, and they are away only now"
+        );
         tokio::time::pause();
         tokio::time::advance(context.config.deletion_deadline).await;
         tokio::time::resume();
-        let again = Job { held_up_since: done.held_up_since, ..first };
+        let again = Job {
+            held_up_since: done.held_up_since,
+            ..first
+        };
         let done = reconcile(&context, again).await;
         assert!(done.held_up_since.is_some());
         assert_eq!(released(), 1);
@@ -244,18 +315,28 @@ mod tests {
     #[tokio::test]
     async fn an_object_that_had_a_topic_gets_its_finalizer_also_while_no_broker_answers() {
         use DeletionPolicy::{Delete, DeleteIfEmpty, Retain};
-        for (policy, had_one, held) in
-            [(Delete, true, true), (DeleteIfEmpty, true, true), (Retain, true, false), (Delete, false, false)]
-        {
+        for (policy, had_one, held) in [
+            (Delete, true, true),
+            (DeleteIfEmpty, true, true),
+            (Retain, true, false),
+            (Delete, false, false),
+        ] {
             let (kube, mut requests) = agreeing_api_server().await;
             let context = Context { kube, ..cut_off() };
             let mut object = object("t", 1);
             object.spec.deletion_policy = policy;
             let topic_id = had_one.then(|| "1".to_owned());
-            object.status = Some(TopicStatus { topic_id, ..TopicStatus::default() });
+            object.status = Some(TopicStatus {
+                topic_id,
+                ..TopicStatus::default()
+            });
             reconcile(&context, job(object)).await;
             let (_, first) = requests.try_recv().expect("at least the status is written");
-            assert_eq!(first.contains(FINALIZER), held, "{policy:?} {had_one}: {first}");
+            assert_eq!(
+                first.contains(FINALIZER),
+                held,
+                "{policy:?} {had_one}: {first}"
+            );
         }
     }
 
@@ -283,7 +364,10 @@ mod tests {
             let mut leaving = going(object("t", 1));
             leaving.metadata.finalizers = Some(vec![FINALIZER.to_owned()]);
             // As the watch told it, a moment ago.
-            let known = Job { heir: Owner::of(&object("heir", 1)), ..job(leaving) };
+            let known = Job {
+                heir: Owner::of(&object("heir", 1)),
+                ..job(leaving)
+            };
             let done = reconcile(&context, known).await;
             assert_eq!(done.again == Again::Never, left, "{:?}", done.again);
             let first = written.lock().unwrap().remove(0);
@@ -299,7 +383,10 @@ mod tests {
             topic.config.owner = by.map(Owner::to_value);
             observed(Some(topic))
         };
-        let blind = |seen: Observed| Observed { controller: false, ..seen };
+        let blind = |seen: Observed| Observed {
+            controller: false,
+            ..seen
+        };
         for (seen, standing) in [
             (owned(Some(&mine)), Ownership::Ours),
             (owned(Some(&owner("other", 1, 1))), Ownership::Others),

@@ -34,7 +34,8 @@ impl Pass<'_> {
     /// As [`Pass::exists`], and whether it is not being deleted. What the watch told may be a moment old, in which all objects
     /// of a namespace are deleted.
     pub(super) async fn stays(&self, owner: &Owner) -> Result<bool, kube::Error> {
-        self.is_there(owner, |found| found.deletion_timestamp.is_none()).await
+        self.is_there(owner, |found| found.deletion_timestamp.is_none())
+            .await
     }
 
     async fn is_there(
@@ -47,7 +48,9 @@ impl Pass<'_> {
             Err(kube::Error::Api(status)) if status.code == 403 => return Ok(true),
             found => found?.map(|found| found.metadata),
         };
-        Ok(found.is_some_and(|found| found.uid.as_deref() == Some(owner.uid.as_str()) && counts(&found)))
+        Ok(found.is_some_and(|found| {
+            found.uid.as_deref() == Some(owner.uid.as_str()) && counts(&found)
+        }))
     }
 
     /// Sets the finalizer or takes it away, if that is not so already.
@@ -66,8 +69,14 @@ impl Pass<'_> {
             "uid": self.topic.metadata.uid,
             "finalizers": finalizers,
         }});
-        let params = PatchParams { field_manager: Some(MANAGER.to_owned()), ..PatchParams::default() };
-        self.topic = self.api().patch(&self.me.name, &params, &Patch::Merge(patch)).await?;
+        let params = PatchParams {
+            field_manager: Some(MANAGER.to_owned()),
+            ..PatchParams::default()
+        };
+        self.topic = self
+            .api()
+            .patch(&self.me.name, &params, &Patch::Merge(patch))
+            .await?;
         self.wrote = true;
         Ok(())
     }
@@ -81,9 +90,13 @@ impl Pass<'_> {
 
     /// Returns whether the brokers' StatefulSet is known to be gone.
     pub(super) async fn cluster_is_gone(&self) -> bool {
-        let Some(name) = &self.context.config.statefulset else { return false };
-        let api: Api<StatefulSet> =
-            Api::namespaced(self.context.kube.clone(), &self.context.config.place.namespace);
+        let Some(name) = &self.context.config.statefulset else {
+            return false;
+        };
+        let api: Api<StatefulSet> = Api::namespaced(
+            self.context.kube.clone(),
+            &self.context.config.place.namespace,
+        );
         match api.get_metadata_opt(name).await {
             Ok(found) => found.is_none(),
             Err(error) => {
@@ -104,7 +117,12 @@ impl Pass<'_> {
     /// Publishes an Event. One that can't be published is only logged: it tells what is so already.
     async fn publish(&self, type_: EventType, reason: &str, note: &str) {
         let event = event(type_, reason, note);
-        if let Err(error) = self.context.recorder.publish(&event, &self.topic.object_ref(&())).await {
+        if let Err(error) = self
+            .context
+            .recorder
+            .publish(&event, &self.topic.object_ref(&()))
+            .await
+        {
             debug!(topic = %self.me, reason, %error, "event was not published");
         }
     }
@@ -119,7 +137,11 @@ pub(crate) async fn apply_status<K>(
 where
     K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug,
 {
-    let identity = ObjectMeta { name: object.name.clone(), uid: object.uid.clone(), ..ObjectMeta::default() };
+    let identity = ObjectMeta {
+        name: object.name.clone(),
+        uid: object.uid.clone(),
+        ..ObjectMeta::default()
+    };
     apply_status_if_unchanged(api, &identity, status).await
 }
 
@@ -132,7 +154,12 @@ pub(crate) async fn apply_status_if_unchanged<K>(
 where
     K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug,
 {
-    let ObjectMeta { name, uid, resource_version, .. } = object.clone();
+    let ObjectMeta {
+        name,
+        uid,
+        resource_version,
+        ..
+    } = object.clone();
     let patch = json!({
         "apiVersion": K::api_version(&()),
         "kind": K::kind(&()),
@@ -141,7 +168,12 @@ where
         "status": status,
     });
     let params = PatchParams::apply(MANAGER).force();
-    api.patch_status(object.name.as_deref().unwrap_or_default(), &params, &Patch::Apply(patch)).await
+    api.patch_status(
+        object.name.as_deref().unwrap_or_default(),
+        &params,
+        &Patch::Apply(patch),
+    )
+    .await
 }
 
 /// Returns whether a request was refused because its namespace is being deleted.
@@ -177,7 +209,10 @@ mod tests {
         let recorder = Recorder::new(kube, "tests".into());
         for (note, method) in [("one", "POST"), ("other", "POST"), ("one", "PATCH")] {
             let event = event(EventType::Normal, "Updated", note);
-            recorder.publish(&event, &object("t", 1).object_ref(&())).await.unwrap();
+            recorder
+                .publish(&event, &object("t", 1).object_ref(&()))
+                .await
+                .unwrap();
             let (sent_by, sent) = requests.try_recv().unwrap();
             assert_eq!(sent_by, method, "{sent}");
             assert!(sent.contains(&format!("\"note\":\"{note}\"")), "{sent}");

@@ -19,7 +19,10 @@ use tracing::warn;
 /// Returns the names under which the namespace may already have the object's records, best first, and the name for a new topic.
 fn candidates(topic: &Topic, namespace: &str, tenancy: &Tenancy) -> (Vec<String>, String) {
     let new = prefixed(tenancy.prefix(namespace), topic.declared_name());
-    let mut earlier = vec![topic.topic_name().to_owned(), topic.declared_name().to_owned()];
+    let mut earlier = vec![
+        topic.topic_name().to_owned(),
+        topic.declared_name().to_owned(),
+    ];
     earlier.dedup();
     earlier.retain(|name| *name != new && !tenancy.is_foreign_topic(namespace, name));
     (earlier, new)
@@ -31,18 +34,25 @@ fn fault(name: &str, namespace: &str, tenancy: &Tenancy) -> Option<String> {
         return None;
     }
     if let Err(error) = TopicName::try_from(name) {
-        return Some(format!("with the tenant's prefix, the name is not valid: {error}"));
+        return Some(format!(
+            "with the tenant's prefix, the name is not valid: {error}"
+        ));
     }
     let source = source_topic(name);
-    (!tenancy.is_own_topic(namespace, name))
-        .then(|| format!("{name} is reserved for the dead letters of topic {source}; use another topicName"))
+    (!tenancy.is_own_topic(namespace, name)).then(|| {
+        format!("{name} is reserved for the dead letters of topic {source}; use another topicName")
+    })
 }
 
 impl Pass<'_> {
     /// Settles the topic's name. Returns a result if the pass ends here.
     pub(super) async fn settle_name(&mut self) -> Result<Option<Found>, kube::Error> {
-        let refused =
-            |objection, message| Ok(Some(Found::new(Outcome::Refused(objection, message), Again::Resync)));
+        let refused = |objection, message| {
+            Ok(Some(Found::new(
+                Outcome::Refused(objection, message),
+                Again::Resync,
+            )))
+        };
         let (tenancy, namespace) = (self.job.tenancy.clone(), self.me.namespace.clone());
         if !self.topic.had_topic() {
             if self.awaits_tenant().await? {
@@ -63,8 +73,10 @@ impl Pass<'_> {
             }
         }
         if tenancy.is_foreign_topic(&namespace, &self.name) {
-            let message =
-                format!("topic {} has the prefix of another tenant; use another topicName", self.name);
+            let message = format!(
+                "topic {} has the prefix of another tenant; use another topicName",
+                self.name
+            );
             self.tell_refusal(Objection::NameConflict, &message).await;
             return refused(Objection::NameConflict, message);
         }
@@ -78,7 +90,10 @@ impl Pass<'_> {
         match tenancy.standing(namespace) {
             Standing::Pending => Ok(true),
             Standing::Plain if tenancy.is_enabled() && *namespace != tenancy.home => {
-                Ok(Api::<Tenant>::all(self.context.kube.clone()).get_metadata_opt(namespace).await?.is_some())
+                Ok(Api::<Tenant>::all(self.context.kube.clone())
+                    .get_metadata_opt(namespace)
+                    .await?
+                    .is_some())
             }
             Standing::Plain | Standing::Tenant(_) | Standing::Ignored => Ok(false),
         }
@@ -88,15 +103,19 @@ impl Pass<'_> {
     async fn first_of_namespace(&self, names: Vec<String>) -> Result<Option<String>, Outcome> {
         for name in names {
             let source = Some(source_topic(&name)).filter(|source| *source != name);
-            for holder in
-                [name.as_str()].into_iter().chain(source).filter(|name| TopicName::try_from(*name).is_ok())
+            for holder in [name.as_str()]
+                .into_iter()
+                .chain(source)
+                .filter(|name| TopicName::try_from(*name).is_ok())
             {
                 let observed = self.context.brokers.observe(holder).await;
                 let observed = observed.map_err(|_| Outcome::Unreachable(self.unreachable()))?;
                 if !observed.controller {
                     return Err(super::no_controller());
                 }
-                let Some(owner) = observed.topic.and_then(|topic| topic.config.owner) else { continue };
+                let Some(owner) = observed.topic.and_then(|topic| topic.config.owner) else {
+                    continue;
+                };
                 if Assignment::read(&owner)
                     .is_some_and(|assignment| assignment.namespace == self.me.namespace)
                 {
@@ -119,7 +138,13 @@ impl Pass<'_> {
 
     fn status_without_brokers(&self, outcome: &Outcome) -> crate::crd::TopicStatus {
         let now = jiff::Timestamp::now();
-        status::status(&Seen { topic: &self.topic, observed: None, outcome, groups: None, now })
+        status::status(&Seen {
+            topic: &self.topic,
+            observed: None,
+            outcome,
+            groups: None,
+            now,
+        })
     }
 
     /// Handles an object of a namespace that is not served. It loses its finalizer and keeps its topic. If the operator of another
@@ -135,20 +160,26 @@ impl Pass<'_> {
             let Ok(observed) = self.context.brokers.observe(&self.name).await else {
                 return Ok(Again::BackOff);
             };
-            let owns = observed.owner().is_some_and(|owner| owner.uid == self.me.uid);
+            let owns = observed
+                .owner()
+                .is_some_and(|owner| owner.uid == self.me.uid);
             if !owns && (before.cluster_id.is_none() || before.cluster_id != observed.cluster_id) {
                 return Ok(Again::Resync);
             }
             if owns {
                 warn!(topic = %self.me, name = self.name, "namespace is no longer a tenant; the topic is kept");
-                self.warn(NOT_A_TENANT, &format!("topic {} and its records are kept: {message}", self.name))
-                    .await;
+                self.warn(
+                    NOT_A_TENANT,
+                    &format!("topic {} and its records are kept: {message}", self.name),
+                )
+                .await;
             }
             self.set_finalizer(false).await?;
         }
         let status = self.status_without_brokers(&Outcome::Refused(Objection::NotATenant, message));
         if status::compare(self.topic.status.as_ref(), &status) != Differs::None {
-            self.topic = apply_status_if_unchanged(&self.api(), &self.topic.metadata, &status).await?;
+            self.topic =
+                apply_status_if_unchanged(&self.api(), &self.topic.metadata, &status).await?;
             self.wrote = true;
         }
         Ok(Again::Resync)
@@ -165,16 +196,24 @@ mod tests {
     fn a_topic_is_sought_under_its_earlier_names_but_never_in_another_tenant() {
         let names = |declared: &str, recorded: Option<&str>, namespace: &str| {
             let mut topic = object(declared, 1);
-            topic.status =
-                Some(TopicStatus { topic_name: recorded.map(str::to_owned), ..TopicStatus::default() });
+            topic.status = Some(TopicStatus {
+                topic_name: recorded.map(str::to_owned),
+                ..TopicStatus::default()
+            });
             let (earlier, new) = candidates(&topic, namespace, &tenancy());
             format!("{} > {new}", earlier.join(" "))
         };
         assert_eq!(names("orders", None, "n"), "orders > n.orders");
-        assert_eq!(names("orders", Some("old.orders"), "n"), "old.orders orders > n.orders");
+        assert_eq!(
+            names("orders", Some("old.orders"), "n"),
+            "old.orders orders > n.orders"
+        );
         assert_eq!(names("n.orders", None, "n"), " > n.orders");
         assert_eq!(names("other.orders", None, "n"), " > n.other.orders");
-        assert_eq!(names("orders", Some("other.orders"), "n"), "orders > n.orders");
+        assert_eq!(
+            names("orders", Some("other.orders"), "n"),
+            "orders > n.orders"
+        );
         assert_eq!(names("orders", None, "plain"), " > orders");
     }
 

@@ -4,7 +4,9 @@ use anyhow::Context;
 use http::{HeaderValue, Method};
 use pubsub_client::Client;
 use pubsub_client::transport::{CallError, Request, Response, Transport};
-use pubsub_core::wire::admin::{BrokerDescription, BrokerList, Metadata, TopicDescription, TopicList};
+use pubsub_core::wire::admin::{
+    BrokerDescription, BrokerList, Metadata, TopicDescription, TopicList,
+};
 use pubsub_core::wire::client::CLUSTER_ID_HEADER;
 
 /// Below the client's response timeout, so that the broker reports why a change failed.
@@ -20,34 +22,57 @@ impl Cluster {
     /// Returns the cluster of the first broker that responds.
     pub(super) async fn find(client: &Client) -> anyhow::Result<Self> {
         let response = client.transport().send(Request::get("/metadata")).await?;
-        let id = response.json::<Metadata>()?.cluster_id.context("the broker belongs to no cluster")?;
-        Ok(Self { id: id.to_string(), transport: client.transport().clone() })
+        let id = response
+            .json::<Metadata>()?
+            .cluster_id
+            .context("the broker belongs to no cluster")?;
+        Ok(Self {
+            id: id.to_string(),
+            transport: client.transport().clone(),
+        })
     }
 
     pub(super) async fn brokers(&self) -> Result<Vec<BrokerDescription>, CallError> {
-        Ok(self.send(Method::GET, "/admin/brokers").await?.json::<BrokerList>()?.brokers)
+        Ok(self
+            .send(Method::GET, "/admin/brokers")
+            .await?
+            .json::<BrokerList>()?
+            .brokers)
     }
 
     pub(super) async fn topics(&self) -> Result<Vec<TopicDescription>, CallError> {
-        Ok(self.send(Method::GET, "/admin/topics").await?.json::<TopicList>()?.topics)
+        Ok(self
+            .send(Method::GET, "/admin/topics")
+            .await?
+            .json::<TopicList>()?
+            .topics)
     }
 
     pub(super) async fn drain(&self, broker: u32) -> Result<BrokerDescription, CallError> {
-        self.send(Method::POST, &format!("/admin/brokers/{broker}/drain")).await?.json()
+        self.send(Method::POST, &format!("/admin/brokers/{broker}/drain"))
+            .await?
+            .json()
     }
 
     pub(super) async fn cancel_drain(&self, broker: u32) -> Result<(), CallError> {
-        self.send(Method::DELETE, &format!("/admin/brokers/{broker}/drain")).await.map(drop)
+        self.send(Method::DELETE, &format!("/admin/brokers/{broker}/drain"))
+            .await
+            .map(drop)
     }
 
     pub(super) async fn forget(&self, broker: u32) -> Result<(), CallError> {
-        self.send(Method::DELETE, &format!("/admin/brokers/{broker}")).await.map(drop)
+        self.send(Method::DELETE, &format!("/admin/brokers/{broker}"))
+            .await
+            .map(drop)
     }
 
     async fn send(&self, method: Method, path: &str) -> Result<Response, CallError> {
-        let id = HeaderValue::from_str(&self.id).expect("a UUID has only digits, letters and hyphens");
+        let id =
+            HeaderValue::from_str(&self.id).expect("a UUID has only digits, letters and hyphens");
         let timeout_ms = (method != Method::GET).then_some(CHANGE_TIMEOUT_MS);
         let request = Request::new(method, path).query_opt("timeout_ms", timeout_ms);
-        self.transport.send(request.header(CLUSTER_ID_HEADER, id)).await
+        self.transport
+            .send(request.header(CLUSTER_ID_HEADER, id))
+            .await
     }
 }

@@ -18,8 +18,14 @@ impl Identity {
     /// Returns the cluster that the status ConfigMap records.
     pub(super) fn read(status: &BTreeMap<String, String>) -> Option<Self> {
         let id = status.get(ID).filter(|id| !id.is_empty())?.clone();
-        let claims = status.get(CLAIMS).into_iter().flat_map(|claims| claims.split_whitespace());
-        Some(Self { id, claims: claims.map(str::to_owned).collect() })
+        let claims = status
+            .get(CLAIMS)
+            .into_iter()
+            .flat_map(|claims| claims.split_whitespace());
+        Some(Self {
+            id,
+            claims: claims.map(str::to_owned).collect(),
+        })
     }
 
     /// Returns the entries that record it.
@@ -37,9 +43,15 @@ pub(super) fn check(
     responding: &str,
     claims: &BTreeMap<String, String>,
 ) -> Result<(), String> {
-    let Some(recorded) = recorded.filter(|recorded| recorded.id != responding) else { return Ok(()) };
-    let mut left: Vec<&str> =
-        recorded.claims.iter().filter_map(|uid| claims.get(uid)).map(String::as_str).collect();
+    let Some(recorded) = recorded.filter(|recorded| recorded.id != responding) else {
+        return Ok(());
+    };
+    let mut left: Vec<&str> = recorded
+        .claims
+        .iter()
+        .filter_map(|uid| claims.get(uid))
+        .map(String::as_str)
+        .collect();
     if left.is_empty() {
         return Ok(());
     }
@@ -58,12 +70,17 @@ mod tests {
     use super::*;
 
     fn claims(uids: &[&str]) -> BTreeMap<String, String> {
-        uids.iter().map(|uid| ((*uid).to_owned(), format!("data-{uid}"))).collect()
+        uids.iter()
+            .map(|uid| ((*uid).to_owned(), format!("data-{uid}")))
+            .collect()
     }
 
     #[test]
     fn another_cluster_is_accepted_only_once_all_recorded_claims_are_gone() {
-        let recorded = Identity { id: "old".to_owned(), claims: claims(&["a", "b"]).into_keys().collect() };
+        let recorded = Identity {
+            id: "old".to_owned(),
+            claims: claims(&["a", "b"]).into_keys().collect(),
+        };
 
         assert_eq!(check(None, "new", &claims(&["a"])), Ok(()));
         assert_eq!(check(Some(&recorded), "old", &claims(&["a", "b"])), Ok(()));

@@ -23,17 +23,30 @@ pub(super) struct Manifest {
 impl Manifest {
     /// Returns `None` if the operator does not manage the StatefulSet.
     pub(super) fn read(map: &ConfigMap) -> anyhow::Result<Option<Self>> {
-        let text = |key: &str| map.data.as_ref().and_then(|data| data.get(key)).map_or("", String::as_str);
+        let text = |key: &str| {
+            map.data
+                .as_ref()
+                .and_then(|data| data.get(key))
+                .map_or("", String::as_str)
+        };
         if text("managed") != "true" {
             return Ok(None);
         }
         let object: Value =
             serde_json::from_str(text("statefulset.json")).context("read statefulset.json")?;
-        let brokers = count(&object["spec"]["replicas"]).context("statefulset.json has no replica count")?;
-        let is_whole = object["metadata"].is_object() && object["spec"]["template"]["metadata"].is_object();
-        anyhow::ensure!(is_whole, "statefulset.json has no metadata or no pod template");
+        let brokers =
+            count(&object["spec"]["replicas"]).context("statefulset.json has no replica count")?;
+        let is_whole =
+            object["metadata"].is_object() && object["spec"]["template"]["metadata"].is_object();
+        anyhow::ensure!(
+            is_whole,
+            "statefulset.json has no metadata or no pod template"
+        );
         let founders = text("founders").parse().context("read founders")?;
-        Ok(Some(Self { wanted: Wanted { brokers, founders }, object }))
+        Ok(Some(Self {
+            wanted: Wanted { brokers, founders },
+            object,
+        }))
     }
 
     /// Returns the size of each volume; `None` without persistence.
@@ -43,8 +56,12 @@ impl Manifest {
 
     /// Returns the label selector of the pods.
     pub(super) fn selector(&self) -> String {
-        let labels = self.object["spec"]["selector"]["matchLabels"].as_object().into_iter().flatten();
-        let terms = labels.map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default()));
+        let labels = self.object["spec"]["selector"]["matchLabels"]
+            .as_object()
+            .into_iter()
+            .flatten();
+        let terms =
+            labels.map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default()));
         terms.collect::<Vec<_>>().join(",")
     }
 
@@ -60,7 +77,8 @@ impl Manifest {
 
     /// Returns what to apply to the live StatefulSet, whose claim template cannot change. The write fails if `live` is outdated.
     pub(super) fn update(&self, live: &Value, replicas: u32) -> Value {
-        let restarted_at = live["spec"]["template"]["metadata"]["annotations"][RESTARTED_AT].as_str();
+        let restarted_at =
+            live["spec"]["template"]["metadata"]["annotations"][RESTARTED_AT].as_str();
         let mut object = self.create(replicas, restarted_at);
         object["metadata"]["resourceVersion"] = live["metadata"]["resourceVersion"].clone();
         if let Some(templates) = live["spec"].get("volumeClaimTemplates") {
@@ -78,8 +96,14 @@ impl Manifest {
     pub(super) fn changes_claims(&self, live: &Value) -> bool {
         let essence = |object: &Value| {
             let template = claim_template(object);
-            let size = template["spec"]["resources"]["requests"]["storage"].as_str().and_then(bytes);
-            let rest = ["/metadata/annotations", "/spec/accessModes", "/spec/storageClassName"];
+            let size = template["spec"]["resources"]["requests"]["storage"]
+                .as_str()
+                .and_then(bytes);
+            let rest = [
+                "/metadata/annotations",
+                "/spec/accessModes",
+                "/spec/storageClassName",
+            ];
             (size, rest.map(|path| template.pointer(path).cloned()))
         };
         essence(&self.object) != essence(live)
@@ -99,16 +123,26 @@ pub(super) fn count(value: &Value) -> Option<u32> {
 /// `None` if they already do. Otherwise a setting that is removed from the chart's values would stay in the StatefulSet.
 pub(super) fn take_over(live: &Value) -> Option<Vec<Value>> {
     let is_installer = |entry: &Value| {
-        let by_name = entry["manager"] == INSTALLER || entry["manager"] == "kubectl-client-side-apply";
-        entry["subresource"].is_null() && (by_name || entry["fieldsV1"]["f:spec"].get("f:selector").is_some())
+        let by_name =
+            entry["manager"] == INSTALLER || entry["manager"] == "kubectl-client-side-apply";
+        entry["subresource"].is_null()
+            && (by_name || entry["fieldsV1"]["f:spec"].get("f:selector").is_some())
     };
-    let entries = live["metadata"]["managedFields"].as_array()?.iter().cloned();
+    let entries = live["metadata"]["managedFields"]
+        .as_array()?
+        .iter()
+        .cloned();
     let (installers, mut others): (Vec<_>, Vec<_>) = entries.partition(is_installer);
-    if installers.iter().all(|entry| entry["manager"] == INSTALLER && entry["operation"] == "Apply") {
+    if installers
+        .iter()
+        .all(|entry| entry["manager"] == INSTALLER && entry["operation"] == "Apply")
+    {
         return None;
     }
     let mut fields = json!({});
-    installers.iter().for_each(|entry| unite(&mut fields, &entry["fieldsV1"]));
+    installers
+        .iter()
+        .for_each(|entry| unite(&mut fields, &entry["fieldsV1"]));
     others.push(json!({
         "manager": INSTALLER, "operation": "Apply", "apiVersion": "apps/v1", "fieldsType": "FieldsV1", "fieldsV1": fields,
     }));
@@ -117,7 +151,9 @@ pub(super) fn take_over(live: &Value) -> Option<Vec<Value>> {
 
 /// Adds one set of fields to another.
 fn unite(fields: &mut Value, more: &Value) {
-    let (Some(fields), Some(more)) = (fields.as_object_mut(), more.as_object()) else { return };
+    let (Some(fields), Some(more)) = (fields.as_object_mut(), more.as_object()) else {
+        return;
+    };
     for (name, inner) in more {
         unite(fields.entry(name).or_insert_with(|| json!({})), inner);
     }
@@ -140,7 +176,13 @@ mod tests {
 
     #[test]
     fn a_manifest_without_a_replica_count_is_an_error_and_not_zero_brokers() {
-        for wrong in ["", "{}", "[]", r#"{"spec": {"replicas": -1}}"#, r#"{"spec": {"replicas": 3}}"#] {
+        for wrong in [
+            "",
+            "{}",
+            "[]",
+            r#"{"spec": {"replicas": -1}}"#,
+            r#"{"spec": {"replicas": 3}}"#,
+        ] {
             assert!(read(wrong).is_err(), "{wrong}");
         }
         assert!(Manifest::read(&ConfigMap::default()).unwrap().is_none());

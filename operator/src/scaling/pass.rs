@@ -13,8 +13,8 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Service};
 use kube::ResourceExt;
 use kube::api::{
-    Api, ApiResource, DeleteParams, DynamicObject, ListParams, ObjectMeta, Patch, PatchParams, PostParams,
-    Preconditions,
+    Api, ApiResource, DeleteParams, DynamicObject, ListParams, ObjectMeta, Patch, PatchParams,
+    PostParams, Preconditions,
 };
 use pubsub_client::Client;
 use pubsub_core::wire::admin::BrokerStanding;
@@ -44,17 +44,27 @@ pub(super) struct Outcome {
 }
 
 impl Outcome {
-    const ACTED: Self = Self { brokers: None, volumes: None };
+    const ACTED: Self = Self {
+        brokers: None,
+        volumes: None,
+    };
 
     pub(super) fn stopped(phase: Phase, reason: &'static str, message: impl Into<String>) -> Self {
-        Self { brokers: Some(Finding::new(phase, reason, message)), volumes: None }
+        Self {
+            brokers: Some(Finding::new(phase, reason, message)),
+            volumes: None,
+        }
     }
 }
 
 /// Returns the calls for StatefulSets in the operator's namespace.
 pub(super) fn statefulsets(context: &Context) -> Api<DynamicObject> {
     let resource = ApiResource::erase::<StatefulSet>(&());
-    Api::namespaced_with(context.kube.clone(), &context.config.place.namespace, &resource)
+    Api::namespaced_with(
+        context.kube.clone(),
+        &context.config.place.namespace,
+        &resource,
+    )
 }
 
 impl Pass<'_> {
@@ -69,12 +79,19 @@ impl Pass<'_> {
             return Ok(Outcome::stopped(Phase::Progressing, "Replacing", message));
         }
         if self.manifest.changes_persistence(&live) {
-            let message =
-                "persistence.enabled cannot change, because the brokers would start without their records";
-            return Ok(Outcome::stopped(Phase::Blocked, "PersistenceChanged", message));
+            let message = "persistence.enabled cannot change, because the brokers would start without their records";
+            return Ok(Outcome::stopped(
+                Phase::Blocked,
+                "PersistenceChanged",
+                message,
+            ));
         }
-        let replicas = count(&live["spec"]["replicas"]).context("the StatefulSet has no replica count")?;
-        self.context.metrics.brokers_current.set(i64::from(replicas));
+        let replicas =
+            count(&live["spec"]["replicas"]).context("the StatefulSet has no replica count")?;
+        self.context
+            .metrics
+            .brokers_current
+            .set(i64::from(replicas));
         self.adopt(&mut live).await?;
         self.apply(&mut live, replicas).await?;
         if self.manifest.changes_claims(&live) {
@@ -95,24 +112,36 @@ impl Pass<'_> {
         let mut cluster = None;
         if (1..=replicas).contains(&self.manifest.wanted.brokers) {
             let observed = self.observe_brokers(&mut seen).await;
-            cluster =
-                observed.inspect_err(|error| debug!(%error, "brokers did not describe themselves")).ok();
+            cluster = observed
+                .inspect_err(|error| debug!(%error, "brokers did not describe themselves"))
+                .ok();
         }
         if let Some(cluster) = &cluster
             && let Some(refusal) = self.identify(cluster, &seen, &claims).await?
         {
-            return Ok(Outcome { brokers: Some(refusal), volumes: Some(volumes) });
+            return Ok(Outcome {
+                brokers: Some(refusal),
+                volumes: Some(volumes),
+            });
         }
 
         let step = plan(self.manifest.wanted, &seen);
-        let brokers = self.perform(step, cluster.as_ref(), &mut live, replicas).await?;
-        Ok(Outcome { brokers, volumes: Some(volumes) })
+        let brokers = self
+            .perform(step, cluster.as_ref(), &mut live, replicas)
+            .await?;
+        Ok(Outcome {
+            brokers,
+            volumes: Some(volumes),
+        })
     }
 
     async fn observe_brokers(&self, seen: &mut Seen) -> anyhow::Result<Cluster> {
         let cluster = Cluster::find(self.client).await?;
         let brokers = cluster.brokers().await?;
-        if brokers.iter().any(|broker| broker.broker_id.0 > self.manifest.wanted.brokers) {
+        if brokers
+            .iter()
+            .any(|broker| broker.broker_id.0 > self.manifest.wanted.brokers)
+        {
             let topics = cluster.topics().await?.into_iter();
             let factors = topics.map(|topic| (topic.name, topic.config.replication_factor));
             seen.widest_topic = factors.max_by_key(|(_, factor)| *factor);
@@ -128,16 +157,27 @@ impl Pass<'_> {
         seen: &Seen,
         claims: &BTreeMap<u32, PersistentVolumeClaim>,
     ) -> anyhow::Result<Option<Finding>> {
-        let names = claims.values().filter_map(|claim| Some((claim.uid()?, claim.name_any()))).collect();
+        let names = claims
+            .values()
+            .filter_map(|claim| Some((claim.uid()?, claim.name_any())))
+            .collect();
         if let Err(message) = identity::check(self.report.cluster().as_ref(), &cluster.id, &names) {
             return Ok(Some(Finding::new(Phase::Blocked, OTHER_CLUSTER, message)));
         }
 
         if !seen.has_unlisted_brokers() {
             let members = seen.brokers.iter().flatten();
-            let claims = members.filter_map(|broker| claims.get(&broker.broker_id.0)?.uid()).collect();
-            let identity = Identity { id: cluster.id.clone(), claims };
-            self.report.record_cluster(identity).await.context("record the cluster id")?;
+            let claims = members
+                .filter_map(|broker| claims.get(&broker.broker_id.0)?.uid())
+                .collect();
+            let identity = Identity {
+                id: cluster.id.clone(),
+                claims,
+            };
+            self.report
+                .record_cluster(identity)
+                .await
+                .context("record the cluster id")?;
         }
         Ok(None)
     }
@@ -154,8 +194,11 @@ impl Pass<'_> {
         let found = |phase, reason, message: String| Ok(Some(Finding::new(phase, reason, message)));
         let (reason, message) = match step {
             Step::Done => {
-                let message =
-                    if replicas == 0 { "all are stopped".to_owned() } else { format!("{replicas} brokers") };
+                let message = if replicas == 0 {
+                    "all are stopped".to_owned()
+                } else {
+                    format!("{replicas} brokers")
+                };
                 return found(Phase::Ready, "Ready", message);
             }
             Step::Wait(reason, message) => return found(Phase::Progressing, reason, message),
@@ -165,7 +208,10 @@ impl Pass<'_> {
                     Self::confirm_empty(cluster()?, id, true).await?;
                 }
                 self.apply(live, to).await?;
-                ("Scaled", format!("scaled the StatefulSet from {replicas} to {to} brokers"))
+                (
+                    "Scaled",
+                    format!("scaled the StatefulSet from {replicas} to {to} brokers"),
+                )
             }
             Step::Drain(id) => match cluster()?.drain(id).await {
                 Err(error) if error.code() == Some(ErrorCode::Conflict) => {
@@ -185,14 +231,23 @@ impl Pass<'_> {
                     .cancel_drain(id)
                     .await
                     .with_context(|| format!("cancel the drain of broker {id}"))?;
-                ("DrainCancelled", format!("broker {id} stays, because it is within broker.replicaCount"))
+                (
+                    "DrainCancelled",
+                    format!("broker {id} stays, because it is within broker.replicaCount"),
+                )
             }
             Step::DeleteClaim(id) => {
                 Self::confirm_empty(cluster()?, id, false).await?;
                 let claim = format!("data-{}-{}", self.name, id - 1);
-                let deleted = self.claim_api().delete(&claim, &DeleteParams::default()).await;
+                let deleted = self
+                    .claim_api()
+                    .delete(&claim, &DeleteParams::default())
+                    .await;
                 deleted.with_context(|| format!("delete the claim {claim}"))?;
-                ("ClaimDeleted", format!("deleted {claim}, the claim of the drained broker {id}"))
+                (
+                    "ClaimDeleted",
+                    format!("deleted {claim}, the claim of the drained broker {id}"),
+                )
             }
             Step::Forget(id) => match cluster()?.forget(id).await {
                 // Its session has not ended yet.
@@ -201,7 +256,10 @@ impl Pass<'_> {
                 }
                 other => {
                     other.with_context(|| format!("forget broker {id}"))?;
-                    ("BrokerForgotten", format!("removed broker {id} from the cluster's metadata"))
+                    (
+                        "BrokerForgotten",
+                        format!("removed broker {id} from the cluster's metadata"),
+                    )
                 }
             },
         };
@@ -214,8 +272,12 @@ impl Pass<'_> {
         match cluster.drain(id).await {
             Ok(broker) if broker.state == BrokerStanding::Drained && !broker.voter => Ok(()),
             Ok(_) => anyhow::bail!("broker {id} is not drained after all"),
-            Err(error) if may_be_unknown && error.code() == Some(ErrorCode::UnknownBroker) => Ok(()),
-            Err(error) => Err(error).with_context(|| format!("confirm that broker {id} is drained")),
+            Err(error) if may_be_unknown && error.code() == Some(ErrorCode::UnknownBroker) => {
+                Ok(())
+            }
+            Err(error) => {
+                Err(error).with_context(|| format!("confirm that broker {id} is drained"))
+            }
         }
     }
 
@@ -223,7 +285,10 @@ impl Pass<'_> {
     /// Its owner is the headless Service, which exists in both modes.
     async fn tether(&self) -> anyhow::Result<Value> {
         let services: Api<Service> = Api::namespaced(self.context.kube.clone(), self.namespace());
-        let service = services.get_metadata(self.name).await.context("read the brokers' Service")?;
+        let service = services
+            .get_metadata(self.name)
+            .await
+            .context("read the brokers' Service")?;
         Ok(json!({
             "annotations": keep::annotations(),
             "ownerReferences": [{"apiVersion": "v1", "kind": "Service", "name": self.name, "uid": service.uid()}],
@@ -234,14 +299,18 @@ impl Pass<'_> {
         let api = statefulsets(self.context);
         let mut metadata = self.tether().await?;
         metadata["resourceVersion"] = live["metadata"]["resourceVersion"].clone();
-        let tether =
-            Patch::Apply(json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": metadata}));
-        let tethered = api.patch(self.name, &PatchParams::apply(KEEPER).force(), &tether).await;
+        let tether = Patch::Apply(
+            json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": metadata}),
+        );
+        let tethered = api
+            .patch(self.name, &PatchParams::apply(KEEPER).force(), &tether)
+            .await;
         *live = json!(tethered.context("set the StatefulSet's owner")?);
         if let Some(fields) = manifest::take_over(live) {
             let version = &live["metadata"]["resourceVersion"];
-            let patch =
-                Patch::Merge(json!({"metadata": {"resourceVersion": version, "managedFields": fields}}));
+            let patch = Patch::Merge(
+                json!({"metadata": {"resourceVersion": version, "managedFields": fields}}),
+            );
             let taken = api.patch(self.name, &PatchParams::default(), &patch).await;
             *live = json!(taken.context("take over the StatefulSet's fields")?);
         }
@@ -251,7 +320,9 @@ impl Pass<'_> {
     async fn apply(&self, live: &mut Value, replicas: u32) -> anyhow::Result<()> {
         let patch = Patch::Apply(self.manifest.update(live, replicas));
         let params = PatchParams::apply(INSTALLER).force();
-        let applied = statefulsets(self.context).patch(self.name, &params, &patch).await;
+        let applied = statefulsets(self.context)
+            .patch(self.name, &params, &patch)
+            .await;
         *live = json!(applied.context("apply the StatefulSet")?);
         Ok(())
     }
@@ -259,18 +330,38 @@ impl Pass<'_> {
     async fn create(&self) -> anyhow::Result<()> {
         let (pods, claims) = (self.pods().await?, self.claims().await?);
         let ids = pods.keys().copied().collect();
-        let replicas = starting_count(self.manifest.wanted.brokers, &ids, &claims.into_keys().collect());
-        let restarted_at = pods.values().filter_map(|pod| pod.annotations.as_ref()?.get(RESTARTED_AT)).max();
-        let mut object = self.manifest.create(replicas, restarted_at.map(String::as_str));
+        let replicas = starting_count(
+            self.manifest.wanted.brokers,
+            &ids,
+            &claims.into_keys().collect(),
+        );
+        let restarted_at = pods
+            .values()
+            .filter_map(|pod| pod.annotations.as_ref()?.get(RESTARTED_AT))
+            .max();
+        let mut object = self
+            .manifest
+            .create(replicas, restarted_at.map(String::as_str));
         let tether = self.tether().await?;
         object["metadata"]["ownerReferences"] = tether["ownerReferences"].clone();
         for (name, value) in keep::annotations() {
             object["metadata"]["annotations"][name] = json!(value);
         }
-        let params = PostParams { field_manager: Some(INSTALLER.to_owned()), dry_run: false };
+        let params = PostParams {
+            field_manager: Some(INSTALLER.to_owned()),
+            dry_run: false,
+        };
         let object = serde_json::from_value(object)?;
-        statefulsets(self.context).create(&params, &object).await.context("create the StatefulSet")?;
-        self.report.did("Created", format!("created the StatefulSet with {replicas} brokers")).await;
+        statefulsets(self.context)
+            .create(&params, &object)
+            .await
+            .context("create the StatefulSet")?;
+        self.report
+            .did(
+                "Created",
+                format!("created the StatefulSet with {replicas} brokers"),
+            )
+            .await;
         Ok(())
     }
 
@@ -279,38 +370,70 @@ impl Pass<'_> {
         let api = statefulsets(self.context);
         // Kubernetes validates an object before it finds that the name is taken.
         let successor = serde_json::from_value(self.manifest.create(1, None))?;
-        match api.create(&PostParams { dry_run: true, field_manager: None }, &successor).await {
+        match api
+            .create(
+                &PostParams {
+                    dry_run: true,
+                    field_manager: None,
+                },
+                &successor,
+            )
+            .await
+        {
             Err(kube::Error::Api(status)) if status.code == 409 => {}
             other => drop(other.context("check the new StatefulSet")?),
         }
-        let resource_version = live["metadata"]["resourceVersion"].as_str().map(str::to_owned);
-        let params = DeleteParams::orphan().preconditions(Preconditions { resource_version, uid: None });
-        api.delete(self.name, &params).await.context("delete the StatefulSet without its pods")?;
-        let message = "replacing the StatefulSet to change its claim template; the brokers keep running";
-        self.report.did("ClaimTemplateChanged", message.to_owned()).await;
+        let resource_version = live["metadata"]["resourceVersion"]
+            .as_str()
+            .map(str::to_owned);
+        let params = DeleteParams::orphan().preconditions(Preconditions {
+            resource_version,
+            uid: None,
+        });
+        api.delete(self.name, &params)
+            .await
+            .context("delete the StatefulSet without its pods")?;
+        let message =
+            "replacing the StatefulSet to change its claim template; the brokers keep running";
+        self.report
+            .did("ClaimTemplateChanged", message.to_owned())
+            .await;
         Ok(())
     }
 
     /// Expands the claims of the brokers that stay, and returns the worst finding.
-    async fn expand(&self, claims: &BTreeMap<u32, PersistentVolumeClaim>) -> anyhow::Result<Finding> {
+    async fn expand(
+        &self,
+        claims: &BTreeMap<u32, PersistentVolumeClaim>,
+    ) -> anyhow::Result<Finding> {
         let Some(size) = self.manifest.size() else {
             return Ok(Finding::new(Phase::Ready, "Ready", "persistence is off"));
         };
-        let wanted =
-            bytes(size).with_context(|| format!("persistence.size is {size}, which is no quantity"))?;
+        let wanted = bytes(size)
+            .with_context(|| format!("persistence.size is {size}, which is no quantity"))?;
         let mut findings = vec![Finding::new(Phase::Ready, "Ready", size)];
-        for claim in claims.range(..=self.manifest.wanted.brokers).map(|(_, claim)| claim) {
+        for claim in claims
+            .range(..=self.manifest.wanted.brokers)
+            .map(|(_, claim)| claim)
+        {
             let name = claim.name_any();
             let (phase, reason, what) = match fit(claim, wanted) {
                 Fit::Fits => continue,
-                Fit::Larger => (Phase::Ready, "Larger", format!("stays above {size}: volumes cannot shrink")),
+                Fit::Larger => (
+                    Phase::Ready,
+                    "Larger",
+                    format!("stays above {size}: volumes cannot shrink"),
+                ),
                 Fit::Pending(what) => (Phase::Progressing, "Expanding", what),
                 Fit::Failed(what) => (Phase::Blocked, "ExpansionFailed", what),
                 Fit::TooSmall => self.request_size(claim, size).await?,
             };
             findings.push(Finding::new(phase, reason, format!("{name} {what}")));
         }
-        findings.into_iter().max_by_key(|finding| finding.phase).context("there is a first finding")
+        findings
+            .into_iter()
+            .max_by_key(|finding| finding.phase)
+            .context("there is a first finding")
     }
 
     async fn request_size(
@@ -320,17 +443,32 @@ impl Pass<'_> {
     ) -> anyhow::Result<(Phase, &'static str, String)> {
         let name = claim.name_any();
         let patch = Patch::Merge(json!({"spec": {"resources": {"requests": {"storage": size}}}}));
-        match self.claim_api().patch(&name, &PatchParams::default(), &patch).await {
+        match self
+            .claim_api()
+            .patch(&name, &PatchParams::default(), &patch)
+            .await
+        {
             Ok(_) => {
-                self.report.did("ExpansionRequested", format!("requested {size} for {name}")).await;
-                Ok((Phase::Progressing, "Expanding", "is being expanded".to_owned()))
+                self.report
+                    .did("ExpansionRequested", format!("requested {size} for {name}"))
+                    .await;
+                Ok((
+                    Phase::Progressing,
+                    "Expanding",
+                    "is being expanded".to_owned(),
+                ))
             }
             // The operator may not read storage classes, but the API server checks them, as it does resource quotas.
             Err(kube::Error::Api(status)) if [403, 422].contains(&status.code) => {
-                let class = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_deref());
+                let class = claim
+                    .spec
+                    .as_ref()
+                    .and_then(|spec| spec.storage_class_name.as_deref());
                 let class = class.unwrap_or("none");
-                let what =
-                    format!("(storage class {class}) cannot be expanded to {size}: {}", status.message);
+                let what = format!(
+                    "(storage class {class}) cannot be expanded to {size}: {}",
+                    status.message
+                );
                 Ok((Phase::Blocked, "ExpansionRefused", what))
             }
             Err(error) => Err(error).with_context(|| format!("expand the claim {name}")),
@@ -341,16 +479,30 @@ impl Pass<'_> {
     async fn pods(&self) -> anyhow::Result<BTreeMap<u32, ObjectMeta>> {
         let api: Api<Pod> = Api::namespaced(self.context.kube.clone(), self.namespace());
         let params = ListParams::default().labels(&self.manifest.selector());
-        let pods = api.list_metadata(&params).await.context("list the brokers' pods")?.into_iter();
-        Ok(pods.filter_map(|pod| Some((broker_id(&pod.name_any(), self.name)?, pod.metadata))).collect())
+        let pods = api
+            .list_metadata(&params)
+            .await
+            .context("list the brokers' pods")?
+            .into_iter();
+        Ok(pods
+            .filter_map(|pod| Some((broker_id(&pod.name_any(), self.name)?, pod.metadata)))
+            .collect())
     }
 
     /// Returns the brokers' claims by broker id. They are found by name, because one that was restored by hand may have no labels.
     async fn claims(&self) -> anyhow::Result<BTreeMap<u32, PersistentVolumeClaim>> {
-        let claims = self.claim_api().list(&ListParams::default()).await.context("list the claims")?;
+        let claims = self
+            .claim_api()
+            .list(&ListParams::default())
+            .await
+            .context("list the claims")?;
         let prefix = format!("data-{}", self.name);
-        let lasting = claims.into_iter().filter(|claim| claim.metadata.deletion_timestamp.is_none());
-        Ok(lasting.filter_map(|claim| Some((broker_id(&claim.name_any(), &prefix)?, claim))).collect())
+        let lasting = claims
+            .into_iter()
+            .filter(|claim| claim.metadata.deletion_timestamp.is_none());
+        Ok(lasting
+            .filter_map(|claim| Some((broker_id(&claim.name_any(), &prefix)?, claim)))
+            .collect())
     }
 
     fn claim_api(&self) -> Api<PersistentVolumeClaim> {

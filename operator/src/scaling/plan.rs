@@ -43,7 +43,9 @@ impl Seen {
     /// Returns whether more pods are ready than the cluster has brokers. A ready broker is registered, so these are in another cluster.
     pub(super) fn has_unlisted_brokers(&self) -> bool {
         let ready = usize::try_from(self.ready).unwrap_or(usize::MAX);
-        self.brokers.as_ref().is_some_and(|brokers| brokers.len() < ready)
+        self.brokers
+            .as_ref()
+            .is_some_and(|brokers| brokers.len() < ready)
     }
 }
 
@@ -104,16 +106,26 @@ pub(super) fn plan(wanted: Wanted, seen: &Seen) -> Step {
     }
     // It was stopped without a drain, or joined just before it was stopped. Its volume may have a partition's only replica.
     let is_missed = |broker: &&BrokerDescription| {
-        id(broker) > seen.replicas && (broker.holds > 0 || broker.voter) && seen.claims.contains(&id(broker))
+        id(broker) > seen.replicas
+            && (broker.holds > 0 || broker.voter)
+            && seen.claims.contains(&id(broker))
     };
     if let Some(highest) = brokers.iter().filter(is_missed).map(id).max() {
         return Step::Scale(highest);
     }
-    let voters = brokers.iter().filter(|broker| broker.voter).map(id).fold(wanted.founders, u32::max);
-    let (staying, leaving): (Vec<_>, Vec<_>) =
-        brokers.iter().partition(|broker| id(broker) <= wanted.brokers);
+    let voters = brokers
+        .iter()
+        .filter(|broker| broker.voter)
+        .map(id)
+        .fold(wanted.founders, u32::max);
+    let (staying, leaving): (Vec<_>, Vec<_>) = brokers
+        .iter()
+        .partition(|broker| id(broker) <= wanted.brokers);
     // A voter's drain was started by a person.
-    if let Some(broker) = staying.iter().find(|broker| broker.draining && id(broker) > voters) {
+    if let Some(broker) = staying
+        .iter()
+        .find(|broker| broker.draining && id(broker) > voters)
+    {
         return Step::CancelDrain(id(broker));
     }
     if seen.replicas > wanted.brokers || !leaving.is_empty() {
@@ -121,10 +133,16 @@ pub(super) fn plan(wanted: Wanted, seen: &Seen) -> Step {
             .or_else(|| too_few_stay(wanted.brokers, &staying, &leaving))
             .unwrap_or_else(|| remove(wanted.brokers, &leaving, seen));
     }
-    let joined = staying.iter().filter(|broker| broker.state != BrokerStanding::Fenced).count();
+    let joined = staying
+        .iter()
+        .filter(|broker| broker.state != BrokerStanding::Fenced)
+        .count();
     let ready = seen.ready.min(u32::try_from(joined).unwrap_or(u32::MAX));
     if ready < wanted.brokers {
-        return Step::Wait("Starting", format!("{ready} of {} brokers are ready", wanted.brokers));
+        return Step::Wait(
+            "Starting",
+            format!("{ready} of {} brokers are ready", wanted.brokers),
+        );
     }
     Step::Done
 }
@@ -152,9 +170,19 @@ fn refusal(wanted: u32, voters: u32, leaving: &[&BrokerDescription], seen: &Seen
 }
 
 /// Returns a refusal if a drain that starts now would lower the replication factor of group offsets and delayed records.
-fn too_few_stay(wanted: u32, staying: &[&BrokerDescription], leaving: &[&BrokerDescription]) -> Option<Step> {
-    let active = staying.iter().filter(|broker| broker.state == BrokerStanding::Active).count();
-    let (active, needed) = (u32::try_from(active).unwrap_or(u32::MAX), wanted.min(INTERNAL_REPLICAS));
+fn too_few_stay(
+    wanted: u32,
+    staying: &[&BrokerDescription],
+    leaving: &[&BrokerDescription],
+) -> Option<Step> {
+    let active = staying
+        .iter()
+        .filter(|broker| broker.state == BrokerStanding::Active)
+        .count();
+    let (active, needed) = (
+        u32::try_from(active).unwrap_or(u32::MAX),
+        wanted.min(INTERNAL_REPLICAS),
+    );
     let starts_drain = leaving.iter().any(|broker| !broker.draining);
     (active < needed && starts_drain && leaving.iter().any(|broker| broker.holds > 0)).then(|| {
         let message = format!(
@@ -169,11 +197,21 @@ fn remove(wanted: u32, leaving: &[&BrokerDescription], seen: &Seen) -> Step {
     if let Some(broker) = leaving.iter().rev().find(|broker| !broker.draining) {
         return Step::Drain(id(broker));
     }
-    let holding = leaving.iter().filter(|broker| broker.state != BrokerStanding::Drained);
+    let holding = leaving
+        .iter()
+        .filter(|broker| broker.state != BrokerStanding::Drained);
     let holding: Vec<String> = holding
         .map(|broker| {
-            let down = if broker.state == BrokerStanding::Fenced { " and is down" } else { "" };
-            format!("broker {} holds {} replicas{down}", id(broker), broker.holds)
+            let down = if broker.state == BrokerStanding::Fenced {
+                " and is down"
+            } else {
+                ""
+            };
+            format!(
+                "broker {} holds {} replicas{down}",
+                id(broker),
+                broker.holds
+            )
         })
         .collect();
     if !holding.is_empty() {
@@ -182,11 +220,17 @@ fn remove(wanted: u32, leaving: &[&BrokerDescription], seen: &Seen) -> Step {
     if seen.replicas > wanted {
         return Step::Scale(wanted);
     }
-    let mut stopped = leaving.iter().map(|broker| id(broker)).filter(|id| !seen.pods.contains(id));
+    let mut stopped = leaving
+        .iter()
+        .map(|broker| id(broker))
+        .filter(|id| !seen.pods.contains(id));
     match stopped.next_back() {
         Some(id) if seen.claims.contains(&id) => Step::DeleteClaim(id),
         Some(id) => Step::Forget(id),
-        None => Step::Wait("Stopping", format!("{} drained brokers are still running", leaving.len())),
+        None => Step::Wait(
+            "Stopping",
+            format!("{} drained brokers are still running", leaving.len()),
+        ),
     }
 }
 

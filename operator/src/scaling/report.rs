@@ -34,7 +34,11 @@ impl Finding {
     pub(super) fn new(phase: Phase, reason: &'static str, message: impl Into<String>) -> Self {
         let mut message = message.into();
         message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
-        Self { phase, reason, message }
+        Self {
+            phase,
+            reason,
+            message,
+        }
     }
 }
 
@@ -49,7 +53,9 @@ impl<'a> Report<'a> {
     pub(super) async fn open(context: &'a Context, statefulset: &str) -> Result<Self, kube::Error> {
         let status = maps(context).get(&format!("{statefulset}-status")).await?;
         let report = Self { context, status };
-        context.cluster_id.send_replace(report.cluster().map(|cluster| cluster.id));
+        context
+            .cluster_id
+            .send_replace(report.cluster().map(|cluster| cluster.id));
         Ok(report)
     }
 
@@ -66,10 +72,14 @@ impl<'a> Report<'a> {
         }
 
         let patch = Patch::Merge(json!({"data": cluster.entries()}));
-        maps(self.context).patch(&self.status.name_any(), &PatchParams::default(), &patch).await?;
+        maps(self.context)
+            .patch(&self.status.name_any(), &PatchParams::default(), &patch)
+            .await?;
         if let Some(before) = before.filter(|before| before.id != cluster.id) {
-            let message =
-                format!("cluster {} replaced cluster {}, which has no claim left", cluster.id, before.id);
+            let message = format!(
+                "cluster {} replaced cluster {}, which has no claim left",
+                cluster.id, before.id
+            );
             self.did("ClusterReplaced", message).await;
         }
         self.context.cluster_id.send_replace(Some(cluster.id));
@@ -78,10 +88,18 @@ impl<'a> Report<'a> {
 
     /// Announces something that the operator has done.
     pub(super) async fn did(&self, reason: &'static str, message: String) {
-        self.publish(&Finding::new(Phase::Progressing, reason, message)).await;
+        self.publish(&Finding::new(Phase::Progressing, reason, message))
+            .await;
     }
 
-    async fn publish(&self, Finding { phase, reason, message }: &Finding) {
+    async fn publish(
+        &self,
+        Finding {
+            phase,
+            reason,
+            message,
+        }: &Finding,
+    ) {
         let type_ = if *phase == Phase::Blocked {
             warn!(reason, detail = message, "scaling is blocked");
             EventType::Warning
@@ -98,7 +116,12 @@ impl<'a> Report<'a> {
             action,
             secondary: None,
         };
-        if let Err(error) = self.context.recorder.publish(&event, &self.status.object_ref(&())).await {
+        if let Err(error) = self
+            .context
+            .recorder
+            .publish(&event, &self.status.object_ref(&()))
+            .await
+        {
             debug!(reason, %error, "event was not published");
         }
     }
@@ -111,11 +134,19 @@ impl<'a> Report<'a> {
         volumes: Option<&Finding>,
     ) -> Result<Phase, kube::Error> {
         let phase = volumes.map_or(brokers.phase, |volumes| volumes.phase.max(brokers.phase));
-        self.context.metrics.scaling_blocked.set(i64::from(phase == Phase::Blocked));
+        self.context
+            .metrics
+            .scaling_blocked
+            .set(i64::from(phase == Phase::Blocked));
         let before = self.status.data.clone().unwrap_or_default();
         // Unlike the phase, this cannot be mistaken for the result of an earlier upgrade with another count.
-        let ready = wanted.filter(|_| brokers.phase == Phase::Ready).map(|count| count.to_string());
-        let mut data = BTreeMap::from([("phase", Some(format!("{phase:?}"))), ("readyBrokers", ready)]);
+        let ready = wanted
+            .filter(|_| brokers.phase == Phase::Ready)
+            .map(|count| count.to_string());
+        let mut data = BTreeMap::from([
+            ("phase", Some(format!("{phase:?}"))),
+            ("readyBrokers", ready),
+        ]);
         for (key, finding) in [("brokers", Some(brokers)), ("volumes", volumes)] {
             let Some(finding) = finding else { continue };
             let head = format!("{}: ", finding.reason);
@@ -124,9 +155,14 @@ impl<'a> Report<'a> {
             }
             data.insert(key, Some(head + &finding.message));
         }
-        if data.iter().any(|(key, value)| before.get(*key) != value.as_ref()) {
+        if data
+            .iter()
+            .any(|(key, value)| before.get(*key) != value.as_ref())
+        {
             let patch = Patch::Merge(json!({"data": data}));
-            maps(self.context).patch(&self.status.name_any(), &PatchParams::default(), &patch).await?;
+            maps(self.context)
+                .patch(&self.status.name_any(), &PatchParams::default(), &patch)
+                .await?;
         }
         Ok(phase)
     }

@@ -20,7 +20,11 @@ pub(super) struct Verdict {
 }
 
 fn verdict(status: &'static str, reason: &'static str, message: impl Into<String>) -> Verdict {
-    Verdict { status, reason, message: message.into() }
+    Verdict {
+        status,
+        reason,
+        message: message.into(),
+    }
 }
 
 /// Returns the verdicts in the order of [`TYPES`].
@@ -33,10 +37,22 @@ pub(super) fn judge(seen: &Seen<'_>) -> [Verdict; TYPES.len()] {
         Ok(topic) => replicated(topic),
         Err(verdict) => verdict,
     };
-    let ready = ready(seen.outcome, [&accepted, &programmed, &available], seen.observed);
+    let ready = ready(
+        seen.outcome,
+        [&accepted, &programmed, &available],
+        seen.observed,
+    );
     let stalled = stalled(seen.outcome);
     let reconciling = reconciling(seen.outcome, &ready, &stalled);
-    [accepted, programmed, available, replicated, ready, reconciling, stalled]
+    [
+        accepted,
+        programmed,
+        available,
+        replicated,
+        ready,
+        reconciling,
+        stalled,
+    ]
 }
 
 pub(crate) fn objection(objection: Objection) -> &'static str {
@@ -57,7 +73,10 @@ fn obstacle(obstacle: Obstacle) -> &'static str {
 }
 
 fn accepted(seen: &Seen<'_>) -> Verdict {
-    let owner = seen.observed.and_then(Observed::owner).map(|owner| owner.uid);
+    let owner = seen
+        .observed
+        .and_then(Observed::owner)
+        .map(|owner| owner.uid);
     match seen.outcome {
         Outcome::Refused(why, message) => verdict(FALSE, objection(*why), message),
         // Whether this cluster can do what is declared, only its brokers tell.
@@ -108,13 +127,18 @@ fn described<'a>(seen: &Seen<'a>) -> Result<&'a TopicDescription, Verdict> {
         (Outcome::Abandoned(message), _) => Err(verdict(UNKNOWN, NO_OPERATOR, message)),
         (
             Outcome::Refused(
-                why @ (Objection::NameConflict | Objection::ExistsUnmanaged | Objection::NotATenant),
+                why
+                @ (Objection::NameConflict | Objection::ExistsUnmanaged | Objection::NotATenant),
                 message,
             ),
             _,
         ) => Err(verdict(FALSE, objection(*why), message)),
         // Only a controller finds out which brokers are gone.
-        _ if blind => Err(verdict(UNKNOWN, NO_CONTROLLER, "the cluster has no controller right now")),
+        _ if blind => Err(verdict(
+            UNKNOWN,
+            NO_CONTROLLER,
+            "the cluster has no controller right now",
+        )),
         (_, Some(topic)) => Ok(topic),
         (_, None) => Err(verdict(FALSE, "NoLeader", "the topic does not exist")),
     }
@@ -122,7 +146,12 @@ fn described<'a>(seen: &Seen<'a>) -> Result<&'a TopicDescription, Verdict> {
 
 fn numbers(ids: &[u32]) -> String {
     const SHOWN: usize = 8;
-    let mut text = ids.iter().take(SHOWN).map(u32::to_string).collect::<Vec<_>>().join(", ");
+    let mut text = ids
+        .iter()
+        .take(SHOWN)
+        .map(u32::to_string)
+        .collect::<Vec<_>>()
+        .join(", ");
     if ids.len() > SHOWN {
         text.push_str(&format!(" and {} more", ids.len() - SHOWN));
     }
@@ -131,7 +160,12 @@ fn numbers(ids: &[u32]) -> String {
 
 fn available(topic: &TopicDescription) -> Verdict {
     let of = |test: &dyn Fn(&PartitionDescription) -> bool| -> Vec<u32> {
-        topic.partitions.iter().filter(|partition| test(partition)).map(|partition| partition.id).collect()
+        topic
+            .partitions
+            .iter()
+            .filter(|partition| test(partition))
+            .map(|partition| partition.id)
+            .collect()
     };
     let leaderless = of(&|partition| partition.leader.is_none());
     if topic.partitions.is_empty() || !leaderless.is_empty() {
@@ -139,16 +173,29 @@ fn available(topic: &TopicDescription) -> Verdict {
         return verdict(FALSE, "NoLeader", message);
     }
     let floor = |partition: &PartitionDescription| {
-        partition.former_min_isr.map_or(topic.config.min_isr, |former| former.min(topic.config.min_isr))
+        partition
+            .former_min_isr
+            .map_or(topic.config.min_isr, |former| {
+                former.min(topic.config.min_isr)
+            })
     };
     let short = |partition: &PartitionDescription| {
         in_sync(topic, partition).count() < usize::try_from(floor(partition)).unwrap_or(usize::MAX)
     };
     let below = of(&short);
     if below.is_empty() {
-        verdict(TRUE, "Available", "every partition accepts writes and serves reads")
+        verdict(
+            TRUE,
+            "Available",
+            "every partition accepts writes and serves reads",
+        )
     } else {
-        let needed = topic.partitions.iter().filter(|partition| short(partition)).map(floor).max();
+        let needed = topic
+            .partitions
+            .iter()
+            .filter(|partition| short(partition))
+            .map(floor)
+            .max();
         let message = format!(
             "fewer than {} replicas are in sync, so writes are refused by partition {}",
             needed.unwrap_or_default(),
@@ -164,27 +211,48 @@ fn replicated(topic: &TopicDescription) -> Verdict {
         .iter()
         .flat_map(|partition| {
             let here: Vec<_> = in_sync(topic, partition).collect();
-            partition.replicas.iter().filter(move |id| !here.contains(id))
+            partition
+                .replicas
+                .iter()
+                .filter(move |id| !here.contains(id))
         })
         .map(|id| id.0)
         .collect();
-    let down: std::collections::BTreeSet<u32> =
-        behind.iter().copied().filter(|id| !topic.alive_brokers.iter().any(|alive| alive.0 == *id)).collect();
+    let down: std::collections::BTreeSet<u32> = behind
+        .iter()
+        .copied()
+        .filter(|id| !topic.alive_brokers.iter().any(|alive| alive.0 == *id))
+        .collect();
     let wanted = usize::try_from(topic.replication_factor).unwrap_or(usize::MAX);
-    let few = topic.partitions.iter().any(|partition| partition.replicas.len() < wanted);
+    let few = topic
+        .partitions
+        .iter()
+        .any(|partition| partition.replicas.len() < wanted);
     let moving = topic
         .partitions
         .iter()
         .any(|partition| !partition.adding.is_empty() || !partition.removing.is_empty());
     if !down.is_empty() {
         let down: Vec<u32> = down.into_iter().collect();
-        verdict(FALSE, "ReplicaDown", format!("broker {} is not up", numbers(&down)))
+        verdict(
+            FALSE,
+            "ReplicaDown",
+            format!("broker {} is not up", numbers(&down)),
+        )
     } else if few && !moving {
-        verdict(FALSE, "InsufficientBrokers", format!("not every partition has {wanted} replicas"))
+        verdict(
+            FALSE,
+            "InsufficientBrokers",
+            format!("not every partition has {wanted} replicas"),
+        )
     } else if !behind.is_empty() || moving || few {
         verdict(FALSE, "CatchingUp", "replicas are catching up")
     } else {
-        verdict(TRUE, "Replicated", "every replica holds every acknowledged record")
+        verdict(
+            TRUE,
+            "Replicated",
+            "every replica holds every acknowledged record",
+        )
     }
 }
 
@@ -203,14 +271,22 @@ fn ready(outcome: &Outcome, conditions: [&Verdict; 3], observed: Option<&Observe
         | Outcome::Unreachable(_)
         | Outcome::Abandoned(_) => {}
     }
-    let first = |status: &str| conditions.into_iter().find(|verdict| verdict.status == status);
+    let first = |status: &str| {
+        conditions
+            .into_iter()
+            .find(|verdict| verdict.status == status)
+    };
     if let Some(failing) = first(FALSE).or_else(|| first(UNKNOWN)) {
         return failing.clone();
     }
     let topic = observed.and_then(|observed| observed.topic.as_ref());
     let (isr, replicas) = topic.and_then(worst).unwrap_or_default();
     let partitions = topic.map_or(0, |topic| topic.partition_count);
-    verdict(TRUE, "Ready", format!("{partitions} partitions, at least {isr}/{replicas} replicas in sync"))
+    verdict(
+        TRUE,
+        "Ready",
+        format!("{partitions} partitions, at least {isr}/{replicas} replicas in sync"),
+    )
 }
 
 fn stalled(outcome: &Outcome) -> Verdict {
@@ -219,7 +295,9 @@ fn stalled(outcome: &Outcome) -> Verdict {
         Outcome::Waiting(Obstacle::RejectedByBroker, message) | Outcome::Rejected(message) => {
             verdict(TRUE, "RejectedByBroker", message)
         }
-        Outcome::Waiting(why @ Obstacle::QuotaExceeded, message) => verdict(TRUE, obstacle(*why), message),
+        Outcome::Waiting(why @ Obstacle::QuotaExceeded, message) => {
+            verdict(TRUE, obstacle(*why), message)
+        }
         Outcome::NotEmpty(message) => verdict(TRUE, "NotEmpty", message),
         Outcome::Abandoned(message) => verdict(FALSE, NO_OPERATOR, message),
         Outcome::Settled
@@ -234,7 +312,11 @@ fn stalled(outcome: &Outcome) -> Verdict {
 
 fn reconciling(outcome: &Outcome, ready: &Verdict, stalled: &Verdict) -> Verdict {
     if stalled.status == TRUE {
-        return verdict(FALSE, "Stalled", "waiting for a change to the spec or the topic");
+        return verdict(
+            FALSE,
+            "Stalled",
+            "waiting for a change to the spec or the topic",
+        );
     }
     if let Outcome::Paused(_) = outcome {
         return verdict(FALSE, "Paused", "the object is paused");

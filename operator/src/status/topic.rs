@@ -7,8 +7,12 @@ use std::collections::BTreeSet;
 
 /// Returns the part of a status that describes the topic.
 pub(super) fn described(topic: &TopicDescription) -> TopicStatus {
-    let leaders: BTreeSet<u32> =
-        topic.partitions.iter().filter_map(|partition| partition.leader).map(|leader| leader.0).collect();
+    let leaders: BTreeSet<u32> = topic
+        .partitions
+        .iter()
+        .filter_map(|partition| partition.leader)
+        .map(|leader| leader.0)
+        .collect();
     let leaders: Vec<String> = leaders.iter().map(u32::to_string).collect();
     TopicStatus {
         topic_id: Some(topic.id.to_string()),
@@ -16,8 +20,17 @@ pub(super) fn described(topic: &TopicDescription) -> TopicStatus {
         replication_factor: Some(topic.replication_factor),
         isr: worst(topic).map(|(isr, replicas)| format!("{isr}/{replicas}")),
         leaders: (!leaders.is_empty()).then(|| leaders.join(",")),
-        max_leader_epoch: topic.partitions.iter().map(|partition| partition.leader_epoch.0).max(),
-        partitions: topic.partitions.iter().take(STATUS_PARTITIONS_MAX).map(partition).collect(),
+        max_leader_epoch: topic
+            .partitions
+            .iter()
+            .map(|partition| partition.leader_epoch.0)
+            .max(),
+        partitions: topic
+            .partitions
+            .iter()
+            .take(STATUS_PARTITIONS_MAX)
+            .map(partition)
+            .collect(),
         truncated: topic.partitions.len() > STATUS_PARTITIONS_MAX,
         ..TopicStatus::default()
     }
@@ -51,6 +64,8 @@ fn partition(partition: &PartitionDescription) -> PartitionStatus {
         leader_epoch: partition.leader_epoch.0,
         replicas: partition.replicas.iter().map(|id| id.0).collect(),
         isr: partition.isr.iter().map(|id| id.0).collect(),
-        high_watermark: partition.high_watermark.and_then(|offset| i64::try_from(offset).ok()),
+        high_watermark: partition
+            .high_watermark
+            .and_then(|offset| i64::try_from(offset).ok()),
     }
 }

@@ -32,25 +32,38 @@ pub(super) fn other_namespace(object: &Subscription) -> Option<&str> {
 /// Returns an object's group. One that the status names is kept whatever the prefix is now, because it holds the progress.
 pub(super) fn group(object: &Subscription, tenancy: &Tenancy) -> Result<Group, Outcome> {
     let namespace = Key::of(object).namespace;
-    let with = |prefix: &str| Group { name: prefixed(prefix, object.group()), prefix: prefix.to_owned() };
+    let with = |prefix: &str| Group {
+        name: prefixed(prefix, object.group()),
+        prefix: prefix.to_owned(),
+    };
     let kept = object.status.as_ref().and_then(|status| {
         let group = with(status.group_prefix.as_deref().unwrap_or_default());
         // A group without the prefix may be another team's on another team's topic.
-        (status.group.as_ref() == Some(&group.name) && other_namespace(object).is_none()).then_some(group)
+        (status.group.as_ref() == Some(&group.name) && other_namespace(object).is_none())
+            .then_some(group)
     });
     let group = match (tenancy.standing(&namespace), kept) {
         (Standing::Ignored, _) => {
-            return Err(Outcome::Refused(NOT_A_TENANT, tenancy::not_a_tenant(&namespace)));
+            return Err(Outcome::Refused(
+                NOT_A_TENANT,
+                tenancy::not_a_tenant(&namespace),
+            ));
         }
         (_, Some(kept)) => kept,
         (Standing::Pending, None) => {
-            return Err(Outcome::Refused(TENANT_NOT_READY, tenancy::tenant_not_ready(&namespace)));
+            return Err(Outcome::Refused(
+                TENANT_NOT_READY,
+                tenancy::tenant_not_ready(&namespace),
+            ));
         }
         (Standing::Plain, None) => with(""),
         (Standing::Tenant(prefix), None) => with(prefix),
     };
     if tenancy.is_foreign_group(&namespace, &group.name) {
-        let text = format!("group {} has the prefix of another tenant: specify another group", group.name);
+        let text = format!(
+            "group {} has the prefix of another tenant: specify another group",
+            group.name
+        );
         return Err(Outcome::Refused("GroupConflict", text));
     }
     Ok(group)
@@ -62,12 +75,24 @@ impl Known {
     ///
     /// Several topics can name the same object, because a topic may keep the owner that an earlier object of that name wrote. Those
     /// whose owner no other tenant can have written come first, and then that of the newest object.
-    pub(super) fn new(tenancy: Arc<Tenancy>, topics: Vec<TopicDescription>, grants: GrantSpecs) -> Self {
+    pub(super) fn new(
+        tenancy: Arc<Tenancy>,
+        topics: Vec<TopicDescription>,
+        grants: GrantSpecs,
+    ) -> Self {
         let ranked = topics.into_iter().filter_map(|topic| {
-            let Owner { namespace, name, created, .. } = Owner::read(topic.config.owner.as_ref()?)?;
+            let Owner {
+                namespace,
+                name,
+                created,
+                ..
+            } = Owner::read(topic.config.owner.as_ref()?)?;
             let rank = (
                 tenancy.is_own_topic(&namespace, &topic.name),
-                !tenancy.unmanaged.iter().any(|prefix| source_topic(&topic.name).starts_with(prefix)),
+                !tenancy
+                    .unmanaged
+                    .iter()
+                    .any(|prefix| source_topic(&topic.name).starts_with(prefix)),
                 created.parse::<jiff::Timestamp>().ok(),
             );
             let counts = !tenancy.is_foreign_topic(&namespace, &topic.name);
@@ -79,12 +104,23 @@ impl Known {
         for (_, key, topic) in ranked {
             owned.insert(key, topic);
         }
-        Self { tenancy, owned, grants }
+        Self {
+            tenancy,
+            owned,
+            grants,
+        }
     }
 
     /// Returns the topic of a Topic in the object's namespace.
-    pub(super) fn own_topic(&self, object: &Subscription, name: &str) -> Result<&TopicDescription, Outcome> {
-        let key = Key { namespace: Key::of(object).namespace, name: name.to_owned() };
+    pub(super) fn own_topic(
+        &self,
+        object: &Subscription,
+        name: &str,
+    ) -> Result<&TopicDescription, Outcome> {
+        let key = Key {
+            namespace: Key::of(object).namespace,
+            name: name.to_owned(),
+        };
         self.owned.get(&key).ok_or_else(|| {
             let text = format!(
                 "the brokers have no topic for a Topic resource named {name} in this namespace: apply one, or see why with \
@@ -98,15 +134,25 @@ impl Known {
     /// Returns the topic that an object consumes.
     pub(super) fn source(&self, object: &Subscription) -> Result<&TopicDescription, Outcome> {
         let (namespace, name) = (Key::of(object).namespace, &object.spec.topic);
-        let Some(other) = other_namespace(object) else { return self.own_topic(object, name) };
+        let Some(other) = other_namespace(object) else {
+            return self.own_topic(object, name);
+        };
         if self.tenancy.prefix(&namespace).is_empty() {
-            let text = format!("only a tenant can set topicNamespace, and namespace {namespace} is not one");
+            let text = format!(
+                "only a tenant can set topicNamespace, and namespace {namespace} is not one"
+            );
             return Err(Outcome::Refused("NotGranted", text));
         }
-        let topic = self.owned.get(&Key { namespace: other.to_owned(), name: name.clone() });
+        let topic = self.owned.get(&Key {
+            namespace: other.to_owned(),
+            name: name.clone(),
+        });
         let is_granted = |topic: &&TopicDescription| {
             self.tenancy.is_own_topic(&namespace, &topic.name)
-                || self.grants.values().any(|grant| self.lets_read(grant, &namespace, &topic.name))
+                || self
+                    .grants
+                    .values()
+                    .any(|grant| self.lets_read(grant, &namespace, &topic.name))
         };
         // One message for both cases, so that a team cannot probe for the Topics of another.
         topic.filter(is_granted).ok_or_else(|| {
@@ -120,16 +166,28 @@ impl Known {
 
     /// Returns whether a grant lets a service account of a namespace read a topic. Whoever may edit a namespace can use all of them.
     fn lets_read(&self, grant: &GrantSpec, namespace: &str, topic: &str) -> bool {
-        let is_member = |account: &String| account.split_once('/').is_some_and(|(of, _)| of == namespace);
+        let is_member = |account: &String| {
+            account
+                .split_once('/')
+                .is_some_and(|(of, _)| of == namespace)
+        };
         // `a.dead` starts with the prefix `a.`, but is not that tenant's to grant.
         let intrudes = |pattern: &str| {
             let mut prefixes = self.tenancy.tenants.values().flatten();
-            prefixes.any(|prefix| pattern.starts_with(prefix) && !source_topic(topic).starts_with(prefix))
+            prefixes.any(|prefix| {
+                pattern.starts_with(prefix) && !source_topic(topic).starts_with(prefix)
+            })
         };
-        let covers =
-            |name: &str| grant.topics.iter().any(|pattern| fits(pattern, name) && !intrudes(pattern));
+        let covers = |name: &str| {
+            grant
+                .topics
+                .iter()
+                .any(|pattern| fits(pattern, name) && !intrudes(pattern))
+        };
         let is_covered = covers(topic) || topic.strip_suffix(DEAD_LETTERS).is_some_and(covers);
-        grant.allow.contains(&Permission::Read) && grant.service_accounts.iter().any(is_member) && is_covered
+        grant.allow.contains(&Permission::Read)
+            && grant.service_accounts.iter().any(is_member)
+            && is_covered
     }
 }
 
@@ -151,9 +209,17 @@ mod tests {
 
     /// A topic whose owner is the Topic `orders` of a namespace.
     fn owned(name: &str, namespace: &str) -> TopicDescription {
-        let mut found = TopicDescription { name: name.to_owned(), ..topic(1, 3) };
-        found.config.owner =
-            Some(Owner { namespace: namespace.to_owned(), ..owner("orders", 0, 1) }.to_value());
+        let mut found = TopicDescription {
+            name: name.to_owned(),
+            ..topic(1, 3)
+        };
+        found.config.owner = Some(
+            Owner {
+                namespace: namespace.to_owned(),
+                ..owner("orders", 0, 1)
+            }
+            .to_value(),
+        );
         found
     }
 
@@ -165,18 +231,31 @@ mod tests {
             object.status = serde_json::from_value::<Option<SubscriptionStatus>>(status).unwrap();
             said(group(&object, &tenancy()), |group| group.name)
         };
-        let (own, shared) = (json!({"topic": "t"}), json!({"topic": "t", "topicNamespace": "other"}));
+        let (own, shared) = (
+            json!({"topic": "t"}),
+            json!({"topic": "t", "topicNamespace": "other"}),
+        );
         let stolen = json!({"topic": "t", "group": "other.g"});
         for (namespace, spec, status, expected) in [
             ("n", &own, json!(null), "n.g"),
             ("n", &own, json!({"group": "g"}), "g"),
-            ("n", &own, json!({"group": "old.g", "groupPrefix": "old."}), "old.g"),
+            (
+                "n",
+                &own,
+                json!({"group": "old.g", "groupPrefix": "old."}),
+                "old.g",
+            ),
             ("n", &own, json!({"group": "renamed"}), "n.g"),
             ("n", &shared, json!({"group": "g"}), "n.g"),
             ("n", &stolen, json!(null), "n.other.g"),
             ("n", &stolen, json!({"group": "other.g"}), "GroupConflict"),
             ("plain", &stolen, json!(null), "GroupConflict"),
-            ("plain", &own, json!({"group": "plain.g", "groupPrefix": "plain."}), "plain.g"),
+            (
+                "plain",
+                &own,
+                json!({"group": "plain.g", "groupPrefix": "plain."}),
+                "plain.g",
+            ),
             ("waiting", &own, json!(null), TENANT_NOT_READY),
             ("waiting", &own, json!({"group": "g"}), "g"),
             ("stranger", &own, json!({"group": "g"}), NOT_A_TENANT),
@@ -194,17 +273,31 @@ mod tests {
         let source = |namespace: &str, account: &str, pattern: &str, allow: &str| {
             let grant = json!({"g": {"service_accounts": [account], "topics": [pattern], "allow": [allow]}});
             let topics = vec![owned("other.orders", "other")];
-            let known = Known::new(Arc::new(tenancy()), topics, serde_json::from_value(grant).unwrap());
-            let mut object = subscription("g", 0, &json!({"topic": "orders", "topicNamespace": "other"}));
+            let known = Known::new(
+                Arc::new(tenancy()),
+                topics,
+                serde_json::from_value(grant).unwrap(),
+            );
+            let mut object = subscription(
+                "g",
+                0,
+                &json!({"topic": "orders", "topicNamespace": "other"}),
+            );
             object.metadata.namespace = Some(namespace.to_owned());
             said(known.source(&object), |topic| topic.name.clone())
         };
-        assert_eq!(source("n", "n/worker", "other.orders", "read"), "other.orders");
+        assert_eq!(
+            source("n", "n/worker", "other.orders", "read"),
+            "other.orders"
+        );
         assert_eq!(source("n", "n/*", "other.*", "read"), "other.orders");
         assert_eq!(source("n", "n/*", "other.orders", "publish"), "NotGranted");
         assert_eq!(source("n", "n2/*", "other.orders", "read"), "NotGranted");
         assert_eq!(source("n", "n/*", "n.*", "read"), "NotGranted");
-        assert_eq!(source("plain", "plain/*", "other.orders", "read"), "NotGranted");
+        assert_eq!(
+            source("plain", "plain/*", "other.orders", "read"),
+            "NotGranted"
+        );
     }
 
     #[test]
@@ -212,9 +305,14 @@ mod tests {
         let known = Known::new(Arc::new(tenancy()), Vec::new(), GrantSpecs::default());
         for topic in ["n.dead", "n.dead.dead"] {
             for (pattern, expected) in [("n.*", false), ("*", true)] {
-                let grant = json!({"service_accounts": ["n/*"], "topics": [pattern], "allow": ["read"]});
+                let grant =
+                    json!({"service_accounts": ["n/*"], "topics": [pattern], "allow": ["read"]});
                 let grant: GrantSpec = serde_json::from_value(grant).unwrap();
-                assert_eq!(known.lets_read(&grant, "n", topic), expected, "{pattern} {topic}");
+                assert_eq!(
+                    known.lets_read(&grant, "n", topic),
+                    expected,
+                    "{pattern} {topic}"
+                );
             }
         }
     }
@@ -229,7 +327,10 @@ mod tests {
         ] {
             let found = topics.map(|(name, second)| {
                 let mut found = owned(name, namespace);
-                let owner = Owner { namespace: namespace.to_owned(), ..owner("orders", second, 1) };
+                let owner = Owner {
+                    namespace: namespace.to_owned(),
+                    ..owner("orders", second, 1)
+                };
                 found.config.owner = Some(owner.to_value());
                 found
             });
@@ -242,7 +343,11 @@ mod tests {
 
     #[test]
     fn a_forged_owner_does_not_make_a_topic_another_teams() {
-        let topics = vec![owned("n.orders", "n"), owned("other.trap", "n"), owned("cli.trap", "n")];
+        let topics = vec![
+            owned("n.orders", "n"),
+            owned("other.trap", "n"),
+            owned("cli.trap", "n"),
+        ];
         let known = Known::new(Arc::new(tenancy()), topics, GrantSpecs::default());
         let object = subscription("g", 0, &json!({"topic": "orders"}));
         assert_eq!(known.source(&object).unwrap().name, "n.orders");

@@ -37,17 +37,32 @@ pub(super) struct Firsts(BTreeMap<Claim, (Option<Time>, String)>);
 
 fn place(object: &Subscription, group: &Group) -> Claim {
     let other = names::other_namespace(object).map(str::to_owned);
-    (Key::of(object).namespace, other, object.spec.topic.clone(), group.name.clone())
+    (
+        Key::of(object).namespace,
+        other,
+        object.spec.topic.clone(),
+        group.name.clone(),
+    )
 }
 
 impl Firsts {
     /// Looks at all objects that stay.
-    pub(super) fn of<'a>(objects: impl Iterator<Item = &'a Subscription>, tenancy: &Tenancy) -> Self {
+    pub(super) fn of<'a>(
+        objects: impl Iterator<Item = &'a Subscription>,
+        tenancy: &Tenancy,
+    ) -> Self {
         let mut firsts = BTreeMap::new();
         for object in objects {
-            let Ok(group) = names::group(object, tenancy) else { continue };
-            let claim = (object.metadata.creation_timestamp.clone(), Key::of(object).name);
-            let first = firsts.entry(place(object, &group)).or_insert_with(|| claim.clone());
+            let Ok(group) = names::group(object, tenancy) else {
+                continue;
+            };
+            let claim = (
+                object.metadata.creation_timestamp.clone(),
+                Key::of(object).name,
+            );
+            let first = firsts
+                .entry(place(object, &group))
+                .or_insert_with(|| claim.clone());
             *first = claim.min(first.clone());
         }
         Self(firsts)
@@ -61,7 +76,11 @@ impl Firsts {
 }
 
 /// Returns what is to be asked of the brokers for an object, or why nothing is.
-pub(super) fn plan(object: &Subscription, firsts: &Firsts, known: &Known) -> Result<Wanted, Outcome> {
+pub(super) fn plan(
+    object: &Subscription,
+    firsts: &Firsts,
+    known: &Known,
+) -> Result<Wanted, Outcome> {
     let spec = &object.spec;
     let group = names::group(object, &known.tenancy)?;
     if let Some(first) = firsts.before(object, &group) {
@@ -72,14 +91,24 @@ pub(super) fn plan(object: &Subscription, firsts: &Firsts, known: &Known) -> Res
         return Err(Outcome::Refused("GroupConflict", text));
     }
     let topic = known.source(object)?;
-    let dead_letters =
-        spec.dead_letter_topic.as_deref().map(|name| known.own_topic(object, name)).transpose()?;
+    let dead_letters = spec
+        .dead_letter_topic
+        .as_deref()
+        .map(|name| known.own_topic(object, name))
+        .transpose()?;
     // The schema lets through only a few that are none, such as 0s1ms.
     let ack_wait_ms = amount::milliseconds(&spec.ack_wait).ok_or_else(|| {
-        let text = format!("ackWait {:?} is not a valid duration; use a value such as 30s", spec.ack_wait);
+        let text = format!(
+            "ackWait {:?} is not a valid duration; use a value such as 30s",
+            spec.ack_wait
+        );
         Outcome::Refused("RejectedByBroker", text)
     })?;
-    let condition = |FilterCondition { header, equals, prefix }: &FilterCondition| Condition {
+    let condition = |FilterCondition {
+                         header,
+                         equals,
+                         prefix,
+                     }: &FilterCondition| Condition {
         header: header.clone(),
         equals: equals.clone(),
         prefix: prefix.clone(),
@@ -87,7 +116,11 @@ pub(super) fn plan(object: &Subscription, firsts: &Firsts, known: &Known) -> Res
     let mut settings = WorkSettings::new(topic.name.clone());
     settings.max_attempts = Some(spec.max_attempts);
     settings.ack_wait_ms = Some(ack_wait_ms);
-    settings.dead_letter_topic = Some(dead_letters.map(|topic| topic.name.clone()).unwrap_or_default());
+    settings.dead_letter_topic = Some(
+        dead_letters
+            .map(|topic| topic.name.clone())
+            .unwrap_or_default(),
+    );
     settings.ordered = Some(spec.ordered);
     settings.filter = Some(spec.filter.iter().map(condition).collect());
     settings.from = Some(spec.from.into());
@@ -95,21 +128,28 @@ pub(super) fn plan(object: &Subscription, firsts: &Firsts, known: &Known) -> Res
     settings.max_in_flight = Some(spec.max_in_flight);
     settings.backoff_initial_ms = Some(delay_ms("backoffInitial", &spec.backoff_initial)?);
     settings.backoff_max_ms = Some(delay_ms("backoffMax", &spec.backoff_max)?);
-    let multiplier = Multiplier::try_from(spec.backoff_multiplier)
-        .map_err(|error| Outcome::Refused("RejectedByBroker", format!("backoffMultiplier: {error}")))?;
+    let multiplier = Multiplier::try_from(spec.backoff_multiplier).map_err(|error| {
+        Outcome::Refused("RejectedByBroker", format!("backoffMultiplier: {error}"))
+    })?;
     settings.backoff_multiplier = Some(multiplier);
     let mut settings = settings.without_new_defaults();
     settings.paused = spec.paused;
-    Ok(Wanted { group, partitions: topic.partition_count, settings })
+    Ok(Wanted {
+        group,
+        partitions: topic.partition_count,
+        settings,
+    })
 }
 
 /// Reads a duration that may be zero.
 fn delay_ms(field: &str, text: &str) -> Result<u64, Outcome> {
     let is_zero = text.starts_with('0') && text.chars().all(|c| "0hms".contains(c));
-    amount::milliseconds(text).or(is_zero.then_some(0)).ok_or_else(|| {
-        let text = format!("{field} {text:?} is not a valid duration; use a value such as 30s");
-        Outcome::Refused("RejectedByBroker", text)
-    })
+    amount::milliseconds(text)
+        .or(is_zero.then_some(0))
+        .ok_or_else(|| {
+            let text = format!("{field} {text:?} is not a valid duration; use a value such as 30s");
+            Outcome::Refused("RejectedByBroker", text)
+        })
 }
 
 impl Wanted {
@@ -118,7 +158,11 @@ impl Wanted {
         let wanted = &self.settings;
         let found = group?.work.iter().find(|work| work.topic == wanted.topic)?;
         let usual = format!("{}{DEAD_LETTERS}", wanted.topic);
-        let dead_letters = wanted.dead_letter_topic.clone().filter(|name| !name.is_empty()).unwrap_or(usual);
+        let dead_letters = wanted
+            .dead_letter_topic
+            .clone()
+            .filter(|name| !name.is_empty())
+            .unwrap_or(usual);
         let mut same = WorkSettings::from(found.clone());
         same.dead_letter_topic.clone_from(&wanted.dead_letter_topic);
         // A pause is an emergency measure, which only a spec that mentions it may undo.
@@ -133,14 +177,19 @@ impl Wanted {
         let mut work = group.into_iter().flat_map(|group| &group.work);
         if let Some(found) = work.find(|work| work.topic == request.topic) {
             let (found, default) = (WorkSettings::from(found.clone()), Backoff::default());
-            request.dead_letters = request.dead_letters.or(found.dead_letters.and(Some(DeadLetterMode::Own)));
+            request.dead_letters = request
+                .dead_letters
+                .or(found.dead_letters.and(Some(DeadLetterMode::Own)));
             request.max_in_flight = request.max_in_flight.or(found.max_in_flight.and(Some(0)));
-            request.backoff_initial_ms =
-                request.backoff_initial_ms.or(found.backoff_initial_ms.and(Some(default.initial_ms)));
-            request.backoff_multiplier =
-                request.backoff_multiplier.or(found.backoff_multiplier.and(Some(default.multiplier)));
-            request.backoff_max_ms =
-                request.backoff_max_ms.or(found.backoff_max_ms.and(Some(default.max_ms)));
+            request.backoff_initial_ms = request
+                .backoff_initial_ms
+                .or(found.backoff_initial_ms.and(Some(default.initial_ms)));
+            request.backoff_multiplier = request
+                .backoff_multiplier
+                .or(found.backoff_multiplier.and(Some(default.multiplier)));
+            request.backoff_max_ms = request
+                .backoff_max_ms
+                .or(found.backoff_max_ms.and(Some(default.max_ms)));
         }
         request
     }
@@ -148,7 +197,9 @@ impl Wanted {
     /// Returns whether it takes the ends of partitions to know what is unfinished: the group has no position in some.
     pub(super) fn needs_ends(&self, group: Option<&GroupStatus>) -> bool {
         let known = group.into_iter().flat_map(|group| &group.partitions);
-        let known = known.filter(|partition| partition.topic == self.settings.topic).count();
+        let known = known
+            .filter(|partition| partition.topic == self.settings.topic)
+            .count();
         known < self.partitions
     }
 
@@ -160,11 +211,16 @@ impl Wanted {
         ends: Option<&TopicDescription>,
     ) -> Outcome {
         let topic = &self.settings.topic;
-        let polled = group.into_iter().flat_map(|group| &group.members).flat_map(|member| &member.assigned);
+        let polled = group
+            .into_iter()
+            .flat_map(|group| &group.members)
+            .flat_map(|member| &member.assigned);
         let is_polled = polled.into_iter().any(|assigned| assigned.topic == *topic);
         let unfinished = |partition: u32| {
             let mut known = group.into_iter().flat_map(|group| &group.partitions);
-            if let Some(known) = known.find(|known| known.topic == *topic && known.partition == partition) {
+            if let Some(known) =
+                known.find(|known| known.topic == *topic && known.partition == partition)
+            {
                 return known.lag;
             }
             let end = ends?.partitions.iter().find(|end| end.id == partition)?;
@@ -183,7 +239,11 @@ impl Wanted {
             filtered: work.filtered,
             skipped_dead_letters: work.skipped_dead_letters,
         };
-        if is_polled { Outcome::Polled(progress) } else { Outcome::Taking(progress) }
+        if is_polled {
+            Outcome::Polled(progress)
+        } else {
+            Outcome::Taking(progress)
+        }
     }
 }
 
@@ -196,7 +256,8 @@ pub(super) fn failed(error: &CallError) -> Outcome {
     };
     match problem.code {
         ErrorCode::TopicNotFound => {
-            let text = "the topic no longer exists on the brokers; wait until its Topic is ready again";
+            let text =
+                "the topic no longer exists on the brokers; wait until its Topic is ready again";
             Outcome::Refused("TopicMissing", text.to_owned())
         }
         // What an older broker says itself, and what a new one says about others.

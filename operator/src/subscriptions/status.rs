@@ -61,9 +61,11 @@ pub(super) struct Progress {
 impl Outcome {
     fn verdict(&self) -> (&'static str, &'static str, String) {
         match self {
-            Self::Taking(at) => {
-                ("True", "Ready", format!("{} consumes {} as declared", at.group.name, at.topic))
-            }
+            Self::Taking(at) => (
+                "True",
+                "Ready",
+                format!("{} consumes {} as declared", at.group.name, at.topic),
+            ),
             Self::Polled(at) => (
                 "False",
                 "GroupPolls",
@@ -85,9 +87,19 @@ impl Outcome {
 }
 
 /// Returns the status that the object should have.
-pub(super) fn status(object: &Subscription, outcome: &Outcome, now: Timestamp) -> SubscriptionStatus {
+pub(super) fn status(
+    object: &Subscription,
+    outcome: &Outcome,
+    now: Timestamp,
+) -> SubscriptionStatus {
     let before = object.status.clone().unwrap_or_default();
-    let ready = updated(&before.conditions, "Ready", object.metadata.generation, outcome.verdict(), now);
+    let ready = updated(
+        &before.conditions,
+        "Ready",
+        object.metadata.generation,
+        outcome.verdict(),
+        now,
+    );
     let now = Time(whole_seconds(now));
     let known = match outcome {
         Outcome::Taking(at) | Outcome::Polled(at) => SubscriptionStatus {
@@ -101,7 +113,8 @@ pub(super) fn status(object: &Subscription, outcome: &Outcome, now: Timestamp) -
             retries: Some(count(at.retries)),
             waiting_workers: Some(count(at.waiting_workers)),
             filtered: (at.filtered > 0).then(|| count(at.filtered)),
-            skipped_dead_letters: (at.skipped_dead_letters > 0).then(|| count(at.skipped_dead_letters)),
+            skipped_dead_letters: (at.skipped_dead_letters > 0)
+                .then(|| count(at.skipped_dead_letters)),
             ..SubscriptionStatus::default()
         },
         // Figures of a group that is another object's, or of a topic that is gone, are not this one's.
@@ -116,7 +129,11 @@ pub(super) fn status(object: &Subscription, outcome: &Outcome, now: Timestamp) -
     };
     SubscriptionStatus {
         observed_generation: object.metadata.generation,
-        last_observed: if outcome.is_observed() { Some(now) } else { before.last_observed },
+        last_observed: if outcome.is_observed() {
+            Some(now)
+        } else {
+            before.last_observed
+        },
         conditions: vec![ready],
         ..known
     }
@@ -134,7 +151,10 @@ pub(super) fn still_holds(
     observed_ago: Option<Duration>,
     age_max: Duration,
 ) -> bool {
-    let about = object.status.as_ref().and_then(|status| status.observed_generation);
+    let about = object
+        .status
+        .as_ref()
+        .and_then(|status| status.observed_generation);
     let present = about.is_some() && about == object.metadata.generation;
     !outcome.is_observed() && present && observed_ago.is_some_and(|ago| ago < age_max)
 }
@@ -146,7 +166,10 @@ pub(super) fn is_due(
     written_ago: Option<Duration>,
 ) -> bool {
     let Some(before) = before else { return true };
-    let counted = |status: &SubscriptionStatus| SubscriptionStatus { last_observed: None, ..status.clone() };
+    let counted = |status: &SubscriptionStatus| SubscriptionStatus {
+        last_observed: None,
+        ..status.clone()
+    };
     let facts = |status: &SubscriptionStatus| SubscriptionStatus {
         unfinished: None,
         out: None,
@@ -159,7 +182,11 @@ pub(super) fn is_due(
     if facts(before) != facts(now) {
         return true;
     }
-    let interval = if counted(before) == counted(now) { OBSERVATION_RENEWAL } else { COUNTS_INTERVAL };
+    let interval = if counted(before) == counted(now) {
+        OBSERVATION_RENEWAL
+    } else {
+        COUNTS_INTERVAL
+    };
     before != now && written_ago.is_none_or(|ago| ago >= interval)
 }
 
@@ -173,7 +200,12 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     fn progress() -> Progress {
-        Progress { topic: "orders".to_owned(), unfinished: Some(7), out: 2, ..Progress::default() }
+        Progress {
+            topic: "orders".to_owned(),
+            unfinished: Some(7),
+            out: 2,
+            ..Progress::default()
+        }
     }
 
     fn at(second: i64) -> Timestamp {
@@ -182,7 +214,11 @@ mod tests {
 
     fn ready(status: &SubscriptionStatus) -> (&str, &str, i64) {
         let ready = &status.conditions[0];
-        (&ready.status, &ready.reason, ready.last_transition_time.0.as_second())
+        (
+            &ready.status,
+            &ready.reason,
+            ready.last_transition_time.0.as_second(),
+        )
     }
 
     #[test]
@@ -190,17 +226,42 @@ mod tests {
         let mut object = subscription("mailers", 0, &json!({"topic": "orders"}));
         let seen = status(&object, &Outcome::Taking(progress()), at(10));
         assert_eq!(ready(&seen), ("True", "Ready", 10));
-        assert_eq!((seen.unfinished, seen.out, seen.retries), (Some(7), Some(2), Some(0)));
+        assert_eq!(
+            (seen.unfinished, seen.out, seen.retries),
+            (Some(7), Some(2), Some(0))
+        );
         object.status = Some(seen);
         let again = status(&object, &Outcome::Taking(progress()), at(20));
-        assert_eq!(ready(&again), ("True", "Ready", 10), "it has been so since then");
-        let blind = status(&object, &Outcome::Unknown("BrokersUnreachable", "look".to_owned()), at(90));
+        assert_eq!(
+            ready(&again),
+            ("True", "Ready", 10),
+            "it has been so since then"
+        );
+        let blind = status(
+            &object,
+            &Outcome::Unknown("BrokersUnreachable", "look".to_owned()),
+            at(90),
+        );
         assert_eq!(ready(&blind), ("Unknown", "BrokersUnreachable", 90));
-        assert_eq!((blind.unfinished, blind.last_observed), (Some(7), Some(Time(at(10)))));
-        let missing = status(&object, &Outcome::Refused("TopicMissing", "make it".to_owned()), at(90));
+        assert_eq!(
+            (blind.unfinished, blind.last_observed),
+            (Some(7), Some(Time(at(10))))
+        );
+        let missing = status(
+            &object,
+            &Outcome::Refused("TopicMissing", "make it".to_owned()),
+            at(90),
+        );
         assert_eq!(ready(&missing), ("False", "TopicMissing", 90));
-        assert_eq!((missing.unfinished, missing.topic_name), (None, None), "there is nothing to count");
-        assert_eq!(ready(&status(&object, &Outcome::Polled(progress()), at(90))).1, "GroupPolls");
+        assert_eq!(
+            (missing.unfinished, missing.topic_name),
+            (None, None),
+            "there is nothing to count"
+        );
+        assert_eq!(
+            ready(&status(&object, &Outcome::Polled(progress()), at(90))).1,
+            "GroupPolls"
+        );
     }
 
     #[test]
@@ -213,8 +274,14 @@ mod tests {
         assert!(!holds(&object, &away, Some(1)), "nothing was said yet");
         object.status = Some(status(&object, &Outcome::Taking(progress()), at(10)));
         assert!(holds(&object, &away, Some(59)) && !holds(&object, &away, Some(60)));
-        assert!(!holds(&object, &away, None), "this operator has seen nothing");
-        assert!(!holds(&object, &Outcome::Taking(progress()), Some(1)), "there is something new");
+        assert!(
+            !holds(&object, &away, None),
+            "this operator has seen nothing"
+        );
+        assert!(
+            !holds(&object, &Outcome::Taking(progress()), Some(1)),
+            "there is something new"
+        );
         object.metadata.generation = Some(2);
         assert!(!holds(&object, &away, Some(1)));
     }
@@ -224,8 +291,12 @@ mod tests {
         let object = subscription("mailers", 0, &json!({"topic": "orders"}));
         let said = |outcome: &Outcome, second| status(&object, outcome, at(second));
         let before = said(&Outcome::Taking(progress()), 10);
-        let due = |now: &SubscriptionStatus, ago: u32| is_due(Some(&before), now, Some(ago * SECOND));
-        let mut later = SubscriptionStatus { last_observed: Some(Time(at(20))), ..before.clone() };
+        let due =
+            |now: &SubscriptionStatus, ago: u32| is_due(Some(&before), now, Some(ago * SECOND));
+        let mut later = SubscriptionStatus {
+            last_observed: Some(Time(at(20))),
+            ..before.clone()
+        };
         assert!(!due(&before, 1_000), "it says the same");
         assert!(!due(&later, 239) && due(&later, 240));
         later.out = Some(3);

@@ -34,7 +34,11 @@ pub(super) enum Verdict {
     /// The brokers enforce the spec.
     InForce(TenantDescription),
     /// They do not. `kept` is an earlier version that they still enforce.
-    Refused { reason: &'static str, message: String, kept: Option<TenantDescription> },
+    Refused {
+        reason: &'static str,
+        message: String,
+        kept: Option<TenantDescription>,
+    },
     /// No broker responds.
     Unreachable,
     /// The operator is being removed.
@@ -48,17 +52,28 @@ pub(super) fn plan(
     found: Option<TenantDescription>,
     owners: &BTreeMap<String, Option<Value>>,
 ) -> Plan {
-    let refuse = |reason, message, kept| Plan::Report(Verdict::Refused { reason, message, kept });
+    let refuse = |reason, message, kept| {
+        Plan::Report(Verdict::Refused {
+            reason,
+            message,
+            kept,
+        })
+    };
     let (name, prefix) = (object.name_any(), object.prefix());
     if name == home {
-        let message =
-            format!("namespace {home} is that of the brokers, and its Grants are not restricted to a prefix");
+        let message = format!(
+            "namespace {home} is that of the brokers, and its Grants are not restricted to a prefix"
+        );
         return refuse("ReservedNamespace", message, None);
     }
     let is_ours = |found: &TenantDescription| found.tenant.owner.as_deref() == Some(OWNER);
     if let Some(found) = found.as_ref().filter(|found| found.tenant.prefix != prefix) {
         if is_ours(found) {
-            return refuse("Pending", "the tenant of an earlier object is being removed".to_owned(), None);
+            return refuse(
+                "Pending",
+                "the tenant of an earlier object is being removed".to_owned(),
+                None,
+            );
         }
         let message = format!(
             "the brokers have a tenant {name} with the prefix {}: create this object with that prefix, or delete that tenant",
@@ -66,7 +81,9 @@ pub(super) fn plan(
         );
         return refuse("NameConflict", message, None);
     }
-    let mut inside = owners.iter().filter(|(topic, _)| source_topic(topic).starts_with(&prefix));
+    let mut inside = owners
+        .iter()
+        .filter(|(topic, _)| source_topic(topic).starts_with(&prefix));
     let foreign = inside.find_map(|(topic, owner)| {
         let namespace = Assignment::read(owner.as_ref()?)?.namespace;
         (namespace != name).then_some((topic, namespace))
@@ -80,7 +97,9 @@ pub(super) fn plan(
     }
     match (wanted(object), found) {
         (Err(message), found) => refuse("InvalidSpec", message, found.filter(is_ours)),
-        (Ok(wanted), Some(found)) if found.tenant == wanted => Plan::Report(Verdict::InForce(found)),
+        (Ok(wanted), Some(found)) if found.tenant == wanted => {
+            Plan::Report(Verdict::InForce(found))
+        }
         (Ok(wanted), _) => Plan::Write(wanted),
     }
 }
@@ -104,7 +123,8 @@ fn wanted(object: &Tenant) -> Result<wire::Tenant, String> {
     let (quotas, given) = (&mut tenant.quotas, &spec.quotas);
     quotas.stored_bytes = size("storedBytes", &given.stored_bytes)?;
     quotas.partitions = given.partitions.map(u64::from);
-    quotas.publish_bytes_per_second = size("publishBytesPerSecond", &given.publish_bytes_per_second)?;
+    quotas.publish_bytes_per_second =
+        size("publishBytesPerSecond", &given.publish_bytes_per_second)?;
     quotas.read_bytes_per_second = size("readBytesPerSecond", &given.read_bytes_per_second)?;
     quotas.connections = given.connections.map(u64::from);
     Ok(tenant)
@@ -116,8 +136,9 @@ pub(super) fn is_obsolete(
     tenant: &wire::Tenant,
     declared: &BTreeMap<String, Option<String>>,
 ) -> bool {
-    let is_declared =
-        declared.get(name).is_some_and(|prefix| prefix.as_ref().is_none_or(|one| *one == tenant.prefix));
+    let is_declared = declared
+        .get(name)
+        .is_some_and(|prefix| prefix.as_ref().is_none_or(|one| *one == tenant.prefix));
     tenant.owner.as_deref() == Some(OWNER) && !is_declared
 }
 
@@ -126,19 +147,45 @@ pub(super) fn status(object: &Tenant, verdict: &Verdict, now: Timestamp) -> Tena
     let before = object.status.clone().unwrap_or_default();
     let generation = object.metadata.generation;
     let (ready, found) = match verdict {
-        Verdict::InForce(found) => {
-            (("True", "InForce", "the brokers enforce this tenant".to_owned()), Some(found))
+        Verdict::InForce(found) => (
+            (
+                "True",
+                "InForce",
+                "the brokers enforce this tenant".to_owned(),
+            ),
+            Some(found),
+        ),
+        Verdict::Refused {
+            reason,
+            message,
+            kept,
+        } => {
+            let still = if kept.is_some() {
+                "; the previous version is still in force"
+            } else {
+                ""
+            };
+            (
+                ("False", *reason, format!("{message}{still}")),
+                kept.as_ref(),
+            )
         }
-        Verdict::Refused { reason, message, kept } => {
-            let still = if kept.is_some() { "; the previous version is still in force" } else { "" };
-            (("False", *reason, format!("{message}{still}")), kept.as_ref())
-        }
-        Verdict::Unreachable => {
-            (("Unknown", "BrokersUnreachable", "the brokers do not respond".to_owned()), None)
-        }
-        Verdict::Abandoned => {
-            (("Unknown", "NoOperator", "no operator manages this object any more".to_owned()), None)
-        }
+        Verdict::Unreachable => (
+            (
+                "Unknown",
+                "BrokersUnreachable",
+                "the brokers do not respond".to_owned(),
+            ),
+            None,
+        ),
+        Verdict::Abandoned => (
+            (
+                "Unknown",
+                "NoOperator",
+                "no operator manages this object any more".to_owned(),
+            ),
+            None,
+        ),
     };
     let mut status = match verdict {
         // The prefix must outlast an outage: without it, the team's Grants would be revoked.
@@ -182,33 +229,67 @@ fn used(found: &TenantDescription) -> [u64; 5] {
 }
 
 fn amounts(numbers: [Option<u64>; 5]) -> Amounts {
-    let [stored_bytes, partitions, connections, publish_bytes_per_second, read_bytes_per_second] =
-        numbers.map(|number| number.map(|number| i64::try_from(number).unwrap_or(i64::MAX)));
-    Amounts { stored_bytes, partitions, publish_bytes_per_second, read_bytes_per_second, connections }
+    let [
+        stored_bytes,
+        partitions,
+        connections,
+        publish_bytes_per_second,
+        read_bytes_per_second,
+    ] = numbers.map(|number| number.map(|number| i64::try_from(number).unwrap_or(i64::MAX)));
+    Amounts {
+        stored_bytes,
+        partitions,
+        publish_bytes_per_second,
+        read_bytes_per_second,
+        connections,
+    }
 }
 
 /// Rates are left out: a single sample says little about them.
 fn reached(found: &TenantDescription) -> (&'static str, &'static str, String) {
-    let quotas = ["storedBytes", "partitions", "connections"].into_iter().zip(limits(found)).zip(used(found));
-    let is_reached =
-        |((name, limit), used): ((&'static str, Option<u64>), u64)| (used >= limit?).then_some(name);
+    let quotas = ["storedBytes", "partitions", "connections"]
+        .into_iter()
+        .zip(limits(found))
+        .zip(used(found));
+    let is_reached = |((name, limit), used): ((&'static str, Option<u64>), u64)| {
+        (used >= limit?).then_some(name)
+    };
     let names: Vec<_> = quotas.filter_map(is_reached).collect();
     if names.is_empty() {
         ("False", "WithinQuotas", "no quota is reached".to_owned())
     } else {
-        ("True", "QuotaReached", format!("these quotas are reached: {}", names.join(", ")))
+        (
+            "True",
+            "QuotaReached",
+            format!("these quotas are reached: {}", names.join(", ")),
+        )
     }
 }
 
 /// Returns whether a status is to be written now. New usage alone is written once per `interval`.
 pub(super) fn is_due(before: &TenantStatus, now: &TenantStatus, interval: Duration) -> bool {
     // A tenant near a quota may cross it all the time, so that condition counts as usage.
-    let facts =
-        |status: &TenantStatus| (status.prefix.clone(), status.quotas, status.conditions.first().cloned());
-    let age = before.last_observed.as_ref().zip(now.last_observed.as_ref());
-    let age = age.map_or(Duration::ZERO, |(before, now)| now.0.duration_since(before.0).unsigned_abs());
+    let facts = |status: &TenantStatus| {
+        (
+            status.prefix.clone(),
+            status.quotas,
+            status.conditions.first().cloned(),
+        )
+    };
+    let age = before
+        .last_observed
+        .as_ref()
+        .zip(now.last_observed.as_ref());
+    let age = age.map_or(Duration::ZERO, |(before, now)| {
+        now.0.duration_since(before.0).unsigned_abs()
+    });
     facts(before) != facts(now)
-        || age >= if before.usage == now.usage { OBSERVATION_RENEWAL } else { interval }
+        || age
+            >= if before.usage == now.usage {
+                OBSERVATION_RENEWAL
+            } else {
+                interval
+            }
 }
 
 #[cfg(test)]
@@ -238,16 +319,20 @@ mod tests {
 
     #[test]
     fn a_spec_becomes_a_tenant_whose_members_include_the_pods_of_the_namespace() {
-        let quotas =
-            json!({"storedBytes": 0, "partitions": 4, "publishBytesPerSecond": "1Mi", "connections": 9});
-        let tenant = wanted(&object(&json!({"userGroups": ["corp:a"], "quotas": quotas}))).unwrap();
+        let quotas = json!({"storedBytes": 0, "partitions": 4, "publishBytesPerSecond": "1Mi", "connections": 9});
+        let tenant = wanted(&object(
+            &json!({"userGroups": ["corp:a"], "quotas": quotas}),
+        ))
+        .unwrap();
         let expected = json!({
             "prefix": "a.", "owner": OWNER, "members": {"service_accounts": ["a/*"], "user_groups": ["corp:a"]},
             "quotas": {"stored_bytes": 0, "partitions": 4, "publish_bytes_per_second": 1 << 20, "connections": 9},
         });
         assert_eq!(json!(tenant), expected);
         assert!(
-            wanted(&object(&json!({"quotas": {"storedBytes": -1}}))).unwrap_err().contains("storedBytes")
+            wanted(&object(&json!({"quotas": {"storedBytes": -1}})))
+                .unwrap_err()
+                .contains("storedBytes")
         );
     }
 
@@ -262,7 +347,11 @@ mod tests {
             ("orders", of("b"), "write"),
         ] {
             let owners = [(topic.to_owned(), owner)].into();
-            assert_eq!(reason(plan(&object(&json!({})), "home", None, &owners)), expected, "{owners:?}");
+            assert_eq!(
+                reason(plan(&object(&json!({})), "home", None, &owners)),
+                expected,
+                "{owners:?}"
+            );
         }
     }
 
@@ -273,7 +362,8 @@ mod tests {
             found
         };
         let (same, other) = (stored(&json!({}), 0), stored(&json!({"prefix": "x-"}), 0));
-        let planned = |home, found| reason(plan(&object(&json!({})), home, found, &BTreeMap::new()));
+        let planned =
+            |home, found| reason(plan(&object(&json!({})), home, found, &BTreeMap::new()));
         assert_eq!(planned("home", Some(same.clone())), "InForce");
         assert_eq!(planned("home", Some(by_hand(same))), "write");
         assert_eq!(planned("home", Some(other.clone())), "Pending");
@@ -284,9 +374,18 @@ mod tests {
     #[test]
     fn only_tenants_of_the_operator_are_swept() {
         let mut tenant = stored(&json!({}), 0).tenant;
-        let declared = |prefix: Option<&str>| BTreeMap::from([("a".to_owned(), prefix.map(str::to_owned))]);
-        let cases = [declared(Some("a.")), declared(None), declared(Some("x-")), BTreeMap::new()];
-        assert_eq!(cases.each_ref().map(|case| is_obsolete("a", &tenant, case)), [false, false, true, true]);
+        let declared =
+            |prefix: Option<&str>| BTreeMap::from([("a".to_owned(), prefix.map(str::to_owned))]);
+        let cases = [
+            declared(Some("a.")),
+            declared(None),
+            declared(Some("x-")),
+            BTreeMap::new(),
+        ];
+        assert_eq!(
+            cases.each_ref().map(|case| is_obsolete("a", &tenant, case)),
+            [false, false, true, true]
+        );
         tenant.owner = None;
         assert!(!is_obsolete("a", &tenant, &BTreeMap::new()));
     }
@@ -299,14 +398,26 @@ mod tests {
         let first = status(&object, &Verdict::InForce(stored(&spec, 1)), at(0));
         object.status = Some(first.clone());
         let full = status(&object, &Verdict::InForce(stored(&spec, 4)), at(10));
-        assert_eq!((full.usage.unwrap().partitions, full.quotas.unwrap().partitions), (Some(4), Some(4)));
-        assert_eq!(full.conditions[1].message, "these quotas are reached: partitions");
+        assert_eq!(
+            (
+                full.usage.unwrap().partitions,
+                full.quotas.unwrap().partitions
+            ),
+            (Some(4), Some(4))
+        );
+        assert_eq!(
+            full.conditions[1].message,
+            "these quotas are reached: partitions"
+        );
         let due = |now: &TenantStatus, interval| is_due(&first, now, Duration::from_secs(interval));
         assert!(due(&full, 10) && !due(&full, 11));
         let same = |second| status(&object, &Verdict::InForce(stored(&spec, 1)), at(second));
         assert!(!due(&same(239), 10) && due(&same(240), 10));
         let blind = status(&object, &Verdict::Unreachable, at(1));
-        assert_eq!((blind.prefix.as_deref(), blind.conditions[0].status.as_str()), (Some("a."), "Unknown"));
+        assert_eq!(
+            (blind.prefix.as_deref(), blind.conditions[0].status.as_str()),
+            (Some("a."), "Unknown")
+        );
         assert!(due(&blind, 10));
     }
 }

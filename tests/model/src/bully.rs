@@ -43,7 +43,10 @@ fn reaches(state: &State, one: usize, other: usize) -> bool {
 
 /// The highest id within reach tells everybody within reach that it is controller.
 fn elect(state: &mut State, by: usize) {
-    let highest = (0..BROKERS).rev().find(|other| reaches(state, by, *other)).unwrap_or(by);
+    let highest = (0..BROKERS)
+        .rev()
+        .find(|other| reaches(state, by, *other))
+        .unwrap_or(by);
     for other in 0..=highest {
         if reaches(state, highest, other) {
             state.controller[other] = highest;
@@ -64,7 +67,9 @@ fn confirmed_topics_exist(state: &State) -> bool {
 }
 
 fn one_controller_when_healed(state: &State) -> bool {
-    let controllers = (0..BROKERS).filter(|broker| state.controller[*broker] == *broker).count();
+    let controllers = (0..BROKERS)
+        .filter(|broker| state.controller[*broker] == *broker)
+        .count();
     state.cut || !state.was_cut || controllers <= 1
 }
 
@@ -97,9 +102,14 @@ impl Model for Bully {
             if state.controller[broker] == broker && state.created < TOPICS {
                 steps.push(Step::Create(broker));
             }
-            let behind =
-                |to: &usize| reaches(state, broker, *to) && state.version[broker] > state.version[*to];
-            steps.extend((0..BROKERS).filter(behind).map(|to| Step::Gossip(broker, to)));
+            let behind = |to: &usize| {
+                reaches(state, broker, *to) && state.version[broker] > state.version[*to]
+            };
+            steps.extend(
+                (0..BROKERS)
+                    .filter(behind)
+                    .map(|to| Step::Gossip(broker, to)),
+            );
         }
     }
 

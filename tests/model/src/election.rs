@@ -100,11 +100,19 @@ impl Election {
 
     /// Returns whom a promise to that volume names.
     fn name(&self, volume: Volume) -> u8 {
-        if self.is(Rule::PromiseNamesBroker) { self.ids[usize::from(volume)] } else { volume }
+        if self.is(Rule::PromiseNamesBroker) {
+            self.ids[usize::from(volume)]
+        } else {
+            volume
+        }
     }
 
     fn fresher(&self, one: &Image, other: &Image) -> bool {
-        if self.is(Rule::CompareVersionOnly) { one.len() > other.len() } else { place(one) > place(other) }
+        if self.is(Rule::CompareVersionOnly) {
+            one.len() > other.len()
+        } else {
+            place(one) > place(other)
+        }
     }
 
     /// Only volumes that an image names vote, and none that was put back in time.
@@ -126,20 +134,35 @@ impl Election {
     /// Returns the first voters of a founded cluster, if every broker id promised (unanimity instead of a majority).
     fn founders(&self, me: Volume, grants: Volumes) -> Option<Volumes> {
         let mut chosen = BTreeMap::from([(self.ids[usize::from(me)], me)]);
-        for volume in (0..).take(self.ids.len()).filter(|volume| has(grants, *volume)) {
-            chosen.entry(self.ids[usize::from(volume)]).or_insert(volume);
+        for volume in (0..)
+            .take(self.ids.len())
+            .filter(|volume| has(grants, *volume))
+        {
+            chosen
+                .entry(self.ids[usize::from(volume)])
+                .or_insert(volume);
         }
         let all: BTreeSet<_> = self.ids.iter().collect();
-        (chosen.len() == all.len()).then(|| chosen.values().fold(0, |set, volume| set | 1 << volume))
+        (chosen.len() == all.len())
+            .then(|| chosen.values().fold(0, |set, volume| set | 1 << volume))
     }
 
     /// Wins if the promises suffice, and proposes the barrier.
     fn try_win(&self, state: &mut State, me: Volume) {
         let voter = &state.voters[usize::from(me)];
-        let Role::Claiming { grants, best } = &voter.role else { return };
-        let mut image = if self.is(Rule::KeepOwnImage) { &voter.accepted } else { best }.clone();
+        let Role::Claiming { grants, best } = &voter.role else {
+            return;
+        };
+        let mut image = if self.is(Rule::KeepOwnImage) {
+            &voter.accepted
+        } else {
+            best
+        }
+        .clone();
         let voters = if self.founding && image.is_empty() {
-            let Some(founders) = self.founders(me, *grants) else { return };
+            let Some(founders) = self.founders(me, *grants) else {
+                return;
+            };
             founders
         } else {
             let voters = self.voters_of(&image);
@@ -153,7 +176,11 @@ impl Election {
             if image.len() >= self.versions {
                 return;
             }
-            image.push(Change { epoch: voter.epoch, by: me, voters });
+            image.push(Change {
+                epoch: voter.epoch,
+                by: me,
+                voters,
+            });
         }
         self.propose(state, me, image);
     }
@@ -162,9 +189,20 @@ impl Election {
         let voter = &mut state.voters[usize::from(me)];
         let committed = is_majority(self.voters_of(&image), 1 << me);
         voter.accepted.clone_from(&image);
-        voter.role = Role::Leading { accepted: 1 << me, committed };
-        state.sent.insert(Message::Accept { epoch: voter.epoch, from: me, image: image.clone() });
-        state.sent.insert(Message::Accepted { from: me, to: self.ids[usize::from(me)], image });
+        voter.role = Role::Leading {
+            accepted: 1 << me,
+            committed,
+        };
+        state.sent.insert(Message::Accept {
+            epoch: voter.epoch,
+            from: me,
+            image: image.clone(),
+        });
+        state.sent.insert(Message::Accepted {
+            from: me,
+            to: self.ids[usize::from(me)],
+            image,
+        });
     }
 
     fn claim(&self, state: &mut State, me: Volume) -> Option<()> {
@@ -172,17 +210,29 @@ impl Election {
             Message::Claim { epoch, .. } => Some(*epoch),
             Message::Grant { .. } | Message::Accept { .. } | Message::Accepted { .. } => None,
         });
-        let newest = if self.fresh_epochs { claimed.max().unwrap_or(0) } else { 0 };
+        let newest = if self.fresh_epochs {
+            claimed.max().unwrap_or(0)
+        } else {
+            0
+        };
         let voter = &mut state.voters[usize::from(me)];
         voter.epoch = voter.epoch.max(newest) + 1;
         if voter.epoch > self.epochs {
             return None;
         }
         voter.voted_for = Some(self.name(me));
-        voter.role = Role::Claiming { grants: 1 << me, best: voter.accepted.clone() };
+        voter.role = Role::Claiming {
+            grants: 1 << me,
+            best: voter.accepted.clone(),
+        };
         let founding = self.founding && voter.accepted.is_empty();
         let voters = self.voters_of(&voter.accepted);
-        state.sent.insert(Message::Claim { epoch: voter.epoch, from: me, voters, founding });
+        state.sent.insert(Message::Claim {
+            epoch: voter.epoch,
+            from: me,
+            voters,
+            founding,
+        });
         self.try_win(state, me);
         Some(())
     }
@@ -209,15 +259,28 @@ impl Election {
             (voter.epoch, voter.voted_for) = (epoch, Some(name));
         }
         let image = voter.accepted.clone();
-        state.sent.insert(Message::Grant { epoch, from: to, to: name, image });
+        state.sent.insert(Message::Grant {
+            epoch,
+            from: to,
+            to: name,
+            image,
+        });
         Some(())
     }
 
-    fn on_grant(&self, state: &mut State, to: Volume, epoch: u8, grant: (Volume, &Image)) -> Option<()> {
+    fn on_grant(
+        &self,
+        state: &mut State,
+        to: Volume,
+        epoch: u8,
+        grant: (Volume, &Image),
+    ) -> Option<()> {
         let (from, image) = grant;
         let voter = &mut state.voters[usize::from(to)];
         let founding = self.founding && voter.accepted.is_empty();
-        let Role::Claiming { grants, best } = &mut voter.role else { return None };
+        let Role::Claiming { grants, best } = &mut voter.role else {
+            return None;
+        };
         if epoch != voter.epoch || (founding && !image.is_empty()) {
             return None;
         }
@@ -229,7 +292,12 @@ impl Election {
         Some(())
     }
 
-    fn on_accept(&self, state: &mut State, to: Volume, proposal: (u8, Volume, &Image)) -> Option<()> {
+    fn on_accept(
+        &self,
+        state: &mut State,
+        to: Volume,
+        proposal: (u8, Volume, &Image),
+    ) -> Option<()> {
         let (epoch, from, image) = proposal;
         let name = self.name(from);
         let voter = &mut state.voters[usize::from(to)];
@@ -250,22 +318,39 @@ impl Election {
         }
         voter.epoch = epoch;
         let retagged = self.is(Rule::NoBarrier) && place(image).0 != epoch;
-        if place(image) > place(&voter.accepted) || (retagged && place(&voter.accepted).0 != epoch) {
+        if place(image) > place(&voter.accepted) || (retagged && place(&voter.accepted).0 != epoch)
+        {
             voter.accepted.clone_from(image);
         }
         if place(image) == place(&voter.accepted) {
             let image = voter.accepted.clone();
-            state.sent.insert(Message::Accepted { from: to, to: self.ids[usize::from(from)], image });
+            state.sent.insert(Message::Accepted {
+                from: to,
+                to: self.ids[usize::from(from)],
+                image,
+            });
         }
         Some(())
     }
 
     /// The answer names a place, not a content: what counts is that the proposal in flight is at that place.
-    fn on_accepted(&self, state: &mut State, to: Volume, from: Volume, image: &Image) -> Option<()> {
+    fn on_accepted(
+        &self,
+        state: &mut State,
+        to: Volume,
+        from: Volume,
+        image: &Image,
+    ) -> Option<()> {
         let voter = &mut state.voters[usize::from(to)];
         let voters = self.voters_of(&voter.accepted);
         let same = place(&voter.accepted) == place(image);
-        let Role::Leading { accepted, committed } = &mut voter.role else { return None };
+        let Role::Leading {
+            accepted,
+            committed,
+        } = &mut voter.role
+        else {
+            return None;
+        };
         if !same {
             return None;
         }
@@ -276,12 +361,24 @@ impl Election {
 
     fn deliver(&self, state: &mut State, message: Message, to: Volume) -> Option<()> {
         match message {
-            Message::Claim { epoch, from, voters, founding } => {
+            Message::Claim {
+                epoch,
+                from,
+                voters,
+                founding,
+            } => {
                 let asked = self.is_asked(state, from, voters, to);
                 asked.then(|| self.on_claim(state, to, (epoch, from, founding)))?
             }
-            Message::Grant { epoch, from, to: _, image } => self.on_grant(state, to, epoch, (from, &image)),
-            Message::Accept { epoch, from, image } => self.on_accept(state, to, (epoch, from, &image)),
+            Message::Grant {
+                epoch,
+                from,
+                to: _,
+                image,
+            } => self.on_grant(state, to, epoch, (from, &image)),
+            Message::Accept { epoch, from, image } => {
+                self.on_accept(state, to, (epoch, from, &image))
+            }
             Message::Accepted { from, to: _, image } => self.on_accepted(state, to, from, &image),
         }
     }
@@ -294,18 +391,27 @@ impl Election {
                 *by.entry(image).or_default() |= 1 << from;
             }
         }
-        let chosen = by.into_iter().filter(|(image, by)| is_majority(self.voters_of(image), *by));
+        let chosen = by
+            .into_iter()
+            .filter(|(image, by)| is_majority(self.voters_of(image), *by));
         chosen.map(|(image, _)| image.clone()).collect()
     }
 
     fn receivers(&self, message: &Message) -> Vec<Volume> {
         let is_meant = |volume: Volume| match message {
             Message::Claim { from, .. } => volume != *from,
-            Message::Accept { from, image, .. } => volume != *from && has(self.voters_of(image), volume),
+            Message::Accept { from, image, .. } => {
+                volume != *from && has(self.voters_of(image), volume)
+            }
             Message::Grant { from, to, .. } => volume != *from && self.name(volume) == *to,
-            Message::Accepted { from, to, .. } => volume != *from && self.ids[usize::from(volume)] == *to,
+            Message::Accepted { from, to, .. } => {
+                volume != *from && self.ids[usize::from(volume)] == *to
+            }
         };
-        (0..).take(self.ids.len()).filter(|volume| is_meant(*volume)).collect()
+        (0..)
+            .take(self.ids.len())
+            .filter(|volume| is_meant(*volume))
+            .collect()
     }
 
     fn faults(&self, state: &State, volume: Volume, steps: &mut Vec<Step>) {
@@ -323,7 +429,12 @@ impl Election {
     }
 
     fn proposals(&self, voter: &Voter, me: Volume, steps: &mut Vec<Step>) {
-        let Role::Leading { committed: true, .. } = voter.role else { return };
+        let Role::Leading {
+            committed: true, ..
+        } = voter.role
+        else {
+            return;
+        };
         if voter.accepted.len() >= self.versions {
             return;
         }
@@ -349,11 +460,21 @@ impl Election {
             }
             Step::Lose(volume) => {
                 state.losses += 1;
-                state.voters[usize::from(*volume)] = Voter { lost: true, ..empty() };
+                state.voters[usize::from(*volume)] = Voter {
+                    lost: true,
+                    ..empty()
+                };
             }
             Step::Copy(volume) => {
                 let voter = state.voters[usize::from(*volume)].clone();
-                state.copy = Some((*volume, Voter { role: Role::Follower, rolled_back: true, ..voter }));
+                state.copy = Some((
+                    *volume,
+                    Voter {
+                        role: Role::Follower,
+                        rolled_back: true,
+                        ..voter
+                    },
+                ));
             }
             Step::RollBack => {
                 let (volume, copy) = state.copy.clone()?;
@@ -386,7 +507,11 @@ fn one_controller_an_epoch(state: &State) -> bool {
 }
 
 fn one_chain(images: &[Image]) -> bool {
-    images.iter().all(|one| images.iter().all(|other| one.starts_with(other) || other.starts_with(one)))
+    images.iter().all(|one| {
+        images
+            .iter()
+            .all(|other| one.starts_with(other) || other.starts_with(one))
+    })
 }
 
 impl Model for Election {
@@ -395,7 +520,14 @@ impl Model for Election {
 
     fn init_states(&self) -> Vec<State> {
         let voters = vec![empty(); self.ids.len()];
-        vec![State { voters, sent: BTreeSet::new(), crashes: 0, losses: 0, rollbacks: 0, copy: None }]
+        vec![State {
+            voters,
+            sent: BTreeSet::new(),
+            crashes: 0,
+            losses: 0,
+            rollbacks: 0,
+            copy: None,
+        }]
     }
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
@@ -411,7 +543,11 @@ impl Model for Election {
         }
         for message in &state.sent {
             let receivers = self.receivers(message);
-            steps.extend(receivers.into_iter().map(|to| Step::Deliver(message.clone(), to)));
+            steps.extend(
+                receivers
+                    .into_iter()
+                    .map(|to| Step::Deliver(message.clone(), to)),
+            );
         }
     }
 
@@ -422,7 +558,11 @@ impl Model for Election {
             Step::Propose(me, voters) => {
                 let voter = &state.voters[usize::from(me)];
                 let mut image = voter.accepted.clone();
-                image.push(Change { epoch: voter.epoch, by: me, voters });
+                image.push(Change {
+                    epoch: voter.epoch,
+                    by: me,
+                    voters,
+                });
                 self.propose(&mut state, me, image);
             }
             Step::Deliver(message, to) => self.deliver(&mut state, message, to)?,
@@ -438,15 +578,19 @@ impl Model for Election {
             Property::always("one controller an epoch", |_: &Self, state: &State| {
                 one_controller_an_epoch(state)
             }),
-            Property::always("committed images form one chain", |model: &Self, state: &State| {
-                one_chain(&model.chosen(state))
-            }),
-            Property::sometimes("commits in several epochs", |model: &Self, state: &State| {
-                model
-                    .chosen(state)
-                    .iter()
-                    .any(|image| image.windows(2).any(|two| two[0].epoch < two[1].epoch))
-            }),
+            Property::always(
+                "committed images form one chain",
+                |model: &Self, state: &State| one_chain(&model.chosen(state)),
+            ),
+            Property::sometimes(
+                "commits in several epochs",
+                |model: &Self, state: &State| {
+                    model
+                        .chosen(state)
+                        .iter()
+                        .any(|image| image.windows(2).any(|two| two[0].epoch < two[1].epoch))
+                },
+            ),
         ]
     }
 }

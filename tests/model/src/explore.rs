@@ -31,13 +31,26 @@ where
     let began = Instant::now();
     let limit = Duration::from_secs(SEARCH_SECONDS_MAX);
     let goals: Vec<_> = goals(&model).map(|goal| goal.name).collect();
-    let search = model.checker().threads(threads).timeout(limit).finish_when(HasDiscoveries::AnyFailures);
+    let search = model
+        .checker()
+        .threads(threads)
+        .timeout(limit)
+        .finish_when(HasDiscoveries::AnyFailures);
     let done = search.spawn_bfs().join();
     let found = done.discoveries();
     let reached = goals.iter().all(|goal| found.contains_key(goal));
-    let broken = found.into_iter().filter(|(name, _)| !goals.contains(name)).map(|(name, path)| {
-        (name, path.into_actions().iter().map(|step| format!("{step:?}")).collect::<Vec<_>>())
-    });
+    let broken = found
+        .into_iter()
+        .filter(|(name, _)| !goals.contains(name))
+        .map(|(name, path)| {
+            (
+                name,
+                path.into_actions()
+                    .iter()
+                    .map(|step| format!("{step:?}"))
+                    .collect::<Vec<_>>(),
+            )
+        });
     Outcome {
         explored: format!("{} states", done.unique_state_count()),
         broken: broken.min_by_key(|(_, steps)| steps.len()),
@@ -47,7 +60,10 @@ where
 }
 
 fn goals<M: Model>(model: &M) -> impl Iterator<Item = Property<M>> {
-    model.properties().into_iter().filter(|property| property.expectation == Expectation::Sometimes)
+    model
+        .properties()
+        .into_iter()
+        .filter(|property| property.expectation == Expectation::Sometimes)
 }
 
 fn laws<M: Model>(model: &M) -> Vec<Property<M>> {
@@ -68,25 +84,46 @@ where
     let (mut count, mut steps, mut reached) = (0_u64, 0_u64, false);
     while steps < steps_max {
         count += 1;
-        let Some(mut state) = model.init_states().pop() else { break };
+        let Some(mut state) = model.init_states().pop() else {
+            break;
+        };
         let mut trace = Vec::new();
         for _ in 0..depth {
             steps += 1;
-            let Some((step, next)) = any_step(model, &state, &mut random) else { continue };
+            let Some((step, next)) = any_step(model, &state, &mut random) else {
+                continue;
+            };
             state = next;
             trace.push(step);
             reached = reached || goals.iter().any(|goal| (goal.condition)(model, &state));
             if let Some(law) = laws.iter().find(|law| !(law.condition)(model, &state)) {
-                let trace = shorten(model, trace, law).iter().map(|step| format!("{step:?}")).collect();
+                let trace = shorten(model, trace, law)
+                    .iter()
+                    .map(|step| format!("{step:?}"))
+                    .collect();
                 let explored = format!("{count} walks, {steps} steps");
-                return Outcome { explored, broken: Some((law.name, trace)), finished: true, reached };
+                return Outcome {
+                    explored,
+                    broken: Some((law.name, trace)),
+                    finished: true,
+                    reached,
+                };
             }
         }
     }
-    Outcome { explored: format!("{count} walks, {steps} steps"), broken: None, finished: true, reached }
+    Outcome {
+        explored: format!("{count} walks, {steps} steps"),
+        broken: None,
+        finished: true,
+        reached,
+    }
 }
 
-fn any_step<M: Model>(model: &M, state: &M::State, random: &mut u64) -> Option<(M::Action, M::State)>
+fn any_step<M: Model>(
+    model: &M,
+    state: &M::State,
+    random: &mut u64,
+) -> Option<(M::Action, M::State)>
 where
     M::Action: Clone,
 {
@@ -134,7 +171,10 @@ where
     for step in trace {
         possible.clear();
         model.actions(&state, &mut possible);
-        let next = possible.contains(step).then(|| model.next_state(&state, step.clone())).flatten();
+        let next = possible
+            .contains(step)
+            .then(|| model.next_state(&state, step.clone()))
+            .flatten();
         let Some(next) = next else { continue };
         state = next;
         done.push(step.clone());

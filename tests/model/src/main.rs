@@ -16,7 +16,11 @@ fn main() -> ExitCode {
             }
             None => usage(&all),
         },
-        ref names if names.iter().all(|name| all.iter().any(|check| check.name == *name)) => {
+        ref names
+            if names
+                .iter()
+                .all(|name| all.iter().any(|check| check.name == *name)) =>
+        {
             all.retain(|check| names.contains(&check.name));
             run(&all)
         }
@@ -25,13 +29,23 @@ fn main() -> ExitCode {
 }
 
 fn run(all: &[Check]) -> ExitCode {
-    let passed = all.iter().filter(|check| check.run(|line| println!("{line}"))).count();
+    let passed = all
+        .iter()
+        .filter(|check| check.run(|line| println!("{line}")))
+        .count();
     println!("{passed} of {} checks as expected", all.len());
-    if passed == all.len() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if passed == all.len() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
 }
 
 fn usage(all: &[Check]) -> ExitCode {
     let names: Vec<_> = all.iter().map(|check| check.name).collect();
-    println!("usage: pubsub-model [NAME ...] [--trace NAME]\nnames: {}", names.join(" "));
+    println!(
+        "usage: pubsub-model [NAME ...] [--trace NAME]\nnames: {}",
+        names.join(" ")
+    );
     ExitCode::from(2)
 }

@@ -61,14 +61,27 @@ impl Replication {
     /// Moves the high watermark to the lowest match of the maximal ISR.
     fn advance(&self, state: &mut State, me: usize) {
         let replica = &mut state.replicas[me];
-        let Some(leading) = &replica.leading else { return };
-        let needed = if self.is(Rule::CommitBelowMinIsr) { 1 } else { MIN_ISR };
+        let Some(leading) = &replica.leading else {
+            return;
+        };
+        let needed = if self.is(Rule::CommitBelowMinIsr) {
+            1
+        } else {
+            MIN_ISR
+        };
         if leading.isr.count_ones() < needed {
             return;
         }
-        let adding = if self.is(Rule::PendingNotCounted) { 0 } else { leading.adding };
-        let others = (0..REPLICAS).filter(|other| *other != me && has(leading.isr | adding, *other));
-        let end = others.map(|other| leading.matched[other]).fold(length(&replica.log), u8::min);
+        let adding = if self.is(Rule::PendingNotCounted) {
+            0
+        } else {
+            leading.adding
+        };
+        let others =
+            (0..REPLICAS).filter(|other| *other != me && has(leading.isr | adding, *other));
+        let end = others
+            .map(|other| leading.matched[other])
+            .fold(length(&replica.log), u8::min);
         if end <= replica.high_watermark {
             return;
         }
@@ -129,7 +142,11 @@ impl Replication {
                 return None;
             }
         } else {
-            let start = if self.is(Rule::JoinAtHighWatermark) { 0 } else { leading.epoch_start };
+            let start = if self.is(Rule::JoinAtHighWatermark) {
+                0
+            } else {
+                leading.epoch_start
+            };
             if matched < replica.high_watermark.max(start) {
                 return None;
             }
@@ -141,15 +158,29 @@ impl Replication {
         if self.is(Rule::ShrinkBeforeCommit) {
             leading.isr &= isr;
         }
-        state.sent.insert(Message::AlterIsr { leader_epoch, part_epoch, isr, registered });
+        state.sent.insert(Message::AlterIsr {
+            leader_epoch,
+            part_epoch,
+            isr,
+            registered,
+        });
         self.advance(state, me);
         Some(())
     }
 
     /// The controller does a wish, unless anything in it does not match the image.
     fn alter(&self, entry: &mut Entry, message: Message) -> Option<()> {
-        let Message::AlterIsr { leader_epoch, part_epoch, isr, registered } = message else { return None };
-        let same = |member: usize| !has(isr, member) || registered[member] == entry.registered[member];
+        let Message::AlterIsr {
+            leader_epoch,
+            part_epoch,
+            isr,
+            registered,
+        } = message
+        else {
+            return None;
+        };
+        let same =
+            |member: usize| !has(isr, member) || registered[member] == entry.registered[member];
         let known = self.is(Rule::NoBrokerEpoch) || (0..REPLICAS).all(same);
         if !known
             || entry.leader.is_none()
@@ -184,7 +215,16 @@ impl Replication {
 
     /// A follower appends what is new, and cuts its log only where it conflicts.
     fn replicate(&self, state: &mut State, me: usize, message: Message) -> Option<()> {
-        let Message::Replicate { leader_epoch, from, log, high_watermark, to } = message else { return None };
+        let Message::Replicate {
+            leader_epoch,
+            from,
+            log,
+            high_watermark,
+            to,
+        } = message
+        else {
+            return None;
+        };
         let current = to[me] == state.replicas[me].process || self.is(Rule::NoBrokerEpoch);
         if state.entry.registered[me] != state.replicas[me].process || !current {
             return None;
@@ -199,23 +239,47 @@ impl Replication {
         if replica.leading.is_some() {
             return None;
         }
-        let same = replica.log.iter().zip(&log).take_while(|(mine, theirs)| mine == theirs).count();
+        let same = replica
+            .log
+            .iter()
+            .zip(&log)
+            .take_while(|(mine, theirs)| mine == theirs)
+            .count();
         if same < log.len() {
             replica.log.truncate(same);
             replica.log.extend_from_slice(&log[same..]);
         }
         let told = high_watermark.min(length(&log));
         replica.high_watermark = replica.high_watermark.max(told).min(length(&replica.log));
-        let proven = if self.is(Rule::AckOwnLogEnd) { &replica.log } else { &log };
+        let proven = if self.is(Rule::AckOwnLogEnd) {
+            &replica.log
+        } else {
+            &log
+        };
         let (end, process) = (length(proven), replica.process);
         let me = u8::try_from(me).ok()?;
-        state.sent.insert(Message::Matched { leader_epoch, from: me, to: from, end, process });
+        state.sent.insert(Message::Matched {
+            leader_epoch,
+            from: me,
+            to: from,
+            end,
+            process,
+        });
         Some(())
     }
 
     /// A leader hears what a follower's synced log is proven to hold.
     fn matched(&self, state: &mut State, me: usize, message: &Message) -> Option<()> {
-        let Message::Matched { leader_epoch, from, end, process, .. } = message else { return None };
+        let Message::Matched {
+            leader_epoch,
+            from,
+            end,
+            process,
+            ..
+        } = message
+        else {
+            return None;
+        };
         let replica = &mut state.replicas[me];
         if replica.leader_epoch != *leader_epoch {
             return None;
@@ -237,7 +301,8 @@ impl Replication {
         if state.entry.leader_epoch < self.epochs && in_sync {
             steps.push(Step::Elect(me));
         }
-        if state.crashes < self.crashes && (replica.leading.is_some() || replica.high_watermark > 0) {
+        if state.crashes < self.crashes && (replica.leading.is_some() || replica.high_watermark > 0)
+        {
             steps.push(Step::Crash(me));
         }
         if state.losses < self.losses && !replica.log.is_empty() {
@@ -252,7 +317,11 @@ impl Replication {
             }
             steps.push(Step::Send(me));
             if state.wishes < self.wishes {
-                steps.extend((0..3).filter(|other| *other != me).map(|other| Step::Wish(me, other)));
+                steps.extend(
+                    (0..3)
+                        .filter(|other| *other != me)
+                        .map(|other| Step::Wish(me, other)),
+                );
             }
         }
     }
@@ -268,7 +337,11 @@ impl Replication {
         }
         let request = state.sent.first().cloned()?;
         state = self.next_state(&state, Step::Deliver(request, 1))?;
-        let answer = state.sent.iter().find(|message| matches!(message, Message::Matched { .. })).cloned()?;
+        let answer = state
+            .sent
+            .iter()
+            .find(|message| matches!(message, Message::Matched { .. }))
+            .cloned()?;
         self.next_state(&state, Step::Deliver(answer, 0))
     }
 
@@ -283,7 +356,13 @@ impl Replication {
         let (log, to) = (replica.log.clone(), replica.leading.as_ref()?.registered);
         let (leader_epoch, high_watermark) = (replica.leader_epoch, replica.high_watermark);
         let from = u8::try_from(me).ok()?;
-        state.sent.insert(Message::Replicate { leader_epoch, from, log, high_watermark, to });
+        state.sent.insert(Message::Replicate {
+            leader_epoch,
+            from,
+            log,
+            high_watermark,
+            to,
+        });
         Some(())
     }
 }
@@ -318,11 +397,16 @@ fn leader_holds_all(state: &State) -> bool {
 
 fn readable_is_committed(state: &State) -> bool {
     let readable = |replica: &Replica| replica.log[..usize::from(replica.high_watermark)].to_vec();
-    state.replicas.iter().all(|replica| state.committed.starts_with(&readable(replica)))
+    state
+        .replicas
+        .iter()
+        .all(|replica| state.committed.starts_with(&readable(replica)))
 }
 
 fn some_member_holds_all(state: &State) -> bool {
-    let holds = |id: usize| has(state.entry.isr, id) && state.replicas[id].log.starts_with(&state.committed);
+    let holds = |id: usize| {
+        has(state.entry.isr, id) && state.replicas[id].log.starts_with(&state.committed)
+    };
     u32::from(state.losses) >= MIN_ISR || (0..REPLICAS).any(holds)
 }
 
@@ -338,7 +422,13 @@ fn start() -> State {
     };
     let registered = [0; REPLICAS];
     State {
-        entry: Entry { leader: Some(0), leader_epoch: 1, part_epoch: 0, isr: 0b111, registered },
+        entry: Entry {
+            leader: Some(0),
+            leader_epoch: 1,
+            part_epoch: 0,
+            isr: 0b111,
+            registered,
+        },
         replicas: vec![replica; REPLICAS],
         sent: BTreeSet::new(),
         committed: Vec::new(),
@@ -356,7 +446,11 @@ impl Model for Replication {
 
     fn init_states(&self) -> Vec<State> {
         let start = start();
-        if self.after_commit { self.committed_by_two(start).into_iter().collect() } else { vec![start] }
+        if self.after_commit {
+            self.committed_by_two(start).into_iter().collect()
+        } else {
+            vec![start]
+        }
     }
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
@@ -409,16 +503,21 @@ impl Model for Replication {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("committed records never fork", |_: &Self, state: &State| !state.forked),
-            Property::always("the leader holds every committed record", |_: &Self, state: &State| {
-                leader_holds_all(state)
+            Property::always("committed records never fork", |_: &Self, state: &State| {
+                !state.forked
             }),
-            Property::always("what can be read is committed", |_: &Self, state: &State| {
-                readable_is_committed(state)
-            }),
-            Property::always("an in-sync replica holds every committed record", |_: &Self, state: &State| {
-                some_member_holds_all(state)
-            }),
+            Property::always(
+                "the leader holds every committed record",
+                |_: &Self, state: &State| leader_holds_all(state),
+            ),
+            Property::always(
+                "what can be read is committed",
+                |_: &Self, state: &State| readable_is_committed(state),
+            ),
+            Property::always(
+                "an in-sync replica holds every committed record",
+                |_: &Self, state: &State| some_member_holds_all(state),
+            ),
             Property::sometimes("commits in several epochs", |_: &Self, state: &State| {
                 state.committed.windows(2).any(|two| two[0].0 < two[1].0)
             }),

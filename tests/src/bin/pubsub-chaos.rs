@@ -62,7 +62,9 @@ enum Instead {
 }
 
 fn shard(text: &str) -> Result<(usize, usize), &'static str> {
-    let parsed = text.split_once('/').and_then(|(shard, count)| shard.parse().ok().zip(count.parse().ok()));
+    let parsed = text
+        .split_once('/')
+        .and_then(|(shard, count)| shard.parse().ok().zip(count.parse().ok()));
     parsed
         .filter(|(shard, count)| (1..=*count).contains(shard))
         .ok_or("use a part and their number, such as 2/6")
@@ -77,10 +79,18 @@ async fn matrix(
 ) -> anyhow::Result<Report> {
     let mut cells = Cell::all(options.seed);
     cells.retain(|cell| filters.iter().any(|filter| cell.name().contains(filter)));
-    anyhow::ensure!(!cells.is_empty(), "no cell matches; their names are like disk-hung.leader.3");
+    anyhow::ensure!(
+        !cells.is_empty(),
+        "no cell matches; their names are like disk-hung.leader.3"
+    );
 
     let mut report = Report::new(options.seed);
-    for cell in cells.iter().skip(shard - 1).step_by(count).take_while(|_| !*interrupted.borrow()) {
+    for cell in cells
+        .iter()
+        .skip(shard - 1)
+        .step_by(count)
+        .take_while(|_| !*interrupted.borrow())
+    {
         eprintln!("== {}", cell.name());
         let run = cell.run(options.seed, clients, &options.keep).await?;
         eprintln!("== {}", run.line());
@@ -94,23 +104,34 @@ fn duration(text: &str) -> Result<Duration, String> {
         Some(minutes) => (minutes, 60),
         None => (text.strip_suffix('s').unwrap_or(text), 1),
     };
-    let number: u64 =
-        number.parse().map_err(|_| "use a number of seconds or minutes: 90s, 20m".to_owned())?;
+    let number: u64 = number
+        .parse()
+        .map_err(|_| "use a number of seconds or minutes: 90s, 20m".to_owned())?;
     Ok(Duration::from_secs(number * factor))
 }
 
 #[tokio::main]
 async fn main() -> anyhow::Result<ExitCode> {
     let args = Args::parse();
-    let wanted: Vec<String> = args.schedule.into_iter().filter(|name| !name.is_empty()).collect();
-    let set = if wanted.is_empty() { "all".to_owned() } else { wanted.join("+") };
+    let wanted: Vec<String> = args
+        .schedule
+        .into_iter()
+        .filter(|name| !name.is_empty())
+        .collect();
+    let set = if wanted.is_empty() {
+        "all".to_owned()
+    } else {
+        wanted.join("+")
+    };
     let options = Options {
         duration: args.duration,
         seed: args.seed,
         schedules: named(&wanted)?,
         long_readers: args.long_readers,
         times: args.times,
-        keep: args.keep.unwrap_or_else(|| std::env::temp_dir().join("pubsub-chaos")),
+        keep: args
+            .keep
+            .unwrap_or_else(|| std::env::temp_dir().join("pubsub-chaos")),
     };
     let (interrupt, interrupted) = watch::channel(false);
     tokio::spawn(async move {
@@ -133,18 +154,37 @@ async fn main() -> anyhow::Result<ExitCode> {
             (format!("matrix-{}-of-{}", shard.0, shard.1), report)
         }
         Some(Instead::Soak { kind }) => {
-            let run = kind.run(options.duration, options.seed, &clients, &options.keep).await?;
+            let run = kind
+                .run(options.duration, options.seed, &clients, &options.keep)
+                .await?;
             eprintln!("== {}", run.line());
-            (run.schedule.clone(), Report { runs: vec![run], ..Report::new(options.seed) })
+            (
+                run.schedule.clone(),
+                Report {
+                    runs: vec![run],
+                    ..Report::new(options.seed)
+                },
+            )
         }
     };
 
     std::fs::create_dir_all(&args.report).context("make the directory of reports")?;
     let base = args.report.join(format!("chaos-{set}-{}", options.seed));
     std::fs::write(base.with_extension("md"), report.markdown()).context("write the report")?;
-    std::fs::write(base.with_extension("json"), serde_json::to_vec_pretty(&report)?)
-        .context("write the report")?;
+    std::fs::write(
+        base.with_extension("json"),
+        serde_json::to_vec_pretty(&report)?,
+    )
+    .context("write the report")?;
     let broken = report.violations();
-    eprintln!("{} runs, {broken} broken rules; report: {}.md", report.runs.len(), base.display());
-    Ok(if broken == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    eprintln!(
+        "{} runs, {broken} broken rules; report: {}.md",
+        report.runs.len(),
+        base.display()
+    );
+    Ok(if broken == 0 {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }

@@ -71,7 +71,12 @@ impl Publisher {
                 encode(&[Record::of(vec![b'x'; bytes])], None),
             ));
         }
-        Self { team: team.clone(), turn, bytes, kafka }
+        Self {
+            team: team.clone(),
+            turn,
+            bytes,
+            kafka,
+        }
     }
 
     /// Publishes one record, and returns whether it was stored.
@@ -82,7 +87,9 @@ impl Publisher {
             ensure!([200, 429].contains(&answer.status), "{answer}");
             return Ok(answer.status == 200);
         };
-        kafka.send_produce(&self.team.topic, *partition, -1, batch).await?;
+        kafka
+            .send_produce(&self.team.topic, *partition, -1, batch)
+            .await?;
         let (code, ..) = produced(kafka).await?;
         ensure!(code == 0, "a Produce request failed with code {code}");
         Ok(true)
@@ -124,9 +131,13 @@ async fn with_noise(
 ) -> anyhow::Result<([f64; 2], [f64; 2])> {
     let [generated, sent, stored] = [(); 3].map(|()| Arc::new(AtomicU64::new(0)));
     let (queue, queued) = mpsc::channel(NOISY_QUEUE);
-    let (queued, mut tasks) = (Arc::new(Mutex::new(queued)), JoinSet::<anyhow::Result<()>>::new());
+    let (queued, mut tasks) = (
+        Arc::new(Mutex::new(queued)),
+        JoinSet::<anyhow::Result<()>>::new(),
+    );
     for turn in 0..NOISY_CONNECTIONS {
-        let mut publisher = Publisher::open(noisy, protocol, turn, NOISY_RECORD_BYTES as usize).await;
+        let mut publisher =
+            Publisher::open(noisy, protocol, turn, NOISY_RECORD_BYTES as usize).await;
         let (queued, sent, stored) = (Arc::clone(&queued), Arc::clone(&sent), Arc::clone(&stored));
         tasks.spawn(async move {
             while queued.lock().await.recv().await.is_some() {
@@ -137,7 +148,11 @@ async fn with_noise(
         });
     }
     // Muted Kafka connections cannot send, so there the offer is what the application tries to queue.
-    let offered = if protocol == "Kafka" { Arc::clone(&generated) } else { sent };
+    let offered = if protocol == "Kafka" {
+        Arc::clone(&generated)
+    } else {
+        sent
+    };
     tasks.spawn(async move {
         let mut ticks = interval(Duration::from_secs(1) * NOISY_RECORD_BYTES / 10 / quota);
         loop {
@@ -152,7 +167,8 @@ async fn with_noise(
         sleep(BURST).await;
         let (before, began) = (counts(), Instant::now());
         sleep(STEADY).await;
-        let allowed = began.elapsed().as_secs_f64() * f64::from(quota) / f64::from(NOISY_RECORD_BYTES);
+        let allowed =
+            began.elapsed().as_secs_f64() * f64::from(quota) / f64::from(NOISY_RECORD_BYTES);
         [0, 1].map(|index| (counts()[index] - before[index]) / allowed)
     };
     let (p99s, rates) = tokio::join!(latencies(quiet, BURST + STEADY), rates);
@@ -173,19 +189,42 @@ fn quantile(mut all: Vec<f64>, percent: usize) -> f64 {
 
 #[tokio::main]
 async fn main() -> anyhow::Result<ExitCode> {
-    let Args { program, rounds, quota } = Args::parse();
+    let Args {
+        program,
+        rounds,
+        quota,
+    } = Args::parse();
     let program = Some(std::path::absolute(program)?);
     let cluster = Arc::new(
-        Cluster::ready(Settings { program, discovery: false, static_peers: true, ..settings() }).await,
+        Cluster::ready(Settings {
+            program,
+            discovery: false,
+            static_peers: true,
+            ..settings()
+        })
+        .await,
     );
-    let quiet = Team::create(&cluster, PARTITIONS, json!({"publish_bytes_per_second": 1 << 20})).await;
-    let noisy = Team::create(&cluster, PARTITIONS, json!({"publish_bytes_per_second": quota})).await;
+    let quiet = Team::create(
+        &cluster,
+        PARTITIONS,
+        json!({"publish_bytes_per_second": 1 << 20}),
+    )
+    .await;
+    let noisy = Team::create(
+        &cluster,
+        PARTITIONS,
+        json!({"publish_bytes_per_second": quota}),
+    )
+    .await;
     latencies(&quiet, SETTLE).await?;
     // For each protocol of the noise and each round: the two ratios, the offered rate and the stored rate.
     let mut results = [Vec::new(), Vec::new()];
     for round in 1..=rounds {
         let alone = latencies(&quiet, ALONE).await?;
-        println!("round {round}, alone: p99 {:.1} ms over HTTP, {:.1} ms over Kafka", alone[0], alone[1]);
+        println!(
+            "round {round}, alone: p99 {:.1} ms over HTTP, {:.1} ms over Kafka",
+            alone[0], alone[1]
+        );
         for noise in if round % 2 == 1 { [0, 1] } else { [1, 0] } {
             let ([http, kafka], [offered, stored]) =
                 with_noise(&quiet, &noisy, PROTOCOLS[noise], quota).await?;
@@ -203,8 +242,8 @@ async fn main() -> anyhow::Result<ExitCode> {
     );
     let mut holds = true;
     for (protocol, rounds) in PROTOCOLS.into_iter().zip(results) {
-        let [http, kafka, offered, stored] =
-            [0, 1, 2, 3].map(|column| quantile(rounds.iter().map(|round| round[column]).collect(), 50));
+        let [http, kafka, offered, stored] = [0, 1, 2, 3]
+            .map(|column| quantile(rounds.iter().map(|round| round[column]).collect(), 50));
         println!("| {protocol} | {http:.2} | {kafka:.2} | {offered:.1} | {stored:.2} |");
         holds &= http <= 2.0 && kafka <= 2.0 && offered >= 9.5 && (0.75..=1.25).contains(&stored);
     }
@@ -212,5 +251,9 @@ async fn main() -> anyhow::Result<ExitCode> {
     println!(
         "\n{verdict}: ratios must be at most 2, the offer at least 9.5, and the stored rate 0.75 to 1.25"
     );
-    Ok(if holds { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if holds {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }

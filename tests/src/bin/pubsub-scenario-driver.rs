@@ -27,7 +27,9 @@ async fn main() -> anyhow::Result<()> {
     let mut config = TransportConfig::default();
     config.retry.deadline = duration("DEADLINE_MS")?.unwrap_or(config.retry.deadline);
     let client = Client::with_config(&parse_list(brokers)?, config)?;
-    client.transport().on_warning(|text| eprintln!("warning: {text}"));
+    client
+        .transport()
+        .on_warning(|text| eprintln!("warning: {text}"));
     match (mode.as_str(), rest) {
         ("publish", _) => publish(&client, topic, true).await,
         ("publish-once", _) => publish(&client, topic, false).await,
@@ -38,8 +40,12 @@ async fn main() -> anyhow::Result<()> {
 }
 
 fn duration(variable: &str) -> anyhow::Result<Option<Duration>> {
-    let Ok(text) = std::env::var(variable) else { return Ok(None) };
-    Ok(Some(Duration::from_millis(text.parse().with_context(|| format!("read {variable}"))?)))
+    let Ok(text) = std::env::var(variable) else {
+        return Ok(None);
+    };
+    Ok(Some(Duration::from_millis(
+        text.parse().with_context(|| format!("read {variable}"))?,
+    )))
 }
 
 fn text(record: &ReadRecord) -> serde_json::Result<String> {
@@ -47,14 +53,27 @@ fn text(record: &ReadRecord) -> serde_json::Result<String> {
 }
 
 async fn publish(client: &Client, topic: &str, idempotent: bool) -> anyhow::Result<()> {
-    let producer = client.producer_with(topic, ProducerConfig { idempotent, ..ProducerConfig::default() });
+    let producer = client.producer_with(
+        topic,
+        ProducerConfig {
+            idempotent,
+            ..ProducerConfig::default()
+        },
+    );
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     while let Some(line) = lines.next_line().await? {
         match producer.publish(&NewRecord::text(&line)).await {
             Ok(_) => println!("stored"),
             Err(error) => {
                 eprintln!("{error}");
-                println!("{}", if matches!(error, PublishError::Unknown(_)) { "unknown" } else { "failed" });
+                println!(
+                    "{}",
+                    if matches!(error, PublishError::Unknown(_)) {
+                        "unknown"
+                    } else {
+                        "failed"
+                    }
+                );
             }
         }
     }
@@ -63,7 +82,9 @@ async fn publish(client: &Client, topic: &str, idempotent: bool) -> anyhow::Resu
 
 async fn consume(client: &Client, topic: &str, group: &str) -> anyhow::Result<()> {
     let mut terminated = signal(SignalKind::terminate())?;
-    let mut consumer = client.consumer(ConsumerConfig::worker(topic, group)).await?;
+    let mut consumer = client
+        .consumer(ConsumerConfig::worker(topic, group))
+        .await?;
     let outcome = print_records(&mut consumer, &mut terminated).await;
     let left = consumer.leave().await;
     outcome?;

@@ -17,7 +17,11 @@ pub(super) async fn down(world: &World) -> anyhow::Result<()> {
     world.fault("kill -9 discovery", None);
     world.cluster.kill_discovery();
     decide(world).await?;
-    kill_all(world, "kill -9 all brokers and start them, without discovery").await?;
+    kill_all(
+        world,
+        "kill -9 all brokers and start them, without discovery",
+    )
+    .await?;
     world.fault("start discovery", None);
     world.cluster.start_discovery();
     world.progress().await
@@ -25,7 +29,10 @@ pub(super) async fn down(world: &World) -> anyhow::Result<()> {
 
 pub(super) async fn restarted_empty(world: &World) -> anyhow::Result<()> {
     for _ in 0..3 {
-        world.fault("kill -9 discovery and start it, with nothing remembered", None);
+        world.fault(
+            "kill -9 discovery and start it, with nothing remembered",
+            None,
+        );
         world.cluster.kill_discovery();
         world.cluster.start_discovery();
         world.progress().await?;
@@ -44,23 +51,34 @@ async fn lie(world: &World) -> anyhow::Result<()> {
             let place = world.cluster.place(other);
             (place.api_base, place.peer_base)
         } else {
-            (format!("http://{}", ports::free()), format!("http://{}", ports::free()))
+            (
+                format!("http://{}", ports::free()),
+                format!("http://{}", ports::free()),
+            )
         };
         let body = json!({
             "broker_id": id, "api_base": api, "election_host": "127.0.0.1", "election_port": 9, "peer_base": peer,
         });
         let body = body.to_string();
-        let content = Content::json(body.clone())
-            .with(PEER_AUTH_HEADER, &secret.sign("POST", "/register", body.as_bytes()));
+        let content = Content::json(body.clone()).with(
+            PEER_AUTH_HEADER,
+            &secret.sign("POST", "/register", body.as_bytes()),
+        );
         let url = format!("{}/register", world.cluster.discovery_url());
         let answer = world.http.send("POST", &url, content).await?;
-        anyhow::ensure!(answer.status == 200, "discovery does not take the lie: {answer}");
+        anyhow::ensure!(
+            answer.status == 200,
+            "discovery does not take the lie: {answer}"
+        );
     }
     Ok(())
 }
 
 pub(super) async fn lies(world: &World) -> anyhow::Result<()> {
-    world.fault("discovery is told wrong addresses of every broker, again and again", None);
+    world.fault(
+        "discovery is told wrong addresses of every broker, again and again",
+        None,
+    );
     for round in 0..4 {
         for _ in 0..10 {
             lie(world).await?;

@@ -9,9 +9,15 @@ const ROUNDS: usize = 3;
 
 /// Kills a broker, waits until publishers are served all the same, and starts it again.
 pub(super) async fn kill(world: &World, victim: u32, role: &str) -> anyhow::Result<()> {
-    world.fault(format!("kill -9 broker {victim} ({role})"), Some(&format!("kill -9 {role}")));
+    world.fault(
+        format!("kill -9 broker {victim} ({role})"),
+        Some(&format!("kill -9 {role}")),
+    );
     world.cluster.kill9(victim);
-    world.progress().await.with_context(|| format!("with broker {victim} away"))?;
+    world
+        .progress()
+        .await
+        .with_context(|| format!("with broker {victim} away"))?;
     world.fault(format!("start broker {victim}"), None);
     world.cluster.start_broker(victim);
     world.whole().await
@@ -38,7 +44,11 @@ pub(super) async fn leader_that_is_controller(world: &World) -> anyhow::Result<(
         for place in world.places() {
             leads |= world.leader(&place).await? == controller;
         }
-        let role = if leads { "leader and controller" } else { "controller that leads nothing here" };
+        let role = if leads {
+            "leader and controller"
+        } else {
+            "controller that leads nothing here"
+        };
         kill(world, controller, role).await?;
     }
     Ok(())
@@ -52,7 +62,9 @@ pub(super) async fn two_of_three(world: &World) -> anyhow::Result<()> {
         victims.iter().for_each(|id| world.cluster.kill9(*id));
         world.lasts(Duration::from_secs(2)).await;
         world.fault(format!("start brokers {victims:?}"), None);
-        victims.iter().for_each(|id| world.cluster.start_broker(*id));
+        victims
+            .iter()
+            .for_each(|id| world.cluster.start_broker(*id));
         world.progress().await?;
         world.whole().await?;
     }
@@ -69,8 +81,16 @@ pub(super) async fn all(world: &World) -> anyhow::Result<()> {
 /// Kills all brokers at once and starts them again at once.
 pub(super) async fn kill_all(world: &World, what: &str) -> anyhow::Result<()> {
     world.fault(what, Some("kill -9 all"));
-    world.cluster.ids().into_iter().for_each(|id| world.cluster.kill9(id));
-    world.cluster.ids().into_iter().for_each(|id| world.cluster.start_broker(id));
+    world
+        .cluster
+        .ids()
+        .into_iter()
+        .for_each(|id| world.cluster.kill9(id));
+    world
+        .cluster
+        .ids()
+        .into_iter()
+        .for_each(|id| world.cluster.start_broker(id));
     world.progress().await?;
     world.whole().await
 }
@@ -79,7 +99,10 @@ pub(super) async fn rolling_restart(world: &World) -> anyhow::Result<()> {
     let mut ids = world.cluster.ids();
     ids.reverse();
     for id in ids {
-        world.fault(format!("SIGTERM broker {id}"), Some("SIGTERM, one after the other"));
+        world.fault(
+            format!("SIGTERM broker {id}"),
+            Some("SIGTERM, one after the other"),
+        );
         world.cluster.sigterm(id).await?;
         world.progress().await?;
         world.fault(format!("start broker {id}"), None);
@@ -99,7 +122,10 @@ pub(super) async fn rolling_kill9(world: &World) -> anyhow::Result<()> {
 }
 
 async fn freeze(world: &World, id: u32, role: &str) -> anyhow::Result<()> {
-    world.fault(format!("SIGSTOP broker {id} ({role}) for 5 s"), Some(&format!("SIGSTOP {role}")));
+    world.fault(
+        format!("SIGSTOP broker {id} ({role}) for 5 s"),
+        Some(&format!("SIGSTOP {role}")),
+    );
     world.cluster.sigstop(id);
     world.lasts(Duration::from_secs(5)).await;
     world.fault(format!("SIGCONT broker {id}"), None);
@@ -138,7 +164,12 @@ pub(super) async fn all_frozen_staggered(world: &World) -> anyhow::Result<()> {
 }
 
 pub(super) async fn flapping_highest(world: &World) -> anyhow::Result<()> {
-    let highest = world.cluster.ids().into_iter().max().context("no brokers")?;
+    let highest = world
+        .cluster
+        .ids()
+        .into_iter()
+        .max()
+        .context("no brokers")?;
     for _ in 0..6 {
         world.fault(format!("kill -9 broker {highest} and start it"), None);
         world.cluster.restart(highest);

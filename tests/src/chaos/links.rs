@@ -10,10 +10,16 @@ const LASTS: Duration = Duration::from_secs(6);
 
 /// Cuts links, lets that last, checks that publishers are served meanwhile, and heals.
 async fn cut(world: &World, what: &str, links: Vec<Link>) -> anyhow::Result<()> {
-    world.fault(format!("cut: {what}"), Some(&format!("cut: {}", kind(what))));
+    world.fault(
+        format!("cut: {what}"),
+        Some(&format!("cut: {}", kind(what))),
+    );
     world.cluster.proxies().cut(links);
     world.lasts(LASTS).await;
-    world.progress().await.with_context(|| format!("while {what}"))?;
+    world
+        .progress()
+        .await
+        .with_context(|| format!("while {what}"))?;
     world.fault("all links are whole", None);
     world.cluster.proxies().heal();
     world.progress().await?;
@@ -22,11 +28,17 @@ async fn cut(world: &World, what: &str, links: Vec<Link>) -> anyhow::Result<()> 
 
 /// The part of a description before the first number: the same for all cuts of one kind.
 fn kind(what: &str) -> &str {
-    what.split(|c: char| c.is_ascii_digit()).next().unwrap_or(what).trim()
+    what.split(|c: char| c.is_ascii_digit())
+        .next()
+        .unwrap_or(what)
+        .trim()
 }
 
 fn to_and_from(one: u32, others: &[u32]) -> Vec<Link> {
-    others.iter().flat_map(|other| [(one, *other), (*other, one)]).collect()
+    others
+        .iter()
+        .flat_map(|other| [(one, *other), (*other, one)])
+        .collect()
 }
 
 /// Returns a leader that is not the controller, and the controller. Where one broker is both, the leader of another
@@ -39,8 +51,14 @@ async fn leader_and_controller(world: &World) -> anyhow::Result<(u32, u32)> {
             return Ok((leader, controller));
         }
     }
-    let other = *world.cluster.others(controller).first().context("a cluster of one")?;
-    world.note(format!("the controller leads everything: broker {other} is taken for a leader"));
+    let other = *world
+        .cluster
+        .others(controller)
+        .first()
+        .context("a cluster of one")?;
+    world.note(format!(
+        "the controller leads everything: broker {other} is taken for a leader"
+    ));
     Ok((other, controller))
 }
 
@@ -48,7 +66,12 @@ pub(super) async fn controller_in_minority(world: &World) -> anyhow::Result<()> 
     for _ in 0..2 {
         let controller = world.controller().await?;
         let links = to_and_from(controller, &world.cluster.others(controller));
-        cut(world, &format!("the controller is alone, broker {controller}"), links).await?;
+        cut(
+            world,
+            &format!("the controller is alone, broker {controller}"),
+            links,
+        )
+        .await?;
     }
     Ok(())
 }
@@ -56,8 +79,9 @@ pub(super) async fn controller_in_minority(world: &World) -> anyhow::Result<()> 
 pub(super) async fn leader_from_controller(world: &World) -> anyhow::Result<()> {
     for _ in 0..2 {
         let (leader, controller) = leader_and_controller(world).await?;
-        let what =
-            format!("a leader and the controller don't reach each other, brokers {leader} and {controller}");
+        let what = format!(
+            "a leader and the controller don't reach each other, brokers {leader} and {controller}"
+        );
         cut(world, &what, to_and_from(leader, &[controller])).await?;
     }
     Ok(())
@@ -66,10 +90,15 @@ pub(super) async fn leader_from_controller(world: &World) -> anyhow::Result<()> 
 pub(super) async fn leader_from_followers(world: &World) -> anyhow::Result<()> {
     for _ in 0..2 {
         let (leader, controller) = leader_and_controller(world).await?;
-        let followers: Vec<u32> =
-            world.cluster.others(leader).into_iter().filter(|id| *id != controller).collect();
-        let what =
-            format!("a leader and followers don't reach each other, broker {leader} and {followers:?}");
+        let followers: Vec<u32> = world
+            .cluster
+            .others(leader)
+            .into_iter()
+            .filter(|id| *id != controller)
+            .collect();
+        let what = format!(
+            "a leader and followers don't reach each other, broker {leader} and {followers:?}"
+        );
         cut(world, &what, to_and_from(leader, &followers)).await?;
     }
     Ok(())
@@ -77,14 +106,34 @@ pub(super) async fn leader_from_followers(world: &World) -> anyhow::Result<()> {
 
 pub(super) async fn deaf_controller(world: &World) -> anyhow::Result<()> {
     let controller = world.controller().await?;
-    let links = world.cluster.others(controller).into_iter().map(|other| (other, controller)).collect();
-    cut(world, &format!("the controller is deaf, broker {controller}"), links).await
+    let links = world
+        .cluster
+        .others(controller)
+        .into_iter()
+        .map(|other| (other, controller))
+        .collect();
+    cut(
+        world,
+        &format!("the controller is deaf, broker {controller}"),
+        links,
+    )
+    .await
 }
 
 pub(super) async fn mute_controller(world: &World) -> anyhow::Result<()> {
     let controller = world.controller().await?;
-    let links = world.cluster.others(controller).into_iter().map(|other| (controller, other)).collect();
-    cut(world, &format!("the controller is mute, broker {controller}"), links).await
+    let links = world
+        .cluster
+        .others(controller)
+        .into_iter()
+        .map(|other| (controller, other))
+        .collect();
+    cut(
+        world,
+        &format!("the controller is mute, broker {controller}"),
+        links,
+    )
+    .await
 }
 
 /// Each broker reaches the ones before and behind it only. No single one reaches all, so that service may stop.
@@ -100,7 +149,10 @@ pub(super) async fn ring(world: &World) -> anyhow::Result<()> {
             }
         }
     }
-    world.fault("cut: each broker reaches its two neighbours only", Some("ring"));
+    world.fault(
+        "cut: each broker reaches its two neighbours only",
+        Some("ring"),
+    );
     world.cluster.proxies().cut(links);
     world.lasts(LASTS).await;
     world.fault("all links are whole", None);
@@ -111,10 +163,19 @@ pub(super) async fn ring(world: &World) -> anyhow::Result<()> {
 /// Links fail and come back one after the other, several at a time, without a pattern.
 pub(super) async fn storm(world: &World) -> anyhow::Result<()> {
     let ids = world.cluster.ids();
-    world.fault("links fail and come back at random for 10 s, leaders among them", Some("link storm"));
+    world.fault(
+        "links fail and come back at random for 10 s, leaders among them",
+        Some("link storm"),
+    );
     for _ in 0..25 {
-        let (from, to) = (world.leader(&orders()).await.unwrap_or(ids[0]), world.pick(&ids)?);
-        world.cluster.proxies().cut([(from, to), (to, world.pick(&ids)?)]);
+        let (from, to) = (
+            world.leader(&orders()).await.unwrap_or(ids[0]),
+            world.pick(&ids)?,
+        );
+        world
+            .cluster
+            .proxies()
+            .cut([(from, to), (to, world.pick(&ids)?)]);
         world.lasts(Duration::from_millis(300)).await;
         world.cluster.proxies().mend([(from, to)]);
         world.lasts(Duration::from_millis(100)).await;

@@ -48,8 +48,17 @@ impl Cell {
     pub fn all(seed: u64) -> Vec<Self> {
         let mut cells = Vec::new();
         for fault in Fault::ALL {
-            for role in [Role::Leader, Role::Follower, Role::Controller, Role::Coordinator] {
-                cells.extend([3, 5].map(|brokers| Self { fault, role, brokers }));
+            for role in [
+                Role::Leader,
+                Role::Follower,
+                Role::Controller,
+                Role::Coordinator,
+            ] {
+                cells.extend([3, 5].map(|brokers| Self {
+                    fault,
+                    role,
+                    brokers,
+                }));
             }
         }
 
@@ -73,13 +82,26 @@ impl Cell {
         if volume_mib.is_some()
             && let Err(error) = trial()
         {
-            return Ok(Run::skipped(&name, seed, format!("it needs to mount a file system: {error:#}")));
+            return Ok(Run::skipped(
+                &name,
+                seed,
+                format!("it needs to mount a file system: {error:#}"),
+            ));
         }
 
-        let world = World::start(Shape { brokers: self.brokers, volume_mib, ..shape() }, seed).await?;
+        let world = World::start(
+            Shape {
+                brokers: self.brokers,
+                volume_mib,
+                ..shape()
+            },
+            seed,
+        )
+        .await?;
         let alerts = Alerts::prepare(&world).await?;
         let roles = Roles::of(&world).await?;
-        let programs = Programs::start(&world, clients, roles.leader, roles.broker(self.role)).await?;
+        let programs =
+            Programs::start(&world, clients, roles.leader, roles.broker(self.role)).await?;
 
         // Starting the clients can cause an election on a busy machine.
         world.whole().await?;
@@ -106,17 +128,35 @@ impl Cell {
         settled.history.noticed.extend(stuck);
 
         let repeat = format!("make fault-matrix CELLS={name} SEED={seed}");
-        judge(Run::of(&name, seed, &settled.history), &settled, &world, started, keep, &repeat)
+        judge(
+            Run::of(&name, seed, &settled.history),
+            &settled,
+            &world,
+            started,
+            keep,
+            &repeat,
+        )
     }
 }
 
 /// A light load, so that pauses are the cluster's and not the machine's.
 fn shape() -> Shape {
-    Shape { pairs: false, workers: (3, 2, 1), partial_faults: true, ..Shape::default() }
+    Shape {
+        pairs: false,
+        workers: (3, 2, 1),
+        partial_faults: true,
+        ..Shape::default()
+    }
 }
 
 /// Runs the checks that need the fault to last.
-async fn observe(world: &World, injection: &Injection, leader: u32, programs: &Programs, alerts: &Alerts) {
+async fn observe(
+    world: &World,
+    injection: &Injection,
+    leader: u32,
+    programs: &Programs,
+    alerts: &Alerts,
+) {
     let (serves, all_serve, is_named, follow, ()) = tokio::join!(
         checks::serves(world, injection, leader),
         checks::ready_brokers_serve(world, injection),
@@ -151,12 +191,20 @@ impl Roles {
         let controller = world.controller().await?;
         let coordinator = world.coordinator(GROUP).await?;
 
-        let topic = world.get_json(leader, &format!("/admin/topics/{ORDERS}")).await?;
+        let topic = world
+            .get_json(leader, &format!("/admin/topics/{ORDERS}"))
+            .await?;
         let followers = ids_of(&topic["followers"]).into_iter();
-        let follower =
-            followers.min_by_key(|id| (*id == controller, *id == coordinator)).context("no follower")?;
+        let follower = followers
+            .min_by_key(|id| (*id == controller, *id == coordinator))
+            .context("no follower")?;
 
-        Ok(Self { leader, follower, controller, coordinator })
+        Ok(Self {
+            leader,
+            follower,
+            controller,
+            coordinator,
+        })
     }
 
     fn broker(&self, role: Role) -> u32 {

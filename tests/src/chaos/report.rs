@@ -62,13 +62,19 @@ fn grouped(costs: &[Cost], of: impl Fn(&Cost) -> Ms) -> BTreeMap<String, Percent
     for cost in costs {
         groups.entry(cost.kind.clone()).or_default().push(of(cost));
     }
-    groups.into_iter().map(|(kind, pauses)| (kind, Percentiles::of(pauses))).collect()
+    groups
+        .into_iter()
+        .map(|(kind, pauses)| (kind, Percentiles::of(pauses)))
+        .collect()
 }
 
 impl Run {
     /// Says that a schedule was not run, and why.
     pub fn skipped(schedule: &str, seed: u64, why: String) -> Self {
-        Self { skipped: Some(why), ..Self::of(schedule, seed, &History::default()) }
+        Self {
+            skipped: Some(why),
+            ..Self::of(schedule, seed, &History::default())
+        }
     }
 
     /// Counts what a history holds.
@@ -76,10 +82,18 @@ impl Run {
         let costs = costs(history);
         let mut reads = Counts::new();
         for read in &history.reads {
-            let kind = if read.group.is_some() { "for the group" } else { "on their own" };
+            let kind = if read.group.is_some() {
+                "for the group"
+            } else {
+                "on their own"
+            };
             *reads.entry(kind).or_default() += 1;
         }
-        let retried = history.publishes.iter().filter(|publish| publish.tries > 1).count();
+        let retried = history
+            .publishes
+            .iter()
+            .filter(|publish| publish.tries > 1)
+            .count();
         let mut publishes = count(history.publishes.iter().map(|publish| &publish.outcome));
         publishes.extend((retried > 0).then_some(("sent more than once", retried)));
         Self {
@@ -90,8 +104,14 @@ impl Run {
             operations: BTreeMap::from([
                 ("publishes", publishes),
                 ("reads with records", reads),
-                ("commits", count(history.commits.iter().map(|commit| &commit.outcome))),
-                ("admin changes", count(history.changes.iter().map(|change| &change.outcome))),
+                (
+                    "commits",
+                    count(history.commits.iter().map(|commit| &commit.outcome)),
+                ),
+                (
+                    "admin changes",
+                    count(history.changes.iter().map(|change| &change.outcome)),
+                ),
             ]),
             faults: history.faults.clone(),
             longest_of_each_ms: longest_of_each(history),
@@ -109,9 +129,20 @@ impl Run {
 
     /// Returns one line for the terminal.
     pub fn line(&self) -> String {
-        let acked = self.operations["publishes"].get("acked").copied().unwrap_or_default();
-        let unknown = self.operations["publishes"].get("unknown").copied().unwrap_or_default();
-        let worst = self.longest_of_each_ms.values().max().copied().unwrap_or_default();
+        let acked = self.operations["publishes"]
+            .get("acked")
+            .copied()
+            .unwrap_or_default();
+        let unknown = self.operations["publishes"]
+            .get("unknown")
+            .copied()
+            .unwrap_or_default();
+        let worst = self
+            .longest_of_each_ms
+            .values()
+            .max()
+            .copied()
+            .unwrap_or_default();
         let end = match (&self.skipped, self.violations.len()) {
             (Some(why), _) => return format!("{}: SKIPPED: {why}", self.schedule),
             (None, 0) => "ok".to_owned(),
@@ -122,7 +153,8 @@ impl Run {
              all; whole again after {}; {} s",
             self.schedule,
             self.longest_of_all_ms,
-            self.recovered_ms.map_or_else(|| "never".to_owned(), |ms| format!("{ms} ms")),
+            self.recovered_ms
+                .map_or_else(|| "never".to_owned(), |ms| format!("{ms} ms")),
             self.took_ms / 1_000
         )
     }
@@ -143,10 +175,15 @@ impl Machine {
     /// Looks at this one.
     pub fn here() -> Self {
         let memory = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
-        let kib = memory.lines().find_map(|line| line.strip_prefix("MemTotal:")?.trim().strip_suffix(" kB"));
+        let kib = memory
+            .lines()
+            .find_map(|line| line.strip_prefix("MemTotal:")?.trim().strip_suffix(" kB"));
         Self {
             processors: std::thread::available_parallelism().map_or(1, usize::from),
-            memory_mib: kib.and_then(|kib| kib.trim().parse::<u64>().ok()).unwrap_or_default() / 1_024,
+            memory_mib: kib
+                .and_then(|kib| kib.trim().parse::<u64>().ok())
+                .unwrap_or_default()
+                / 1_024,
             system: format!("{} {}", std::env::consts::OS, std::env::consts::ARCH),
         }
     }
@@ -178,7 +215,11 @@ impl Report {
     pub fn new(seed: u64) -> Self {
         Self {
             version: env!("CARGO_PKG_VERSION"),
-            build: if cfg!(debug_assertions) { "debug" } else { "release" },
+            build: if cfg!(debug_assertions) {
+                "debug"
+            } else {
+                "release"
+            },
             timeout_scale: timeout_scale(),
             seed,
             retry: format!("{RETRY:?}"),
@@ -196,13 +237,18 @@ impl Report {
     /// Returns the report for people.
     pub fn markdown(&self) -> String {
         let mut out = String::new();
-        self.write(&mut out).expect("writing to a string can't fail");
+        self.write(&mut out)
+            .expect("writing to a string can't fail");
         out
     }
 
     fn write(&self, out: &mut String) -> std::fmt::Result {
         writeln!(out, "# Faults under load, seed {}\n", self.seed)?;
-        let Machine { processors, memory_mib, system } = &self.machine;
+        let Machine {
+            processors,
+            memory_mib,
+            system,
+        } = &self.machine;
         writeln!(
             out,
             "Pubsub {} ({} build, timeouts × {}), real processes on loopback; {system}, {processors} processors, {memory_mib} MiB. \
@@ -210,12 +256,25 @@ impl Report {
             self.version, self.build, self.timeout_scale, self.retry
         )?;
         let done = self.runs.iter().filter(|run| run.skipped.is_none()).count();
-        writeln!(out, "{done} runs, **{} broken rules**.\n", self.violations())?;
+        writeln!(
+            out,
+            "{done} runs, **{} broken rules**.\n",
+            self.violations()
+        )?;
         if !self.not_reached.is_empty() {
-            writeln!(out, "No time was left for: {}.\n", self.not_reached.join(", "))?;
+            writeln!(
+                out,
+                "No time was left for: {}.\n",
+                self.not_reached.join(", ")
+            )?;
         }
         let read_again: u64 = self.runs.iter().map(|run| run.read_again).sum();
-        let largest = self.runs.iter().map(|run| run.write_ahead_max).max().unwrap_or_default();
+        let largest = self
+            .runs
+            .iter()
+            .map(|run| run.write_ahead_max)
+            .max()
+            .unwrap_or_default();
         writeln!(
             out,
             "Long readers read {read_again} records; the largest write-ahead log was {} KiB.\n",
@@ -239,9 +298,21 @@ impl Report {
                 writeln!(out, "| {name} | {seed} | **skipped**: {why} | | | | | | |")?;
                 continue;
             }
-            let of = |kind| run.operations["publishes"].get(kind).copied().unwrap_or_default();
-            let worst = run.longest_of_each_ms.values().max().copied().unwrap_or_default();
-            let recovered = run.recovered_ms.map_or_else(|| "never".to_owned(), |ms| ms.to_string());
+            let of = |kind| {
+                run.operations["publishes"]
+                    .get(kind)
+                    .copied()
+                    .unwrap_or_default()
+            };
+            let worst = run
+                .longest_of_each_ms
+                .values()
+                .max()
+                .copied()
+                .unwrap_or_default();
+            let recovered = run
+                .recovered_ms
+                .map_or_else(|| "never".to_owned(), |ms| ms.to_string());
             writeln!(
                 out,
                 "| {name} | {seed} | {} | {} | {} | {worst} | {} | {recovered} | {} |",
@@ -281,7 +352,11 @@ impl Report {
 
     fn write_violations(&self, out: &mut String) -> std::fmt::Result {
         for run in self.runs.iter().filter(|run| !run.violations.is_empty()) {
-            writeln!(out, "## Broken rules: {} with seed {}\n", run.schedule, run.seed)?;
+            writeln!(
+                out,
+                "## Broken rules: {} with seed {}\n",
+                run.schedule, run.seed
+            )?;
             for violation in &run.violations {
                 writeln!(out, "- **{:?}**: {}", violation.rule, violation.what)?;
             }
@@ -295,21 +370,34 @@ impl Report {
         for run in self.runs.iter().filter(|run| run.skipped.is_none()) {
             writeln!(out, "### {} with seed {}\n", run.schedule, run.seed)?;
             for (kind, counts) in &run.operations {
-                let counts: Vec<String> =
-                    counts.iter().map(|(how, count)| format!("{count} {how}")).collect();
+                let counts: Vec<String> = counts
+                    .iter()
+                    .map(|(how, count)| format!("{count} {how}"))
+                    .collect();
                 writeln!(
                     out,
                     "- {kind}: {}",
-                    if counts.is_empty() { "none".to_owned() } else { counts.join(", ") }
+                    if counts.is_empty() {
+                        "none".to_owned()
+                    } else {
+                        counts.join(", ")
+                    }
                 )?;
             }
             let each: Vec<String> = run.longest_of_each_ms.values().map(Ms::to_string).collect();
-            writeln!(out, "- longest pause of each publisher, ms: {}", each.join(", "))?;
+            writeln!(
+                out,
+                "- longest pause of each publisher, ms: {}",
+                each.join(", ")
+            )?;
             for note in &run.notes {
                 writeln!(out, "- {note}")?;
             }
-            let shown: Vec<String> =
-                run.faults.iter().map(|fault| format!("{:.1} s {}", Seconds(fault.at), fault.what)).collect();
+            let shown: Vec<String> = run
+                .faults
+                .iter()
+                .map(|fault| format!("{:.1} s {}", Seconds(fault.at), fault.what))
+                .collect();
             writeln!(out, "- faults: {}\n", shown.join("; "))?;
         }
         Ok(())
@@ -342,7 +430,10 @@ mod tests {
                 place: Place::of("t", 0),
                 values: vec![number.to_string()],
                 via: 1,
-                span: Span { began: at - 10, ended: at },
+                span: Span {
+                    began: at - 10,
+                    ended: at,
+                },
                 tries: 1,
                 sequence: None,
                 outcome: Outcome::Acked(0),
@@ -354,7 +445,8 @@ mod tests {
             kind: Some("kill".to_owned()),
         });
         let mut run = Run::of("kill-leader", 7, &history);
-        run.violations.push(Violation::of(Rule::NoAlarm, "broker 1 panicked"));
+        run.violations
+            .push(Violation::of(Rule::NoAlarm, "broker 1 panicked"));
         let skipped = Run::skipped("disk-full-leader", 7, "needs root".to_owned());
         let report = Report {
             version: "1",
@@ -362,7 +454,11 @@ mod tests {
             timeout_scale: 1,
             seed: 7,
             retry: "Never".to_owned(),
-            machine: Machine { processors: 2, memory_mib: 1, system: "linux".to_owned() },
+            machine: Machine {
+                processors: 2,
+                memory_mib: 1,
+                system: "linux".to_owned(),
+            },
             runs: vec![run, skipped],
             not_reached: vec!["kill-controller"],
         };

@@ -77,8 +77,11 @@ pub(super) async fn each(world: &World, times: usize) -> anyhow::Result<()> {
             let key = (way, role);
             *done.entry(key).or_default() += 1;
             let began = kill(world, victim, way, role, done[&key], times).await?;
-            let seen =
-                if victim == leader { Some(moved_on(world, &place, victim, began).await?) } else { None };
+            let seen = if victim == leader {
+                Some(moved_on(world, &place, victim, began).await?)
+            } else {
+                None
+            };
             moved.entry(key).or_default().extend(seen);
             world.progress().await?;
             world.cluster.start_broker(victim);
@@ -86,7 +89,12 @@ pub(super) async fn each(world: &World, times: usize) -> anyhow::Result<()> {
         }
     }
     for ((way, role), pauses) in moved.into_iter().filter(|(_, pauses)| !pauses.is_empty()) {
-        let Percentiles { count, p50, p99, max } = Percentiles::of(pauses);
+        let Percentiles {
+            count,
+            p50,
+            p99,
+            max,
+        } = Percentiles::of(pauses);
         world.note(format!(
             "{} {}: another broker was seen to lead after p50 {p50}, p99 {p99}, at most {max} ms ({count} times)",
             way.name(),
@@ -106,7 +114,10 @@ async fn kill(
     times: usize,
 ) -> anyhow::Result<Ms> {
     let kind = format!("{} {}", way.name(), role.name());
-    world.fault(format!("{kind}, broker {victim} ({count} of {times})"), Some(&kind));
+    world.fault(
+        format!("{kind}, broker {victim} ({count} of {times})"),
+        Some(&kind),
+    );
     let began = world.stage.clock.now();
     match way {
         Way::Kill9 => world.cluster.kill9(victim),
@@ -120,11 +131,18 @@ async fn moved_on(world: &World, place: &Place, victim: u32, began: Ms) -> anyho
     let rest = world.cluster.others(victim);
     loop {
         for id in &rest {
-            if world.leader_seen_by(*id, place).await.is_ok_and(|leader| leader != victim) {
+            if world
+                .leader_seen_by(*id, place)
+                .await
+                .is_ok_and(|leader| leader != victim)
+            {
                 return Ok(world.stage.clock.now() - began);
             }
         }
-        anyhow::ensure!(world.stage.clock.now() - began < 30_000, "nobody leads {place} 30 s after the kill");
+        anyhow::ensure!(
+            world.stage.clock.now() - began < 30_000,
+            "nobody leads {place} 30 s after the kill"
+        );
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

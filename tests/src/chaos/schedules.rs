@@ -32,38 +32,69 @@ fn three() -> Shape {
 
 /// Volumes are lost: only topics that survive that.
 fn safe() -> Shape {
-    Shape { pairs: false, ..Shape::default() }
+    Shape {
+        pairs: false,
+        ..Shape::default()
+    }
 }
 
 fn five() -> Shape {
-    Shape { brokers: 5, ..Shape::default() }
+    Shape {
+        brokers: 5,
+        ..Shape::default()
+    }
 }
 
 /// Records survive the loss of two volumes at once.
 fn five_safe() -> Shape {
-    Shape { brokers: 5, replicas: 5, min_isr: 3, pairs: false, ..Shape::default() }
+    Shape {
+        brokers: 5,
+        replicas: 5,
+        min_isr: 3,
+        pairs: false,
+        ..Shape::default()
+    }
 }
 
 fn own_volumes() -> Shape {
-    Shape { volume_mib: Some(64), ..Shape::default() }
+    Shape {
+        volume_mib: Some(64),
+        ..Shape::default()
+    }
 }
 
 fn by_discovery() -> Shape {
-    Shape { static_peers: false, ..Shape::default() }
+    Shape {
+        static_peers: false,
+        ..Shape::default()
+    }
 }
 
 fn churned() -> Shape {
-    Shape { churned: true, ..Shape::default() }
+    Shape {
+        churned: true,
+        ..Shape::default()
+    }
 }
 
 /// One partition and little else, so that pauses are the cluster's and not the machine's.
 fn measured() -> Shape {
-    Shape { partitions: 1, pairs: false, workers: (4, 0, 0), ..Shape::default() }
+    Shape {
+        partitions: 1,
+        pairs: false,
+        workers: (4, 0, 0),
+        ..Shape::default()
+    }
 }
 
 macro_rules! schedule {
     ($name:literal, $shape:expr, $run:path, $what:literal) => {
-        Schedule { name: $name, what: $what, shape: $shape, run: |world, _| Box::pin($run(world)) }
+        Schedule {
+            name: $name,
+            what: $what,
+            shape: $shape,
+            run: |world, _| Box::pin($run(world)),
+        }
     };
 }
 
@@ -77,8 +108,18 @@ pub const EACH_ROLE: Schedule = Schedule {
 
 /// All others.
 pub const SCHEDULES: &[Schedule] = &[
-    schedule!("kill-leader", three, kills::leader, "kill -9 of a partition's leader, three times"),
-    schedule!("kill-controller", three, kills::controller, "kill -9 of the controller, three times"),
+    schedule!(
+        "kill-leader",
+        three,
+        kills::leader,
+        "kill -9 of a partition's leader, three times"
+    ),
+    schedule!(
+        "kill-controller",
+        three,
+        kills::controller,
+        "kill -9 of the controller, three times"
+    ),
     schedule!(
         "kill-leader-that-is-controller",
         three,
@@ -115,7 +156,12 @@ pub const SCHEDULES: &[Schedule] = &[
         kills::frozen_controller,
         "the controller frozen for 5 s, twice"
     ),
-    schedule!("sigstop-leader-5s", three, kills::frozen_leader, "a leader frozen for 5 s, twice"),
+    schedule!(
+        "sigstop-leader-5s",
+        three,
+        kills::frozen_leader,
+        "a leader frozen for 5 s, twice"
+    ),
     schedule!(
         "sigstop-all-staggered",
         three,
@@ -152,8 +198,18 @@ pub const SCHEDULES: &[Schedule] = &[
         links::mute_controller,
         "the controller's requests reach nobody, everybody's reach it"
     ),
-    schedule!("ring-partition", five, links::ring, "each of five brokers reaches its two neighbours only"),
-    schedule!("link-storm", five, links::storm, "links fail and come back at random for 10 s"),
+    schedule!(
+        "ring-partition",
+        five,
+        links::ring,
+        "each of five brokers reaches its two neighbours only"
+    ),
+    schedule!(
+        "link-storm",
+        five,
+        links::storm,
+        "links fail and come back at random for 10 s"
+    ),
     schedule!(
         "flap-highest-id-every-2s",
         three,
@@ -184,7 +240,12 @@ pub const SCHEDULES: &[Schedule] = &[
         volumes::follower_lost,
         "kill -9 of a follower, its volume deleted"
     ),
-    schedule!("volume-lost-leader", safe, volumes::leader_lost, "kill -9 of a leader, its volume deleted"),
+    schedule!(
+        "volume-lost-leader",
+        safe,
+        volumes::leader_lost,
+        "kill -9 of a leader, its volume deleted"
+    ),
     schedule!(
         "volume-lost-voter",
         safe,
@@ -260,11 +321,17 @@ pub const SCHEDULES: &[Schedule] = &[
 pub fn named(names: &[String]) -> anyhow::Result<Vec<Schedule>> {
     let all = || SCHEDULES.iter().chain([&EACH_ROLE]);
     let find = |name: &String| all().find(|schedule| schedule.name == name).copied();
-    let missing = || all().map(|schedule| schedule.name).collect::<Vec<_>>().join(", ");
+    let missing = || {
+        all()
+            .map(|schedule| schedule.name)
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
     names
         .iter()
         .map(|name| {
-            find(name).ok_or_else(|| anyhow::anyhow!("no schedule {name:?}; there are {}", missing()))
+            find(name)
+                .ok_or_else(|| anyhow::anyhow!("no schedule {name:?}; there are {}", missing()))
         })
         .collect()
 }
@@ -283,14 +350,23 @@ mod tests {
         for name in names.into_iter().chain([EACH_ROLE.name]) {
             assert_eq!(named(&[name.to_owned()]).unwrap()[0].name, name);
         }
-        assert!(named(&["nothing".to_owned()]).unwrap_err().to_string().contains("kill-leader"));
+        assert!(
+            named(&["nothing".to_owned()])
+                .unwrap_err()
+                .to_string()
+                .contains("kill-leader")
+        );
     }
 
     #[test]
     fn every_schedule_is_explained_where_operators_look() {
         let document = include_str!("../../README.md");
         for schedule in SCHEDULES.iter().chain([&EACH_ROLE]) {
-            assert!(document.contains(&format!("| `{}` |", schedule.name)), "{} is missing", schedule.name);
+            assert!(
+                document.contains(&format!("| `{}` |", schedule.name)),
+                "{} is missing",
+                schedule.name
+            );
         }
     }
 }

@@ -35,18 +35,33 @@ pub(super) async fn settle(mut world: World, outcome: anyhow::Result<()>) -> (Se
     let recovered_ms = recovered.is_ok().then(|| world.stage.clock.now() - began);
     let mut ending = Ending::default();
     let mut history = History::default();
-    std::mem::take(&mut world.writers).finish(&mut history).await;
+    std::mem::take(&mut world.writers)
+        .finish(&mut history)
+        .await;
     if let Err(error) = recovered {
-        world.violate(Rule::Recovers, format!("after all faults were healed: {error:#}"));
+        world.violate(
+            Rule::Recovers,
+            format!("after all faults were healed: {error:#}"),
+        );
     } else if let Err(error) = read_all(&world, &mut ending).await {
         world.violate(Rule::Recovers, format!("in the end: {error:#}"));
     }
-    std::mem::take(&mut world.readers).finish(&mut history).await;
+    std::mem::take(&mut world.readers)
+        .finish(&mut history)
+        .await;
     check_alarms(&world).await;
     claims_in_logs(&world, &mut history);
     let (own, notes) = world.take_own();
     history.merge(own);
-    (Settled { history, notes, ending, recovered_ms }, world)
+    (
+        Settled {
+            history,
+            notes,
+            ending,
+            recovered_ms,
+        },
+        world,
+    )
 }
 
 pub(super) async fn heal(world: &World) {
@@ -94,8 +109,10 @@ async fn read_all(world: &World, ending: &mut Ending) -> anyhow::Result<()> {
         drained(world, group, ending).await?;
     }
     let deadline = scaled(WHOLE_DEADLINE);
-    ending.topics =
-        within("all brokers list the same topics", deadline, async || topics(world).await).await?;
+    ending.topics = within("all brokers list the same topics", deadline, async || {
+        topics(world).await
+    })
+    .await?;
     let names: Vec<String> = ending
         .topics
         .keys()
@@ -117,27 +134,36 @@ async fn drained(world: &World, name: &str, ending: &mut Ending) -> anyhow::Resu
     if world.shape.workers.1 == 0 {
         return Ok(());
     }
-    within(&format!("group {name} has finished everything"), scaled(DRAIN_DEADLINE), async || {
-        ending.positions.retain(|(other, _), _| other != name);
-        for partition in 0..world.shape.partitions {
-            let place = Place::of(ORDERS, partition);
-            let leader = world.leader(&place).await?;
-            let seen = world.get_json(leader, &format!("/admin/topics/{ORDERS}")).await?;
-            let log_end = seen["partitions"][usize::try_from(partition)?]["log_end"].as_i64();
-            let group = world.get_json(leader, &format!("/groups/{name}")).await?;
-            let standings = group["partitions"].as_array().context("no partitions")?;
-            let standing =
-                standings.iter().find(|one| one["topic"] == ORDERS && one["partition"] == partition);
-            let committed = standing.and_then(|one| one["committed"].as_i64());
-            match (committed, log_end) {
-                (Some(committed), Some(log_end)) if committed + 1 == log_end => {
-                    ending.positions.insert((name.to_owned(), place), committed);
+    within(
+        &format!("group {name} has finished everything"),
+        scaled(DRAIN_DEADLINE),
+        async || {
+            ending.positions.retain(|(other, _), _| other != name);
+            for partition in 0..world.shape.partitions {
+                let place = Place::of(ORDERS, partition);
+                let leader = world.leader(&place).await?;
+                let seen = world
+                    .get_json(leader, &format!("/admin/topics/{ORDERS}"))
+                    .await?;
+                let log_end = seen["partitions"][usize::try_from(partition)?]["log_end"].as_i64();
+                let group = world.get_json(leader, &format!("/groups/{name}")).await?;
+                let standings = group["partitions"].as_array().context("no partitions")?;
+                let standing = standings
+                    .iter()
+                    .find(|one| one["topic"] == ORDERS && one["partition"] == partition);
+                let committed = standing.and_then(|one| one["committed"].as_i64());
+                match (committed, log_end) {
+                    (Some(committed), Some(log_end)) if committed + 1 == log_end => {
+                        ending.positions.insert((name.to_owned(), place), committed);
+                    }
+                    _ => bail!(
+                        "{place}: finished {committed:?} of a log that ends at {log_end:?}; {group}"
+                    ),
                 }
-                _ => bail!("{place}: finished {committed:?} of a log that ends at {log_end:?}; {group}"),
             }
-        }
-        Ok(())
-    })
+            Ok(())
+        },
+    )
     .await
 }
 
@@ -150,13 +176,25 @@ async fn topics(world: &World) -> anyhow::Result<BTreeMap<String, TopicEnding>> 
             let name = topic["name"].as_str().context("no name")?.to_owned();
             let mark = topic["config"]["owner"]["mark"].as_u64();
             let replicas = ids_of(&topic["replicas"]).into_iter().collect();
-            found.insert(name, TopicEnding { mark, replicas, ..TopicEnding::default() });
+            found.insert(
+                name,
+                TopicEnding {
+                    mark,
+                    replicas,
+                    ..TopicEnding::default()
+                },
+            );
         }
         let same = |one: &BTreeMap<String, TopicEnding>| {
             one.len() == found.len()
-                && one.iter().zip(&found).all(|((name, one), (other_name, other))| {
-                    name == other_name && one.mark == other.mark && one.replicas == other.replicas
-                })
+                && one
+                    .iter()
+                    .zip(&found)
+                    .all(|((name, one), (other_name, other))| {
+                        name == other_name
+                            && one.mark == other.mark
+                            && one.replicas == other.replicas
+                    })
         };
         match &first {
             Some(one) if !same(one) => bail!("broker {id} lists {:?}", found.keys()),
@@ -171,17 +209,26 @@ async fn topics(world: &World) -> anyhow::Result<BTreeMap<String, TopicEnding>> 
 async fn partitions(world: &World, name: &str) -> anyhow::Result<BTreeMap<u32, PartitionEnding>> {
     let topic = Topic::named(&world.cluster, name);
     let any = *world.cluster.ids().first().context("no brokers")?;
-    let described = world.get_json(any, &format!("/admin/topics/{name}")).await?;
+    let described = world
+        .get_json(any, &format!("/admin/topics/{name}"))
+        .await?;
     let mut read = BTreeMap::new();
-    for partition in described["partitions"].as_array().context("no partitions")? {
+    for partition in described["partitions"]
+        .as_array()
+        .context("no partitions")?
+    {
         let id = u32::try_from(partition["id"].as_u64().context("no id")?)?;
         let leader = u32::try_from(partition["leader"].as_u64().context("no leader")?)?;
         let (replicas, isr) = (ids_of(&partition["replicas"]), ids_of(&partition["isr"]));
         if replicas != isr {
             bail!("{partition}");
         }
-        let seen: Value = world.get_json(leader, &format!("/admin/topics/{name}")).await?;
-        let log_end = seen["partitions"][usize::try_from(id)?]["log_end"].as_u64().context("no log_end")?;
+        let seen: Value = world
+            .get_json(leader, &format!("/admin/topics/{name}"))
+            .await?;
+        let log_end = seen["partitions"][usize::try_from(id)?]["log_end"]
+            .as_u64()
+            .context("no log_end")?;
         let mut end = PartitionEnding::default();
         for replica in replicas {
             let (log, high_watermark) = topic.local_partition(replica, id, 0).await?;
@@ -200,13 +247,22 @@ async fn check_alarms(world: &World) {
     for id in world.running() {
         let url = format!("{}/metrics", world.cluster.url(id));
         if let Ok(answer) = world.http.get(&url).await {
-            for line in answer.text().lines().filter(|line| line.starts_with("pubsub_alarms_total")) {
+            for line in answer
+                .text()
+                .lines()
+                .filter(|line| line.starts_with("pubsub_alarms_total"))
+            {
                 if !line.ends_with(" 0") {
                     world.violate(Rule::NoAlarm, format!("broker {id}: {line}"));
                 }
             }
         }
-        for line in world.cluster.whole_log(id).lines().filter(|line| line.contains("panicked at")) {
+        for line in world
+            .cluster
+            .whole_log(id)
+            .lines()
+            .filter(|line| line.contains("panicked at"))
+        {
             world.violate(Rule::NoAlarm, format!("broker {id}: {line}"));
         }
     }
@@ -216,12 +272,16 @@ async fn check_alarms(world: &World) {
 fn claims_in_logs(world: &World, history: &mut History) {
     for id in world.cluster.ids() {
         let log = world.cluster.whole_log(id);
-        for line in log.lines().filter(|line| line.contains("this broker is now the controller")) {
+        for line in log
+            .lines()
+            .filter(|line| line.contains("this broker is now the controller"))
+        {
             match line.rsplit(' ').next().and_then(|epoch| epoch.parse().ok()) {
                 Some(epoch) => drop(history.claims.insert((epoch, id))),
-                None => {
-                    history.noticed.push(Violation::of(Rule::OneController, format!("no epoch in {line:?}")))
-                }
+                None => history.noticed.push(Violation::of(
+                    Rule::OneController,
+                    format!("no epoch in {line:?}"),
+                )),
             }
         }
     }

@@ -123,7 +123,11 @@ impl World {
     /// When that does not happen.
     pub async fn start(shape: Shape, seed: u64) -> anyhow::Result<Self> {
         let cluster = Arc::new(Cluster::start(settings(&shape)));
-        let own = Own { rng: Rng::new(seed), history: History::default(), notes: Vec::new() };
+        let own = Own {
+            rng: Rng::new(seed),
+            history: History::default(),
+            notes: Vec::new(),
+        };
         let mut world = Self {
             stage: Stage::new(&cluster, shape.workers.0),
             cluster,
@@ -137,7 +141,12 @@ impl World {
             world.cluster.print_logs();
             return Err(error.context("the cluster starts"));
         }
-        let Shape { replicas, min_isr, partitions, .. } = world.shape;
+        let Shape {
+            replicas,
+            min_isr,
+            partitions,
+            ..
+        } = world.shape;
         let mut query = format!("rf={replicas}&min_isr={min_isr}&partitions={partitions}");
         if world.shape.partial_faults {
             let coordinator = world.coordinator(GROUP).await?;
@@ -153,7 +162,9 @@ impl World {
             world.create(CHURNED, "rf=3&partitions=1").await?;
         }
         if world.shape.workers.1 > 0 {
-            prepare(&world.http, &world.cluster.url(1), &worker(0)).await.context("settings of workers")?;
+            prepare(&world.http, &world.cluster.url(1), &worker(0))
+                .await
+                .context("settings of workers")?;
         }
         world.employ();
         world.progress().await.context("the first records")?;
@@ -163,21 +174,35 @@ impl World {
 
     pub(super) async fn create(&self, topic: &str, query: &str) -> anyhow::Result<()> {
         let began = self.stage.clock.now();
-        let url = format!("{}/admin/topics?name={topic}&{query}&wait=ready", self.cluster.url(1));
+        let url = format!(
+            "{}/admin/topics?name={topic}&{query}&wait=ready",
+            self.cluster.url(1)
+        );
         let answer = self.http.post(&url).await?;
         if answer.status != 200 {
             bail!("{answer}");
         }
-        let (topic, span, outcome) = (topic.to_owned(), self.stage.clock.since(began), Outcome::Acked(()));
-        let made = AdminChange { topic, change: Change::Create, via: 1, span, outcome };
+        let (topic, span, outcome) = (
+            topic.to_owned(),
+            self.stage.clock.since(began),
+            Outcome::Acked(()),
+        );
+        let made = AdminChange {
+            topic,
+            change: Change::Create,
+            via: 1,
+            span,
+            outcome,
+        };
         self.own().history.changes.push(made);
         Ok(())
     }
 
     /// Returns the partitions that publishers write to and readers read.
     pub fn places(&self) -> Vec<Place> {
-        let mut places: Vec<Place> =
-            (0..self.shape.partitions).map(|partition| Place::of(ORDERS, partition)).collect();
+        let mut places: Vec<Place> = (0..self.shape.partitions)
+            .map(|partition| Place::of(ORDERS, partition))
+            .collect();
         places.extend(self.shape.pairs.then(|| Place::of(PAIRS, 0)));
         places
     }
@@ -187,27 +212,64 @@ impl World {
         let stage = || self.stage.clone();
         for (number, seed) in (0..publishers).zip(self.seed()..) {
             let churns = self.shape.churned && number + 1 == publishers;
-            let place = if churns { Place::of(CHURNED, 0) } else { places[number % places.len()].clone() };
+            let place = if churns {
+                Place::of(CHURNED, 0)
+            } else {
+                places[number % places.len()].clone()
+            };
             // One of them sends several records at once.
             let batch = if number == 1 { 4 } else { 1 };
-            let pause = if self.shape.partial_faults { 4 * PUBLISHER_PAUSE } else { PUBLISHER_PAUSE };
-            let plan = Plan { number, place, batch, retry: RETRY, pause, timeout: PUBLISHER_TIMEOUT, seed };
-            self.writers.add(publish(stage(), plan, self.writers.stop.clone()));
+            let pause = if self.shape.partial_faults {
+                4 * PUBLISHER_PAUSE
+            } else {
+                PUBLISHER_PAUSE
+            };
+            let plan = Plan {
+                number,
+                place,
+                batch,
+                retry: RETRY,
+                pause,
+                timeout: PUBLISHER_TIMEOUT,
+                seed,
+            };
+            self.writers
+                .add(publish(stage(), plan, self.writers.stop.clone()));
         }
         for (number, seed) in (0..administrators).zip(self.seed()..) {
-            let administrator = Administrator { name: format!("admin{number}"), seed };
-            self.writers.add(administrate(stage(), administrator, self.writers.stop.clone()));
+            let administrator = Administrator {
+                name: format!("admin{number}"),
+                seed,
+            };
+            self.writers.add(administrate(
+                stage(),
+                administrator,
+                self.writers.stop.clone(),
+            ));
         }
         for (number, seed) in (0..members).zip(self.seed()..) {
             let (group, topic) = (GROUP.to_owned(), ORDERS.to_owned());
-            let member = Member { group, name: format!("member{number}"), topic, seed };
-            self.readers.add(consume(stage(), member, self.readers.stop.clone()));
+            let member = Member {
+                group,
+                name: format!("member{number}"),
+                topic,
+                seed,
+            };
+            self.readers
+                .add(consume(stage(), member, self.readers.stop.clone()));
         }
         let workers = if members > 0 { WORKERS_COUNT } else { 0 };
         for (_, seed) in (0..workers).zip(self.seed()..) {
-            self.readers.add(work(stage(), worker(seed), self.readers.stop.clone()));
+            self.readers
+                .add(work(stage(), worker(seed), self.readers.stop.clone()));
         }
-        self.readers.add(read(stage(), places.clone(), From::Any, self.seed(), self.readers.stop.clone()));
+        self.readers.add(read(
+            stage(),
+            places.clone(),
+            From::Any,
+            self.seed(),
+            self.readers.stop.clone(),
+        ));
         for broker in self.cluster.ids() {
             self.watch(broker);
         }
@@ -215,17 +277,36 @@ impl World {
 
     /// Sets so many long readers on each broker, and measures the logs that they may hold up.
     pub(super) fn read_at_length(&mut self, readers: usize) {
-        for broker in self.cluster.ids().into_iter().flat_map(|id| std::iter::repeat_n(id, readers)) {
+        for broker in self
+            .cluster
+            .ids()
+            .into_iter()
+            .flat_map(|id| std::iter::repeat_n(id, readers))
+        {
             let (places, stop) = (self.places(), self.readers.stop.clone());
-            self.readers.add(read_again_and_again(self.stage.clone(), places, broker, stop));
+            self.readers.add(read_again_and_again(
+                self.stage.clone(),
+                places,
+                broker,
+                stop,
+            ));
         }
-        self.readers.add(super::write_ahead::measure(Arc::clone(&self.cluster), self.readers.stop.clone()));
+        self.readers.add(super::write_ahead::measure(
+            Arc::clone(&self.cluster),
+            self.readers.stop.clone(),
+        ));
     }
 
     /// Sets a reader of its replicas and a watcher on a broker.
     fn watch(&mut self, broker: u32) {
         let (from, stop) = (From::Own(broker), self.readers.stop.clone());
-        self.readers.add(read(self.stage.clone(), self.places(), from, 0, stop.clone()));
+        self.readers.add(read(
+            self.stage.clone(),
+            self.places(),
+            from,
+            0,
+            stop.clone(),
+        ));
         self.readers.add(watch(self.stage.clone(), broker, stop));
     }
 
@@ -248,7 +329,10 @@ impl World {
     /// Notes a fault that is about to be injected; with a kind, its cost is counted among others of its kind.
     pub fn fault(&self, what: impl Into<String>, kind: Option<&str>) {
         let (what, at, kind) = (what.into(), self.stage.clock.now(), kind.map(str::to_owned));
-        eprintln!("    {:>7.1} s  {what}", Duration::from_millis(at).as_secs_f64());
+        eprintln!(
+            "    {:>7.1} s  {what}",
+            Duration::from_millis(at).as_secs_f64()
+        );
         self.own().history.faults.push(Fault { what, at, kind });
     }
 
@@ -272,7 +356,10 @@ impl World {
     /// Takes what the schedule itself did and saw, and its notes.
     pub(super) fn take_own(&self) -> (History, Vec<String>) {
         let mut own = self.own();
-        (std::mem::take(&mut own.history), std::mem::take(&mut own.notes))
+        (
+            std::mem::take(&mut own.history),
+            std::mem::take(&mut own.notes),
+        )
     }
 
     /// Makes one admin change through a broker and keeps it in the history.
@@ -280,14 +367,24 @@ impl World {
         let began = self.stage.clock.now();
         let outcome = change(&self.http, &self.stage.cluster, via, topic, &what).await;
         let (topic, span) = (topic.to_owned(), self.stage.clock.since(began));
-        let made = AdminChange { topic, change: what, via, span, outcome: outcome.clone() };
+        let made = AdminChange {
+            topic,
+            change: what,
+            via,
+            span,
+            outcome: outcome.clone(),
+        };
         self.own().history.changes.push(made);
         outcome
     }
 
     /// Returns the running brokers.
     pub fn running(&self) -> Vec<u32> {
-        self.cluster.ids().into_iter().filter(|id| self.cluster.is_running(*id)).collect()
+        self.cluster
+            .ids()
+            .into_iter()
+            .filter(|id| self.cluster.is_running(*id))
+            .collect()
     }
 
     /// Looks at something on one broker.
@@ -296,8 +393,15 @@ impl World {
     /// When it does not answer with 200 soon.
     pub async fn get_json(&self, broker: u32, path: &str) -> anyhow::Result<Value> {
         let url = format!("{}{path}", self.cluster.url(broker));
-        let answer = self.http.try_send("GET", &url, Content::default(), GET_TIMEOUT).await?;
-        if answer.status == 200 { Ok(answer.json()) } else { bail!("{answer}") }
+        let answer = self
+            .http
+            .try_send("GET", &url, Content::default(), GET_TIMEOUT)
+            .await?;
+        if answer.status == 200 {
+            Ok(answer.json())
+        } else {
+            bail!("{answer}")
+        }
     }
 
     /// Returns the controller, once all running brokers agree on it.
@@ -306,15 +410,23 @@ impl World {
     /// When they don't.
     pub async fn controller(&self) -> anyhow::Result<u32> {
         let running = self.running();
-        within("all brokers agree on the controller", scaled(PROGRESS_DEADLINE), async || {
-            let mut said = Vec::new();
-            for id in &running {
-                said.push(leader_answer(&self.http, &self.cluster.url(*id)).await?);
-            }
-            let (leader, epoch, _) = *said.first().context("nobody runs")?;
-            let agreed = said.iter().all(|(one, at, _)| (*one, *at) == (leader, epoch));
-            leader.filter(|_| agreed).with_context(|| format!("they say {said:?}"))
-        })
+        within(
+            "all brokers agree on the controller",
+            scaled(PROGRESS_DEADLINE),
+            async || {
+                let mut said = Vec::new();
+                for id in &running {
+                    said.push(leader_answer(&self.http, &self.cluster.url(*id)).await?);
+                }
+                let (leader, epoch, _) = *said.first().context("nobody runs")?;
+                let agreed = said
+                    .iter()
+                    .all(|(one, at, _)| (*one, *at) == (leader, epoch));
+                leader
+                    .filter(|_| agreed)
+                    .with_context(|| format!("they say {said:?}"))
+            },
+        )
         .await
     }
 
@@ -322,13 +434,24 @@ impl World {
     pub(super) async fn coordinator(&self, group: &str) -> anyhow::Result<u32> {
         let ids = self.cluster.ids();
         let address_of = |id: u32| self.cluster.place(id).kafka;
-        let named_by = async |id| Client::new(address_of(id), None).find(Target::Group(group)).await;
+        let named_by = async |id| {
+            Client::new(address_of(id), None)
+                .find(Target::Group(group))
+                .await
+        };
 
         // A broker names itself while it does not know the coordinator.
-        within("two brokers name one coordinator", scaled(PROGRESS_DEADLINE), async || {
-            let named = [named_by(ids[0]).await?, named_by(ids[1]).await?];
-            ids.iter().copied().find(|id| named == [address_of(*id); 2]).with_context(|| format!("{named:?}"))
-        })
+        within(
+            "two brokers name one coordinator",
+            scaled(PROGRESS_DEADLINE),
+            async || {
+                let named = [named_by(ids[0]).await?, named_by(ids[1]).await?];
+                ids.iter()
+                    .copied()
+                    .find(|id| named == [address_of(*id); 2])
+                    .with_context(|| format!("{named:?}"))
+            },
+        )
         .await
     }
 
@@ -337,9 +460,13 @@ impl World {
     /// # Errors
     /// When it has none, or the broker does not say.
     pub async fn leader_seen_by(&self, broker: u32, place: &Place) -> anyhow::Result<u32> {
-        let seen = self.get_json(broker, &format!("/admin/topics/{}", place.topic)).await?;
+        let seen = self
+            .get_json(broker, &format!("/admin/topics/{}", place.topic))
+            .await?;
         let partition = usize::try_from(place.partition)?;
-        let leader = seen["partitions"][partition]["leader"].as_u64().context("no leader")?;
+        let leader = seen["partitions"][partition]["leader"]
+            .as_u64()
+            .context("no leader")?;
         Ok(u32::try_from(leader)?)
     }
 
@@ -349,17 +476,21 @@ impl World {
     /// When none does.
     pub async fn leader(&self, place: &Place) -> anyhow::Result<u32> {
         let running = self.running();
-        within(&format!("{place} has a leader"), scaled(PROGRESS_DEADLINE), async || {
-            let mut last = None;
-            for broker in &running {
-                match self.leader_seen_by(*broker, place).await {
-                    Ok(leader) if running.contains(&leader) => return Ok(leader),
-                    Ok(leader) => last = Some(anyhow::anyhow!("broker {leader} does not run")),
-                    Err(error) => last = Some(error),
+        within(
+            &format!("{place} has a leader"),
+            scaled(PROGRESS_DEADLINE),
+            async || {
+                let mut last = None;
+                for broker in &running {
+                    match self.leader_seen_by(*broker, place).await {
+                        Ok(leader) if running.contains(&leader) => return Ok(leader),
+                        Ok(leader) => last = Some(anyhow::anyhow!("broker {leader} does not run")),
+                        Err(error) => last = Some(error),
+                    }
                 }
-            }
-            Err(last.unwrap_or_else(|| anyhow::anyhow!("nobody runs")))
-        })
+                Err(last.unwrap_or_else(|| anyhow::anyhow!("nobody runs")))
+            },
+        )
         .await
     }
 
@@ -369,12 +500,21 @@ impl World {
     /// Names those who didn't in time.
     pub async fn progress(&self) -> anyhow::Result<()> {
         let before = self.stage.acked();
-        within("every publisher is served", scaled(PROGRESS_DEADLINE), async || {
-            let now = self.stage.acked();
-            let waiting: Vec<usize> =
-                (0..now.len()).filter(|one| now[*one] < before[*one] + PROGRESS).collect();
-            if waiting.is_empty() { Ok(()) } else { bail!("publishers {waiting:?} of {} wait", now.len()) }
-        })
+        within(
+            "every publisher is served",
+            scaled(PROGRESS_DEADLINE),
+            async || {
+                let now = self.stage.acked();
+                let waiting: Vec<usize> = (0..now.len())
+                    .filter(|one| now[*one] < before[*one] + PROGRESS)
+                    .collect();
+                if waiting.is_empty() {
+                    Ok(())
+                } else {
+                    bail!("publishers {waiting:?} of {} wait", now.len())
+                }
+            },
+        )
         .await
     }
 
@@ -392,7 +532,11 @@ impl World {
                 if none("brokers_without_vote") {
                     self.get_json(id, "/readyz").await?;
                 }
-                let lists = ["brokers_down", "brokers_with_full_disk", "partitions_with_replicas_behind"];
+                let lists = [
+                    "brokers_down",
+                    "brokers_with_full_disk",
+                    "partitions_with_replicas_behind",
+                ];
                 if health["status"] == "down" || !lists.into_iter().all(none) {
                     bail!("broker {id} sees {health}");
                 }
@@ -418,11 +562,18 @@ pub(super) fn group_beside_readers(prefix: &str) -> String {
     let partition = |group: &str| partition_of_key(group.as_bytes(), GROUP_PARTITIONS);
     let mut names = (0..1_000).map(|number| format!("{prefix}{number}"));
 
-    names.find(|name| partition(name) == partition(GROUP)).expect("there are few partitions")
+    names
+        .find(|name| partition(name) == partition(GROUP))
+        .expect("there are few partitions")
 }
 
 fn settings(shape: &Shape) -> Settings {
-    let least = shape.volume_mib.map(|_| ("PUBSUB_MIN_FREE_BYTES".to_owned(), FREE_BYTES_MIN.to_string()));
+    let least = shape.volume_mib.map(|_| {
+        (
+            "PUBSUB_MIN_FREE_BYTES".to_owned(),
+            FREE_BYTES_MIN.to_string(),
+        )
+    });
     Settings {
         brokers: shape.brokers,
         voters: (1..=shape.brokers).collect(),
@@ -434,7 +585,8 @@ fn settings(shape: &Shape) -> Settings {
         environment: least
             .into_iter()
             .chain(
-                (!shape.partial_faults).then(|| (SMALL_SEGMENTS.0.to_owned(), SMALL_SEGMENTS.1.to_owned())),
+                (!shape.partial_faults)
+                    .then(|| (SMALL_SEGMENTS.0.to_owned(), SMALL_SEGMENTS.1.to_owned())),
             )
             .collect(),
         ..Settings::default()
@@ -445,5 +597,9 @@ fn settings(shape: &Shape) -> Settings {
 pub const FREE_BYTES_MIN: u64 = 8 << 20;
 
 fn worker(seed: u64) -> Worker {
-    Worker { group: WORKERS.to_owned(), topic: ORDERS.to_owned(), seed }
+    Worker {
+        group: WORKERS.to_owned(),
+        topic: ORDERS.to_owned(),
+        seed,
+    }
 }

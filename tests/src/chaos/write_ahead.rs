@@ -18,7 +18,9 @@ pub(super) async fn measure(cluster: Arc<Cluster>, stop: Stop) -> History {
     let mut history = History::default();
     while !stop.stopped() {
         for id in cluster.ids() {
-            history.write_ahead_max = history.write_ahead_max.max(largest(&cluster.place(id).data));
+            history.write_ahead_max = history
+                .write_ahead_max
+                .max(largest(&cluster.place(id).data));
         }
         tokio::time::sleep(BETWEEN).await;
     }
@@ -34,5 +36,8 @@ pub(super) fn judge(history: &History) -> Option<Violation> {
 
 fn largest(data: &Path) -> u64 {
     let logs = ["pubsub.sqlite-wal", "meta.sqlite-wal"].map(|name| data.join(name));
-    logs.iter().filter_map(|log| Some(log.metadata().ok()?.len())).max().unwrap_or_default()
+    logs.iter()
+        .filter_map(|log| Some(log.metadata().ok()?.len()))
+        .max()
+        .unwrap_or_default()
 }

@@ -7,7 +7,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(40);
 
 /// Returns the factor on all timeouts of brokers and tests: `PUBSUB_TEST_TIMEOUT_SCALE`, 1 unless set.
 pub fn timeout_scale() -> u32 {
-    std::env::var("PUBSUB_TEST_TIMEOUT_SCALE").ok().and_then(|scale| scale.parse().ok()).unwrap_or(1)
+    std::env::var("PUBSUB_TEST_TIMEOUT_SCALE")
+        .ok()
+        .and_then(|scale| scale.parse().ok())
+        .unwrap_or(1)
 }
 
 /// Returns a duration under [`timeout_scale`].

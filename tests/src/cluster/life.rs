@@ -10,7 +10,10 @@ use std::time::Duration;
 
 impl Cluster {
     fn take(&self, id: u32) -> Process {
-        let process = self.lock().get_mut(&id).and_then(|broker| broker.process.take());
+        let process = self
+            .lock()
+            .get_mut(&id)
+            .and_then(|broker| broker.process.take());
         process.unwrap_or_else(|| panic!("broker {id} does not run"))
     }
 
@@ -53,7 +56,10 @@ impl Cluster {
     fn signal(&self, id: u32, signal: Signal) {
         let brokers = self.lock();
         let process = brokers.get(&id).and_then(|broker| broker.process.as_ref());
-        process.expect("the broker runs").signal(signal).expect("a running process takes signals");
+        process
+            .expect("the broker runs")
+            .signal(signal)
+            .expect("a running process takes signals");
     }
 
     /// Waits until a broker's process has ended by itself, and forgets it.
@@ -61,7 +67,9 @@ impl Cluster {
     /// # Errors
     /// When it still runs at the deadline.
     pub async fn wait_ended(&self, id: u32) -> anyhow::Result<ExitStatus> {
-        self.take(id).wait_ended(scaled(Duration::from_secs(15))).await
+        self.take(id)
+            .wait_ended(scaled(Duration::from_secs(15)))
+            .await
     }
 
     /// Kills a broker if it runs, and starts it again.
@@ -78,7 +86,9 @@ impl Cluster {
     /// When it has, or was not started.
     pub fn check_alive(&self, id: u32) -> anyhow::Result<()> {
         let mut brokers = self.lock();
-        let process = brokers.get_mut(&id).and_then(|broker| broker.process.as_mut());
+        let process = brokers
+            .get_mut(&id)
+            .and_then(|broker| broker.process.as_mut());
         match process.context("its process was stopped")?.ended()? {
             None => Ok(()),
             Some(status) => bail!("its process ended with {status}"),

@@ -19,7 +19,10 @@ pub fn free() -> SocketAddr {
     for _ in 0..1_000 {
         let port = rand::rng().random_range(FIRST..=LAST);
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let new = GIVEN.lock().unwrap_or_else(PoisonError::into_inner).insert(port);
+        let new = GIVEN
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(port);
         if new && TcpListener::bind(address).is_ok() {
             return address;
         }

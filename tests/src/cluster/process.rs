@@ -24,7 +24,13 @@ pub fn binary(name: &str) -> PathBuf {
     let profile = above.unwrap_or(directory).to_path_buf();
     let path = profile.join(name);
     if !path.exists() {
-        BUILD.call_once(|| build(profile.parent().expect("the profile lies in the target directory")));
+        BUILD.call_once(|| {
+            build(
+                profile
+                    .parent()
+                    .expect("the profile lies in the target directory"),
+            )
+        });
     }
     assert!(
         path.exists(),
@@ -36,13 +42,18 @@ pub fn binary(name: &str) -> PathBuf {
 
 fn build(target: &Path) {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("this crate lies in the workspace");
+    let workspace = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .parent()
+        .expect("this crate lies in the workspace");
     let status = Command::new(cargo)
         .args(["build", "--workspace", "--bins"])
         .env("CARGO_TARGET_DIR", target)
         .current_dir(workspace)
         .status();
-    assert!(status.is_ok_and(|status| status.success()), "`cargo build --workspace --bins` failed");
+    assert!(
+        status.is_ok_and(|status| status.success()),
+        "`cargo build --workspace --bins` failed"
+    );
 }
 
 /// Ends what is left of a cluster when the test process is gone, however it went: shared clusters live in statics,
@@ -80,7 +91,11 @@ impl Watchdog {
             .spawn()
             .context("start the watchdog")?;
         let stdin = shell.stdin.take().expect("stdin was piped");
-        Ok(Arc::new(Self { pids: Mutex::default(), list, shell: Mutex::new(Some((shell, stdin))) }))
+        Ok(Arc::new(Self {
+            pids: Mutex::default(),
+            list,
+            shell: Mutex::new(Some((shell, stdin))),
+        }))
     }
 
     fn update(&self, change: impl FnOnce(&mut BTreeSet<u32>)) {
@@ -93,7 +108,11 @@ impl Watchdog {
 
 impl Drop for Watchdog {
     fn drop(&mut self) {
-        let shell = self.shell.get_mut().unwrap_or_else(PoisonError::into_inner).take();
+        let shell = self
+            .shell
+            .get_mut()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take();
         if let Some((mut shell, stdin)) = shell {
             drop(stdin);
             // The shell removes files at most; nothing depends on how that went.
@@ -137,7 +156,11 @@ impl Process {
         log: &Path,
         watchdog: &Arc<Watchdog>,
     ) -> anyhow::Result<Self> {
-        let output = File::options().create(true).append(true).open(log).context("open the log")?;
+        let output = File::options()
+            .create(true)
+            .append(true)
+            .open(log)
+            .context("open the log")?;
         let path = std::env::var_os("PATH").unwrap_or_default();
         let child = Command::new(program)
             .args(arguments)
@@ -157,7 +180,11 @@ impl Process {
         watchdog.update(|pids| {
             pids.insert(child.id());
         });
-        Ok(Self { name: name.to_owned(), child, watchdog: Arc::clone(watchdog) })
+        Ok(Self {
+            name: name.to_owned(),
+            child,
+            watchdog: Arc::clone(watchdog),
+        })
     }
 
     /// Returns the process id.
@@ -170,7 +197,10 @@ impl Process {
     /// # Errors
     /// When the process is gone.
     pub fn signal(&self, signal: Signal) -> anyhow::Result<()> {
-        let pid = i32::try_from(self.pid()).ok().and_then(Pid::from_raw).context("a process id")?;
+        let pid = i32::try_from(self.pid())
+            .ok()
+            .and_then(Pid::from_raw)
+            .context("a process id")?;
         kill_process(pid, signal).with_context(|| format!("signal {}", self.name))
     }
 
@@ -184,7 +214,9 @@ impl Process {
     /// # Errors
     /// When the system doesn't tell.
     pub fn ended(&mut self) -> anyhow::Result<Option<ExitStatus>> {
-        self.child.try_wait().with_context(|| format!("ask after {}", self.name))
+        self.child
+            .try_wait()
+            .with_context(|| format!("ask after {}", self.name))
     }
 
     /// Waits until the process has ended by itself.

@@ -52,11 +52,18 @@ impl Default for Settings {
 impl Settings {
     /// Three brokers whose syncs a test can delay.
     pub fn with_sync_faults() -> Self {
-        Self { sync_delay: Some(Duration::ZERO), ..Self::default() }
+        Self {
+            sync_delay: Some(Duration::ZERO),
+            ..Self::default()
+        }
     }
 
     /// Three brokers with proxies on every link between them.
     pub fn with_proxies() -> Self {
-        Self { proxies: true, static_peers: true, ..Self::default() }
+        Self {
+            proxies: true,
+            static_peers: true,
+            ..Self::default()
+        }
     }
 }

@@ -47,13 +47,18 @@ pub struct Exclusive<'a> {
 impl Shared {
     /// Says what the cluster will be like, once somebody needs it.
     pub const fn new(settings: fn() -> Settings) -> Self {
-        Self { settings, cluster: Mutex::const_new(None) }
+        Self {
+            settings,
+            cluster: Mutex::const_new(None),
+        }
     }
 
     /// Returns the cluster for tests that break nothing; they may run at the same time.
     pub async fn get(&'static self) -> Common {
         let mut place = self.cluster.lock().await;
-        Common { cluster: Arc::clone(self.fill(&mut place).await) }
+        Common {
+            cluster: Arc::clone(self.fill(&mut place).await),
+        }
     }
 
     /// Returns the cluster for one test alone, whole and ready. A test that fails takes the cluster with it.
@@ -66,7 +71,11 @@ impl Shared {
         if let Some(proxies) = &cluster.proxies {
             proxies.heal();
         }
-        for id in cluster.ids().into_iter().filter(|id| !cluster.is_running(*id)) {
+        for id in cluster
+            .ids()
+            .into_iter()
+            .filter(|id| !cluster.is_running(*id))
+        {
             cluster.start_broker(id);
         }
         cluster.wait_ready().await;
@@ -93,7 +102,10 @@ fn stop_idle(wanted: Option<&'static Shared>) {
         started.retain(|(shared, _)| !std::ptr::eq(*shared, wanted));
         started.push((wanted, Instant::now()));
     }
-    for (shared, _) in started.iter().filter(|(_, wanted_at)| wanted_at.elapsed() > IDLE_MAX) {
+    for (shared, _) in started
+        .iter()
+        .filter(|(_, wanted_at)| wanted_at.elapsed() > IDLE_MAX)
+    {
         if let Ok(mut place) = shared.cluster.try_lock() {
             place.take_if(|cluster| Arc::strong_count(cluster) == 1);
         }

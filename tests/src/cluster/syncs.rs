@@ -15,11 +15,15 @@ impl Cluster {
     /// # Panics
     /// Without [`super::Settings::sync_delay`].
     pub fn slow_syncs(&self, id: u32, delay: Duration) {
-        assert!(self.settings.sync_delay.is_some(), "the cluster was started without `sync_delay`");
+        assert!(
+            self.settings.sync_delay.is_some(),
+            "the cluster was started without `sync_delay`"
+        );
         let link = self.sync_delay_link(id);
         let staged = link.with_extension("new");
 
-        std::os::unix::fs::symlink(delay.as_millis().to_string(), &staged).expect("the link is created");
+        std::os::unix::fs::symlink(delay.as_millis().to_string(), &staged)
+            .expect("the link is created");
         std::fs::rename(staged, link).expect("the link is replaced");
     }
 
@@ -35,15 +39,21 @@ impl Cluster {
 
     /// Sets a new broker's initial delay, and compiles the library for the first one.
     pub(super) fn prepare_syncs(&self, id: u32) {
-        let Some(delay) = self.settings.sync_delay else { return };
+        let Some(delay) = self.settings.sync_delay else {
+            return;
+        };
         self.slow_syncs(id, delay);
 
         if !self.dir().join(LIBRARY).exists() {
             std::fs::write(self.dir().join("syncs.c"), include_str!("syncs.c"))
                 .expect("the source is written");
             let mut cc = Command::new("cc");
-            cc.args(["-shared", "-fPIC", "-o", LIBRARY, "syncs.c"]).current_dir(self.dir());
-            assert!(cc.status().is_ok_and(|status| status.success()), "cc failed to compile syncs.c");
+            cc.args(["-shared", "-fPIC", "-o", LIBRARY, "syncs.c"])
+                .current_dir(self.dir());
+            assert!(
+                cc.status().is_ok_and(|status| status.success()),
+                "cc failed to compile syncs.c"
+            );
         }
     }
 
@@ -52,9 +62,12 @@ impl Cluster {
             return Vec::new();
         }
 
-        [("LD_PRELOAD", self.dir().join(LIBRARY)), ("SYNC_DELAY_LINK", self.sync_delay_link(id))]
-            .map(|(name, path)| (name.to_owned(), path.display().to_string()))
-            .into()
+        [
+            ("LD_PRELOAD", self.dir().join(LIBRARY)),
+            ("SYNC_DELAY_LINK", self.sync_delay_link(id)),
+        ]
+        .map(|(name, path)| (name.to_owned(), path.display().to_string()))
+        .into()
     }
 
     fn sync_delay_link(&self, id: u32) -> PathBuf {

@@ -11,12 +11,17 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 fn run(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
-    let output =
-        Command::new(program).args(arguments).output().with_context(|| format!("start {program}"))?;
+    let output = Command::new(program)
+        .args(arguments)
+        .output()
+        .with_context(|| format!("start {program}"))?;
     if output.status.success() {
         return Ok(());
     }
-    bail!("{program} {arguments:?}: {}", String::from_utf8_lossy(&output.stderr).trim())
+    bail!(
+        "{program} {arguments:?}: {}",
+        String::from_utf8_lossy(&output.stderr).trim()
+    )
 }
 
 fn text(path: &Path) -> &str {
@@ -39,7 +44,8 @@ fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
 
 /// Writes until nothing more fits.
 fn append_to_the_last_byte(mut file: File) -> anyhow::Result<()> {
-    file.seek(SeekFrom::End(0)).context("go to the end of the filler")?;
+    file.seek(SeekFrom::End(0))
+        .context("go to the end of the filler")?;
     let mut piece = vec![0; 64 << 10];
     while !piece.is_empty() {
         match file.write_all(&piece).and_then(|()| file.sync_data()) {
@@ -65,10 +71,18 @@ impl Volume {
     /// When this user or system can't; nothing is left behind then.
     pub fn mount(at: &Path, mib: u64) -> anyhow::Result<Self> {
         std::fs::create_dir_all(at).context("make the place of the volume")?;
-        let volume = Self { at: at.to_owned(), image: at.with_extension("img") };
-        File::create(&volume.image).and_then(|file| file.set_len(mib << 20)).context("make the volume")?;
+        let volume = Self {
+            at: at.to_owned(),
+            image: at.with_extension("img"),
+        };
+        File::create(&volume.image)
+            .and_then(|file| file.set_len(mib << 20))
+            .context("make the volume")?;
         run("mkfs.ext4", &["-q", "-F", "-m", "0", text(&volume.image)])?;
-        run("mount", &["-o", "loop", text(&volume.image), text(&volume.at)])?;
+        run(
+            "mount",
+            &["-o", "loop", text(&volume.image), text(&volume.at)],
+        )?;
         Ok(volume)
     }
 
@@ -108,8 +122,9 @@ impl Volume {
     /// When there is less left already.
     pub fn fill(&self, left: u64) -> anyhow::Result<()> {
         let free = rustix::fs::statvfs(&self.at).context("ask for the room left")?;
-        let bytes =
-            (free.f_bavail * free.f_frsize).checked_sub(left).context("there is less room already")?;
+        let bytes = (free.f_bavail * free.f_frsize)
+            .checked_sub(left)
+            .context("there is less room already")?;
         let filler = File::create(self.filler()).context("make the filler")?;
         // The file system needs some of the room itself, and may give back less than it says.
         let most = bytes.saturating_sub(1 << 20);
@@ -144,9 +159,16 @@ impl Cluster {
     ///
     /// # Errors
     /// Those of `act`, and when the settings asked for no volumes.
-    pub fn volume(&self, id: u32, act: impl FnOnce(&Volume) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    pub fn volume(
+        &self,
+        id: u32,
+        act: impl FnOnce(&Volume) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
         let brokers = self.lock();
-        act(brokers.get(&id).and_then(|broker| broker.volume.as_ref()).context("a volume of its own")?)
+        act(brokers
+            .get(&id)
+            .and_then(|broker| broker.volume.as_ref())
+            .context("a volume of its own")?)
     }
 
     fn aside(&self, id: u32) -> PathBuf {
@@ -182,8 +204,15 @@ impl Cluster {
     /// # Panics
     /// When one of them runs.
     pub fn swap_volumes(&self, one: u32, other: u32) -> anyhow::Result<()> {
-        assert!(!self.is_running(one) && !self.is_running(other), "volumes in use are not exchanged");
-        let (first, second, between) = (self.place(one).data, self.place(other).data, self.aside(one));
+        assert!(
+            !self.is_running(one) && !self.is_running(other),
+            "volumes in use are not exchanged"
+        );
+        let (first, second, between) = (
+            self.place(one).data,
+            self.place(other).data,
+            self.aside(one),
+        );
         std::fs::rename(&first, &between).context("move the first volume aside")?;
         std::fs::rename(&second, &first).context("move the second volume")?;
         std::fs::rename(&between, &second).context("move the first volume")
@@ -198,7 +227,8 @@ impl Cluster {
             self.kill9(id);
         }
         self.kill_discovery();
-        std::fs::create_dir_all(to.parent().unwrap_or(to)).context("make the place to keep things")?;
+        std::fs::create_dir_all(to.parent().unwrap_or(to))
+            .context("make the place to keep things")?;
         run("cp", &["-r", "--sparse=always", text(self.dir()), text(to)])
     }
 }

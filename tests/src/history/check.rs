@@ -83,7 +83,10 @@ pub struct Violation {
 impl Violation {
     /// Says that a rule is broken.
     pub fn of(rule: Rule, what: impl Into<String>) -> Self {
-        Self { rule, what: what.into() }
+        Self {
+            rule,
+            what: what.into(),
+        }
     }
 }
 
@@ -121,7 +124,8 @@ fn controllers(history: &History) -> Vec<Violation> {
     for (epoch, broker) in &history.claims {
         let first = *of_epoch.entry(*epoch).or_insert(*broker);
         if first != *broker {
-            let what = format!("brokers {first} and {broker} both were controller of epoch {epoch}");
+            let what =
+                format!("brokers {first} and {broker} both were controller of epoch {epoch}");
             broken.push(Violation::of(Rule::OneController, what));
         }
     }
@@ -134,11 +138,19 @@ const SHOWN_MAX: usize = 5;
 fn replicas(place: &Place, end: &PartitionEnding) -> Vec<Violation> {
     let mut broken = Vec::new();
     let mut say = |what: String| broken.push(Violation::of(Rule::ReplicasAreEqual, what));
-    let Some((first, log)) = end.logs.first_key_value() else { return broken };
+    let Some((first, log)) = end.logs.first_key_value() else {
+        return broken;
+    };
     for (broker, other) in &end.logs {
-        let differing = log.iter().zip(other).filter(|(one, two)| one != two).take(SHOWN_MAX);
+        let differing = log
+            .iter()
+            .zip(other)
+            .filter(|(one, two)| one != two)
+            .take(SHOWN_MAX);
         for (one, two) in differing {
-            say(format!("{place}: broker {first} holds {one:?}, broker {broker} holds {two:?}"));
+            say(format!(
+                "{place}: broker {first} holds {one:?}, broker {broker} holds {two:?}"
+            ));
         }
         if log.len() != other.len() {
             say(format!(
@@ -148,9 +160,14 @@ fn replicas(place: &Place, end: &PartitionEnding) -> Vec<Violation> {
             ));
         }
     }
-    let gap = (0_u64..).zip(log).find(|(offset, record)| record.offset != *offset);
+    let gap = (0_u64..)
+        .zip(log)
+        .find(|(offset, record)| record.offset != *offset);
     if let Some((offset, record)) = gap {
-        say(format!("{place}: offset {} stands where {offset} should", record.offset));
+        say(format!(
+            "{place}: offset {} stands where {offset} should",
+            record.offset
+        ));
     }
     broken
 }
@@ -158,17 +175,23 @@ fn replicas(place: &Place, end: &PartitionEnding) -> Vec<Violation> {
 /// Finds acknowledged records of partitions that are not there in the end, and that nobody deleted.
 fn vanished(history: &History, ending: &Ending, deletions: &Deletions<'_>) -> Vec<Violation> {
     let there = |place: &Place| {
-        ending.topics.get(&place.topic).is_some_and(|topic| topic.partitions.contains_key(&place.partition))
+        ending
+            .topics
+            .get(&place.topic)
+            .is_some_and(|topic| topic.partitions.contains_key(&place.partition))
     };
     let lost = |publish: &&Publish| {
-        publish.outcome.acked().is_some() && deletions.fate(publish) == Fate::Kept && !there(&publish.place)
+        publish.outcome.acked().is_some()
+            && deletions.fate(publish) == Fate::Kept
+            && !there(&publish.place)
     };
     let mut counts: BTreeMap<&Place, usize> = BTreeMap::new();
     for publish in history.publishes.iter().filter(lost) {
         *counts.entry(&publish.place).or_default() += publish.values.len();
     }
     let say = |(place, count): (&Place, usize)| {
-        let what = format!("{count} acknowledged records of {place}, which is not there in the end");
+        let what =
+            format!("{count} acknowledged records of {place}, which is not there in the end");
         Violation::of(Rule::AcknowledgedIsKept, what)
     };
     counts.into_iter().map(say).collect()
@@ -193,14 +216,27 @@ struct Deletions<'a> {
 impl<'a> Deletions<'a> {
     fn of(history: &'a History) -> Self {
         let mut of_topic: BTreeMap<&str, Vec<(Span, bool)>> = BTreeMap::new();
-        for change in history.changes.iter().filter(|change| change.change == super::Change::Delete) {
+        for change in history
+            .changes
+            .iter()
+            .filter(|change| change.change == super::Change::Delete)
+        {
             let (span, certain) = match &change.outcome {
                 super::Outcome::Refused(_) => continue,
                 super::Outcome::Acked(()) => (change.span, true),
                 // It may be done at any time from then on.
-                super::Outcome::Unknown(_) => (Span { began: change.span.began, ended: Ms::MAX }, false),
+                super::Outcome::Unknown(_) => (
+                    Span {
+                        began: change.span.began,
+                        ended: Ms::MAX,
+                    },
+                    false,
+                ),
             };
-            of_topic.entry(&change.topic).or_default().push((span, certain));
+            of_topic
+                .entry(&change.topic)
+                .or_default()
+                .push((span, certain));
         }
         Self { of_topic }
     }
@@ -211,10 +247,18 @@ impl<'a> Deletions<'a> {
     }
 
     fn fate(&self, publish: &Publish) -> Fate {
-        let Some(deletions) = self.of_topic.get(publish.place.topic.as_str()) else { return Fate::Kept };
-        if deletions.iter().all(|(span, certain)| *certain && span.before(&publish.span)) {
+        let Some(deletions) = self.of_topic.get(publish.place.topic.as_str()) else {
+            return Fate::Kept;
+        };
+        if deletions
+            .iter()
+            .all(|(span, certain)| *certain && span.before(&publish.span))
+        {
             Fate::Kept
-        } else if deletions.iter().any(|(span, certain)| *certain && publish.span.before(span)) {
+        } else if deletions
+            .iter()
+            .any(|(span, certain)| *certain && publish.span.before(span))
+        {
             Fate::Gone
         } else {
             Fate::Open

@@ -24,7 +24,11 @@ pub struct Record {
 impl Record {
     /// Returns a record with a value and a fixed timestamp.
     pub fn of(value: impl Into<Vec<u8>>) -> Self {
-        Self { value: Some(value.into()), timestamp_ms: 1_700_000_000_000, ..Self::default() }
+        Self {
+            value: Some(value.into()),
+            timestamp_ms: 1_700_000_000_000,
+            ..Self::default()
+        }
     }
 }
 
@@ -60,13 +64,29 @@ pub fn encode_in_transaction(records: &[Record], producer: Producer) -> Bytes {
 
 /// As [`encode`], with any attributes.
 pub fn encode_with(attributes: u8, records: &[Record], producer: Option<Producer>) -> Bytes {
-    let Producer { id, epoch, sequence } = producer.unwrap_or(Producer { id: -1, epoch: -1, sequence: -1 });
-    let (count, base_ms) = (i32::try_from(records.len()).expect("a small batch"), records[0].timestamp_ms);
+    let Producer {
+        id,
+        epoch,
+        sequence,
+    } = producer.unwrap_or(Producer {
+        id: -1,
+        epoch: -1,
+        sequence: -1,
+    });
+    let (count, base_ms) = (
+        i32::try_from(records.len()).expect("a small batch"),
+        records[0].timestamp_ms,
+    );
     let mut body = Vec::new();
     body.put_i16(attributes.into());
     body.put_i32(count - 1);
     body.put_i64(base_ms);
-    body.put_i64(records.iter().map(|record| record.timestamp_ms).fold(base_ms, i64::max));
+    body.put_i64(
+        records
+            .iter()
+            .map(|record| record.timestamp_ms)
+            .fold(base_ms, i64::max),
+    );
     body.put_i64(id);
     body.put_i16(epoch);
     body.put_i32(sequence);
@@ -77,7 +97,10 @@ pub fn encode_with(attributes: u8, records: &[Record], producer: Option<Producer
         put_varint(&mut one, delta);
         put_bytes(&mut one, record.key.as_deref());
         put_bytes(&mut one, record.value.as_deref());
-        put_varint(&mut one, i64::try_from(record.headers.len()).expect("a small record"));
+        put_varint(
+            &mut one,
+            i64::try_from(record.headers.len()).expect("a small record"),
+        );
         for (name, value) in &record.headers {
             put_bytes(&mut one, Some(name.as_bytes()));
             put_bytes(&mut one, value.as_deref());
@@ -106,7 +129,10 @@ pub fn decode(mut batches: Bytes) -> anyhow::Result<(Vec<Fetched>, i64)> {
         // The leader epoch, magic and checksum come first.
         let mut batch = batches.split_to(length).split_off(9);
         let attributes = batch.get_i16();
-        ensure!(attributes & 7 == 0, "the batch at {base_offset} is compressed");
+        ensure!(
+            attributes & 7 == 0,
+            "the batch at {base_offset} is compressed"
+        );
         end = base_offset + i64::from(batch.get_i32()) + 1;
         let (base_ms, max_ms) = (batch.get_i64(), batch.get_i64());
         // The producer.
@@ -121,9 +147,21 @@ pub fn decode(mut batches: Bytes) -> anyhow::Result<(Vec<Fetched>, i64)> {
                 headers.push((name, get_bytes(&mut batch)));
             }
             let is_log_append_time = attributes & 8 != 0;
-            let timestamp_ms = if is_log_append_time { max_ms } else { base_ms + after_ms };
-            let record = Record { key, value, headers, timestamp_ms };
-            all.push(Fetched { offset: base_offset + delta, record });
+            let timestamp_ms = if is_log_append_time {
+                max_ms
+            } else {
+                base_ms + after_ms
+            };
+            let record = Record {
+                key,
+                value,
+                headers,
+                timestamp_ms,
+            };
+            all.push(Fetched {
+                offset: base_offset + delta,
+                record,
+            });
         }
     }
     Ok((all, end))
@@ -139,7 +177,12 @@ fn put_varint(to: &mut Vec<u8>, number: i64) {
 }
 
 fn put_bytes(to: &mut Vec<u8>, bytes: Option<&[u8]>) {
-    put_varint(to, bytes.map_or(-1, |bytes| i64::try_from(bytes.len()).expect("a small record")));
+    put_varint(
+        to,
+        bytes.map_or(-1, |bytes| {
+            i64::try_from(bytes.len()).expect("a small record")
+        }),
+    );
     to.extend_from_slice(bytes.unwrap_or_default());
 }
 

@@ -42,7 +42,11 @@ pub struct Client {
 impl Client {
     /// Returns a client that learns of the other brokers from this one.
     pub fn new(address: SocketAddr, token: Option<&str>) -> Self {
-        Self { brokers: [address].into(), token: token.map(str::to_owned), connections: HashMap::new() }
+        Self {
+            brokers: [address].into(),
+            token: token.map(str::to_owned),
+            connections: HashMap::new(),
+        }
     }
 
     /// Sends a request until its error code is not retriable. `write` and `read` get the whole body.
@@ -63,13 +67,17 @@ impl Client {
                 Err(error) => Err(error),
             };
             let failure = match response {
-                Ok(response) => match read(&mut Reader::new(&response, is_flexible(api, version)))? {
+                Ok(response) => match read(&mut Reader::new(&response, is_flexible(api, version)))?
+                {
                     (code, _) if RETRIABLE.contains(&code) => anyhow::anyhow!("error code {code}"),
                     outcome => return Ok(outcome),
                 },
                 Err(error) => error,
             };
-            ensure!(Instant::now() < deadline, "{api:?} to {target:?} kept failing: {failure:#}");
+            ensure!(
+                Instant::now() < deadline,
+                "{api:?} to {target:?} kept failing: {failure:#}"
+            );
             self.brokers.rotate_left(1);
             tokio::time::sleep(BACKOFF).await;
         }
@@ -101,36 +109,65 @@ impl Client {
             Target::Transaction(id) => (id, 1),
         };
         let asked = self.brokers[0];
-        let response = self.call_at(asked, Api::FindCoordinator, 1, |to| to.string(key).i8(key_type)).await?;
+        let response = self
+            .call_at(asked, Api::FindCoordinator, 1, |to| {
+                to.string(key).i8(key_type)
+            })
+            .await?;
         let mut from = Reader::new(&response, false);
         let (_throttle_ms, code, message) = (from.i32()?, from.i16()?, from.nullable_string()?);
         ensure!(!RETRIABLE.contains(&code), "{message:?}");
         // After any other error, the request itself should get the same.
-        if code == 0 { Ok(self.node(&mut from)?.1) } else { Ok(asked) }
+        if code == 0 {
+            Ok(self.node(&mut from)?.1)
+        } else {
+            Ok(asked)
+        }
     }
 
     async fn leader(&mut self, topic: &str, partition: i32) -> anyhow::Result<SocketAddr> {
         let asked = self.brokers[0];
-        let response = self.call_at(asked, Api::Metadata, 4, |to| to.i32(1).string(topic).i8(0)).await?;
+        let response = self
+            .call_at(asked, Api::Metadata, 4, |to| to.i32(1).string(topic).i8(0))
+            .await?;
         let mut from = Reader::new(&response, false);
         let _throttle_ms = from.i32()?;
         let nodes = from.list(|from| Ok((self.node(from)?, from.nullable_string()?).0))?;
-        let _skipped =
-            (from.nullable_string()?, from.i32()?, from.i32()?, from.i16()?, from.string()?, from.i8()?);
+        let _skipped = (
+            from.nullable_string()?,
+            from.i32()?,
+            from.i32()?,
+            from.i16()?,
+            from.string()?,
+            from.i8()?,
+        );
         let leaders = from.list(|from| {
             let (_code, index, leader) = (from.i16()?, from.i32()?, from.i32()?);
             let _replicas_and_isr = (from.list(Reader::i32)?, from.list(Reader::i32)?);
             Ok((index, leader))
         })?;
-        let Some((_, leader)) = leaders.into_iter().flatten().find(|(index, _)| *index == partition) else {
+        let Some((_, leader)) = leaders
+            .into_iter()
+            .flatten()
+            .find(|(index, _)| *index == partition)
+        else {
             return Ok(asked);
         };
-        Ok(nodes.into_iter().flatten().find(|(id, _)| *id == leader).context("there is no leader")?.1)
+        Ok(nodes
+            .into_iter()
+            .flatten()
+            .find(|(id, _)| *id == leader)
+            .context("there is no leader")?
+            .1)
     }
 
     fn node(&mut self, from: &mut Reader<'_>) -> Result<(i32, SocketAddr), Malformed> {
         let (id, host, port) = (from.i32()?, from.string()?, from.i32()?);
-        let host = if host == "localhost" { "127.0.0.1" } else { host };
+        let host = if host == "localhost" {
+            "127.0.0.1"
+        } else {
+            host
+        };
         let address = format!("{host}:{port}").parse().map_err(|_| Malformed)?;
         if !self.brokers.contains(&address) {
             self.brokers.push_back(address);
@@ -153,25 +190,44 @@ impl Client {
                     (Api::Fetch, 4),
                     |to| {
                         to.i32(-1).i32(0).i32(0).i32(8 << 20).i8(1);
-                        to.i32(1).string(topic).i32(1).i32(partition).i64(next).i32(8 << 20)
+                        to.i32(1)
+                            .string(topic)
+                            .i32(1)
+                            .i32(partition)
+                            .i64(next)
+                            .i32(8 << 20)
                     },
                     |from| {
-                        let (_throttle_ms, ()) = (from.i32()?, super::skip_to_first_partition(from)?);
-                        let (code, _high_watermark, last_stable) = (from.i16()?, from.i64()?, from.i64()?);
-                        let aborted = from.list(|from| Ok((from.i64()?, from.i64()?)))?.unwrap_or_default();
+                        let (_throttle_ms, ()) =
+                            (from.i32()?, super::skip_to_first_partition(from)?);
+                        let (code, _high_watermark, last_stable) =
+                            (from.i16()?, from.i64()?, from.i64()?);
+                        let aborted = from
+                            .list(|from| Ok((from.i64()?, from.i64()?)))?
+                            .unwrap_or_default();
                         Ok((
                             code,
-                            (last_stable, aborted, Bytes::copy_from_slice(from.bytes()?.unwrap_or_default())),
+                            (
+                                last_stable,
+                                aborted,
+                                Bytes::copy_from_slice(from.bytes()?.unwrap_or_default()),
+                            ),
                         ))
                     },
                 )
                 .await?;
-            ensure!(code == 0, "fetching {topic}/{partition} at {next} failed with code {code}");
+            ensure!(
+                code == 0,
+                "fetching {topic}/{partition} at {next} failed with code {code}"
+            );
             if next >= last_stable {
                 return Ok((all, last_stable));
             }
             let (records, end) = committed(batches, aborted)?;
-            ensure!(end > next, "fetching {topic}/{partition} at {next} made no progress");
+            ensure!(
+                end > next,
+                "fetching {topic}/{partition} at {next} made no progress"
+            );
             all.extend(records.into_iter().filter(|fetched| fetched.offset >= next));
             next = end;
         }
@@ -188,11 +244,16 @@ impl Client {
         self.call(
             Target::Group(group),
             (Api::OffsetFetch, 7),
-            |to| one_partition(to.string(group), topic, |to| to.i32(partition)).i8(stable.into()).tags(),
+            |to| {
+                one_partition(to.string(group), topic, |to| to.i32(partition))
+                    .i8(stable.into())
+                    .tags()
+            },
             |from| {
                 let _throttle_ms = from.i32()?;
                 first_partition(from, |from| {
-                    let (offset, _epoch, _metadata) = (from.i64()?, from.i32()?, from.nullable_string()?);
+                    let (offset, _epoch, _metadata) =
+                        (from.i64()?, from.i32()?, from.nullable_string()?);
                     Ok((from.i16()?, offset))
                 })
             },
@@ -202,7 +263,10 @@ impl Client {
 }
 
 /// Drops markers and aborted batches as a consumer does, by a response's list of producer ids and first offsets.
-fn committed(mut batches: Bytes, mut aborted: Vec<(i64, i64)>) -> anyhow::Result<(Vec<Fetched>, i64)> {
+fn committed(
+    mut batches: Bytes,
+    mut aborted: Vec<(i64, i64)>,
+) -> anyhow::Result<(Vec<Fetched>, i64)> {
     let (mut all, mut end, mut aborting) = (Vec::new(), -1, BTreeSet::new());
     while !batches.is_empty() {
         let length = usize::try_from(Reader::new(&batches[8..], false).i32()?)?;
@@ -210,9 +274,16 @@ fn committed(mut batches: Bytes, mut aborted: Vec<(i64, i64)>) -> anyhow::Result
         let (attributes, producer) = (batch[22], Reader::new(&batch[43..], false).i64()?);
         let records;
         (records, end) = batch::decode(batch)?;
-        aborting.extend(aborted.extract_if(.., |(_, first)| *first < end).map(|(id, _)| id));
+        aborting.extend(
+            aborted
+                .extract_if(.., |(_, first)| *first < end)
+                .map(|(id, _)| id),
+        );
         if attributes & batch::CONTROL != 0 {
-            if records.iter().any(|marker| marker.record.key.as_deref() == Some(&[0; 4])) {
+            if records
+                .iter()
+                .any(|marker| marker.record.key.as_deref() == Some(&[0; 4]))
+            {
                 aborting.remove(&producer);
             }
         } else if attributes & batch::TRANSACTIONAL == 0 || !aborting.contains(&producer) {
@@ -228,7 +299,9 @@ pub fn one_partition<'a>(
     topic: &str,
     write: impl Fn(&mut Writer) -> &mut Writer,
 ) -> &'a mut Writer {
-    to.list(&[topic], |to, topic| _ = to.string(topic).list(&[()], |to, ()| _ = write(to)).tags())
+    to.list(&[topic], |to, topic| {
+        _ = to.string(topic).list(&[()], |to, ()| _ = write(to)).tags()
+    })
 }
 
 /// Reads a list of topics with their partitions, and returns the first one's result.
@@ -244,5 +317,11 @@ pub fn first_partition<T>(
         let partitions = from.list(|from| Ok((from.i32()?, read(from)?, from.tags()?).1))?;
         from.tags().map(|()| partitions)
     })?;
-    topics.into_iter().flatten().flatten().flatten().next().ok_or(Malformed)
+    topics
+        .into_iter()
+        .flatten()
+        .flatten()
+        .flatten()
+        .next()
+        .ok_or(Malformed)
 }

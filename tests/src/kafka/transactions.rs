@@ -52,7 +52,13 @@ pub struct Transactor {
 impl Transactor {
     /// Returns a producer that has not started.
     pub fn new(client: Client, id: &str, version: Version) -> Self {
-        Self { client, id: id.to_owned(), producer: (-1, -1), version, sequences: HashMap::new() }
+        Self {
+            client,
+            id: id.to_owned(),
+            producer: (-1, -1),
+            version,
+            sequences: HashMap::new(),
+        }
     }
 
     /// Starts a producer without a token, whose transactions time out after 15 minutes.
@@ -72,7 +78,13 @@ impl Transactor {
         let response = self.client.call(
             Target::Transaction(id),
             (Api::InitProducerId, 5),
-            |to| to.string(id).i32(timeout_ms).i64(producer).i16(epoch).tags(),
+            |to| {
+                to.string(id)
+                    .i32(timeout_ms)
+                    .i64(producer)
+                    .i16(epoch)
+                    .tags()
+            },
             |from| Ok((code(from)?, (from.i64()?, from.i16()?))),
         );
         let response = response.await?;
@@ -93,7 +105,12 @@ impl Transactor {
         let response = self.client.call(
             Target::Transaction(id),
             (Api::AddPartitionsToTxn, 3),
-            |to| one_partition(to.string(id).i64(producer).i16(epoch), topic, |to| to.i32(partition)).tags(),
+            |to| {
+                one_partition(to.string(id).i64(producer).i16(epoch), topic, |to| {
+                    to.i32(partition)
+                })
+                .tags()
+            },
             partition_code,
         );
         Ok(response.await?.0)
@@ -118,25 +135,44 @@ impl Transactor {
         partition: i32,
         records: &[Record],
     ) -> anyhow::Result<(i16, i64)> {
-        let added =
-            if self.version == Version::One { self.add_partition(topic, partition).await? } else { 0 };
+        let added = if self.version == Version::One {
+            self.add_partition(topic, partition).await?
+        } else {
+            0
+        };
         if added != 0 {
             return Ok((added, -1));
         }
-        let produced = self.send_batch(topic, partition, &self.next_batch(topic, partition, records)).await?;
+        let produced = self
+            .send_batch(
+                topic,
+                partition,
+                &self.next_batch(topic, partition, records),
+            )
+            .await?;
         if produced.0 == 0 {
-            *self.sequences.entry((topic.to_owned(), partition)).or_default() +=
-                i32::try_from(records.len())?;
+            *self
+                .sequences
+                .entry((topic.to_owned(), partition))
+                .or_default() += i32::try_from(records.len())?;
         }
         Ok(produced)
     }
 
     /// Returns the batch that [`Transactor::produce`] would send now.
     pub fn next_batch(&self, topic: &str, partition: i32, records: &[Record]) -> Bytes {
-        let sequence = self.sequences.get(&(topic.to_owned(), partition)).copied().unwrap_or_default();
+        let sequence = self
+            .sequences
+            .get(&(topic.to_owned(), partition))
+            .copied()
+            .unwrap_or_default();
         batch::encode_in_transaction(
             records,
-            Producer { id: self.producer.0, epoch: self.producer.1, sequence },
+            Producer {
+                id: self.producer.0,
+                epoch: self.producer.1,
+                sequence,
+            },
         )
     }
 
@@ -150,7 +186,10 @@ impl Transactor {
         let (id, batch) = (self.id.as_str(), std::slice::from_ref(batch));
         let response = self.client.call(
             Target::Leader(topic, partition),
-            (Api::Produce, if self.version == Version::One { 11 } else { 12 }),
+            (
+                Api::Produce,
+                if self.version == Version::One { 11 } else { 12 },
+            ),
             |to| {
                 one_partition(to.string(id).i16(-1).i32(30_000), topic, |to| {
                     to.i32(partition).bytes(batch).tags()
@@ -160,8 +199,12 @@ impl Transactor {
             |from| {
                 first_partition(from, |from| {
                     let produced = (from.i16()?, from.i64()?);
-                    let _skipped =
-                        (from.i64()?, from.i64()?, from.list(Reader::i32)?, from.nullable_string()?);
+                    let _skipped = (
+                        from.i64()?,
+                        from.i64()?,
+                        from.list(Reader::i32)?,
+                        from.nullable_string()?,
+                    );
                     Ok(produced)
                 })
             },
@@ -177,23 +220,48 @@ impl Transactor {
         partition: i32,
         next: i64,
     ) -> anyhow::Result<i16> {
-        self.commit_with(Commit { group, topic, partition, next, ..Commit::default() }).await
+        self.commit_with(Commit {
+            group,
+            topic,
+            partition,
+            next,
+            ..Commit::default()
+        })
+        .await
     }
 
     /// Commits an offset in the transaction, and returns the error code.
     pub async fn commit_with(&mut self, commit: Commit<'_>) -> anyhow::Result<i16> {
-        let added = if self.version == Version::One { self.add_group(commit.group).await? } else { 0 };
-        if added == 0 { self.send_offset(commit).await } else { Ok(added) }
+        let added = if self.version == Version::One {
+            self.add_group(commit.group).await?
+        } else {
+            0
+        };
+        if added == 0 {
+            self.send_offset(commit).await
+        } else {
+            Ok(added)
+        }
     }
 
     /// Sends only a TxnOffsetCommit request, and returns the error code.
     pub async fn send_offset(&mut self, commit: Commit<'_>) -> anyhow::Result<i16> {
         let (id, (producer, epoch)) = (self.id.as_str(), self.producer);
-        let Commit { group, member, topic, partition, next, metadata } = commit;
+        let Commit {
+            group,
+            member,
+            topic,
+            partition,
+            next,
+            metadata,
+        } = commit;
         let (member, generation) = member.unwrap_or(("", -1));
         let response = self.client.call(
             Target::Group(group),
-            (Api::TxnOffsetCommit, if self.version == Version::One { 4 } else { 5 }),
+            (
+                Api::TxnOffsetCommit,
+                if self.version == Version::One { 4 } else { 5 },
+            ),
             |to| {
                 to.string(id)
                     .string(group)
@@ -202,8 +270,10 @@ impl Transactor {
                     .i32(generation)
                     .string(member)
                     .nullable_string(None);
-                one_partition(to, topic, |to| to.i32(partition).i64(next).i32(-1).string(metadata).tags())
-                    .tags()
+                one_partition(to, topic, |to| {
+                    to.i32(partition).i64(next).i32(-1).string(metadata).tags()
+                })
+                .tags()
             },
             partition_code,
         );
@@ -212,13 +282,31 @@ impl Transactor {
 
     /// Sends EndTxn, and returns the error code.
     pub async fn end(&mut self, commits: bool) -> anyhow::Result<i16> {
-        let (id, (producer, epoch), is_first) =
-            (self.id.as_str(), self.producer, self.version == Version::One);
+        let (id, (producer, epoch), is_first) = (
+            self.id.as_str(),
+            self.producer,
+            self.version == Version::One,
+        );
         let response = self.client.call(
             Target::Transaction(id),
             (Api::EndTxn, if is_first { 4 } else { 5 }),
-            |to| to.string(id).i64(producer).i16(epoch).i8(commits.into()).tags(),
-            |from| Ok((code(from)?, if is_first { (producer, epoch) } else { (from.i64()?, from.i16()?) })),
+            |to| {
+                to.string(id)
+                    .i64(producer)
+                    .i16(epoch)
+                    .i8(commits.into())
+                    .tags()
+            },
+            |from| {
+                Ok((
+                    code(from)?,
+                    if is_first {
+                        (producer, epoch)
+                    } else {
+                        (from.i64()?, from.i16()?)
+                    },
+                ))
+            },
         );
         let response = response.await?;
         Ok(self.adopt(response))
@@ -237,7 +325,12 @@ impl Transactor {
     async fn complete(&mut self, commits: bool) -> anyhow::Result<()> {
         let code = self.end(commits).await?;
         ensure!(code == 0, "EndTxn failed with code {code}");
-        self.await_state(if commits { "CompleteCommit" } else { "CompleteAbort" }).await
+        self.await_state(if commits {
+            "CompleteCommit"
+        } else {
+            "CompleteAbort"
+        })
+        .await
     }
 
     /// Waits until DescribeTransactions reports a state.
@@ -252,7 +345,14 @@ impl Transactor {
                 // The list has one element.
                 let (_throttle_ms, _length, code, _id) =
                     (from.i32()?, from.i8()?, from.i16()?, from.string()?);
-                Ok((if code == 0 && from.string()? != state { CONCURRENT_TRANSACTIONS } else { code }, ()))
+                Ok((
+                    if code == 0 && from.string()? != state {
+                        CONCURRENT_TRANSACTIONS
+                    } else {
+                        code
+                    },
+                    (),
+                ))
             },
         );
         let (code, ()) = response.await?;

@@ -23,8 +23,10 @@ fn restricted() -> Value {
 
 /// Returns a pod that runs one of the image's programs once.
 pub fn pod(name: &str, command: &str, arguments: &[&str], environment: &[(&str, &str)]) -> Value {
-    let environment: Vec<Value> =
-        environment.iter().map(|(name, value)| json!({"name": name, "value": value})).collect();
+    let environment: Vec<Value> = environment
+        .iter()
+        .map(|(name, value)| json!({"name": name, "value": value}))
+        .collect();
     json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name},
         "spec": {
@@ -57,8 +59,14 @@ pub async fn run(
     arguments: &[&str],
     environment: &[(&str, &str)],
 ) -> String {
-    let ended = outcome(namespace, pod(&unique("run"), command, arguments, environment)).await;
-    ended.unwrap_or_else(|printed| panic!("{command} {arguments:?} with {environment:?} failed: {printed}"))
+    let ended = outcome(
+        namespace,
+        pod(&unique("run"), command, arguments, environment),
+    )
+    .await;
+    ended.unwrap_or_else(|printed| {
+        panic!("{command} {arguments:?} with {environment:?} failed: {printed}")
+    })
 }
 
 /// Runs a program in Python inside the cluster, in a pod without any setting, and returns what it printed.
@@ -70,7 +78,10 @@ pub async fn python(namespace: &Namespace, program: &str) -> Result<String, Stri
     let container = &mut pod["spec"]["containers"][0];
     container["image"] = "pubsub-python:test".into();
     // The image says where its interpreter is.
-    container.as_object_mut().expect("a container").remove("command");
+    container
+        .as_object_mut()
+        .expect("a container")
+        .remove("command");
     pod["spec"]["securityContext"]["runAsUser"] = 1_000.into();
     outcome(namespace, pod).await
 }
@@ -80,10 +91,22 @@ async fn outcome(namespace: &Namespace, pod: Value) -> Result<String, String> {
     let object = format!("pod/{}", pod["metadata"]["name"].as_str().expect("a name"));
     let phase = eventually(&format!("{object} ends"), DEADLINE, async || {
         let phase = namespace.get(&object).await?["status"]["phase"].clone();
-        if phase == "Succeeded" || phase == "Failed" { Ok(phase) } else { bail!("it is {phase}") }
+        if phase == "Succeeded" || phase == "Failed" {
+            Ok(phase)
+        } else {
+            bail!("it is {phase}")
+        }
     })
     .await;
-    let printed = namespace.call(["logs", &object]).run().await.expect("the pod has a log");
+    let printed = namespace
+        .call(["logs", &object])
+        .run()
+        .await
+        .expect("the pod has a log");
     namespace.remove(&object).await;
-    if phase == "Succeeded" { Ok(printed) } else { Err(printed) }
+    if phase == "Succeeded" {
+        Ok(printed)
+    } else {
+        Err(printed)
+    }
 }

@@ -16,7 +16,9 @@ pub struct Namespace {
 impl Namespace {
     /// Names one without creating it.
     pub fn named(name: &str) -> Self {
-        Self { name: name.to_owned() }
+        Self {
+            name: name.to_owned(),
+        }
     }
 
     /// Creates it, after the end of one of the same name. It refuses pods that are not restricted.
@@ -27,14 +29,20 @@ impl Namespace {
         let namespace = Self::named(name);
         namespace.delete(Duration::from_secs(120)).await;
         let labels = json!({"pod-security.kubernetes.io/enforce": "restricted"});
-        let object =
-            json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": labels}});
+        let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": labels}});
         let create = kubectl(["create", "-f", "-"]).with_input(object.to_string());
         create.run().await.expect("the namespace is created");
         // A pod that comes sooner than its account is refused.
-        eventually("the namespace has its account", Duration::from_secs(30), async || {
-            namespace.call(["get", "serviceaccount", "default"]).run().await
-        })
+        eventually(
+            "the namespace has its account",
+            Duration::from_secs(30),
+            async || {
+                namespace
+                    .call(["get", "serviceaccount", "default"])
+                    .run()
+                    .await
+            },
+        )
         .await;
         namespace
     }
@@ -49,7 +57,10 @@ impl Namespace {
     /// # Errors
     /// When the API server refuses one.
     pub async fn apply(&self, objects: &Value) -> anyhow::Result<String> {
-        self.call(["apply", "-f", "-"]).with_input(objects.to_string()).run().await
+        self.call(["apply", "-f", "-"])
+            .with_input(objects.to_string())
+            .run()
+            .await
     }
 
     /// Returns an object, e.g. of `pod/x`.
@@ -57,7 +68,9 @@ impl Namespace {
     /// # Errors
     /// When there is none, or the API server does not answer.
     pub async fn get(&self, object: &str) -> anyhow::Result<Value> {
-        self.call(["get", object, "-o", "json", "--request-timeout", "10s"]).json().await
+        self.call(["get", object, "-o", "json", "--request-timeout", "10s"])
+            .json()
+            .await
     }
 
     /// Returns all objects of a kind that a selector matches.
@@ -65,7 +78,16 @@ impl Namespace {
     /// # Errors
     /// When the API server does not answer.
     pub async fn list(&self, kind: &str, selector: &str) -> anyhow::Result<Vec<Value>> {
-        let call = self.call(["get", kind, "-l", selector, "-o", "json", "--request-timeout", "10s"]);
+        let call = self.call([
+            "get",
+            kind,
+            "-l",
+            selector,
+            "-o",
+            "json",
+            "--request-timeout",
+            "10s",
+        ]);
         let mut list = call.json().await?;
         match list["items"].take() {
             Value::Array(items) => Ok(items),
@@ -88,13 +110,20 @@ impl Namespace {
     pub async fn wait(&self, object: &str, condition: &str, deadline: Duration) {
         let (start, condition) = (Instant::now(), format!("--for={condition}"));
         loop {
-            let left = deadline.saturating_sub(start.elapsed()).max(Duration::from_secs(1));
+            let left = deadline
+                .saturating_sub(start.elapsed())
+                .max(Duration::from_secs(1));
             let timeout = format!("{}s", left.as_secs());
             let call = self.call(["wait", &condition, object, "--timeout", &timeout]);
-            let Err(error) = call.within(left + Duration::from_secs(10)).run().await else { return };
+            let Err(error) = call.within(left + Duration::from_secs(10)).run().await else {
+                return;
+            };
             // It begins with a list that may be older than the object, and ends if the object is not in it.
             let too_early = format!("{error:#}").contains("(NotFound)") && self.has(object).await;
-            assert!(too_early && start.elapsed() < deadline, "{object}: {condition}: {error:#}");
+            assert!(
+                too_early && start.elapsed() < deadline,
+                "{object}: {condition}: {error:#}"
+            );
         }
     }
 
@@ -105,7 +134,10 @@ impl Namespace {
     pub async fn rolled_out(&self, object: &str, deadline: Duration) {
         let timeout = format!("{}s", deadline.as_secs());
         let call = self.call(["rollout", "status", object, "--timeout", &timeout]);
-        call.within(deadline + Duration::from_secs(10)).run().await.expect("the rollout ends");
+        call.within(deadline + Duration::from_secs(10))
+            .run()
+            .await
+            .expect("the rollout ends");
     }
 
     /// Deletes an object and does not wait for its end.
@@ -120,8 +152,15 @@ impl Namespace {
     /// Waits until an object is gone.
     pub async fn wait_gone(&self, object: &str, deadline: Duration) {
         eventually(&format!("{object} is gone"), deadline, async || {
-            let left = self.call(["get", object, "--ignore-not-found", "-o", "name"]).run().await?;
-            if left.trim().is_empty() { Ok(()) } else { bail!("it is still there") }
+            let left = self
+                .call(["get", object, "--ignore-not-found", "-o", "name"])
+                .run()
+                .await?;
+            if left.trim().is_empty() {
+                Ok(())
+            } else {
+                bail!("it is still there")
+            }
         })
         .await;
     }
@@ -133,11 +172,19 @@ impl Namespace {
     pub async fn delete(&self, deadline: Duration) -> Duration {
         let start = Instant::now();
         let timeout = format!("{}s", deadline.as_secs());
-        kubectl(["delete", "namespace", &self.name, "--ignore-not-found", "--wait", "--timeout", &timeout])
-            .within(deadline + Duration::from_secs(5))
-            .run()
-            .await
-            .expect("the namespace ends");
+        kubectl([
+            "delete",
+            "namespace",
+            &self.name,
+            "--ignore-not-found",
+            "--wait",
+            "--timeout",
+            &timeout,
+        ])
+        .within(deadline + Duration::from_secs(5))
+        .run()
+        .await
+        .expect("the namespace ends");
         start.elapsed()
     }
 }

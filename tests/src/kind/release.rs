@@ -66,11 +66,22 @@ impl Release {
         roll_out(&namespace, arguments).await;
         let installed_in = start.elapsed();
         let doors = open_doors(&namespace).await;
-        let address = node::control_plane_address().await.expect("the control plane has an address");
-        let statefulset = namespace.get("statefulset/pubsub-broker").await.expect("it was rolled out");
-        let brokers =
-            serde_json::from_value(statefulset["spec"]["replicas"].clone()).expect("a replica count");
-        let release = Self { namespace, brokers: AtomicU32::new(brokers), doors, address, installed_in };
+        let address = node::control_plane_address()
+            .await
+            .expect("the control plane has an address");
+        let statefulset = namespace
+            .get("statefulset/pubsub-broker")
+            .await
+            .expect("it was rolled out");
+        let brokers = serde_json::from_value(statefulset["spec"]["replicas"].clone())
+            .expect("a replica count");
+        let release = Self {
+            namespace,
+            brokers: AtomicU32::new(brokers),
+            doors,
+            address,
+            installed_in,
+        };
         release.show_ticket().await;
         release.wait_ready().await;
         release.controller().await;
@@ -87,11 +98,22 @@ impl Release {
     /// # Panics
     /// When the release has no secret.
     pub async fn show_ticket(&self) {
-        let secret = self.namespace.get("secret/pubsub-cluster").await.expect("the chart makes a secret");
-        let text = secret["data"]["cluster-secret"].as_str().expect("it has this key");
-        let text = String::from_utf8(STANDARD.decode(text).expect("as Kubernetes has it")).expect("a text");
+        let secret = self
+            .namespace
+            .get("secret/pubsub-cluster")
+            .await
+            .expect("the chart makes a secret");
+        let text = secret["data"]["cluster-secret"]
+            .as_str()
+            .expect("it has this key");
+        let text = String::from_utf8(STANDARD.decode(text).expect("as Kubernetes has it"))
+            .expect("a text");
         let secret = PeerSecret::new(&text).expect("it is long enough");
-        let ticket = ticket::issue(&secret, Subject::Administrator, Duration::from_secs(12 * 3_600));
+        let ticket = ticket::issue(
+            &secret,
+            Subject::Administrator,
+            Duration::from_secs(12 * 3_600),
+        );
         for id in self.doors.keys() {
             show(&self.url(*id), &ticket);
         }
@@ -118,12 +140,19 @@ impl Release {
 
     /// Returns the address of a broker inside the cluster, by its pod's name.
     pub fn inner_url(&self, id: u32) -> String {
-        format!("http://{}.pubsub-broker.{}.svc.cluster.local:8080", self.pod(id), self.namespace.name)
+        format!(
+            "http://{}.pubsub-broker.{}.svc.cluster.local:8080",
+            self.pod(id),
+            self.namespace.name
+        )
     }
 
     /// Returns the address of the Service for clients inside the cluster.
     pub fn service_url(&self) -> String {
-        format!("http://pubsub.{}.svc.cluster.local:8080", self.namespace.name)
+        format!(
+            "http://pubsub.{}.svc.cluster.local:8080",
+            self.namespace.name
+        )
     }
 
     /// Upgrades it, keeps its values, and waits until all is rolled out.
@@ -131,8 +160,12 @@ impl Release {
     /// # Panics
     /// When that fails.
     pub async fn upgrade(&self, arguments: &[&str]) {
-        self.begin_upgrade(arguments).await.expect("helm upgrades the release");
-        self.namespace.rolled_out("statefulset/pubsub-broker", ROLL_DEADLINE).await;
+        self.begin_upgrade(arguments)
+            .await
+            .expect("helm upgrades the release");
+        self.namespace
+            .rolled_out("statefulset/pubsub-broker", ROLL_DEADLINE)
+            .await;
         self.wait_ready().await;
     }
 
@@ -141,8 +174,15 @@ impl Release {
     /// # Errors
     /// When `helm` fails, with what it said.
     pub async fn begin_upgrade(&self, arguments: &[&str]) -> anyhow::Result<()> {
-        let arguments: Vec<&str> = ["--reuse-values"].iter().chain(arguments).copied().collect();
-        helm(&self.namespace, "upgrade", &arguments).run().await.map(drop)
+        let arguments: Vec<&str> = ["--reuse-values"]
+            .iter()
+            .chain(arguments)
+            .copied()
+            .collect();
+        helm(&self.namespace, "upgrade", &arguments)
+            .run()
+            .await
+            .map(drop)
     }
 
     /// Upgrades it to so many brokers, and empties those before that go, as the chart's page tells people to.
@@ -150,7 +190,10 @@ impl Release {
     /// # Panics
     /// When that fails.
     pub async fn scale(&self, brokers: u32) {
-        assert!(brokers <= BROKERS_MAX, "there are doors for {BROKERS_MAX} brokers");
+        assert!(
+            brokers <= BROKERS_MAX,
+            "there are doors for {BROKERS_MAX} brokers"
+        );
         let before = self.brokers.load(Ordering::Relaxed);
         let leaving: Vec<u32> = (brokers + 1..=before).rev().collect();
         for id in &leaving {
@@ -161,12 +204,17 @@ impl Release {
         self.brokers.fetch_min(brokers, Ordering::Relaxed);
         for id in &leaving {
             let pod = self.pod(*id);
-            let mark = self.namespace.call(["annotate", "pod", &pod, "pubsub.dev/drained=true"]);
+            let mark = self
+                .namespace
+                .call(["annotate", "pod", &pod, "pubsub.dev/drained=true"]);
             mark.run().await.expect("the pod can be annotated");
         }
-        self.upgrade(&["--set", &format!("broker.replicaCount={brokers}")]).await;
+        self.upgrade(&["--set", &format!("broker.replicaCount={brokers}")])
+            .await;
         for id in &leaving {
-            self.namespace.wait_gone(&format!("pod/{}", self.pod(*id)), ROLL_DEADLINE).await;
+            self.namespace
+                .wait_gone(&format!("pod/{}", self.pod(*id)), ROLL_DEADLINE)
+                .await;
         }
         self.brokers.store(brokers, Ordering::Relaxed);
         self.wait_ready().await;
@@ -179,9 +227,20 @@ impl Release {
     pub async fn uninstall(&self) {
         let call = Call::of(
             "helm",
-            ["uninstall", "pubsub", "-n", &self.namespace.name, "--wait", "--timeout", "2m"],
+            [
+                "uninstall",
+                "pubsub",
+                "-n",
+                &self.namespace.name,
+                "--wait",
+                "--timeout",
+                "2m",
+            ],
         );
-        call.within(Duration::from_secs(150)).run().await.expect("helm uninstalls the release");
+        call.within(Duration::from_secs(150))
+            .run()
+            .await
+            .expect("helm uninstalls the release");
     }
 
     /// Deletes a pod as its node's failure would: without time to hand over.
@@ -190,7 +249,9 @@ impl Release {
     /// When the API server refuses.
     pub async fn kill_pod(&self, id: u32) {
         let pod = self.pod(id);
-        let call = self.namespace.call(["delete", "pod", &pod, "--grace-period=0", "--force"]);
+        let call = self
+            .namespace
+            .call(["delete", "pod", &pod, "--grace-period=0", "--force"]);
         call.run().await.expect("the pod can be deleted");
     }
 
@@ -200,16 +261,33 @@ impl Release {
     /// When there is no pod, or the API server does not answer.
     pub async fn pod_uid(&self, id: u32) -> anyhow::Result<String> {
         let pod = self.namespace.get(&format!("pod/{}", self.pod(id))).await?;
-        pod["metadata"]["uid"].as_str().map(str::to_owned).context("a pod without a uid")
+        pod["metadata"]["uid"]
+            .as_str()
+            .map(str::to_owned)
+            .context("a pod without a uid")
     }
 
     /// Waits until another pod than this one is there for a broker, and ready.
     pub async fn wait_replaced(&self, id: u32, uid: &str) {
-        eventually(&format!("broker {id} has another pod"), ROLL_DEADLINE, async || {
-            if self.pod_uid(id).await? == uid { bail!("the old one is still there") } else { Ok(()) }
-        })
+        eventually(
+            &format!("broker {id} has another pod"),
+            ROLL_DEADLINE,
+            async || {
+                if self.pod_uid(id).await? == uid {
+                    bail!("the old one is still there")
+                } else {
+                    Ok(())
+                }
+            },
+        )
         .await;
-        self.namespace.wait(&format!("pod/{}", self.pod(id)), "condition=Ready", ROLL_DEADLINE).await;
+        self.namespace
+            .wait(
+                &format!("pod/{}", self.pod(id)),
+                "condition=Ready",
+                ROLL_DEADLINE,
+            )
+            .await;
     }
 
     /// Returns the node that a broker's pod is on.
@@ -217,8 +295,15 @@ impl Release {
     /// # Panics
     /// When it is on none.
     pub async fn node_of(&self, id: u32) -> String {
-        let pod = self.namespace.get(&format!("pod/{}", self.pod(id))).await.expect("the pod is there");
-        pod["spec"]["nodeName"].as_str().expect("the pod has a node").to_owned()
+        let pod = self
+            .namespace
+            .get(&format!("pod/{}", self.pod(id)))
+            .await
+            .expect("the pod is there");
+        pod["spec"]["nodeName"]
+            .as_str()
+            .expect("the pod has a node")
+            .to_owned()
     }
 
     /// Returns how often the containers of this release were started again.
@@ -229,8 +314,13 @@ impl Release {
         // Pods of the chart's own test are started again on purpose.
         let selector = format!("{RELEASE_SELECTOR},app.kubernetes.io/component!=test");
         let pods = self.namespace.list("pods", &selector).await?;
-        let statuses = pods.iter().filter_map(|pod| pod["status"]["containerStatuses"].as_array()).flatten();
-        Ok(statuses.filter_map(|status| status["restartCount"].as_u64()).sum())
+        let statuses = pods
+            .iter()
+            .filter_map(|pod| pod["status"]["containerStatuses"].as_array())
+            .flatten();
+        Ok(statuses
+            .filter_map(|status| status["restartCount"].as_u64())
+            .sum())
     }
 
     /// Waits until every broker says that it is ready.
@@ -238,10 +328,20 @@ impl Release {
         let http = Http::new();
         for id in self.ids() {
             let url = format!("{}/readyz", self.url(id));
-            eventually(&format!("broker {id} is ready"), ROLL_DEADLINE, async || {
-                let answer = http.try_send("GET", &url, Default::default(), Duration::from_secs(3)).await?;
-                if answer.status == 200 { Ok(()) } else { bail!("{answer}") }
-            })
+            eventually(
+                &format!("broker {id} is ready"),
+                ROLL_DEADLINE,
+                async || {
+                    let answer = http
+                        .try_send("GET", &url, Default::default(), Duration::from_secs(3))
+                        .await?;
+                    if answer.status == 200 {
+                        Ok(())
+                    } else {
+                        bail!("{answer}")
+                    }
+                },
+            )
             .await;
         }
     }
@@ -251,7 +351,9 @@ impl Release {
     /// # Errors
     /// When they don't say.
     pub async fn has_topic(&self, name: &str) -> anyhow::Result<bool> {
-        let answer = Http::new().get(&format!("{}/admin/topics/{name}", self.url(1))).await?;
+        let answer = Http::new()
+            .get(&format!("{}/admin/topics/{name}", self.url(1)))
+            .await?;
         match answer.status {
             200 => Ok(true),
             404 => Ok(false),
@@ -262,36 +364,64 @@ impl Release {
     /// Returns the controller, once all brokers agree on it.
     pub async fn controller(&self) -> u32 {
         let http = Http::new();
-        eventually("all brokers agree on one controller", CONTROLLER_DEADLINE, async || {
-            let mut said = Vec::new();
-            for id in self.ids() {
-                let (leader, epoch, _) = leader_answer(&http, &self.url(id)).await?;
-                said.push((leader.context("no controller")?, epoch));
-            }
-            if said.windows(2).all(|pair| pair[0] == pair[1]) {
-                Ok(said[0].0)
-            } else {
-                bail!("they say {said:?}")
-            }
-        })
+        eventually(
+            "all brokers agree on one controller",
+            CONTROLLER_DEADLINE,
+            async || {
+                let mut said = Vec::new();
+                for id in self.ids() {
+                    let (leader, epoch, _) = leader_answer(&http, &self.url(id)).await?;
+                    said.push((leader.context("no controller")?, epoch));
+                }
+                if said.windows(2).all(|pair| pair[0] == pair[1]) {
+                    Ok(said[0].0)
+                } else {
+                    bail!("they say {said:?}")
+                }
+            },
+        )
         .await
     }
 }
 
 fn helm(namespace: &Namespace, verb: &str, arguments: &[&str]) -> Call {
-    let (chart, deadline) = (checkout("charts/pubsub"), format!("{}s", ROLL_DEADLINE.as_secs()));
-    let fixed = [verb, "pubsub", &chart, "-n", &namespace.name, "--timeout", &deadline];
+    let (chart, deadline) = (
+        checkout("charts/pubsub"),
+        format!("{}s", ROLL_DEADLINE.as_secs()),
+    );
+    let fixed = [
+        verb,
+        "pubsub",
+        &chart,
+        "-n",
+        &namespace.name,
+        "--timeout",
+        &deadline,
+    ];
     Call::of("helm", fixed.into_iter().chain(arguments.iter().copied())).within(ROLL_DEADLINE)
 }
 
 async fn roll_out(namespace: &Namespace, arguments: &[&str]) {
-    helm(namespace, "install", arguments).run().await.expect("helm installs the chart");
+    helm(namespace, "install", arguments)
+        .run()
+        .await
+        .expect("helm installs the chart");
     // With broker.managed, the operator creates it.
-    namespace.wait("statefulset/pubsub-broker", "create", ROLL_DEADLINE).await;
-    namespace.rolled_out("statefulset/pubsub-broker", ROLL_DEADLINE).await;
-    for deployment in namespace.list("deployments", RELEASE_SELECTOR).await.expect("a list of Deployments") {
+    namespace
+        .wait("statefulset/pubsub-broker", "create", ROLL_DEADLINE)
+        .await;
+    namespace
+        .rolled_out("statefulset/pubsub-broker", ROLL_DEADLINE)
+        .await;
+    for deployment in namespace
+        .list("deployments", RELEASE_SELECTOR)
+        .await
+        .expect("a list of Deployments")
+    {
         let name = deployment["metadata"]["name"].as_str().unwrap_or_default();
-        namespace.rolled_out(&format!("deployment/{name}"), ROLL_DEADLINE).await;
+        namespace
+            .rolled_out(&format!("deployment/{name}"), ROLL_DEADLINE)
+            .await;
     }
 }
 
@@ -309,9 +439,17 @@ async fn open_doors(namespace: &Namespace) -> BTreeMap<u32, u16> {
                 "ports": [{"name": "http", "port": 8080, "targetPort": "http"}],
             },
         });
-        namespace.apply(&service).await.expect("the Service is accepted");
-        let service = namespace.get(&format!("service/{name}")).await.expect("the Service is there");
-        let port = service["spec"]["ports"][0]["nodePort"].as_u64().and_then(|port| u16::try_from(port).ok());
+        namespace
+            .apply(&service)
+            .await
+            .expect("the Service is accepted");
+        let service = namespace
+            .get(&format!("service/{name}"))
+            .await
+            .expect("the Service is there");
+        let port = service["spec"]["ports"][0]["nodePort"]
+            .as_u64()
+            .and_then(|port| u16::try_from(port).ok());
         doors.insert(id, port.expect("the Service has a port on every node"));
     }
     doors
@@ -324,23 +462,59 @@ async fn open_doors(namespace: &Namespace) -> BTreeMap<u32, u16> {
 /// When something can't be removed.
 pub async fn forget(namespace: &str) {
     let namespace = Namespace::named(namespace);
-    let listed = Call::of("helm", ["list", "-n", &namespace.name, "-q", "-a"]).run().await;
-    if listed.expect("helm lists releases").lines().any(|name| name == "pubsub") {
+    let listed = Call::of("helm", ["list", "-n", &namespace.name, "-q", "-a"])
+        .run()
+        .await;
+    if listed
+        .expect("helm lists releases")
+        .lines()
+        .any(|name| name == "pubsub")
+    {
         // Half of it may be gone, so that its hooks would wait for what never comes.
-        let uninstall =
-            ["uninstall", "pubsub", "-n", &namespace.name, "--no-hooks", "--wait", "--timeout", "2m"];
-        Call::of("helm", uninstall).within(Duration::from_secs(150)).run().await.expect("helm uninstalls it");
+        let uninstall = [
+            "uninstall",
+            "pubsub",
+            "-n",
+            &namespace.name,
+            "--no-hooks",
+            "--wait",
+            "--timeout",
+            "2m",
+        ];
+        Call::of("helm", uninstall)
+            .within(Duration::from_secs(150))
+            .run()
+            .await
+            .expect("helm uninstalls it");
     }
     // Without the definition there are none.
-    let topics = namespace.call(["get", "topics.pubsub.dev", "-o", "name"]).run().await.unwrap_or_default();
+    let topics = namespace
+        .call(["get", "topics.pubsub.dev", "-o", "name"])
+        .run()
+        .await
+        .unwrap_or_default();
     for topic in topics.lines() {
         let free = r#"{"metadata":{"finalizers":null}}"#;
-        let patch = namespace.call(["patch", topic, "--type=merge", "-p", free]).run().await;
+        let patch = namespace
+            .call(["patch", topic, "--type=merge", "-p", free])
+            .run()
+            .await;
         patch.expect("the finalizer can be taken off");
     }
     namespace.delete(Duration::from_secs(120)).await;
-    let timeout = ["delete", CRD, "--ignore-not-found", "--wait", "--timeout", "60s"];
-    kubectl(timeout).within(Duration::from_secs(70)).run().await.expect("the resource definition goes");
+    let timeout = [
+        "delete",
+        CRD,
+        "--ignore-not-found",
+        "--wait",
+        "--timeout",
+        "60s",
+    ];
+    kubectl(timeout)
+        .within(Duration::from_secs(70))
+        .run()
+        .await
+        .expect("the resource definition goes");
 }
 
 /// Returns the value of a field by its path, or `null`.

@@ -31,14 +31,20 @@ pub struct Row {
 impl Row {
     /// Returns a cell, empty if there is no such column.
     pub fn cell(&self, column: &str) -> &str {
-        self.cells.iter().find(|(name, _)| name == column).map_or("", |(_, cell)| cell)
+        self.cells
+            .iter()
+            .find(|(name, _)| name == column)
+            .map_or("", |(_, cell)| cell)
     }
 }
 
 impl<'a> TopicObject<'a> {
     /// Names one without creating it.
     pub fn named(namespace: &'a Namespace, name: &str) -> Self {
-        Self { namespace, name: name.to_owned() }
+        Self {
+            namespace,
+            name: name.to_owned(),
+        }
     }
 
     /// Applies one and waits until it is ready.
@@ -46,7 +52,10 @@ impl<'a> TopicObject<'a> {
     /// # Panics
     /// When the API server refuses it, or it isn't ready in time.
     pub async fn ready(namespace: &'a Namespace, name: &str, spec: &Value) -> Self {
-        namespace.apply(&object(name, spec)).await.expect("the Topic is accepted");
+        namespace
+            .apply(&object(name, spec))
+            .await
+            .expect("the Topic is accepted");
         let topic = Self::named(namespace, name);
         topic.wait_ready().await;
         topic
@@ -62,7 +71,9 @@ impl<'a> TopicObject<'a> {
     /// # Panics
     /// When it isn't ready in time.
     pub async fn wait_ready(&self) {
-        self.namespace.wait(&self.object(), "condition=Ready", OPERATOR_DEADLINE).await;
+        self.namespace
+            .wait(&self.object(), "condition=Ready", OPERATOR_DEADLINE)
+            .await;
     }
 
     /// Returns the object.
@@ -79,36 +90,67 @@ impl<'a> TopicObject<'a> {
     /// When the object or the condition is absent.
     pub async fn condition(&self, kind: &str) -> anyhow::Result<Value> {
         let object = self.get().await?;
-        let conditions = object["status"]["conditions"].as_array().cloned().unwrap_or_default();
-        let found = conditions.iter().find(|condition| condition["type"] == kind).cloned();
+        let conditions = object["status"]["conditions"]
+            .as_array()
+            .cloned()
+            .unwrap_or_default();
+        let found = conditions
+            .iter()
+            .find(|condition| condition["type"] == kind)
+            .cloned();
         found.with_context(|| format!("no condition {kind} in {conditions:?}"))
     }
 
     /// Waits until a condition has a status and, unless empty, a reason.
     pub async fn wait_condition(&self, kind: &str, status: &str, reason: &str) -> Value {
-        eventually(&format!("{kind} of {} is {status} {reason}", self.name), OPERATOR_DEADLINE, async || {
-            let condition = self.condition(kind).await?;
-            let fits = condition["status"] == status && (reason.is_empty() || condition["reason"] == reason);
-            if fits { Ok(condition) } else { bail!("{condition}") }
-        })
+        eventually(
+            &format!("{kind} of {} is {status} {reason}", self.name),
+            OPERATOR_DEADLINE,
+            async || {
+                let condition = self.condition(kind).await?;
+                let fits = condition["status"] == status
+                    && (reason.is_empty() || condition["reason"] == reason);
+                if fits {
+                    Ok(condition)
+                } else {
+                    bail!("{condition}")
+                }
+            },
+        )
         .await
     }
 
     /// Waits until a field of the status has a value.
     pub async fn wait_status(&self, field: &str, value: &Value) {
-        eventually(&format!("{field} of {} is {value}", self.name), OPERATOR_DEADLINE, async || {
-            let object = self.get().await?;
-            if object["status"][field] == *value { Ok(()) } else { bail!("{}", object["status"]) }
-        })
+        eventually(
+            &format!("{field} of {} is {value}", self.name),
+            OPERATOR_DEADLINE,
+            async || {
+                let object = self.get().await?;
+                if object["status"][field] == *value {
+                    Ok(())
+                } else {
+                    bail!("{}", object["status"])
+                }
+            },
+        )
         .await;
     }
 
     /// Waits until a column of `kubectl get topics` shows something.
     pub async fn wait_cell(&self, column: &str, cell: &str) {
-        eventually(&format!("{column} of {} shows {cell}", self.name), OPERATOR_DEADLINE, async || {
-            let row = self.row().await?;
-            if row.cell(column) == cell { Ok(()) } else { bail!("{row:?}") }
-        })
+        eventually(
+            &format!("{column} of {} shows {cell}", self.name),
+            OPERATOR_DEADLINE,
+            async || {
+                let row = self.row().await?;
+                if row.cell(column) == cell {
+                    Ok(())
+                } else {
+                    bail!("{row:?}")
+                }
+            },
+        )
         .await;
     }
 
@@ -117,17 +159,43 @@ impl<'a> TopicObject<'a> {
     /// # Errors
     /// When it prints something else than a table of one row.
     pub async fn row(&self) -> anyhow::Result<Row> {
-        let printed = self.namespace.call(["get", "topics", &self.name]).run().await?;
+        let printed = self
+            .namespace
+            .call(["get", "topics", &self.name])
+            .run()
+            .await?;
         let mut lines = printed.lines();
-        let (head, row) = (lines.next().context("no head")?, lines.next().context("no row")?);
+        let (head, row) = (
+            lines.next().context("no head")?,
+            lines.next().context("no row")?,
+        );
         // Columns stand apart by three blanks, and cells begin where their columns' names begin.
         let mut starts: Vec<(&str, usize)> = Vec::new();
-        for name in head.split("   ").map(str::trim).filter(|name| !name.is_empty()) {
-            let from = starts.last().map_or(0, |(before, start)| start + before.len());
-            starts.push((name, from + head[from..].find(name).context("a column without a place")?));
+        for name in head
+            .split("   ")
+            .map(str::trim)
+            .filter(|name| !name.is_empty())
+        {
+            let from = starts
+                .last()
+                .map_or(0, |(before, start)| start + before.len());
+            starts.push((
+                name,
+                from + head[from..]
+                    .find(name)
+                    .context("a column without a place")?,
+            ));
         }
-        let ends = starts.iter().skip(1).map(|(_, start)| *start).chain([usize::MAX]);
-        let cell = |start: usize, end: usize| row.get(start..end.min(row.len())).unwrap_or_default().trim();
+        let ends = starts
+            .iter()
+            .skip(1)
+            .map(|(_, start)| *start)
+            .chain([usize::MAX]);
+        let cell = |start: usize, end: usize| {
+            row.get(start..end.min(row.len()))
+                .unwrap_or_default()
+                .trim()
+        };
         let cells = starts
             .iter()
             .zip(ends)

@@ -69,7 +69,11 @@ async fn sample(release: Arc<Release>, name: String, stop: Stop) -> Vec<Sample> 
         // An API server that does not answer says nothing either way.
         if let Ok(condition) = object.condition("Ready").await {
             let whole = (!said.is_empty()).then(|| said.contains(&true));
-            samples.push(Sample { at: Instant::now(), whole, ready: condition["status"] == "True" });
+            samples.push(Sample {
+                at: Instant::now(),
+                whole,
+                ready: condition["status"] == "True",
+            });
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -80,9 +84,15 @@ async fn sample(release: Arc<Release>, name: String, stop: Stop) -> Vec<Sample> 
 async fn said(release: &Release, http: &Http, name: &str) -> Vec<bool> {
     let mut asked = JoinSet::new();
     for id in release.ids() {
-        let (url, http) = (format!("{}/admin/topics/{name}", release.url(id)), http.clone());
+        let (url, http) = (
+            format!("{}/admin/topics/{name}", release.url(id)),
+            http.clone(),
+        );
         asked.spawn(async move {
-            let answer = http.try_send("GET", &url, Content::default(), ANSWER_MAX).await.ok()?;
+            let answer = http
+                .try_send("GET", &url, Content::default(), ANSWER_MAX)
+                .await
+                .ok()?;
             (answer.status == 200).then(|| whole(&answer.json()))
         });
     }
@@ -96,7 +106,9 @@ fn whole(topic: &Value) -> bool {
         let in_sync = partition["isr"].as_array().map_or(0, Vec::len);
         partition["leader"].is_u64() && u64::try_from(in_sync).is_ok_and(|in_sync| in_sync >= least)
     };
-    topic["partitions"].as_array().is_some_and(|partitions| partitions.iter().all(fine))
+    topic["partitions"]
+        .as_array()
+        .is_some_and(|partitions| partitions.iter().all(fine))
 }
 
 impl Testimony {
@@ -120,7 +132,11 @@ impl Testimony {
             } else {
                 Duration::ZERO
             };
-            not_ready = if sample.ready { not_ready } else { Some(sample.at) };
+            not_ready = if sample.ready {
+                not_ready
+            } else {
+                Some(sample.at)
+            };
             match sample.whole {
                 Some(true) => {}
                 Some(false) => seen.lie = seen.lie.max(lasted),
@@ -136,7 +152,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ready_that_outlasts_what_the_brokers_say_is_a_lie_and_one_that_outlasts_their_answers_is_stale() {
+    fn a_ready_that_outlasts_what_the_brokers_say_is_a_lie_and_one_that_outlasts_their_answers_is_stale()
+     {
         let began = Instant::now();
         let samples = [
             (0, Some(true), true),
@@ -150,20 +167,26 @@ mod tests {
             (36, None, true),
             (37, None, false),
         ];
-        let samples =
-            samples.map(|(at, whole, ready)| Sample { at: began + Duration::from_secs(at), whole, ready });
+        let samples = samples.map(|(at, whole, ready)| Sample {
+            at: began + Duration::from_secs(at),
+            whole,
+            ready,
+        });
         let [broken, lie, stale] = [10, 3, 6].map(Duration::from_secs);
         assert_eq!(Testimony::of(&samples), Testimony { broken, lie, stale });
     }
 
     #[test]
     fn a_topic_is_whole_if_each_partition_has_a_leader_and_enough_in_sync() {
-        let topic =
-            |partitions: Value| serde_json::json!({"config": {"min_isr": 2}, "partitions": partitions});
-        assert!(whole(&topic(serde_json::json!([{"leader": 1, "isr": [1, 2]}]))));
+        let topic = |partitions: Value| serde_json::json!({"config": {"min_isr": 2}, "partitions": partitions});
+        assert!(whole(&topic(
+            serde_json::json!([{"leader": 1, "isr": [1, 2]}])
+        )));
         assert!(!whole(&topic(
             serde_json::json!([{"leader": 1, "isr": [1, 2]}, {"leader": null, "isr": [1, 2]}])
         )));
-        assert!(!whole(&topic(serde_json::json!([{"leader": 1, "isr": [1]}]))));
+        assert!(!whole(&topic(
+            serde_json::json!([{"leader": 1, "isr": [1]}])
+        )));
     }
 }

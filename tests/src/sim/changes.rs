@@ -32,7 +32,11 @@ pub fn changes(world: &mut World) -> Flow {
 
 /// One administrator asks whom they take for the controller for one change.
 fn one_change(world: &mut World) {
-    let (name, partitions, min_isr) = if world.rng.chance(600) { ("orders", 2, 2) } else { ("notes", 1, 1) };
+    let (name, partitions, min_isr) = if world.rng.chance(600) {
+        ("orders", 2, 2)
+    } else {
+        ("notes", 1, 1)
+    };
     let topic = TopicName::try_from(name).expect("a valid name");
     let chosen = some_brokers(world, min_isr);
     let broker = chosen[0];
@@ -43,16 +47,30 @@ fn one_change(world: &mut World) {
         }
         5 | 6 => {
             let change = resized(world, min_isr);
-            Command::AlterTopic { name: topic, change, owner_uid: None, take_ownership: false }
+            Command::AlterTopic {
+                name: topic,
+                change,
+                owner_uid: None,
+                take_ownership: false,
+            }
         }
         7 => Command::CancelMoves { name: topic },
-        8 => Command::AddReplica { name: topic, broker },
+        8 => Command::AddReplica {
+            name: topic,
+            broker,
+        },
         9 => Command::Drain { broker },
         10 => Command::CancelDrain { broker },
-        _ => Command::RemoveReplica { name: topic, broker },
+        _ => Command::RemoveReplica {
+            name: topic,
+            broker,
+        },
     };
     let asked = someone(world);
-    let to = world.status(asked).and_then(|status| status.controller).unwrap_or(asked);
+    let to = world
+        .status(asked)
+        .and_then(|status| status.controller)
+        .unwrap_or(asked);
     world.admin(to, command);
     if world.rng.chance(150) {
         restart(world, broker);
@@ -67,7 +85,11 @@ fn resized(world: &mut World, min_isr: u32) -> AlterTopicRequest {
     let replication_factor = Some(min_isr + small(world, 3));
     // What is not named follows the copies, if it has its default.
     let min_isr = world.rng.chance(500).then_some(min_isr);
-    AlterTopicRequest { replication_factor, min_isr, ..AlterTopicRequest::default() }
+    AlterTopicRequest {
+        replication_factor,
+        min_isr,
+        ..AlterTopicRequest::default()
+    }
 }
 
 /// Returns `least` to three different brokers in any order.
@@ -75,8 +97,10 @@ fn some_brokers(world: &mut World, least: u32) -> Vec<BrokerId> {
     let mut left = world.ids();
     let count = least + small(world, u64::from(4 - least));
     let mut chosen = Vec::new();
-    while let (true, Some(one)) = (chosen.len() < usize::try_from(count).unwrap_or(1), world.rng.pick(&left))
-    {
+    while let (true, Some(one)) = (
+        chosen.len() < usize::try_from(count).unwrap_or(1),
+        world.rng.pick(&left),
+    ) {
         left.retain(|id| *id != one);
         chosen.push(one);
     }

@@ -17,6 +17,14 @@ pub type Broken = (Invariant, String);
 pub type Checked = Result<(), Broken>;
 
 /// Fails with `invariant` unless `holds`.
-pub(crate) fn ensure(holds: bool, invariant: Invariant, detail: impl FnOnce() -> String) -> Checked {
-    if holds { Ok(()) } else { Err((invariant, detail())) }
+pub(crate) fn ensure(
+    holds: bool,
+    invariant: Invariant,
+    detail: impl FnOnce() -> String,
+) -> Checked {
+    if holds {
+        Ok(())
+    } else {
+        Err((invariant, detail()))
+    }
 }

@@ -74,7 +74,9 @@ impl Clients {
     pub fn batch(ticket: Ticket, filler: usize) -> Batch {
         let mut builder = BatchBuilder::new();
         builder.push(None, b"", ValueKind::Bytes, &Self::value(ticket, filler));
-        builder.build(0, pubsub_core::ids::LeaderEpoch(0), 0).expect("one small record is within the limits")
+        builder
+            .build(0, pubsub_core::ids::LeaderEpoch(0), 0)
+            .expect("one small record is within the limits")
     }
 
     /// Notes the answer to a publish and checks it against what is committed.
@@ -88,7 +90,9 @@ impl Clients {
         committed: impl Fn(TopicPartition, Offset) -> Option<u64>,
         excused: bool,
     ) -> Checked {
-        let Some(publish) = self.publishes.get_mut(&ticket.0) else { return Ok(()) };
+        let Some(publish) = self.publishes.get_mut(&ticket.0) else {
+            return Ok(());
+        };
         publish.outcome = Some(result.clone());
         if excused {
             return Ok(());
@@ -119,21 +123,31 @@ impl Clients {
     /// # Errors
     /// R1 or R3.
     pub fn committed(&mut self, extended: &Extended, start: Offset) -> Checked {
-        for record in extended.batches.iter().filter(|batch| batch.is_plain()).flat_map(Batch::records) {
-            let Some(publish) = ticket_of(record.value).and_then(|ticket| self.publishes.get_mut(&ticket))
+        for record in extended
+            .batches
+            .iter()
+            .filter(|batch| batch.is_plain())
+            .flat_map(Batch::records)
+        {
+            let Some(publish) =
+                ticket_of(record.value).and_then(|ticket| self.publishes.get_mut(&ticket))
             else {
                 continue;
             };
             let before = publish.committed_at.replace(record.offset);
             let once = before.is_none_or(|before| before < start);
-            ensure(once && publish.partition == extended.partition, Invariant::R3, || {
-                format!("{publish:?} was committed twice or elsewhere: {before:?}")
-            })?;
+            ensure(
+                once && publish.partition == extended.partition,
+                Invariant::R3,
+                || format!("{publish:?} was committed twice or elsewhere: {before:?}"),
+            )?;
             let refused = match &publish.outcome {
                 Some(Err(AppendError::Unknown | AppendError::TimedOut) | Ok(_)) | None => None,
                 Some(Err(error)) => Some(error),
             };
-            ensure(refused.is_none(), Invariant::R1, || format!("{publish:?} was refused but is committed"))?;
+            ensure(refused.is_none(), Invariant::R1, || {
+                format!("{publish:?} was refused but is committed")
+            })?;
         }
         Ok(())
     }
@@ -149,13 +163,17 @@ impl Clients {
     ) -> Result<u64, Broken> {
         let mut kept = 0;
         for (ticket, publish) in &self.publishes {
-            let Some(Ok(appended)) = &publish.outcome else { continue };
+            let Some(Ok(appended)) = &publish.outcome else {
+                continue;
+            };
             if publish.acks != Acks::All || excused(publish.partition) {
                 continue;
             }
             let found = committed(publish.partition, appended.base_offset);
             ensure(found == Some(*ticket), Invariant::R1, || {
-                format!("publish {ticket} was acknowledged at {appended:?}, at the end {found:?} is there")
+                format!(
+                    "publish {ticket} was acknowledged at {appended:?}, at the end {found:?} is there"
+                )
             })?;
             kept += 1;
         }
@@ -165,5 +183,8 @@ impl Clients {
 
 /// Returns which publish a record's value belongs to.
 pub fn ticket_of(value: &[u8]) -> Option<u64> {
-    value.get(..8).and_then(|bytes| bytes.try_into().ok()).map(u64::from_le_bytes)
+    value
+        .get(..8)
+        .and_then(|bytes| bytes.try_into().ok())
+        .map(u64::from_le_bytes)
 }

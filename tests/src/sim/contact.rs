@@ -12,23 +12,45 @@ const _: () = assert!(pubsub_core::contact::TICK_MS == pubsub_core::health::TICK
 impl World {
     /// Returns the image that a running broker has applied.
     pub(crate) fn image_of(&self, id: BrokerId) -> Option<&Image> {
-        self.nodes[&id].process.as_ref()?.control.image().map(AsRef::as_ref)
+        self.nodes[&id]
+            .process
+            .as_ref()?
+            .control
+            .image()
+            .map(AsRef::as_ref)
     }
 
     /// Returns the state of a running broker that has lost contact.
     pub(crate) fn detached(&self, id: BrokerId) -> Option<Detached> {
-        self.nodes[&id].process.as_ref()?.contact.detached(&self.local_contact(id)?)
+        self.nodes[&id]
+            .process
+            .as_ref()?
+            .contact
+            .detached(&self.local_contact(id)?)
     }
 
     pub(crate) fn local_contact(&self, id: BrokerId) -> Option<Local> {
         let health = self.nodes[&id].process.as_ref()?.monitor.assessment();
-        Some(Local::new(id, self.image_of(id)?, &self.status(id)?, health))
+        Some(Local::new(
+            id,
+            self.image_of(id)?,
+            &self.status(id)?,
+            health,
+        ))
     }
 
     pub(crate) fn contact_tick(&mut self, id: BrokerId) {
-        let (Some(local), Some(image)) = (self.local_contact(id), self.image_of(id)) else { return };
+        let (Some(local), Some(image)) = (self.local_contact(id), self.image_of(id)) else {
+            return;
+        };
         let brokers = image.brokers.keys().copied().collect();
-        let Some(process) = self.nodes.get_mut(&id).and_then(|node| node.process.as_mut()) else { return };
+        let Some(process) = self
+            .nodes
+            .get_mut(&id)
+            .and_then(|node| node.process.as_mut())
+        else {
+            return;
+        };
 
         for source in process.contact.tick(&local, &brokers) {
             if let Source::Broker(peer) = source {
@@ -42,10 +64,23 @@ impl World {
         self.send_body(from, to, Body::Membership(own));
     }
 
-    pub(crate) fn membership_arrives(&mut self, from: BrokerId, to: BrokerId, theirs: Option<&Membership>) {
-        let Some(local) = self.local_contact(to) else { return };
-        if let Some(process) = self.nodes.get_mut(&to).and_then(|node| node.process.as_mut()) {
-            process.contact.responded(&local, Source::Broker(from), theirs);
+    pub(crate) fn membership_arrives(
+        &mut self,
+        from: BrokerId,
+        to: BrokerId,
+        theirs: Option<&Membership>,
+    ) {
+        let Some(local) = self.local_contact(to) else {
+            return;
+        };
+        if let Some(process) = self
+            .nodes
+            .get_mut(&to)
+            .and_then(|node| node.process.as_mut())
+        {
+            process
+                .contact
+                .responded(&local, Source::Broker(from), theirs);
         }
     }
 }

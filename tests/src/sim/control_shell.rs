@@ -14,15 +14,25 @@ impl World {
     pub(crate) fn control_input(&mut self, id: BrokerId, input: control::Input) -> Checked {
         let now = self.now;
         self.note(id, "control", 0, || format!("{input:?}"));
-        let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
-        let Some(process) = node.process.as_mut() else { return Ok(()) };
+        let Some(node) = self.nodes.get_mut(&id) else {
+            return Ok(());
+        };
+        let Some(process) = node.process.as_mut() else {
+            return Ok(());
+        };
         let serial = process.serial;
         if let Some(backlog) = &mut process.backlog {
             backlog.extend(Some(input).filter(|input| !matches!(input, control::Input::Tick)));
             return Ok(());
         }
         if let control::Input::Message {
-            message: Message::Grant { epoch, granted: true, image: Some(image), .. },
+            message:
+                Message::Grant {
+                    epoch,
+                    granted: true,
+                    image: Some(image),
+                    ..
+                },
             ..
         } = &input
             && *epoch == node.disk.hard.epoch
@@ -43,12 +53,19 @@ impl World {
         took_ms: u64,
         mut actions: Vec<control::Action>,
     ) -> Checked {
-        let process = self.nodes.get_mut(&id).and_then(|node| node.process.as_mut());
-        let backlog = process.and_then(|process| process.backlog.take()).unwrap_or_default();
+        let process = self
+            .nodes
+            .get_mut(&id)
+            .and_then(|node| node.process.as_mut());
+        let backlog = process
+            .and_then(|process| process.backlog.take())
+            .unwrap_or_default();
         self.perform_control(id, serial, actions.remove(0))?;
         self.perform_all(id, serial, actions)?;
         self.control_input(id, control::Input::Persisted { took_ms })?;
-        backlog.into_iter().try_for_each(|input| self.control_input(id, input))
+        backlog
+            .into_iter()
+            .try_for_each(|input| self.control_input(id, input))
     }
 
     fn perform_all(&mut self, id: BrokerId, serial: u64, actions: Vec<control::Action>) -> Checked {
@@ -66,7 +83,11 @@ impl World {
                 self.schedule(
                     self.now + took_ms,
                     id,
-                    Happening::Persisted { process: serial, took_ms, actions },
+                    Happening::Persisted {
+                        process: serial,
+                        took_ms,
+                        actions,
+                    },
                 );
                 return Ok(());
             }
@@ -81,7 +102,9 @@ impl World {
         if self.crash_rate > 0 && self.rng.below(100_000) < self.crash_rate {
             self.kill(id);
         }
-        self.nodes.get(&id).is_none_or(|node| node.process.is_none())
+        self.nodes
+            .get(&id)
+            .is_none_or(|node| node.process.is_none())
     }
 
     fn perform_control(&mut self, id: BrokerId, serial: u64, action: control::Action) -> Checked {
@@ -90,13 +113,23 @@ impl World {
             control::Action::Persist(hard) => self.persist(id, serial, *hard),
             control::Action::Send { to, message } => self.send(id, serial, to, message),
             control::Action::Apply(image) => {
-                let Some(process) = self.nodes.get_mut(&id).and_then(|node| node.process.as_mut()) else {
+                let Some(process) = self
+                    .nodes
+                    .get_mut(&id)
+                    .and_then(|node| node.process.as_mut())
+                else {
                     return Ok(());
                 };
                 self.metadata.applied(id, process.applied, &image)?;
                 process.applied = image.at;
                 let input = Box::new(partition::Input::Image(image));
-                self.schedule_inner(id, Happening::Replicas { process: serial, input });
+                self.schedule_inner(
+                    id,
+                    Happening::Replicas {
+                        process: serial,
+                        input,
+                    },
+                );
                 Ok(())
             }
             control::Action::Reply { ticket, result } => self.answered(ticket, result),
@@ -104,7 +137,13 @@ impl World {
             control::Action::Pause { pause, .. } => {
                 // Publishes continue, because safety must not depend on a pause.
                 let input = Box::new(control::Input::Paused(pause));
-                self.schedule_inner(id, Happening::Control { process: serial, input });
+                self.schedule_inner(
+                    id,
+                    Happening::Control {
+                        process: serial,
+                        input,
+                    },
+                );
                 Ok(())
             }
             control::Action::Stopped | control::Action::Halt { .. } => {
@@ -115,19 +154,32 @@ impl World {
     }
 
     fn persist(&mut self, id: BrokerId, serial: u64, hard: Hard) -> Checked {
-        let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
+        let Some(node) = self.nodes.get_mut(&id) else {
+            return Ok(());
+        };
         if node.promises_full && node.disk.hard != hard {
             // Nothing after a failed write may happen.
             self.kill(id);
             return Ok(());
         }
-        let level = hard.accepted.as_ref().map_or(0, |image| image.feature_level);
+        let level = hard
+            .accepted
+            .as_ref()
+            .map_or(0, |image| image.feature_level);
         ensure(level <= node.versions.1, Invariant::M1, || {
-            format!("broker {id} holds metadata of level {level} and would drop what it does not know")
+            format!(
+                "broker {id} holds metadata of level {level} and would drop what it does not know"
+            )
         })?;
-        let settled = self.metadata.persisted(serial, &node.disk.hard, &hard, self.volumes_lost > 0)?;
+        let settled =
+            self.metadata
+                .persisted(serial, &node.disk.hard, &hard, self.volumes_lost > 0)?;
         node.disk.hard = hard;
-        if settled { self.check_in_sync(None) } else { Ok(()) }
+        if settled {
+            self.check_in_sync(None)
+        } else {
+            Ok(())
+        }
     }
 
     fn send(&mut self, id: BrokerId, serial: u64, to: BrokerId, message: Message) -> Checked {
@@ -135,7 +187,10 @@ impl World {
         let hard = &node.disk.hard;
         self.metadata.sent(hard, serial, to, &message)?;
         if let (Message::Accepted { epoch, .. }, Some(process)) = (&message, &node.process) {
-            let electing = process.control.status(process.clock.local(self.now)).electing;
+            let electing = process
+                .control
+                .status(process.clock.local(self.now))
+                .electing;
             ensure(!electing, Invariant::E1, || {
                 format!("broker {id} accepts for {to} in {epoch} and stays candidate")
             })?;
@@ -182,20 +237,26 @@ impl World {
     }
 
     fn answered(&mut self, ticket: Ticket, result: Result<Outcome, Refusal>) -> Checked {
-        let Some(admin) = self.clients.admins.get_mut(&ticket.0) else { return Ok(()) };
+        let Some(admin) = self.clients.admins.get_mut(&ticket.0) else {
+            return Ok(());
+        };
         admin.outcome = Some(result.clone());
         match (&admin.command, result) {
             (control::Command::CreateTopic { name, id, .. }, Ok(outcome)) => {
                 self.clients.topics.insert(name.clone(), outcome.topic);
                 let fresh = outcome.topic == *id || !outcome.changed;
-                ensure(fresh, Invariant::M2, || format!("{outcome:?} for the creation of {id}"))?;
+                ensure(fresh, Invariant::M2, || {
+                    format!("{outcome:?} for the creation of {id}")
+                })?;
                 self.metadata.acknowledged(&outcome, name, false)
             }
             (control::Command::DeleteTopic { name, .. }, Ok(outcome)) => {
                 self.clients.topics.remove(name);
                 self.metadata.acknowledged(&outcome, name, true)
             }
-            (control::Command::CreateTopic { id, .. }, Err(refusal)) if refusal != Refusal::Unknown => {
+            (control::Command::CreateTopic { id, .. }, Err(refusal))
+                if refusal != Refusal::Unknown =>
+            {
                 self.metadata.refused(*id)
             }
             _ => Ok(()),

@@ -34,7 +34,10 @@ pub struct Coordinated {
 #[derive(Debug)]
 pub(crate) enum GroupInput {
     /// A client's request.
-    Request { ticket: Ticket, request: GroupRequest },
+    Request {
+        ticket: Ticket,
+        request: GroupRequest,
+    },
     /// A batch is to be appended, in its term.
     Append { ticket: Ticket, batch: Batch },
     /// Nobody waits for an append or a proof any longer.
@@ -42,7 +45,10 @@ pub(crate) enum GroupInput {
     /// The log is to be read again, in its term.
     LoadAgain { leader_epoch: LeaderEpoch },
     /// What the machine asked for, in its term.
-    Step { leader_epoch: LeaderEpoch, input: Input },
+    Step {
+        leader_epoch: LeaderEpoch,
+        input: Input,
+    },
 }
 
 /// What a ticket that is under way is for.
@@ -91,7 +97,10 @@ impl World {
 
     /// Returns the partition that holds the groups.
     pub fn groups_partition(&self) -> Option<TopicPartition> {
-        self.coordinators.topic.map(|topic| TopicPartition { topic, partition: 0 })
+        self.coordinators.topic.map(|topic| TopicPartition {
+            topic,
+            partition: 0,
+        })
     }
 
     /// Whether it is the partition that holds the groups.
@@ -108,9 +117,15 @@ impl World {
         request: GroupRequest,
     ) -> bool {
         let process = self.nodes.get(&id).and_then(|node| node.process.as_ref());
-        let Some(process) = process.map(|process| process.serial) else { return false };
+        let Some(process) = process.map(|process| process.serial) else {
+            return false;
+        };
         let input = Box::new(GroupInput::Request { ticket, request });
-        self.schedule(self.now + after_ms, id, Happening::Groups { process, input });
+        self.schedule(
+            self.now + after_ms,
+            id,
+            Happening::Groups { process, input },
+        );
         true
     }
 
@@ -119,23 +134,39 @@ impl World {
         if !self.is_groups(partition) {
             return Ok(());
         }
-        let Some(process) = self.nodes.get_mut(&id).and_then(|node| node.process.as_mut()) else {
+        let Some(process) = self
+            .nodes
+            .get_mut(&id)
+            .and_then(|node| node.process.as_mut())
+        else {
             return Ok(());
         };
-        let view = process.views.get(&partition).filter(|view| view.role == Role::Leader);
+        let view = process
+            .views
+            .get(&partition)
+            .filter(|view| view.role == Role::Leader);
         let led = view.map(|view| view.leader_epoch);
         if process.groups.as_ref().map(|held| held.leader_epoch) == led {
             return Ok(());
         }
         let was = process.groups.take();
         if let Some(leader_epoch) = led {
-            process.groups = Some(Coordinated { leader_epoch, groups: None });
+            process.groups = Some(Coordinated {
+                leader_epoch,
+                groups: None,
+            });
         }
         let local = process.clock.local(self.now);
         if let Some(mut groups) = was.and_then(|held| held.groups) {
             // The first ends what is under way, the second what waits for it.
             for _ in 0..2 {
-                for action in groups.step(local, Input::Settled { sure: false, snapshot_at: None }) {
+                for action in groups.step(
+                    local,
+                    Input::Settled {
+                        sure: false,
+                        snapshot_at: None,
+                    },
+                ) {
                     if let Action::Reply { ticket, result } = action {
                         self.member_answered(ticket, result)?;
                     }
@@ -179,9 +210,20 @@ impl World {
     ) -> Option<(u64, Ticket)> {
         let process = self.nodes.get(&id)?.process.as_ref()?.serial;
         let ticket = self.clients.ticket();
-        self.coordinators.under_way.insert(ticket.0, UnderWay { process, leader_epoch, purpose });
+        self.coordinators.under_way.insert(
+            ticket.0,
+            UnderWay {
+                process,
+                leader_epoch,
+                purpose,
+            },
+        );
         let input = Box::new(GroupInput::TimedOut { ticket });
-        self.schedule(self.now + TIMEOUT_MS, id, Happening::Groups { process, input });
+        self.schedule(
+            self.now + TIMEOUT_MS,
+            id,
+            Happening::Groups { process, input },
+        );
         Some((process, ticket))
     }
 
@@ -194,13 +236,19 @@ impl World {
             }
             GroupInput::Append { ticket, batch } => self.append_in_term(id, ticket, batch),
             GroupInput::TimedOut { ticket } => self.ended(id, ticket, None).map(drop),
-            GroupInput::Step { leader_epoch, input } => {
+            GroupInput::Step {
+                leader_epoch,
+                input,
+            } => {
                 let again = matches!(input, Input::Tick);
                 let held = self.nodes[&id]
                     .process
                     .as_ref()
                     .and_then(|process| process.groups.as_ref()?.groups.as_ref());
-                if !again || self.workers.is_at_work() || held.is_some_and(|groups| groups.is_timed()) {
+                if !again
+                    || self.workers.is_at_work()
+                    || held.is_some_and(|groups| groups.is_timed())
+                {
                     self.step_groups(id, Some(leader_epoch), input)?;
                 }
                 if again {
@@ -209,8 +257,13 @@ impl World {
                 Ok(())
             }
             GroupInput::LoadAgain { leader_epoch } => {
-                let held = self.nodes[&id].process.as_ref().and_then(|process| process.groups.as_ref());
-                if held.is_some_and(|held| held.leader_epoch == leader_epoch && held.groups.is_none()) {
+                let held = self.nodes[&id]
+                    .process
+                    .as_ref()
+                    .and_then(|process| process.groups.as_ref());
+                if held
+                    .is_some_and(|held| held.leader_epoch == leader_epoch && held.groups.is_none())
+                {
                     self.load_groups(id, leader_epoch);
                 }
                 Ok(())
@@ -220,9 +273,10 @@ impl World {
 
     /// A later term has replayed newer records, which these must not be written behind.
     fn append_in_term(&mut self, id: BrokerId, ticket: Ticket, batch: Batch) -> Checked {
-        let (Some(partition), Some(waits)) =
-            (self.groups_partition(), self.coordinators.under_way.get(&ticket.0))
-        else {
+        let (Some(partition), Some(waits)) = (
+            self.groups_partition(),
+            self.coordinators.under_way.get(&ticket.0),
+        ) else {
             return Ok(());
         };
         let process = self.nodes[&id].process.as_ref();
@@ -233,7 +287,13 @@ impl World {
         let acks = Acks::All;
         self.replicas_input(
             id,
-            partition::Input::Append { ticket, partition, batch, acks, expected_offset: None },
+            partition::Input::Append {
+                ticket,
+                partition,
+                batch,
+                acks,
+                expected_offset: None,
+            },
         )
     }
 
@@ -248,9 +308,17 @@ impl World {
         ticket: Ticket,
         result: &Result<Appended, AppendError>,
     ) -> Result<bool, super::checks::Broken> {
-        let ours = self.coordinators.under_way.get(&ticket.0).is_some_and(|waits| waits.process == serial);
+        let ours = self
+            .coordinators
+            .under_way
+            .get(&ticket.0)
+            .is_some_and(|waits| waits.process == serial);
         if ours {
-            self.ended(id, ticket, result.as_ref().ok().map(|appended| appended.base_offset))?;
+            self.ended(
+                id,
+                ticket,
+                result.as_ref().ok().map(|appended| appended.base_offset),
+            )?;
         }
         Ok(ours)
     }
@@ -266,7 +334,11 @@ impl World {
         ticket: Ticket,
         leads: bool,
     ) -> Result<bool, super::checks::Broken> {
-        let ours = self.coordinators.under_way.get(&ticket.0).is_some_and(|waits| waits.process == serial);
+        let ours = self
+            .coordinators
+            .under_way
+            .get(&ticket.0)
+            .is_some_and(|waits| waits.process == serial);
         if ours {
             self.ended(id, ticket, leads.then_some(0))?;
         }
@@ -275,7 +347,9 @@ impl World {
 
     /// Goes on after an append or a proof; `None`: nobody knows what became of it.
     fn ended(&mut self, id: BrokerId, ticket: Ticket, at: Option<Offset>) -> Checked {
-        let Some(waits) = self.coordinators.under_way.remove(&ticket.0) else { return Ok(()) };
+        let Some(waits) = self.coordinators.under_way.remove(&ticket.0) else {
+            return Ok(());
+        };
         let term = waits.leader_epoch;
         let sure = at.is_some();
         match waits.purpose {
@@ -284,7 +358,10 @@ impl World {
                     Some(end) => self.read_groups(id, term, end),
                     None => {
                         let input = Box::new(GroupInput::LoadAgain { leader_epoch: term });
-                        let happening = Happening::Groups { process: waits.process, input };
+                        let happening = Happening::Groups {
+                            process: waits.process,
+                            input,
+                        };
                         self.schedule(self.now + LOAD_AGAIN_MS, id, happening);
                     }
                 }
@@ -294,24 +371,52 @@ impl World {
                 self.append_groups(id, term, &snapshot, Purpose::Snapshot);
                 Ok(())
             }
-            Purpose::Snapshot => self.step_groups(id, Some(term), Input::Settled { sure, snapshot_at: at }),
-            Purpose::Records { .. } | Purpose::Proof => {
-                self.step_groups(id, Some(term), Input::Settled { sure, snapshot_at: None })
-            }
+            Purpose::Snapshot => self.step_groups(
+                id,
+                Some(term),
+                Input::Settled {
+                    sure,
+                    snapshot_at: at,
+                },
+            ),
+            Purpose::Records { .. } | Purpose::Proof => self.step_groups(
+                id,
+                Some(term),
+                Input::Settled {
+                    sure,
+                    snapshot_at: None,
+                },
+            ),
         }
     }
 
     /// Reads the log up to the barrier, and begins to coordinate.
     fn read_groups(&mut self, id: BrokerId, term: LeaderEpoch, end: Offset) {
-        let Some(partition) = self.groups_partition() else { return };
+        let Some(partition) = self.groups_partition() else {
+            return;
+        };
         let rules = Rules::all_but(&self.setup.weakened);
         let now = self.now;
-        let Some(node) = self.nodes.get_mut(&id) else { return };
-        let Some(process) = node.process.as_mut() else { return };
-        let Some(held) = process.groups.as_mut().filter(|held| held.leader_epoch == term) else { return };
+        let Some(node) = self.nodes.get_mut(&id) else {
+            return;
+        };
+        let Some(process) = node.process.as_mut() else {
+            return;
+        };
+        let Some(held) = process
+            .groups
+            .as_mut()
+            .filter(|held| held.leader_epoch == term)
+        else {
+            return;
+        };
         let mut groups = Groups::with(SPARE_BYTES, rules);
         if let Some(log) = node.disk.written.get(&partition) {
-            for record in log.range(log.log_start, end).iter().flat_map(Batch::records) {
+            for record in log
+                .range(log.log_start, end)
+                .iter()
+                .flat_map(Batch::records)
+            {
                 if record.offset >= log.log_start && record.offset < end {
                     let value = (record.kind != ValueKind::None).then_some(record.value);
                     groups.replay(record.key.unwrap_or_default(), value, 0);
@@ -335,14 +440,22 @@ impl World {
 
     fn step_groups(&mut self, id: BrokerId, term: Option<LeaderEpoch>, input: Input) -> Checked {
         let now = self.now;
-        let Some(process) = self.nodes.get_mut(&id).and_then(|node| node.process.as_mut()) else {
+        let Some(process) = self
+            .nodes
+            .get_mut(&id)
+            .and_then(|node| node.process.as_mut())
+        else {
             return Ok(());
         };
         let serial = process.serial;
         let local = process.clock.local(now);
         let held = process.groups.as_mut();
         let held = held.filter(|held| term.is_none_or(|term| held.leader_epoch == term));
-        let Some(Coordinated { leader_epoch, groups: Some(groups) }) = held else {
+        let Some(Coordinated {
+            leader_epoch,
+            groups: Some(groups),
+        }) = held
+        else {
             // Nobody coordinates here (yet); what is settled late was answered when its term ended.
             return match input {
                 Input::Request { ticket, .. } => {
@@ -364,9 +477,17 @@ impl World {
         Ok(())
     }
 
-    fn perform_groups(&mut self, id: BrokerId, serial: u64, term: LeaderEpoch, action: Action) -> Checked {
+    fn perform_groups(
+        &mut self,
+        id: BrokerId,
+        serial: u64,
+        term: LeaderEpoch,
+        action: Action,
+    ) -> Checked {
         self.note(id, "does", 3, || format!("{action:?}"));
-        let Some(partition) = self.groups_partition() else { return Ok(()) };
+        let Some(partition) = self.groups_partition() else {
+            return Ok(());
+        };
         match action {
             Action::Peek(_) | Action::WriteDeadLetter(_) => self.serve_workers(id, term, action),
             Action::Reply { ticket, result } => self.member_answered(ticket, result)?,
@@ -378,21 +499,42 @@ impl World {
             }
             Action::Confirm => {
                 if let Some((process, ticket)) = self.begin_wait(id, term, Purpose::Proof) {
-                    let input = Box::new(partition::Input::Confirm { ticket, partition, leader_epoch: term });
+                    let input = Box::new(partition::Input::Confirm {
+                        ticket,
+                        partition,
+                        leader_epoch: term,
+                    });
                     self.schedule_inner(id, Happening::Replicas { process, input });
                 }
             }
             Action::Trim { to } => {
                 self.coordinators.cuts += 1;
-                let input = Box::new(partition::Input::Trim { partition, leader_epoch: term, to });
-                self.schedule_inner(id, Happening::Replicas { process: serial, input });
+                let input = Box::new(partition::Input::Trim {
+                    partition,
+                    leader_epoch: term,
+                    to,
+                });
+                self.schedule_inner(
+                    id,
+                    Happening::Replicas {
+                        process: serial,
+                        input,
+                    },
+                );
             }
             Action::WriteMarkers(ending) => self.start_marker_writer(id, serial, term, ending),
             Action::Expired(_) => unreachable!("expiry is disabled"),
             Action::Reload => {
-                let process = self.nodes.get_mut(&id).and_then(|node| node.process.as_mut());
+                let process = self
+                    .nodes
+                    .get_mut(&id)
+                    .and_then(|node| node.process.as_mut());
                 if let Some(held) = process.and_then(|process| process.groups.as_mut()) {
-                    let waiting = held.groups.take().map(|mut groups| groups.end()).unwrap_or_default();
+                    let waiting = held
+                        .groups
+                        .take()
+                        .map(|mut groups| groups.end())
+                        .unwrap_or_default();
                     self.load_groups(id, term);
                     for action in waiting {
                         self.perform_groups(id, serial, term, action)?;
@@ -407,8 +549,14 @@ impl World {
 fn batch_of(records: &[Record]) -> Batch {
     let mut batch = BatchBuilder::new();
     for (key, value) in records {
-        let kind = if value.is_some() { ValueKind::Bytes } else { ValueKind::None };
+        let kind = if value.is_some() {
+            ValueKind::Bytes
+        } else {
+            ValueKind::None
+        };
         batch.push(Some(key), b"", kind, value.as_deref().unwrap_or_default());
     }
-    batch.build(0, LeaderEpoch(0), 0).expect("few groups fit a batch")
+    batch
+        .build(0, LeaderEpoch(0), 0)
+        .expect("few groups fit a batch")
 }

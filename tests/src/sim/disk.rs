@@ -2,7 +2,9 @@
 //! and a crash keeps exactly a prefix of them that is not shorter than what was reported as synced.
 
 use pubsub_core::control::Hard;
-use pubsub_core::ids::{At, BrokerId, ControllerEpoch, LeaderEpoch, Offset, StorageId, TopicPartition};
+use pubsub_core::ids::{
+    At, BrokerId, ControllerEpoch, LeaderEpoch, Offset, StorageId, TopicPartition,
+};
 use pubsub_core::partition::{
     ProducerBatch, ReplicaWrite, StoredReplica, TransactionBatch, Verified, WriteId,
 };
@@ -42,7 +44,12 @@ impl Log {
             self.truncate(to)?;
         }
         if let Some(to) = write.reset_to {
-            *self = Self { log_start: to, log_end: to, verified: self.verified, ..Self::default() };
+            *self = Self {
+                log_start: to,
+                log_end: to,
+                verified: self.verified,
+                ..Self::default()
+            };
         }
         self.verified = write.verified.unwrap_or(self.verified);
         write.remember(&mut self.producers);
@@ -53,13 +60,19 @@ impl Log {
         }
         for batch in &write.batches {
             if batch.base_offset() != self.log_end {
-                return Err(format!("{batch:?} does not follow the log end {}", self.log_end));
+                return Err(format!(
+                    "{batch:?} does not follow the log end {}",
+                    self.log_end
+                ));
             }
             self.log_end = batch.end_offset();
             self.batches.push(batch.clone());
         }
         if write.log_end != self.log_end {
-            return Err(format!("the log ends at {}, the write says {}", self.log_end, write.log_end));
+            return Err(format!(
+                "the log ends at {}, the write says {}",
+                self.log_end, write.log_end
+            ));
         }
         // The store writes it down now and then only, unless something else changes.
         let grew = (self.leader_epoch, self.log_start) == (write.leader_epoch, write.log_start);
@@ -72,13 +85,16 @@ impl Log {
         }
         self.leader_epoch = write.leader_epoch;
         self.log_start = write.log_start;
-        self.batches.retain(|batch| batch.end_offset() > write.log_start);
+        self.batches
+            .retain(|batch| batch.end_offset() > write.log_start);
         Ok(())
     }
 
     fn truncate(&mut self, to: Offset) -> Result<(), String> {
-        if let Some(torn) =
-            self.batches.iter().find(|batch| batch.base_offset() < to && batch.end_offset() > to)
+        if let Some(torn) = self
+            .batches
+            .iter()
+            .find(|batch| batch.base_offset() < to && batch.end_offset() > to)
         {
             return Err(format!("truncation to {to} tears {torn:?}"));
         }
@@ -90,8 +106,12 @@ impl Log {
 
     /// Returns the batches that overlap `[from, end)`.
     pub fn range(&self, from: Offset, end: Offset) -> &[Batch] {
-        let first = self.batches.partition_point(|batch| batch.end_offset() <= from);
-        let last = self.batches.partition_point(|batch| batch.base_offset() < end);
+        let first = self
+            .batches
+            .partition_point(|batch| batch.end_offset() <= from);
+        let last = self
+            .batches
+            .partition_point(|batch| batch.base_offset() < end);
         &self.batches[first.min(last)..last]
     }
 
@@ -162,7 +182,8 @@ impl Disk {
     /// Syncs the oldest write of the queue and returns its name.
     pub fn sync_one(&mut self) -> Option<WriteId> {
         let (id, writes) = self.queue.pop_front()?;
-        apply(&mut self.durable, &writes).expect("the same write was applied to the same log before");
+        apply(&mut self.durable, &writes)
+            .expect("the same write was applied to the same log before");
         Some(id)
     }
 

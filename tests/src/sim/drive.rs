@@ -35,8 +35,17 @@ impl World {
     ///
     /// # Errors
     /// [`Stop`] if it does not hold.
-    pub fn expect(&mut self, holds: bool, invariant: Invariant, detail: impl FnOnce() -> String) -> Flow {
-        if holds { Ok(()) } else { self.fail(invariant, detail()) }
+    pub fn expect(
+        &mut self,
+        holds: bool,
+        invariant: Invariant,
+        detail: impl FnOnce() -> String,
+    ) -> Flow {
+        if holds {
+            Ok(())
+        } else {
+            self.fail(invariant, detail())
+        }
     }
 
     /// Returns the broker that leads the control plane with the highest epoch, among running processes.
@@ -52,7 +61,10 @@ impl World {
     /// Returns all brokers that believe to be controller.
     pub fn controllers(&self) -> Vec<BrokerId> {
         let status = |id: &BrokerId| self.status(*id);
-        self.ids().into_iter().filter(|id| status(id).is_some_and(|status| status.leading)).collect()
+        self.ids()
+            .into_iter()
+            .filter(|id| status(id).is_some_and(|status| status.leading))
+            .collect()
     }
 
     /// Returns a running broker's own account of its control plane.
@@ -70,7 +82,12 @@ impl World {
     pub fn entry(&self, partition: TopicPartition) -> Option<PartitionEntry> {
         let image = self.metadata.newest()?;
         let index = usize::try_from(partition.partition).ok()?;
-        image.topics.get(&partition.topic)?.partitions.get(index).cloned()
+        image
+            .topics
+            .get(&partition.topic)?
+            .partitions
+            .get(index)
+            .cloned()
     }
 
     /// Returns what a running broker shows of a replica.
@@ -85,10 +102,16 @@ impl World {
 
     /// Returns whether the newest image registers the very process and volume of a broker, unfenced.
     pub fn is_active(&self, id: BrokerId) -> bool {
-        let Some(node) = self.nodes.get(&id) else { return false };
+        let Some(node) = self.nodes.get(&id) else {
+            return false;
+        };
         let run_id = node.process.as_ref().map(|process| process.run_id);
-        let entry = self.metadata.newest().and_then(|image| image.brokers.get(&id));
-        entry.is_some_and(|entry| Some(entry.run_id) == run_id && entry.state == BrokerState::Active)
+        let entry = self
+            .metadata
+            .newest()
+            .and_then(|image| image.brokers.get(&id));
+        entry
+            .is_some_and(|entry| Some(entry.run_id) == run_id && entry.state == BrokerState::Active)
     }
 
     /// Brings a packet to its receiver now, whatever the network is like.
@@ -98,7 +121,9 @@ impl World {
 
     /// Returns whether a broker's process is up.
     pub fn is_up(&self, id: BrokerId) -> bool {
-        self.nodes.get(&id).is_some_and(|node| node.process.is_some())
+        self.nodes
+            .get(&id)
+            .is_some_and(|node| node.process.is_some())
     }
 
     /// Returns the end of what is committed in a partition.
@@ -142,7 +167,10 @@ impl World {
     /// Stops a process for `ms` (SIGSTOP); a frozen one's clock stands still too, as in a paused virtual machine.
     pub fn pause(&mut self, id: BrokerId, ms: u64, frozen: bool) {
         let (now, until) = (self.now, self.now + ms);
-        let node = self.nodes.get_mut(&id).expect("scripts name existing brokers");
+        let node = self
+            .nodes
+            .get_mut(&id)
+            .expect("scripts name existing brokers");
         node.paused_until = node.paused_until.max(until);
         if let (true, Some(process)) = (frozen, node.process.as_mut()) {
             process.clock.freeze(now, until);
@@ -155,7 +183,10 @@ impl World {
     /// Lets a stopped process go on.
     pub fn resume(&mut self, id: BrokerId) {
         let now = self.now;
-        let node = self.nodes.get_mut(&id).expect("scripts name existing brokers");
+        let node = self
+            .nodes
+            .get_mut(&id)
+            .expect("scripts name existing brokers");
         node.paused_until = node.paused_until.min(now);
         if let Some(process) = node.process.as_mut() {
             process.clock.thaw(now);
@@ -165,14 +196,32 @@ impl World {
     }
 
     /// Reads what a reader of one replica gets at `from`: whole batches below the high watermark that it shows.
-    pub(crate) fn readable(&self, id: BrokerId, partition: TopicPartition, from: u64) -> Vec<Batch> {
-        let Some(node) = self.nodes.get(&id) else { return Vec::new() };
-        let Some(view) = node.process.as_ref().and_then(|process| process.views.get(&partition)) else {
+    pub(crate) fn readable(
+        &self,
+        id: BrokerId,
+        partition: TopicPartition,
+        from: u64,
+    ) -> Vec<Batch> {
+        let Some(node) = self.nodes.get(&id) else {
             return Vec::new();
         };
-        let batches =
-            node.disk.written.get(&partition).map_or(&[][..], |log| log.range(from, view.high_watermark));
-        batches.iter().filter(|batch| batch.end_offset() <= view.high_watermark).cloned().collect()
+        let Some(view) = node
+            .process
+            .as_ref()
+            .and_then(|process| process.views.get(&partition))
+        else {
+            return Vec::new();
+        };
+        let batches = node
+            .disk
+            .written
+            .get(&partition)
+            .map_or(&[][..], |log| log.range(from, view.high_watermark));
+        batches
+            .iter()
+            .filter(|batch| batch.end_offset() <= view.high_watermark)
+            .cloned()
+            .collect()
     }
 
     /// Gives a broker discovery's map of who is where: peers are added, and none is dropped for being absent.
@@ -187,10 +236,21 @@ impl World {
 
     /// Gives a running broker's control plane an input now.
     pub fn inject(&mut self, id: BrokerId, input: control::Input) {
-        let Some(node) = self.nodes.get_mut(&id) else { return };
-        let Some(process) = node.process.as_ref().map(|process| process.serial) else { return };
+        let Some(node) = self.nodes.get_mut(&id) else {
+            return;
+        };
+        let Some(process) = node.process.as_ref().map(|process| process.serial) else {
+            return;
+        };
         node.stopping |= matches!(input, control::Input::Stop);
-        self.schedule(self.now, id, Happening::Control { process, input: Box::new(input) });
+        self.schedule(
+            self.now,
+            id,
+            Happening::Control {
+                process,
+                input: Box::new(input),
+            },
+        );
     }
 
     /// Sends an admin request to a broker; `None` if its process is down.
@@ -200,7 +260,13 @@ impl World {
         if let Command::DeleteTopic { name, .. } = &command {
             self.metadata.delete_asked(name);
         }
-        self.clients.admins.insert(ticket.0, Admin { command: command.clone(), outcome: None });
+        self.clients.admins.insert(
+            ticket.0,
+            Admin {
+                command: command.clone(),
+                outcome: None,
+            },
+        );
         let input = Box::new(control::Input::Propose { ticket, command });
         self.schedule(self.now, id, Happening::Control { process, input });
         Some(ticket)
@@ -237,7 +303,13 @@ impl World {
     ///
     /// # Errors
     /// [`Stop`] if an invariant broke, or V1 if it could not be created.
-    pub fn create_topic(&mut self, name: &str, partitions: u32, factor: u32, min_isr: u32) -> Flow<TopicId> {
+    pub fn create_topic(
+        &mut self,
+        name: &str,
+        partitions: u32,
+        factor: u32,
+        min_isr: u32,
+    ) -> Flow<TopicId> {
         let mut asked: Option<Ticket> = None;
         let mut created = None;
         self.run_until(15_000, |world| {
@@ -258,13 +330,21 @@ impl World {
             Some(topic) => Ok(topic),
             None => {
                 let last = asked.and_then(|ticket| self.admin_outcome(ticket).cloned());
-                self.fail(Invariant::V1, format!("topic {name} could not be created in 15 s: {last:?}"))
+                self.fail(
+                    Invariant::V1,
+                    format!("topic {name} could not be created in 15 s: {last:?}"),
+                )
             }
         }
     }
 
     /// Publishes one record through a broker, whether or not it leads the partition; `None` if its process is down.
-    pub fn publish(&mut self, id: BrokerId, partition: TopicPartition, acks: Acks) -> Option<Ticket> {
+    pub fn publish(
+        &mut self,
+        id: BrokerId,
+        partition: TopicPartition,
+        acks: Acks,
+    ) -> Option<Ticket> {
         let filler = usize::try_from(self.rng.below(40)).expect("a small number");
         self.publish_sized(id, partition, acks, filler)
     }
@@ -280,11 +360,22 @@ impl World {
         let process = self.nodes.get(&id)?.process.as_ref()?.serial;
         let ticket = self.clients.ticket();
         let batch = Clients::batch(ticket, filler);
-        self.clients
-            .publishes
-            .insert(ticket.0, Publish { partition, acks, outcome: None, committed_at: None });
-        let input =
-            Box::new(partition::Input::Append { ticket, partition, batch, acks, expected_offset: None });
+        self.clients.publishes.insert(
+            ticket.0,
+            Publish {
+                partition,
+                acks,
+                outcome: None,
+                committed_at: None,
+            },
+        );
+        let input = Box::new(partition::Input::Append {
+            ticket,
+            partition,
+            batch,
+            acks,
+            expected_offset: None,
+        });
         self.schedule(self.now, id, Happening::Replicas { process, input });
         Some(ticket)
     }
@@ -343,7 +434,9 @@ impl World {
         self.workload_every = None;
         let ids = self.ids();
         for id in &ids {
-            self.network.known.insert(*id, self.known_after_healing(*id));
+            self.network
+                .known
+                .insert(*id, self.known_after_healing(*id));
             self.resume(*id);
             self.slow_syncs(*id, 0);
             self.promises_full(*id, false);
@@ -362,15 +455,22 @@ impl World {
         let healed = self.run_until(HEAL_MS_MAX, &mut restart)?;
         if !healed {
             let why = self.unhealed().unwrap_or_default();
-            return self
-                .fail(Invariant::V1, format!("not whole {HEAL_MS_MAX} ms after the faults ended: {why}"));
+            return self.fail(
+                Invariant::V1,
+                format!("not whole {HEAL_MS_MAX} ms after the faults ended: {why}"),
+            );
         }
         self.note(BrokerId(0), "healed", self.now - start, String::new);
         let image = self.image();
-        let partitions: Vec<_> =
-            image.iter().flat_map(|image| logs::partitions(image)).map(|(at, min, _)| (at, min)).collect();
+        let partitions: Vec<_> = image
+            .iter()
+            .flat_map(|image| logs::partitions(image))
+            .map(|(at, min, _)| (at, min))
+            .collect();
         for (partition, min_isr) in &partitions {
-            let lost = self.entry(*partition).is_none_or(|entry| self.is_lost(&entry, *min_isr));
+            let lost = self
+                .entry(*partition)
+                .is_none_or(|entry| self.is_lost(&entry, *min_isr));
             if !lost && !self.logs.is_excused(*partition, *min_isr) {
                 let offset = self.publish_until(*partition, CONVERGE_MS)?;
                 // A deletion that was asked for before the faults ended may be done only now.
@@ -380,7 +480,9 @@ impl World {
             }
         }
         let whole = partitions.iter().copied().filter(|(partition, min_isr)| {
-            let lost = self.entry(*partition).is_none_or(|entry| self.is_lost(&entry, *min_isr));
+            let lost = self
+                .entry(*partition)
+                .is_none_or(|entry| self.is_lost(&entry, *min_isr));
             !lost && !self.logs.is_excused(*partition, *min_isr)
         });
         let whole: BTreeSet<TopicPartition> = whole.map(|(partition, _)| partition).collect();
@@ -389,7 +491,11 @@ impl World {
         self.finish_members(&whole)?;
         let kept = self.check_kept(&partitions);
         self.judge(kept);
-        if self.broken.is_some() { Err(Stop) } else { Ok(()) }
+        if self.broken.is_some() {
+            Err(Stop)
+        } else {
+            Ok(())
+        }
     }
 
     /// Peers that discovery's mistakes removed stay removed: only merging protects from that.
@@ -400,15 +506,21 @@ impl World {
     fn check_kept(&self, partitions: &[(TopicPartition, u32)]) -> Checked {
         let committed = |partition, offset| self.logs.publish_at(partition, offset);
         let living = |partition: &TopicPartition| partitions.iter().find(|(at, _)| at == partition);
-        let excused =
-            |partition| living(&partition).is_none_or(|(_, min)| self.logs.is_excused(partition, *min));
+        let excused = |partition| {
+            living(&partition).is_none_or(|(_, min)| self.logs.is_excused(partition, *min))
+        };
         self.clients.all_kept(committed, excused)?;
         for (partition, min_isr) in partitions {
             let leader = self.entry(*partition).and_then(|entry| entry.leader);
             let (Some(leader), false) = (leader, self.logs.is_excused(*partition, *min_isr)) else {
                 continue;
             };
-            let log = self.disk_of(leader).durable.get(partition).cloned().unwrap_or_default();
+            let log = self
+                .disk_of(leader)
+                .durable
+                .get(partition)
+                .cloned()
+                .unwrap_or_default();
             let wanted = self.logs.committed(*partition, log.log_start, u64::MAX);
             let kept = wanted
                 .iter()
@@ -422,15 +534,25 @@ impl World {
 
     /// Says what is not whole, `None` if everything is.
     pub fn unhealed(&self) -> Option<String> {
-        let Some(image) = self.metadata.newest() else { return Some("there is no image".to_owned()) };
+        let Some(image) = self.metadata.newest() else {
+            return Some("there is no image".to_owned());
+        };
         let controllers = self.controllers();
-        let [controller] = controllers[..] else { return Some(format!("controllers: {controllers:?}")) };
+        let [controller] = controllers[..] else {
+            return Some(format!("controllers: {controllers:?}"));
+        };
         for id in self.ids() {
-            let Some(status) = self.status(id) else { return Some(format!("broker {id} is down")) };
-            let whole =
-                status.controller == Some(controller) && status.registered && status.applied == image.at;
+            let Some(status) = self.status(id) else {
+                return Some(format!("broker {id} is down"));
+            };
+            let whole = status.controller == Some(controller)
+                && status.registered
+                && status.applied == image.at;
             if !whole {
-                return Some(format!("broker {id}: {status:?}, newest image {}", image.at));
+                return Some(format!(
+                    "broker {id}: {status:?}, newest image {}",
+                    image.at
+                ));
             }
             if let Some(detached) = self.detached(id) {
                 return Some(format!("broker {id}: {detached:?}"));
@@ -440,7 +562,8 @@ impl World {
             if self.logs.is_excused(partition, min_isr) || self.is_lost(entry, min_isr) {
                 return None;
             }
-            self.unhealed_partition(partition, entry).map(|why| format!("{partition}: {why}; {entry:?}"))
+            self.unhealed_partition(partition, entry)
+                .map(|why| format!("{partition}: {why}; {entry:?}"))
         })
     }
 
@@ -449,12 +572,22 @@ impl World {
         entry.isr.is_empty() && self.volumes_lost >= min_isr.max(1)
     }
 
-    fn unhealed_partition(&self, partition: TopicPartition, entry: &PartitionEntry) -> Option<String> {
-        let Some(leader) = entry.leader else { return Some("no leader".to_owned()) };
+    fn unhealed_partition(
+        &self,
+        partition: TopicPartition,
+        entry: &PartitionEntry,
+    ) -> Option<String> {
+        let Some(leader) = entry.leader else {
+            return Some("no leader".to_owned());
+        };
         if !entry.adding.is_empty() || !entry.removing.is_empty() {
             return Some("a move is not over".to_owned());
         }
-        if !entry.replicas.iter().all(|replica| entry.isr.contains(replica)) {
+        if !entry
+            .replicas
+            .iter()
+            .all(|replica| entry.isr.contains(replica))
+        {
             return Some("replicas are out of sync".to_owned());
         }
         let Some(view) = self.view(leader, partition) else {

@@ -87,7 +87,11 @@ pub(super) fn one_ordinary(world: &mut World, may_lose_volume: bool) {
 
 /// An empty map from a discovery that restarted, or a part of the map.
 fn discovery_lies(world: &mut World, one: BrokerId) {
-    let map: Vec<_> = world.ids().into_iter().filter(|_| world.rng.chance(300)).collect();
+    let map: Vec<_> = world
+        .ids()
+        .into_iter()
+        .filter(|_| world.rng.chance(300))
+        .collect();
     world.discover(one, &map);
 }
 
@@ -103,14 +107,28 @@ fn gossip_lies(world: &mut World, one: BrokerId, other: BrokerId) {
         api_base: "http://elsewhere:1".to_owned(),
         peer_base: "http://elsewhere:2".to_owned(),
         kafka: None,
-        applied: At { epoch: ControllerEpoch(world.rng.below(1_000)), version: world.rng.below(1_000) },
+        applied: At {
+            epoch: ControllerEpoch(world.rng.below(1_000)),
+            version: world.rng.below(1_000),
+        },
         node: None,
         disk_full: true,
         founders: Some(vec![about]),
     };
-    let message = GossipMessage { open: world.rng.chance(500), digest: Vec::new(), entries: vec![entry] };
+    let message = GossipMessage {
+        open: world.rng.chance(500),
+        digest: Vec::new(),
+        entries: vec![entry],
+    };
     let from_storage = world.disk_of(other).hard.storage_id;
-    world.inject(one, Input::Message { from: other, from_storage, message: Message::Gossip(message) });
+    world.inject(
+        one,
+        Input::Message {
+            from: other,
+            from_storage,
+            message: Message::Gossip(message),
+        },
+    );
 }
 
 pub(super) fn restart(world: &mut World, id: BrokerId) {

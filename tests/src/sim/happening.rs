@@ -16,7 +16,12 @@ pub(crate) enum Happening {
     /// A connection was refused.
     Refused { process: u64, peer: BrokerId },
     /// A push ends; `None` is its timeout.
-    PushEnds { process: u64, from: BrokerId, push: u64, reply: Option<ReplicateReply> },
+    PushEnds {
+        process: u64,
+        from: BrokerId,
+        push: u64,
+        reply: Option<ReplicateReply>,
+    },
     /// A tick of the control plane is due.
     ControlTick { process: u64 },
     /// A tick of the replicas is due.
@@ -24,15 +29,28 @@ pub(crate) enum Happening {
     /// A tick of the health monitor and of the contact rules is due.
     HealthTick { process: u64 },
     /// A slow write of election state completes. It is the first of these actions.
-    Persisted { process: u64, took_ms: u64, actions: Vec<control::Action> },
+    Persisted {
+        process: u64,
+        took_ms: u64,
+        actions: Vec<control::Action>,
+    },
     /// The oldest queued write is on the disk.
     Synced { process: u64 },
     /// From the shell to the control plane.
-    Control { process: u64, input: Box<control::Input> },
+    Control {
+        process: u64,
+        input: Box<control::Input>,
+    },
     /// From the shell to the replicas.
-    Replicas { process: u64, input: Box<partition::Input> },
+    Replicas {
+        process: u64,
+        input: Box<partition::Input>,
+    },
     /// From the shell to the groups.
-    Groups { process: u64, input: Box<GroupInput> },
+    Groups {
+        process: u64,
+        input: Box<GroupInput>,
+    },
     /// A request of a transaction arrives, at whichever process runs.
     Transactions(Box<transactors::Message>),
     /// Clients do something.

@@ -18,14 +18,21 @@ impl World {
     /// Makes every sync of a broker take `ms`: those of records, of election state and of the disk probe. 0 ends that.
     pub fn slow_syncs(&mut self, id: BrokerId, ms: u64) {
         self.disk_delay(id, (ms + 1, ms + 4));
-        self.nodes.get_mut(&id).expect("scripts name existing brokers").sync_ms = ms;
+        self.nodes
+            .get_mut(&id)
+            .expect("scripts name existing brokers")
+            .sync_ms = ms;
     }
 
     /// Kills a broker and undoes its later writes of records, as a corrupt write-ahead log does. Its start cannot notice that.
     pub fn lose_writes(&mut self, id: BrokerId, older: Logs) {
         self.kill(id);
-        let node = self.nodes.get_mut(&id).expect("scripts name existing brokers");
-        self.logs.volume_lost(id, &node.disk, self.metadata.newest().map(AsRef::as_ref));
+        let node = self
+            .nodes
+            .get_mut(&id)
+            .expect("scripts name existing brokers");
+        self.logs
+            .volume_lost(id, &node.disk, self.metadata.newest().map(AsRef::as_ref));
         self.logs.rolled_back(id, node.disk.hard.storage_id);
         node.disk.written.clone_from(&older);
         node.disk.durable = older;
@@ -37,13 +44,22 @@ impl World {
 
     /// Returns the faults that a running broker reports.
     pub fn faults_seen_by(&self, id: BrokerId) -> Vec<Fault> {
-        self.nodes[&id].process.iter().flat_map(|it| &it.monitor.assessment().faults).copied().collect()
+        self.nodes[&id]
+            .process
+            .iter()
+            .flat_map(|it| &it.monitor.assessment().faults)
+            .copied()
+            .collect()
     }
 
     pub(crate) fn health_tick(&mut self, id: BrokerId) {
         let now = self.now;
-        let Some(node) = self.nodes.get_mut(&id) else { return };
-        let Some(process) = node.process.as_mut() else { return };
+        let Some(node) = self.nodes.get_mut(&id) else {
+            return;
+        };
+        let Some(process) = node.process.as_mut() else {
+            return;
+        };
         let (serial, local) = (process.serial, process.clock.local(now));
 
         let mut observation = Observation {
@@ -60,35 +76,72 @@ impl World {
         }
 
         let before = process.monitor.assessment().clone();
-        let reports = process.monitor.step(local, process.control.image().map(AsRef::as_ref), observation);
+        let reports = process.monitor.step(
+            local,
+            process.control.image().map(AsRef::as_ref),
+            observation,
+        );
         let after = process.monitor.assessment().clone();
         for (to, report) in reports {
             self.send_body(id, to, Body::Notice(Notice::Report(report)));
         }
         if after != before {
             let input = Box::new(control::Input::Health(after.clone()));
-            self.schedule_inner(id, Happening::Control { process: serial, input });
+            self.schedule_inner(
+                id,
+                Happening::Control {
+                    process: serial,
+                    input,
+                },
+            );
             let input = Box::new(partition::Input::Health(after));
-            self.schedule_inner(id, Happening::Replicas { process: serial, input });
+            self.schedule_inner(
+                id,
+                Happening::Replicas {
+                    process: serial,
+                    input,
+                },
+            );
         }
         self.schedule(now + TICK_MS, id, Happening::HealthTick { process: serial });
     }
 
     pub(crate) fn send_body(&mut self, from: BrokerId, to: BrokerId, body: Body) {
         let hard = &self.nodes[&from].disk.hard;
-        let packet = Packet { from, from_storage: hard.storage_id, cluster: hard.cluster_id, to, body };
-        if from == to { self.deliver(packet) } else { self.transmit(packet) }
+        let packet = Packet {
+            from,
+            from_storage: hard.storage_id,
+            cluster: hard.cluster_id,
+            to,
+            body,
+        };
+        if from == to {
+            self.deliver(packet)
+        } else {
+            self.transmit(packet)
+        }
     }
 
-    pub(crate) fn notice_arrives(&mut self, from: BrokerId, to: BrokerId, notice: Notice) -> Checked {
+    pub(crate) fn notice_arrives(
+        &mut self,
+        from: BrokerId,
+        to: BrokerId,
+        notice: Notice,
+    ) -> Checked {
         match notice {
             Notice::Report(report) => {
-                if let Some(process) = self.nodes.get_mut(&to).and_then(|node| node.process.as_mut()) {
+                if let Some(process) = self
+                    .nodes
+                    .get_mut(&to)
+                    .and_then(|node| node.process.as_mut())
+                {
                     process.monitor.receive(from, report);
                 }
                 Ok(())
             }
-            Notice::Compare(message) => self.replicas_input(to, partition::Input::Compare { from, message }),
+            Notice::Compare(message) => {
+                self.replicas_input(to, partition::Input::Compare { from, message })
+            }
             Notice::Decline(declines) => self.control_input(to, control::Input::Declined(declines)),
         }
     }

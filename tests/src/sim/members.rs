@@ -47,8 +47,14 @@ struct Member {
 
 #[derive(Clone, Debug)]
 enum Asked {
-    Join { topic: TopicId },
-    Commit { member_epoch: u64, partition: TopicPartition, offset: i64 },
+    Join {
+        topic: TopicId,
+    },
+    Commit {
+        member_epoch: u64,
+        partition: TopicPartition,
+        offset: i64,
+    },
     Leave,
     Heartbeat,
 }
@@ -101,19 +107,30 @@ impl Members {
 
     fn born(&mut self) -> Member {
         self.lives += 1;
-        let (kafka, is_subscriber) =
-            (self.kafka.client(self.lives), self.lives % 3 + self.subscribers_of_three > 2);
-        Member { name: format!("c{}", self.lives), kafka, is_subscriber, ..Member::default() }
+        let (kafka, is_subscriber) = (
+            self.kafka.client(self.lives),
+            self.lives % 3 + self.subscribers_of_three > 2,
+        );
+        Member {
+            name: format!("c{}", self.lives),
+            kafka,
+            is_subscriber,
+            ..Member::default()
+        }
     }
 
     /// Returns whether a consumer takes a partition for its own.
     pub fn owns(&self, which: usize, partition: TopicPartition) -> bool {
-        self.list.get(which).is_some_and(|member| member.owned.contains_key(&partition))
+        self.list
+            .get(which)
+            .is_some_and(|member| member.owned.contains_key(&partition))
     }
 
     /// Returns whether a consumer is told that it is a member.
     pub fn is_member(&self, which: usize) -> bool {
-        self.list.get(which).is_some_and(|member| !member.epochs.is_empty())
+        self.list
+            .get(which)
+            .is_some_and(|member| !member.epochs.is_empty())
     }
 
     /// Returns the newest position that anybody was told.
@@ -130,7 +147,11 @@ impl Members {
     fn exclusive(&self, which: usize, topic: TopicId, now: u64) -> Checked {
         let member = &self.list[which];
         let is_sure = |other: &Member| other.leases.get(&topic).is_some_and(|lease| *lease > now);
-        for other in self.list.iter().filter(|other| other.name != member.name && is_sure(other)) {
+        for other in self
+            .list
+            .iter()
+            .filter(|other| other.name != member.name && is_sure(other))
+        {
             let shared = |at: &&TopicPartition| at.topic == topic && other.owned.contains_key(at);
             let both: Vec<_> = member.owned.keys().filter(shared).collect();
             ensure(both.is_empty(), Invariant::G1, || {
@@ -144,12 +165,16 @@ impl Members {
 impl World {
     /// Returns whether faults beyond what the cluster tolerates may have lost records of the group.
     fn groups_are_excused(&self) -> bool {
-        self.groups_partition().is_none_or(|at| self.logs.is_excused(at, self.min_isr(at)))
+        self.groups_partition()
+            .is_none_or(|at| self.logs.is_excused(at, self.min_isr(at)))
     }
 
     fn shared_topics(&self) -> Vec<TopicId> {
         let names = TOPICS.map(|name| TopicName::try_from(name).expect("a valid name"));
-        names.iter().filter_map(|name| self.clients.topics.get(name).copied()).collect()
+        names
+            .iter()
+            .filter_map(|name| self.clients.topics.get(name).copied())
+            .collect()
     }
 
     /// A random consumer does one thing.
@@ -160,7 +185,9 @@ impl World {
             return;
         }
         match self.rng.below(100) {
-            0..2 => self.members.list[which].rests_until = self.now + self.rng.between((500, 15_000)),
+            0..2 => {
+                self.members.list[which].rests_until = self.now + self.rng.between((500, 15_000))
+            }
             2..4 => self.member_dies(which),
             4 | 5 => self.member_leaves(which),
             _ => self.member_acts(which),
@@ -171,7 +198,10 @@ impl World {
     pub(crate) fn member_acts(&mut self, which: usize) {
         self.members.fill();
         let member = &mut self.members.list[which];
-        if member.waiting.is_some_and(|(_, since)| since + TIMEOUT_MS > self.now) {
+        if member
+            .waiting
+            .is_some_and(|(_, since)| since + TIMEOUT_MS > self.now)
+        {
             return;
         }
         member.waiting = None;
@@ -194,18 +224,36 @@ impl World {
     fn member_joins(&mut self, which: usize) {
         let topics = self.shared_topics();
         // A run with one topic draws no number here, so that its seeds keep their meaning.
-        let topic = if topics.len() > 1 { self.rng.pick(&topics) } else { topics.first().copied() };
+        let topic = if topics.len() > 1 {
+            self.rng.pick(&topics)
+        } else {
+            topics.first().copied()
+        };
         let Some(topic) = topic else { return };
-        let partitions = self.image().and_then(|image| Some(image.topics.get(&topic)?.partitions.len()));
+        let partitions = self
+            .image()
+            .and_then(|image| Some(image.topics.get(&topic)?.partitions.len()));
         let member = &self.members.list[which];
-        let owned = Some(member.owned.keys().filter(|at| at.topic == topic).map(|at| at.partition).collect());
+        let owned = Some(
+            member
+                .owned
+                .keys()
+                .filter(|at| at.topic == topic)
+                .map(|at| at.partition)
+                .collect(),
+        );
         let request = GroupRequest::Join {
             reader: Reader::Group(group()),
             consumer: Some(consumer(&member.name)),
             topic,
-            partitions: partitions.and_then(|count| u32::try_from(count).ok()).unwrap_or_default(),
+            partitions: partitions
+                .and_then(|count| u32::try_from(count).ok())
+                .unwrap_or_default(),
             standby: true,
-            held: member.epochs.get(&topic).map(|&member_epoch| Held { member_epoch, owned }),
+            held: member.epochs.get(&topic).map(|&member_epoch| Held {
+                member_epoch,
+                owned,
+            }),
             anew: false,
             instance: None,
             session_ms: None,
@@ -219,19 +267,42 @@ impl World {
     fn note_ask(&mut self, which: usize, what: Asked) -> Ticket {
         let ticket = self.clients.ticket();
         let name = self.members.list[which].name.clone();
-        let ask = Ask { name, what, sent: self.now, told: self.members.told.clone() };
+        let ask = Ask {
+            name,
+            what,
+            sent: self.now,
+            told: self.members.told.clone(),
+        };
         self.members.asks.insert(ticket.0, ask);
         ticket
     }
 
     /// Asks whom some broker takes for the coordinator, or that broker itself.
-    pub(crate) fn send_to_coordinator(&mut self, after_ms: u64, ticket: Ticket, request: GroupRequest) {
+    pub(crate) fn send_to_coordinator(
+        &mut self,
+        after_ms: u64,
+        ticket: Ticket,
+        request: GroupRequest,
+    ) {
         let ids = self.ids();
-        let (Some(asked), Some(partition)) = (self.rng.pick(&ids), self.groups_partition()) else { return };
-        let image = self.nodes[&asked].process.as_ref().and_then(|process| process.control.image().cloned());
-        let topic = image.as_ref().and_then(|image| image.topics.get(&partition.topic));
-        let leader = topic.and_then(|topic| topic.partitions.first()).and_then(|entry| entry.leader);
-        let to: BrokerId = if self.rng.chance(50) { asked } else { leader.unwrap_or(asked) };
+        let (Some(asked), Some(partition)) = (self.rng.pick(&ids), self.groups_partition()) else {
+            return;
+        };
+        let image = self.nodes[&asked]
+            .process
+            .as_ref()
+            .and_then(|process| process.control.image().cloned());
+        let topic = image
+            .as_ref()
+            .and_then(|image| image.topics.get(&partition.topic));
+        let leader = topic
+            .and_then(|topic| topic.partitions.first())
+            .and_then(|entry| entry.leader);
+        let to: BrokerId = if self.rng.chance(50) {
+            asked
+        } else {
+            leader.unwrap_or(asked)
+        };
         if !self.ask_group(to, after_ms, ticket, request) {
             let refused = self.member_answered(ticket, Err(GroupError::Unavailable));
             self.judge(refused);
@@ -240,15 +311,34 @@ impl World {
 
     /// Reads from any replica what comes next in a partition that it takes for its own.
     fn member_reads(&mut self, which: usize) {
-        let owned: Vec<_> = self.members.list[which].owned.iter().map(|(no, next)| (*no, *next)).collect();
-        let Some((partition, next)) = self.rng.pick(&owned) else { return };
-        let replicas = self.entry(partition).map(|entry| entry.replicas).unwrap_or_default();
-        let Some(replica) = self.rng.pick(&replicas) else { return };
+        let owned: Vec<_> = self.members.list[which]
+            .owned
+            .iter()
+            .map(|(no, next)| (*no, *next))
+            .collect();
+        let Some((partition, next)) = self.rng.pick(&owned) else {
+            return;
+        };
+        let replicas = self
+            .entry(partition)
+            .map(|entry| entry.replicas)
+            .unwrap_or_default();
+        let Some(replica) = self.rng.pick(&replicas) else {
+            return;
+        };
         let from = next.max(self.logs.start(partition));
         let batches = self.readable(replica, partition, from);
-        let end = batches.last().map_or(from, pubsub_core::record::Batch::end_offset);
-        self.members.processed.entry(partition).or_default().extend(from..end);
-        self.members.list[which].owned.insert(partition, end.max(from));
+        let end = batches
+            .last()
+            .map_or(from, pubsub_core::record::Batch::end_offset);
+        self.members
+            .processed
+            .entry(partition)
+            .or_default()
+            .extend(from..end);
+        self.members.list[which]
+            .owned
+            .insert(partition, end.max(from));
     }
 
     /// Makes the commit of what a consumer has processed in one of its partitions.
@@ -257,7 +347,10 @@ impl World {
         let owned: Vec<_> = member.owned.iter().map(|(no, next)| (*no, *next)).collect();
         let (partition, next) = self.rng.pick(&owned)?;
         let (member_epoch, name) = (*member.epochs.get(&partition.topic)?, member.name.clone());
-        let offset = i64::try_from(next).ok()?.checked_sub(1).filter(|offset| *offset >= 0)?;
+        let offset = i64::try_from(next)
+            .ok()?
+            .checked_sub(1)
+            .filter(|offset| *offset >= 0)?;
         let request = GroupRequest::Commit {
             reader: Reader::Group(group()),
             consumer: Some(consumer(&name)),
@@ -270,7 +363,14 @@ impl World {
             annotation: member.is_subscriber.then(Annotation::default),
             transaction: None,
         };
-        let ticket = self.note_ask(which, Asked::Commit { member_epoch, partition, offset });
+        let ticket = self.note_ask(
+            which,
+            Asked::Commit {
+                member_epoch,
+                partition,
+                offset,
+            },
+        );
         Some((ticket, request))
     }
 
@@ -296,8 +396,16 @@ impl World {
             return;
         }
         let member = &self.members.list[which];
-        let (name, member_epoch) = (consumer(&member.name), member.epochs.values().max().copied());
-        let request = GroupRequest::Leave { group: group(), consumer: name, topic: None, member_epoch };
+        let (name, member_epoch) = (
+            consumer(&member.name),
+            member.epochs.values().max().copied(),
+        );
+        let request = GroupRequest::Leave {
+            group: group(),
+            consumer: name,
+            topic: None,
+            member_epoch,
+        };
         let ticket = self.note_ask(which, Asked::Leave);
         self.send_to_coordinator(0, ticket, request);
         self.members.list[which] = self.members.born();
@@ -315,7 +423,9 @@ impl World {
         self.worker_answered(ticket, &result)?;
         self.kafka_answered(ticket, &result)?;
         self.transactor_answered(ticket, &result)?;
-        let Some(ask) = self.members.asks.remove(&ticket.0) else { return Ok(()) };
+        let Some(ask) = self.members.asks.remove(&ticket.0) else {
+            return Ok(());
+        };
         let now = self.now;
         let void = self.groups_are_excused();
         let members = &mut self.members;
@@ -329,7 +439,11 @@ impl World {
         }
         match (&ask.what, result) {
             (
-                Asked::Join { topic } | Asked::Commit { partition: TopicPartition { topic, .. }, .. },
+                Asked::Join { topic }
+                | Asked::Commit {
+                    partition: TopicPartition { topic, .. },
+                    ..
+                },
                 Err(GroupError::Fenced),
             ) => {
                 members.fenced += 1;
@@ -340,19 +454,30 @@ impl World {
                     member.rests_until = 0;
                 }
             }
-            (&Asked::Join { topic }, Ok(GroupReply::Joined { member_epoch, partitions, .. })) => {
+            (
+                &Asked::Join { topic },
+                Ok(GroupReply::Joined {
+                    member_epoch,
+                    partitions,
+                    ..
+                }),
+            ) => {
                 let place = |(partition, position)| (TopicPartition { topic, partition }, position);
                 let partitions: BTreeMap<_, _> = partitions.into_iter().map(place).collect();
                 for (no, position) in &partitions {
                     let least = ask.told.get(no).copied().unwrap_or(-1);
                     ensure(void || *position >= least, Invariant::G2, || {
-                        format!("{least} of partition {no} was told before {ask:?}, then {position}")
+                        format!(
+                            "{least} of partition {no} was told before {ask:?}, then {position}"
+                        )
                     })?;
                     members.tell(*no, *position);
                 }
                 let Some(which) = which else { return Ok(()) };
                 let member = &mut members.list[which];
-                member.owned.retain(|at, _| at.topic != topic || partitions.contains_key(at));
+                member
+                    .owned
+                    .retain(|at, _| at.topic != topic || partitions.contains_key(at));
                 for (at, position) in partitions {
                     let next = Offset::try_from(position.saturating_add(1)).unwrap_or_default();
                     member.owned.entry(at).or_insert(next);
@@ -363,14 +488,25 @@ impl World {
                     members.exclusive(which, topic, now)?;
                 }
             }
-            (Asked::Commit { member_epoch, partition, offset }, Ok(_)) => {
+            (
+                Asked::Commit {
+                    member_epoch,
+                    partition,
+                    offset,
+                },
+                Ok(_),
+            ) => {
                 members.commits += 1;
                 if !void {
-                    members.checks.acknowledged(&ask.name, *member_epoch, *partition, *offset)?;
+                    members
+                        .checks
+                        .acknowledged(&ask.name, *member_epoch, *partition, *offset)?;
                 }
                 members.tell(*partition, *offset);
                 if let Some(which) = which.filter(|which| !members.list[*which].is_subscriber) {
-                    members.list[which].leases.insert(partition.topic, ask.sent + LEASE_MS);
+                    members.list[which]
+                        .leases
+                        .insert(partition.topic, ask.sent + LEASE_MS);
                 }
             }
             (Asked::Join { .. } | Asked::Leave | Asked::Heartbeat, Ok(_)) | (_, Err(_)) => {}
@@ -384,11 +520,22 @@ impl World {
     /// [`super::world::Stop`] if an invariant broke, V1 if that takes too long, G2 if something was passed over.
     pub(crate) fn finish_members(&mut self, living: &BTreeSet<TopicPartition>) -> Flow {
         let topics = self.shared_topics();
-        if topics.is_empty() || self.groups_partition().is_none_or(|groups| !living.contains(&groups)) {
+        if topics.is_empty()
+            || self
+                .groups_partition()
+                .is_none_or(|groups| !living.contains(&groups))
+        {
             return Ok(());
         }
-        let shared: Vec<_> = living.iter().copied().filter(|at| topics.contains(&at.topic)).collect();
-        self.members.list.iter_mut().for_each(|member| member.rests_until = 0);
+        let shared: Vec<_> = living
+            .iter()
+            .copied()
+            .filter(|at| topics.contains(&at.topic))
+            .collect();
+        self.members
+            .list
+            .iter_mut()
+            .for_each(|member| member.rests_until = 0);
         let left = |world: &Self| {
             let behind = |at: &&TopicPartition| {
                 let end = i64::try_from(world.logs.committed_end(**at)).unwrap_or(i64::MAX);
@@ -398,7 +545,11 @@ impl World {
         };
         let mut turn = 0;
         // A subscriber's session is four and a half times as long.
-        let finish_ms = if self.members.subscribers_of_three > 0 { 5 * FINISH_MS } else { FINISH_MS };
+        let finish_ms = if self.members.subscribers_of_three > 0 {
+            5 * FINISH_MS
+        } else {
+            FINISH_MS
+        };
         let done = self.run_until(finish_ms, |world| {
             turn += 1;
             world.member_acts(turn % MEMBERS);
@@ -411,9 +562,13 @@ impl World {
         for at in &shared {
             let all = self.logs.start(*at)..self.logs.committed_end(*at);
             let processed = self.members.processed.get(at);
-            let missed: Vec<_> =
-                all.filter(|offset| processed.is_none_or(|done| !done.contains(offset))).take(5).collect();
-            self.expect(missed.is_empty(), Invariant::G2, || format!("{missed:?} of {at} were passed over"))?;
+            let missed: Vec<_> = all
+                .filter(|offset| processed.is_none_or(|done| !done.contains(offset)))
+                .take(5)
+                .collect();
+            self.expect(missed.is_empty(), Invariant::G2, || {
+                format!("{missed:?} of {at} were passed over")
+            })?;
         }
         Ok(())
     }

@@ -94,7 +94,11 @@ pub struct Network {
 
 impl fmt::Debug for Network {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "cuts {:?} loss {} delay {:?}", self.cuts, self.loss, self.delay)
+        write!(
+            f,
+            "cuts {:?} loss {} delay {:?}",
+            self.cuts, self.loss, self.delay
+        )
     }
 }
 
@@ -176,7 +180,10 @@ impl Network {
 
     /// Asks the script's rule, and keeps the packet or a copy if it says so. Returns whether the packet goes on.
     pub(crate) fn judge(&mut self, packet: &Packet) -> bool {
-        let verdict = self.rule.as_ref().map_or(Verdict::Pass, |rule| rule(packet));
+        let verdict = self
+            .rule
+            .as_ref()
+            .map_or(Verdict::Pass, |rule| rule(packet));
         if matches!(verdict, Verdict::Hold | Verdict::Copy) {
             self.held.push(packet.clone());
         }

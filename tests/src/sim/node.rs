@@ -25,7 +25,13 @@ pub struct Clock {
 impl Clock {
     /// Makes a clock that shows `base` at `now`.
     pub fn new(base: u64, now: u64, drift: i64) -> Self {
-        Self { base, started: now, drift, frozen: 0, frozen_until: now }
+        Self {
+            base,
+            started: now,
+            drift,
+            frozen: 0,
+            frozen_until: now,
+        }
     }
 
     /// Returns what the clock shows at `now`.
@@ -37,8 +43,13 @@ impl Clock {
 
     /// Returns the first time at which the clock shows `local` or more.
     pub fn global(&self, local: u64) -> u64 {
-        let passed = local.saturating_sub(self.base).saturating_mul(1_000).div_ceil(self.rate());
-        self.started.saturating_add(passed).saturating_add(self.frozen)
+        let passed = local
+            .saturating_sub(self.base)
+            .saturating_mul(1_000)
+            .div_ceil(self.rate());
+        self.started
+            .saturating_add(passed)
+            .saturating_add(self.frozen)
     }
 
     /// Lets the time from `now` to `until` pass unseen. What an earlier freeze hides already is not hidden twice.
@@ -131,7 +142,9 @@ pub struct Node {
 impl Node {
     /// Returns whether its process is up and is the one named.
     pub fn runs(&self, serial: u64) -> bool {
-        self.process.as_ref().is_some_and(|process| process.serial == serial)
+        self.process
+            .as_ref()
+            .is_some_and(|process| process.serial == serial)
     }
 }
 

@@ -62,9 +62,15 @@ impl Producers {
     /// P1.
     pub fn committed(&mut self, extended: &Extended, start: Offset) -> Checked {
         for batch in &extended.batches {
-            let Some(producer) = batch.producer().filter(|_| !batch.is_marker()) else { continue };
+            let Some(producer) = batch.producer().filter(|_| !batch.is_marker()) else {
+                continue;
+            };
             let key = (extended.partition, producer.id);
-            let next = (producer.epoch, producer.first_sequence + batch.count(), batch.end_offset());
+            let next = (
+                producer.epoch,
+                producer.first_sequence + batch.count(),
+                batch.end_offset(),
+            );
             let before = self.committed.insert(key, next);
             let follows = before.is_none_or(|(epoch, sequence, end)| {
                 end <= start
@@ -72,7 +78,10 @@ impl Producers {
                     || (producer.epoch == epoch && producer.first_sequence == sequence)
             });
             ensure(follows, Invariant::P1, || {
-                format!("{batch:?} of {producer:?} is committed on {} after {before:?}", extended.partition)
+                format!(
+                    "{batch:?} of {producer:?} is committed on {} after {before:?}",
+                    extended.partition
+                )
             })?;
         }
         Ok(())
@@ -88,12 +97,23 @@ impl Producers {
         result: &Result<Appended, AppendError>,
         committed: impl Fn(TopicPartition, Offset) -> Option<u64>,
     ) -> Result<Vec<(u64, Appended)>, super::checks::Broken> {
-        let Some(Try { which, partition, producer, committed: denied }) = self.tries.remove(&ticket) else {
+        let Some(Try {
+            which,
+            partition,
+            producer,
+            committed: denied,
+        }) = self.tries.remove(&ticket)
+        else {
             return Ok(Vec::new());
         };
-        let Some(lane) = self.lanes.get_mut(&(which, partition)) else { return Ok(Vec::new()) };
+        let Some(lane) = self.lanes.get_mut(&(which, partition)) else {
+            return Ok(Vec::new());
+        };
         lane.waiting.remove(&ticket);
-        let current = lane.batch.as_ref().is_some_and(|(batch, _)| batch.producer() == Some(producer));
+        let current = lane
+            .batch
+            .as_ref()
+            .is_some_and(|(batch, _)| batch.producer() == Some(producer));
         if !current {
             // A late answer about a batch that was settled or given up.
             return Ok(Vec::new());
@@ -107,8 +127,10 @@ impl Producers {
                     AppendError::OutOfOrder { .. } | AppendError::UnexpectedEnd { .. } => denied,
                     _ => false,
                 };
-                return ensure(!wrong, Invariant::P1, || format!("{producer:?} on {partition}: {error}"))
-                    .map(|()| Vec::new());
+                return ensure(!wrong, Invariant::P1, || {
+                    format!("{producer:?} on {partition}: {error}")
+                })
+                .map(|()| Vec::new());
             }
         };
         self.duplicates += u64::from(appended.duplicate);
@@ -118,9 +140,17 @@ impl Producers {
         for (publish, offset) in publishes.into_iter().zip(appended.base_offset..) {
             let found = committed(partition, offset);
             ensure(found == Some(publish), Invariant::R1, || {
-                format!("{producer:?} was told {appended:?}, at {offset} there is {found:?}, not {publish}")
+                format!(
+                    "{producer:?} was told {appended:?}, at {offset} there is {found:?}, not {publish}"
+                )
             })?;
-            done.push((publish, Appended { base_offset: offset, ..appended.clone() }));
+            done.push((
+                publish,
+                Appended {
+                    base_offset: offset,
+                    ..appended.clone()
+                },
+            ));
         }
         Ok(done)
     }
@@ -129,15 +159,26 @@ impl Producers {
 impl World {
     /// A random producer sends what it has under way in a random partition, or something new.
     pub(crate) fn random_produce(&mut self) {
-        let Some((asked, partition, leader)) = self.ask_for_a_leader() else { return };
+        let Some((asked, partition, leader)) = self.ask_for_a_leader() else {
+            return;
+        };
         let which = usize::try_from(self.rng.below(3)).expect("a small number") % PRODUCERS;
-        let Some(to) = (if self.rng.chance(50) { Some(asked) } else { leader }) else { return };
+        let Some(to) = (if self.rng.chance(50) {
+            Some(asked)
+        } else {
+            leader
+        }) else {
+            return;
+        };
         let impatient = self.rng.chance(200);
         let gives_up = self.rng.chance(20);
         let lane = self.producers.lanes.entry((which, partition)).or_default();
         if lane.batch.is_some() && gives_up {
             // Whether it is there or will be is unknown, so its sequence can't go on.
-            *lane = Lane { epoch: lane.epoch + 1, ..Lane::default() };
+            *lane = Lane {
+                epoch: lane.epoch + 1,
+                ..Lane::default()
+            };
         }
         if lane.waiting.is_empty() || impatient {
             self.produce(to, which, partition);
@@ -146,31 +187,72 @@ impl World {
 
     /// Sends what a producer has under way, or something new, to a broker.
     pub(crate) fn produce(&mut self, to: BrokerId, which: usize, partition: TopicPartition) {
-        let fresh = self.producers.lanes.get(&(which, partition)).is_none_or(|lane| lane.batch.is_none());
+        let fresh = self
+            .producers
+            .lanes
+            .get(&(which, partition))
+            .is_none_or(|lane| lane.batch.is_none());
         if fresh {
             let count = 1 + u32::try_from(self.rng.below(3)).expect("a small number");
             let publishes: Vec<u64> = (0..count).map(|_| self.clients.ticket().0).collect();
             let lane = self.producers.lanes.entry((which, partition)).or_default();
-            let producer = Producer { id: id(which), epoch: lane.epoch, first_sequence: lane.next_sequence };
+            let producer = Producer {
+                id: id(which),
+                epoch: lane.epoch,
+                first_sequence: lane.next_sequence,
+            };
             lane.batch = Some((batch_of(producer, &publishes), publishes.clone()));
             for publish in publishes {
-                let entry = Publish { partition, acks: Acks::All, outcome: None, committed_at: None };
+                let entry = Publish {
+                    partition,
+                    acks: Acks::All,
+                    outcome: None,
+                    committed_at: None,
+                };
                 self.clients.publishes.insert(publish, entry);
             }
         }
-        let Some(process) = self.nodes.get(&to).and_then(|node| node.process.as_ref()) else { return };
+        let Some(process) = self.nodes.get(&to).and_then(|node| node.process.as_ref()) else {
+            return;
+        };
         let (serial, ticket) = (process.serial, self.clients.ticket());
-        let Some(lane) = self.producers.lanes.get_mut(&(which, partition)) else { return };
-        let Some((batch, publishes)) = lane.batch.clone() else { return };
+        let Some(lane) = self.producers.lanes.get_mut(&(which, partition)) else {
+            return;
+        };
+        let Some((batch, publishes)) = lane.batch.clone() else {
+            return;
+        };
         lane.waiting.insert(ticket.0);
         let producer = batch.producer().expect("made with one");
-        let publish = publishes.first().and_then(|publish| self.clients.publishes.get(publish));
+        let publish = publishes
+            .first()
+            .and_then(|publish| self.clients.publishes.get(publish));
         let committed = publish.is_some_and(|publish| publish.committed_at.is_some());
-        self.producers.tries.insert(ticket.0, Try { which, partition, producer, committed });
+        self.producers.tries.insert(
+            ticket.0,
+            Try {
+                which,
+                partition,
+                producer,
+                committed,
+            },
+        );
         let acks = Acks::All;
-        let input =
-            Box::new(partition::Input::Append { ticket, partition, batch, acks, expected_offset: None });
-        self.schedule(self.now, to, Happening::Replicas { process: serial, input });
+        let input = Box::new(partition::Input::Append {
+            ticket,
+            partition,
+            batch,
+            acks,
+            expected_offset: None,
+        });
+        self.schedule(
+            self.now,
+            to,
+            Happening::Replicas {
+                process: serial,
+                input,
+            },
+        );
     }
 
     /// Has the answers to a producer's tries so far never arrive.
@@ -184,7 +266,10 @@ impl World {
 
     /// Returns whether a producer has a batch that is not acknowledged.
     pub(crate) fn has_under_way(&self, which: usize, partition: TopicPartition) -> bool {
-        self.producers.lanes.get(&(which, partition)).is_some_and(|lane| lane.batch.is_some())
+        self.producers
+            .lanes
+            .get(&(which, partition))
+            .is_some_and(|lane| lane.batch.is_some())
     }
 
     /// Takes an answer that may be a producer's; returns whether it was.
@@ -220,20 +305,30 @@ impl World {
     /// [`super::world::Stop`] if an invariant broke, or V1 if one is not acknowledged in time.
     pub(crate) fn finish_producers(&mut self, living: &BTreeSet<TopicPartition>) -> Flow {
         let lanes: Vec<_> = self.producers.lanes.keys().copied().collect();
-        for (which, partition) in lanes.into_iter().filter(|(_, partition)| living.contains(partition)) {
+        for (which, partition) in lanes
+            .into_iter()
+            .filter(|(_, partition)| living.contains(partition))
+        {
             // Tries that a crash swallowed are never answered.
             self.lose_answers(which, partition);
             let done = self.run_until(CONVERGE_MS, |world| {
-                let idle = world.producers.lanes[&(which, partition)].waiting.is_empty();
+                let idle = world.producers.lanes[&(which, partition)]
+                    .waiting
+                    .is_empty();
                 let leader = world.entry(partition).and_then(|entry| entry.leader);
-                if let (true, true, Some(leader)) = (world.has_under_way(which, partition), idle, leader) {
+                if let (true, true, Some(leader)) =
+                    (world.has_under_way(which, partition), idle, leader)
+                {
                     world.produce(leader, which, partition);
                 }
                 !world.has_under_way(which, partition)
             })?;
             if !done {
                 let lane = &self.producers.lanes[&(which, partition)];
-                return self.fail(Invariant::V1, format!("producer {which} on {partition}: {lane:?}"));
+                return self.fail(
+                    Invariant::V1,
+                    format!("producer {which} on {partition}: {lane:?}"),
+                );
             }
         }
         Ok(())
@@ -244,7 +339,14 @@ fn batch_of(producer: Producer, publishes: &[u64]) -> Batch {
     let mut builder = BatchBuilder::new();
     builder.producer(producer);
     for publish in publishes {
-        builder.push(None, b"", ValueKind::Bytes, &Clients::value(Ticket(*publish), 0));
+        builder.push(
+            None,
+            b"",
+            ValueKind::Bytes,
+            &Clients::value(Ticket(*publish), 0),
+        );
     }
-    builder.build(0, LeaderEpoch(0), 0).expect("few small records are within the limits")
+    builder
+        .build(0, LeaderEpoch(0), 0)
+        .expect("few small records are within the limits")
 }

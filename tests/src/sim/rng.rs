@@ -9,7 +9,10 @@ pub struct Rng(u64);
 impl Rng {
     /// Makes the generator of one seed.
     pub fn new(seed: u64) -> Self {
-        Self(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15).wrapping_add(0x2545_F491_4F6C_DD1D))
+        Self(
+            seed.wrapping_mul(0x9E37_79B9_7F4A_7C15)
+                .wrapping_add(0x2545_F491_4F6C_DD1D),
+        )
     }
 
     /// Returns the next 64 random bits.

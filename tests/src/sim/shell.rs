@@ -22,7 +22,11 @@ impl World {
         let now = self.now;
         self.note(id, "replicas", 0, || format!("{input:?}"));
         let appended = matches!(input, partition::Input::Append { .. });
-        let Some(process) = self.nodes.get_mut(&id).and_then(|node| node.process.as_mut()) else {
+        let Some(process) = self
+            .nodes
+            .get_mut(&id)
+            .and_then(|node| node.process.as_mut())
+        else {
             return Ok(());
         };
         let serial = process.serial;
@@ -33,7 +37,10 @@ impl World {
             let now_ms = WALL_START_MS + i64::try_from(now).expect("a run is short");
             self.schedule_inner(
                 id,
-                Happening::Replicas { process: serial, input: Box::new(partition::Input::Flush { now_ms }) },
+                Happening::Replicas {
+                    process: serial,
+                    input: Box::new(partition::Input::Flush { now_ms }),
+                },
             );
         }
         // What the machine decided is a fact even if the process dies while it carries it out.
@@ -54,11 +61,14 @@ impl World {
         self.note(id, "does", 2, || format!("{action:?}"));
         match action {
             partition::Action::Write { id: write, writes } => {
-                let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
+                let Some(node) = self.nodes.get_mut(&id) else {
+                    return Ok(());
+                };
                 for write in writes {
                     let tombstoned = self.metadata.is_tombstoned(write.partition.topic);
                     if !self.logs.is_excused(write.partition, u32::MAX) {
-                        self.logs.written(id, node.disk.hard.storage_id, write, tombstoned)?;
+                        self.logs
+                            .written(id, node.disk.hard.storage_id, write, tombstoned)?;
                     }
                 }
                 node.disk
@@ -68,11 +78,21 @@ impl World {
             partition::Action::Visible { partition, view } => {
                 self.visible(id, serial, *partition, view.as_ref())
             }
-            partition::Action::Alarm { id: invariant, partition, detail } => {
+            partition::Action::Alarm {
+                id: invariant,
+                partition,
+                detail,
+            } => {
                 let excused = self.logs.is_excused(*partition, self.min_isr(*partition));
-                ensure(excused, *invariant, || format!("broker {id} alarms on {partition}: {detail}"))
+                ensure(excused, *invariant, || {
+                    format!("broker {id} alarms on {partition}: {detail}")
+                })
             }
-            partition::Action::RecordsLost { broker, partition, offsets } => {
+            partition::Action::RecordsLost {
+                broker,
+                partition,
+                offsets,
+            } => {
                 let is_true = self.nodes[broker].has_lost_writes
                     || self.logs.is_excused(*partition, self.min_isr(*partition));
                 ensure(is_true, Invariant::R7, || {
@@ -91,9 +111,14 @@ impl World {
 
     /// Returns a living topic's `min_isr`; a dead one's promises nothing.
     pub(crate) fn min_isr(&self, partition: TopicPartition) -> u32 {
-        let topic = self.metadata.newest().and_then(|image| image.topics.get(&partition.topic));
+        let topic = self
+            .metadata
+            .newest()
+            .and_then(|image| image.topics.get(&partition.topic));
         let index = usize::try_from(partition.partition).unwrap_or(usize::MAX);
-        topic.and_then(|topic| Some(topic.partitions.get(index)?.floor(&topic.config))).unwrap_or(0)
+        topic
+            .and_then(|topic| Some(topic.partitions.get(index)?.floor(&topic.config)))
+            .unwrap_or(0)
     }
 
     fn visible(
@@ -104,18 +129,25 @@ impl World {
         view: Option<&ReplicaView>,
     ) -> Checked {
         let excused = self.logs.is_excused(partition, self.min_isr(partition));
-        let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
-        let Some(process) = node.process.as_mut() else { return Ok(()) };
+        let Some(node) = self.nodes.get_mut(&id) else {
+            return Ok(());
+        };
+        let Some(process) = node.process.as_mut() else {
+            return Ok(());
+        };
         let Some(view) = view else {
             process.views.remove(&partition);
             self.logs.hidden(id, partition);
             return Ok(());
         };
         // Most views differ from the one before only in their followers.
-        let is_new = process.views.insert(partition, view.clone()).is_none_or(|before| {
-            let ends = |view: &ReplicaView| (view.log_start, view.high_watermark, view.log_end);
-            ends(&before) != ends(view) || before.transactions != view.transactions
-        });
+        let is_new = process
+            .views
+            .insert(partition, view.clone())
+            .is_none_or(|before| {
+                let ends = |view: &ReplicaView| (view.log_start, view.high_watermark, view.log_end);
+                ends(&before) != ends(view) || before.transactions != view.transactions
+            });
         if excused {
             self.logs.excuse(partition);
             return Ok(());
@@ -126,7 +158,9 @@ impl World {
         if is_new && self.transactors.writes_to(partition) {
             view_matches(view, log)?;
         }
-        let Some(extended) = extended else { return Ok(()) };
+        let Some(extended) = extended else {
+            return Ok(());
+        };
         self.note(id, "committed", view.high_watermark, || {
             format!("{partition} as {}", role_name(view.role))
         });
@@ -139,7 +173,9 @@ impl World {
         }
         self.check_in_sync(Some(partition))?;
         self.check_copies(id, partition, &extended.batches)?;
-        let Some((newest, process)) = self.logs.newest_leader(partition) else { return Ok(()) };
+        let Some((newest, process)) = self.logs.newest_leader(partition) else {
+            return Ok(());
+        };
         let newest = &self.nodes[&newest];
         if !newest.runs(process) {
             return Ok(());
@@ -148,24 +184,52 @@ impl World {
         self.logs.leader_has(partition, &extended.batches, log)
     }
 
-    fn perform_replicas(&mut self, id: BrokerId, serial: u64, action: partition::Action) -> Checked {
+    fn perform_replicas(
+        &mut self,
+        id: BrokerId,
+        serial: u64,
+        action: partition::Action,
+    ) -> Checked {
         match action {
             partition::Action::Write { .. } => self.sync(id, serial),
             partition::Action::Push { to, request } => self.push(id, serial, to, request)?,
-            partition::Action::Load { to, partition, from, bytes_max } => {
+            partition::Action::Load {
+                to,
+                partition,
+                from,
+                bytes_max,
+            } => {
                 let log = self.nodes[&id].disk.written.get(&partition);
                 let batches = log.map(|log| log.load(from, bytes_max)).unwrap_or_default();
-                let input = Box::new(partition::Input::Loaded { to, partition, from, batches });
+                let input = Box::new(partition::Input::Loaded {
+                    to,
+                    partition,
+                    from,
+                    batches,
+                });
                 let at = self.now + self.rng.between((1, 4));
-                self.schedule(at, id, Happening::Replicas { process: serial, input });
+                self.schedule(
+                    at,
+                    id,
+                    Happening::Replicas {
+                        process: serial,
+                        input,
+                    },
+                );
             }
             partition::Action::Answer { id: request, reply } => self.answer(id, request, reply),
             partition::Action::Acked { ticket, result } => {
                 self.transactor_appended(ticket, result.as_ref().err());
-                if self.groups_appended(id, serial, ticket, &result)? || self.produced(ticket, &result)? {
+                if self.groups_appended(id, serial, ticket, &result)?
+                    || self.produced(ticket, &result)?
+                {
                     return Ok(());
                 }
-                let partition = self.clients.publishes.get(&ticket.0).map(|publish| publish.partition);
+                let partition = self
+                    .clients
+                    .publishes
+                    .get(&ticket.0)
+                    .map(|publish| publish.partition);
                 let excused = partition.is_none_or(|at| self.logs.is_excused(at, self.min_isr(at)));
                 let logs = &self.logs;
                 let committed = |partition, offset| logs.publish_at(partition, offset);
@@ -178,10 +242,18 @@ impl World {
             }
             partition::Action::AlterIsr(request) => {
                 let input = Box::new(control::Input::AlterIsr(request));
-                self.schedule_inner(id, Happening::Control { process: serial, input });
+                self.schedule_inner(
+                    id,
+                    Happening::Control {
+                        process: serial,
+                        input,
+                    },
+                );
             }
             partition::Action::Visible { partition, .. } => self.follow_groups(id, partition)?,
-            partition::Action::Notify { to, notice } => self.send_body(id, to, Body::Notice(notice)),
+            partition::Action::Notify { to, notice } => {
+                self.send_body(id, to, Body::Notice(notice))
+            }
             // Seen before.
             partition::Action::Alarm { .. } | partition::Action::RecordsLost { .. } => {}
         }
@@ -190,7 +262,9 @@ impl World {
 
     /// Begins a sync of everything queued, unless one is under way: what comes meanwhile shares the next.
     fn sync(&mut self, id: BrokerId, serial: u64) {
-        let Some(node) = self.nodes.get_mut(&id) else { return };
+        let Some(node) = self.nodes.get_mut(&id) else {
+            return;
+        };
         if node.disk.syncing > 0 || node.disk.queued() == 0 {
             return;
         }
@@ -200,37 +274,81 @@ impl World {
     }
 
     pub(crate) fn synced(&mut self, id: BrokerId) -> Checked {
-        let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
-        let Some(serial) = node.process.as_ref().map(|process| process.serial) else { return Ok(()) };
-        let done: Vec<_> =
-            (0..std::mem::take(&mut node.disk.syncing)).filter_map(|_| node.disk.sync_one()).collect();
+        let Some(node) = self.nodes.get_mut(&id) else {
+            return Ok(());
+        };
+        let Some(serial) = node.process.as_ref().map(|process| process.serial) else {
+            return Ok(());
+        };
+        let done: Vec<_> = (0..std::mem::take(&mut node.disk.syncing))
+            .filter_map(|_| node.disk.sync_one())
+            .collect();
         for write in done {
             let input = Box::new(partition::Input::Written { id: write });
-            self.schedule(self.now, id, Happening::Replicas { process: serial, input });
+            self.schedule(
+                self.now,
+                id,
+                Happening::Replicas {
+                    process: serial,
+                    input,
+                },
+            );
         }
         self.sync(id, serial);
         Ok(())
     }
 
-    fn push(&mut self, id: BrokerId, serial: u64, to: BrokerId, request: ReplicateRequest) -> Checked {
+    fn push(
+        &mut self,
+        id: BrokerId,
+        serial: u64,
+        to: BrokerId,
+        request: ReplicateRequest,
+    ) -> Checked {
         self.pushes += 1;
         let push = self.pushes;
-        let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
+        let Some(node) = self.nodes.get_mut(&id) else {
+            return Ok(());
+        };
         let (storage, cluster) = (node.disk.hard.storage_id, node.disk.hard.cluster_id);
-        let Some(process) = node.process.as_mut() else { return Ok(()) };
+        let Some(process) = node.process.as_mut() else {
+            return Ok(());
+        };
         let before = process.outstanding.insert(to, push);
         ensure(before.is_none(), Invariant::R2, || {
             format!("broker {id} pushes to {to} before the last push ended")
         })?;
-        let body = Body::Push { push, process: serial, request };
-        let packet = Packet { from: id, from_storage: storage, cluster, to, body };
-        let refused = self.nodes.get(&to).is_none_or(|node| node.process.is_none());
-        let after = if refused && self.network.open(to, id) { 2 } else { PUSH_TIMEOUT_MS };
+        let body = Body::Push {
+            push,
+            process: serial,
+            request,
+        };
+        let packet = Packet {
+            from: id,
+            from_storage: storage,
+            cluster,
+            to,
+            body,
+        };
+        let refused = self
+            .nodes
+            .get(&to)
+            .is_none_or(|node| node.process.is_none());
+        let after = if refused && self.network.open(to, id) {
+            2
+        } else {
+            PUSH_TIMEOUT_MS
+        };
         self.transmit(packet);
         self.schedule(
             self.now + after,
             id,
-            Happening::PushEnds { process: serial, from: to, push, reply: None },
+            Happening::PushEnds {
+                process: serial,
+                from: to,
+                push,
+                reply: None,
+            },
         );
         Ok(())
     }
@@ -242,7 +360,11 @@ impl World {
         push: u64,
         reply: Option<ReplicateReply>,
     ) -> Checked {
-        let Some(process) = self.nodes.get_mut(&id).and_then(|node| node.process.as_mut()) else {
+        let Some(process) = self
+            .nodes
+            .get_mut(&id)
+            .and_then(|node| node.process.as_mut())
+        else {
             return Ok(());
         };
         if process.outstanding.get(&from) != Some(&push) {
@@ -253,27 +375,52 @@ impl World {
     }
 
     fn answer(&mut self, id: BrokerId, request: RequestId, reply: ReplicateReply) {
-        let Some(node) = self.nodes.get_mut(&id) else { return };
-        let Some((to, process, push)) =
-            node.process.as_mut().and_then(|process| process.asked.remove(&request))
+        let Some(node) = self.nodes.get_mut(&id) else {
+            return;
+        };
+        let Some((to, process, push)) = node
+            .process
+            .as_mut()
+            .and_then(|process| process.asked.remove(&request))
         else {
             return;
         };
         let (from_storage, cluster) = (node.disk.hard.storage_id, node.disk.hard.cluster_id);
-        let body = Body::Answer { push, process, request, reply };
-        self.transmit(Packet { from: id, from_storage, cluster, to, body });
+        let body = Body::Answer {
+            push,
+            process,
+            request,
+            reply,
+        };
+        self.transmit(Packet {
+            from: id,
+            from_storage,
+            cluster,
+            to,
+            body,
+        });
     }
 
     /// Puts a packet onto the network.
     pub fn transmit(&mut self, packet: Packet) {
         let (from, to) = (packet.from, packet.to);
-        let known = self.network.known.get(&from).is_some_and(|known| known.contains(&to));
+        let known = self
+            .network
+            .known
+            .get(&from)
+            .is_some_and(|known| known.contains(&to));
         if !known || !self.network.judge(&packet) || !self.network.open(from, to) {
             return;
         }
-        let up = self.nodes.get(&to).is_some_and(|node| node.process.is_some());
-        let sender =
-            self.nodes.get(&from).and_then(|node| node.process.as_ref()).map(|process| process.serial);
+        let up = self
+            .nodes
+            .get(&to)
+            .is_some_and(|node| node.process.is_some());
+        let sender = self
+            .nodes
+            .get(&from)
+            .and_then(|node| node.process.as_ref())
+            .map(|process| process.serial);
         if let (false, Some(process), Body::Control(_)) = (up, sender, &packet.body) {
             if self.network.open(to, from) {
                 self.schedule(self.now + 1, from, Happening::Refused { process, peer: to });
@@ -294,17 +441,30 @@ impl World {
     }
 
     pub(crate) fn arrive(&mut self, at: BrokerId, packet: Packet) -> Checked {
-        self.note(at, kind(&packet.body), u64::from(packet.from.0), || format!("from {}", packet.from));
-        let Some(node) = self.nodes.get_mut(&at) else { return Ok(()) };
+        self.note(at, kind(&packet.body), u64::from(packet.from.0), || {
+            format!("from {}", packet.from)
+        });
+        let Some(node) = self.nodes.get_mut(&at) else {
+            return Ok(());
+        };
         if misdirected(at, node.disk.hard.cluster_id, packet.to, packet.cluster).is_some() {
             self.network.misdirected += 1;
             return Ok(());
         }
-        let Some(process) = node.process.as_mut() else { return Ok(()) };
+        let Some(process) = node.process.as_mut() else {
+            return Ok(());
+        };
         match packet.body {
             Body::Control(message) => {
                 let (from, from_storage) = (packet.from, packet.from_storage);
-                self.control_input(packet.to, control::Input::Message { from, from_storage, message })
+                self.control_input(
+                    packet.to,
+                    control::Input::Message {
+                        from,
+                        from_storage,
+                        message,
+                    },
+                )
             }
             Body::Notice(notice) => self.notice_arrives(packet.from, at, notice),
             Body::MembershipRequest => {
@@ -315,13 +475,29 @@ impl World {
                 self.membership_arrives(packet.from, at, theirs.as_ref());
                 Ok(())
             }
-            Body::Push { push, process: asking, request } => {
+            Body::Push {
+                push,
+                process: asking,
+                request,
+            } => {
                 self.pushes += 1;
                 let id = RequestId(self.pushes);
                 process.asked.insert(id, (packet.from, asking, push));
-                self.replicas_input(packet.to, partition::Input::Request { id, from: packet.from, request })
+                self.replicas_input(
+                    packet.to,
+                    partition::Input::Request {
+                        id,
+                        from: packet.from,
+                        request,
+                    },
+                )
             }
-            Body::Answer { push, process: asking, reply, .. } => {
+            Body::Answer {
+                push,
+                process: asking,
+                reply,
+                ..
+            } => {
                 if process.serial == asking {
                     self.push_ends(packet.to, packet.from, push, Some(reply))
                 } else {

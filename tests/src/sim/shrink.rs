@@ -11,8 +11,14 @@ const RUNS_MAX: usize = 200;
 /// Returns the violation of the smallest run that was found, with its trace. A violation without random faults stays as it is.
 pub(super) fn shrink(run: &Run<'_>, violation: &Violation) -> Box<Violation> {
     let breaks = |kept: &BTreeSet<u64>| {
-        let smaller = Run { only: Some(kept.clone()), ..run.clone() };
-        smaller.once().err().filter(|found| found.invariant == violation.invariant)
+        let smaller = Run {
+            only: Some(kept.clone()),
+            ..run.clone()
+        };
+        smaller
+            .once()
+            .err()
+            .filter(|found| found.invariant == violation.invariant)
     };
     let mut kept: BTreeSet<u64> = violation.faults.iter().copied().collect();
     let mut runs = 0;
@@ -32,10 +38,22 @@ pub(super) fn shrink(run: &Run<'_>, violation: &Violation) -> Box<Violation> {
         }
         // What could be left out may free more of the same size.
         if size > 1 || kept.len() == before {
-            size = if size == 1 { 0 } else { size.div_ceil(2).min(size - 1) };
+            size = if size == 1 {
+                0
+            } else {
+                size.div_ceil(2).min(size - 1)
+            };
         }
     }
-    let only = (kept.len() < violation.faults.len()).then_some(kept).or_else(|| run.only.clone());
-    let verbose = Run { only, verbose: true, ..run.clone() };
-    verbose.once().expect_err("the same seed gives the same run")
+    let only = (kept.len() < violation.faults.len())
+        .then_some(kept)
+        .or_else(|| run.only.clone());
+    let verbose = Run {
+        only,
+        verbose: true,
+        ..run.clone()
+    };
+    verbose
+        .once()
+        .expect_err("the same seed gives the same run")
 }

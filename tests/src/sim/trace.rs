@@ -17,7 +17,11 @@ pub(crate) struct Trace {
 impl Trace {
     /// Makes an empty record. Text is kept only if `verbose`, because rendering it costs more than the run itself.
     pub(crate) fn new(verbose: bool, lines_max: usize) -> Self {
-        Self { hash: 0xCBF2_9CE4_8422_2325, lines: verbose.then(VecDeque::new), lines_max }
+        Self {
+            hash: 0xCBF2_9CE4_8422_2325,
+            lines: verbose.then(VecDeque::new),
+            lines_max,
+        }
     }
 
     /// Notes one event; `kind` and `number` stand for it in the hash of runs that keep no text.

@@ -14,7 +14,9 @@ use crate::kafka::batch::{Producer, Record, encode_in_transaction};
 use delivery::{Purpose, Writer};
 use pubsub_core::control::Ticket;
 use pubsub_core::group::kafka::Annotation;
-use pubsub_core::group::transactions::{InTransaction, Operation, Outcome, Participants, TransactionError};
+use pubsub_core::group::transactions::{
+    InTransaction, Operation, Outcome, Participants, TransactionError,
+};
 use pubsub_core::group::{GroupError, GroupReply, GroupRequest, Reader};
 use pubsub_core::ids::{GroupId, TopicId, TopicPartition};
 use pubsub_core::partition::{AppendError, Role};
@@ -111,16 +113,22 @@ impl Transactors {
 
     /// Returns whether a producer is about to commit, or waits for the response to that.
     pub(crate) fn is_committing(&self) -> bool {
-        self.list.values().any(|it| matches!(it.stage, Stage::Ending { commits: true, .. }))
+        self.list
+            .values()
+            .any(|it| matches!(it.stage, Stage::Ending { commits: true, .. }))
     }
 
     /// Ends all producers. Their requests may still arrive.
     pub(crate) fn kill_all(&mut self) {
-        self.list.values_mut().for_each(|transactor| transactor.stage = Stage::Gone);
+        self.list
+            .values_mut()
+            .for_each(|transactor| transactor.stage = Stage::Gone);
     }
 
     fn running(&self) -> impl Iterator<Item = (&u64, &Transactor)> {
-        self.list.iter().filter(|(_, transactor)| !matches!(transactor.stage, Stage::Gone))
+        self.list
+            .iter()
+            .filter(|(_, transactor)| !matches!(transactor.stage, Stage::Gone))
     }
 
     fn advance(&mut self, life: u64, stage: Stage) {
@@ -133,29 +141,43 @@ impl Transactors {
 
     /// Returns the producer, if it still waits for the response to this step.
     fn waiting(&mut self, life: u64, step: u64) -> Option<&mut Transactor> {
-        self.list.get_mut(&life).filter(|transactor| transactor.step == step)
+        self.list
+            .get_mut(&life)
+            .filter(|transactor| transactor.step == step)
     }
 }
 
 impl World {
     /// Lets transactional producers write to both partitions of a topic whenever clients are at work.
     pub(crate) fn begin_transactions(&mut self, topic: TopicId) {
-        self.transactors.partitions = (0..2).map(|partition| TopicPartition { topic, partition }).collect();
+        self.transactors.partitions = (0..2)
+            .map(|partition| TopicPartition { topic, partition })
+            .collect();
         self.transactors.is_fallible = true;
     }
 
     /// Every producer that is not waiting sends its next request, and perhaps another one starts.
     pub(crate) fn transactors_act(&mut self) {
         for name in 0..NAMES {
-            let count = self.transactors.running().filter(|(_, it)| it.name == name).count();
+            let count = self
+                .transactors
+                .running()
+                .filter(|(_, it)| it.name == name)
+                .count();
             if count == 0 || (count < PRODUCERS_MAX && self.misbehaves(15)) {
                 self.start_transactor(name);
             }
         }
-        let due = self.transactors.running().filter(|(_, it)| it.rests_until <= self.now);
+        let due = self
+            .transactors
+            .running()
+            .filter(|(_, it)| it.rests_until <= self.now);
         for life in due.map(|(life, _)| *life).collect::<Vec<_>>() {
             if self.misbehaves(5) {
-                self.transactors.list.entry(life).and_modify(|it| it.stage = Stage::Gone);
+                self.transactors
+                    .list
+                    .entry(life)
+                    .and_modify(|it| it.stage = Stage::Gone);
                 continue;
             }
             let rest_ms = if self.misbehaves(15) {
@@ -164,7 +186,10 @@ impl World {
                 self.transactor_sends(life);
                 RETRY_MS
             };
-            self.transactors.list.entry(life).and_modify(|it| it.rests_until = self.now + rest_ms);
+            self.transactors
+                .list
+                .entry(life)
+                .and_modify(|it| it.rests_until = self.now + rest_ms);
         }
     }
 
@@ -184,11 +209,20 @@ impl World {
             rests_until: 0,
         };
         self.transactors.lives += 1;
-        self.transactors.list.insert(self.transactors.lives, transactor);
+        self.transactors
+            .list
+            .insert(self.transactors.lives, transactor);
     }
 
     fn transactor_sends(&mut self, life: u64) {
-        let Transactor { name, raises_epoch, producer, step, ref stage, .. } = self.transactors.list[&life];
+        let Transactor {
+            name,
+            raises_epoch,
+            producer,
+            step,
+            ref stage,
+            ..
+        } = self.transactors.list[&life];
         let (stage, purpose) = (stage.clone(), Purpose::Step { life, step });
         let operation = match (stage, producer) {
             (Stage::Gone, _) => return,
@@ -202,18 +236,42 @@ impl World {
                 return self.transactor_sends(life);
             }
             (Stage::Writing { index, .. }, _) if self.misbehaves(15) => {
-                self.transactors.advance(life, Stage::Ending { index, commits: false, is_clean: false });
+                self.transactors.advance(
+                    life,
+                    Stage::Ending {
+                        index,
+                        commits: false,
+                        is_clean: false,
+                    },
+                );
                 return self.transactor_sends(life);
             }
-            (Stage::Writing { index, mut writes, is_added }, Some(producer)) => {
+            (
+                Stage::Writing {
+                    index,
+                    mut writes,
+                    is_added,
+                },
+                Some(producer),
+            ) => {
                 let write = writes.pop().expect("it ends after its last write");
                 let participants = match &write {
                     Write::Records(partition, _) => Participants::of_partitions([*partition]),
                     Write::Offset(_) => Participants::of_group(group_of(name)),
                 };
                 if is_added {
-                    let check = if raises_epoch { Operation::Add } else { Operation::Verify };
-                    return self.send_write(life, step, index, write, check(producer, participants));
+                    let check = if raises_epoch {
+                        Operation::Add
+                    } else {
+                        Operation::Verify
+                    };
+                    return self.send_write(
+                        life,
+                        step,
+                        index,
+                        write,
+                        check(producer, participants),
+                    );
                 }
                 Operation::Add(producer, participants)
             }
@@ -222,48 +280,117 @@ impl World {
                 if transaction.asked.replace(commits).is_none() {
                     transaction.is_fenced = producer.epoch < self.transactors.epochs[name];
                 }
-                Operation::End { producer, commits, raises_epoch }
+                Operation::End {
+                    producer,
+                    commits,
+                    raises_epoch,
+                }
             }
         };
-        self.send_to_groups(purpose, GroupRequest::Transaction { id: id_of(name), operation });
+        self.send_to_groups(
+            purpose,
+            GroupRequest::Transaction {
+                id: id_of(name),
+                operation,
+            },
+        );
     }
 
     fn plan_transaction(&mut self, life: u64, producer: ProducerEpoch) {
         let (mut writes, mut values) = (Vec::new(), Vec::new());
         let transactor = self.transactors.list.get_mut(&life).expect("it acts");
         for _ in 0..self.rng.between((1, 3)) {
-            let partition = self.rng.pick(&self.transactors.partitions).expect("transactions have begun");
-            let (sequence, value) =
-                (transactor.sequences.entry(partition).or_default(), self.clients.ticket());
-            writes.insert(0, Write::Records(partition, batch_of(producer, *sequence, value)));
+            let partition = self
+                .rng
+                .pick(&self.transactors.partitions)
+                .expect("transactions have begun");
+            let (sequence, value) = (
+                transactor.sequences.entry(partition).or_default(),
+                self.clients.ticket(),
+            );
+            writes.insert(
+                0,
+                Write::Records(partition, batch_of(producer, *sequence, value)),
+            );
             values.push(value.0);
             *sequence += 2;
         }
-        let offset_of = u32::try_from(self.rng.below(OFFSETS)).ok().filter(|_| self.rng.chance(700));
-        let place = if self.rng.chance(500) { 0 } else { writes.len() };
+        let offset_of = u32::try_from(self.rng.below(OFFSETS))
+            .ok()
+            .filter(|_| self.rng.chance(700));
+        let place = if self.rng.chance(500) {
+            0
+        } else {
+            writes.len()
+        };
         writes.splice(place..place, offset_of.map(Write::Offset));
         let (name, is_added) = (transactor.name, transactor.raises_epoch);
-        let transaction =
-            Transaction { name, producer, values, offset_of, asked: None, is_fenced: false, result: None };
+        let transaction = Transaction {
+            name,
+            producer,
+            values,
+            offset_of,
+            asked: None,
+            is_fenced: false,
+            result: None,
+        };
         let index = self.transactors.checks.begin(transaction);
-        self.transactors.advance(life, Stage::Writing { index, writes, is_added });
+        self.transactors.advance(
+            life,
+            Stage::Writing {
+                index,
+                writes,
+                is_added,
+            },
+        );
     }
 
     /// Does what a broker does with Produce and TxnOffsetCommit: it asks the coordinator unless the transaction is open here.
-    fn send_write(&mut self, life: u64, step: u64, index: usize, write: Write, operation: Operation) {
+    fn send_write(
+        &mut self,
+        life: u64,
+        step: u64,
+        index: usize,
+        write: Write,
+        operation: Operation,
+    ) {
         let Transaction { name, producer, .. } = self.transactors.checks.all[index];
         if let Write::Records(partition, batch) = &write {
-            let view = self.believed_leader(*partition).and_then(|leader| self.view(leader, *partition));
+            let view = self
+                .believed_leader(*partition)
+                .and_then(|leader| self.view(leader, *partition));
             if view.is_some_and(|view| view.role == Role::Leader && view.has_open(producer)) {
-                return self.send_to_leader(Purpose::Written { life, step }, *partition, batch.clone(), None);
+                return self.send_to_leader(
+                    Purpose::Written { life, step },
+                    *partition,
+                    batch.clone(),
+                    None,
+                );
             }
         }
-        let purpose = Purpose::Verified { life, step, index, write };
-        self.send_to_groups(purpose, GroupRequest::Transaction { id: id_of(name), operation });
+        let purpose = Purpose::Verified {
+            life,
+            step,
+            index,
+            write,
+        };
+        self.send_to_groups(
+            purpose,
+            GroupRequest::Transaction {
+                id: id_of(name),
+                operation,
+            },
+        );
     }
 
     /// Passes on a write that the coordinator has verified, whether or not its producer still waits for it.
-    fn send_verified(&mut self, purpose: Purpose, index: usize, write: Write, number: TransactionNumber) {
+    fn send_verified(
+        &mut self,
+        purpose: Purpose,
+        index: usize,
+        write: Write,
+        number: TransactionNumber,
+    ) {
         let Transaction { name, producer, .. } = self.transactors.checks.all[index];
         match write {
             Write::Records(partition, batch) => {
@@ -280,7 +407,10 @@ impl World {
                     again: false,
                     instance: None,
                     annotation: Some(Annotation::default()),
-                    transaction: Some(InTransaction { producer_id: producer.id, number }),
+                    transaction: Some(InTransaction {
+                        producer_id: producer.id,
+                        number,
+                    }),
                 };
                 self.send_to_groups(purpose, request);
             }
@@ -293,18 +423,34 @@ impl World {
         ticket: Ticket,
         result: &Result<GroupReply, GroupError>,
     ) -> Checked {
-        let Some((purpose, false)) = self.transactors.purposes.remove(&ticket.0) else { return Ok(()) };
+        let Some((purpose, false)) = self.transactors.purposes.remove(&ticket.0) else {
+            return Ok(());
+        };
         let outcome = match result {
             Ok(GroupReply::Transaction { outcome }) => Some(outcome),
             _ => None,
         };
         match (purpose, result) {
-            (Purpose::Described { name, known }, _) => return self.offsets_read(name, &known, result),
+            (Purpose::Described { name, known }, _) => {
+                return self.offsets_read(name, &known, result);
+            }
             (Purpose::Marker { writer, place }, Ok(_)) => self.marker_written(writer, &place),
             (Purpose::Written { life, step }, Ok(_)) => self.write_acknowledged(life, step),
-            (Purpose::Step { life, step }, Ok(_)) => return self.step_acknowledged(life, step, outcome),
-            (Purpose::Verified { life, step, index, write }, Ok(_)) => {
-                if let (Some(Outcome::Member(number)), false) = (outcome, self.is_overtaken(life, step)) {
+            (Purpose::Step { life, step }, Ok(_)) => {
+                return self.step_acknowledged(life, step, outcome);
+            }
+            (
+                Purpose::Verified {
+                    life,
+                    step,
+                    index,
+                    write,
+                },
+                Ok(_),
+            ) => {
+                if let (Some(Outcome::Member(number)), false) =
+                    (outcome, self.is_overtaken(life, step))
+                {
                     self.send_verified(Purpose::Written { life, step }, index, write, *number);
                 }
             }
@@ -321,12 +467,15 @@ impl World {
 
     /// Takes a leader's response, which may be to somebody else.
     pub(crate) fn transactor_appended(&mut self, ticket: Ticket, error: Option<&AppendError>) {
-        let Some((purpose, false)) = self.transactors.purposes.remove(&ticket.0) else { return };
+        let Some((purpose, false)) = self.transactors.purposes.remove(&ticket.0) else {
+            return;
+        };
         match (purpose, error) {
             // Only a later transaction can have a higher epoch.
-            (Purpose::Marker { writer, place }, None | Some(AppendError::ProducerFenced { .. })) => {
-                self.marker_written(writer, &place)
-            }
+            (
+                Purpose::Marker { writer, place },
+                None | Some(AppendError::ProducerFenced { .. }),
+            ) => self.marker_written(writer, &place),
             (Purpose::Written { life, step }, None) => self.write_acknowledged(life, step),
             (
                 Purpose::Written { life, step },
@@ -347,10 +496,23 @@ impl World {
         }
         let next = match transactor.stage.clone() {
             _ if transactor.step != step => return Ok(()),
-            Stage::Writing { index, writes, .. } => Stage::Writing { index, writes, is_added: true },
-            Stage::Ending { index, commits, is_clean } => {
-                all.checks.ended(index, commits, "the response".to_owned())?;
-                if is_clean || transactor.raises_epoch { Stage::Ready } else { Stage::Init }
+            Stage::Writing { index, writes, .. } => Stage::Writing {
+                index,
+                writes,
+                is_added: true,
+            },
+            Stage::Ending {
+                index,
+                commits,
+                is_clean,
+            } => {
+                all.checks
+                    .ended(index, commits, "the response".to_owned())?;
+                if is_clean || transactor.raises_epoch {
+                    Stage::Ready
+                } else {
+                    Stage::Init
+                }
             }
             Stage::Init | Stage::Ready | Stage::Gone => Stage::Ready,
         };
@@ -360,21 +522,44 @@ impl World {
 
     fn write_acknowledged(&mut self, life: u64, step: u64) {
         let aborts = self.misbehaves(200);
-        let Some(transactor) = self.transactors.waiting(life, step) else { return };
-        let Stage::Writing { index, mut writes, .. } = transactor.stage.clone() else { return };
+        let Some(transactor) = self.transactors.waiting(life, step) else {
+            return;
+        };
+        let Stage::Writing {
+            index, mut writes, ..
+        } = transactor.stage.clone()
+        else {
+            return;
+        };
         writes.pop();
         let next = match writes.is_empty() {
-            true => Stage::Ending { index, commits: !aborts, is_clean: true },
-            false => Stage::Writing { index, writes, is_added: transactor.raises_epoch },
+            true => Stage::Ending {
+                index,
+                commits: !aborts,
+                is_clean: true,
+            },
+            false => Stage::Writing {
+                index,
+                writes,
+                is_added: transactor.raises_epoch,
+            },
         };
         self.transactors.advance(life, next);
     }
 
     /// A producer tries to abort, then to get a new epoch, and then gives up.
     fn step_refused(&mut self, life: u64, step: u64) {
-        let next = match self.transactors.waiting(life, step).map(|transactor| &transactor.stage) {
+        let next = match self
+            .transactors
+            .waiting(life, step)
+            .map(|transactor| &transactor.stage)
+        {
             None => return,
-            Some(&Stage::Writing { index, .. }) => Stage::Ending { index, commits: false, is_clean: false },
+            Some(&Stage::Writing { index, .. }) => Stage::Ending {
+                index,
+                commits: false,
+                is_clean: false,
+            },
             Some(Stage::Ending { .. }) => Stage::Init,
             Some(Stage::Init | Stage::Ready | Stage::Gone) => Stage::Gone,
         };
@@ -391,8 +576,14 @@ impl World {
 
 /// Returns a batch of two records.
 fn batch_of(producer: ProducerEpoch, sequence: i32, value: Ticket) -> Batch {
-    let producer = Producer { id: producer.id.cast_signed(), epoch: producer.epoch.cast_signed(), sequence };
+    let producer = Producer {
+        id: producer.id.cast_signed(),
+        epoch: producer.epoch.cast_signed(),
+        sequence,
+    };
     let record = Record::of(Clients::value(value, 0));
     let sent = encode_in_transaction(&[record.clone(), record], producer);
-    Batch::of_kafka_in_transaction(&sent).expect("a valid batch").0
+    Batch::of_kafka_in_transaction(&sent)
+        .expect("a valid batch")
+        .0
 }

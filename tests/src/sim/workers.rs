@@ -63,7 +63,9 @@ impl Workers {
 
     fn is_over(&self) -> bool {
         (0..).zip(&self.keys).all(|(offset, _)| {
-            self.finished.contains(&offset) || self.perhaps.contains(&offset) || self.dead.contains(&offset)
+            self.finished.contains(&offset)
+                || self.perhaps.contains(&offset)
+                || self.dead.contains(&offset)
         })
     }
 
@@ -71,8 +73,14 @@ impl Workers {
     fn given(&self, worked: &Worked, ended: &BTreeSet<Offset>) -> Checked {
         for (receipt, _) in &worked.taken {
             let offset = receipt.offset;
-            ensure(!ended.contains(&offset), Invariant::W1, || format!("{offset} had ended and came again"))?;
-            let key = |offset: Offset| usize::try_from(offset).ok().and_then(|at| *self.keys.get(at)?);
+            ensure(!ended.contains(&offset), Invariant::W1, || {
+                format!("{offset} had ended and came again")
+            })?;
+            let key = |offset: Offset| {
+                usize::try_from(offset)
+                    .ok()
+                    .and_then(|at| *self.keys.get(at)?)
+            };
             let open = |earlier: &Offset| {
                 key(*earlier) == key(offset)
                     && !self.finished.contains(earlier)
@@ -92,7 +100,9 @@ impl World {
     /// Publishes so many records, with a few keys.
     pub(crate) fn begin_work(&mut self, records: usize) {
         self.workers.fallible = true;
-        self.workers.keys = (0..records).map(|_| Some(self.rng.below(8)).filter(|key| *key > 1)).collect();
+        self.workers.keys = (0..records)
+            .map(|_| Some(self.rng.below(8)).filter(|key| *key > 1))
+            .collect();
     }
 
     /// A worker takes something, or says what became of something.
@@ -104,7 +114,9 @@ impl World {
                 records_max: 1 + u32::try_from(self.rng.below(4)).unwrap_or_default(),
                 wait_ms: 1_000,
             };
-            self.workers.asks.insert(ticket.0, Asked::Take(self.workers.ended()));
+            self.workers
+                .asks
+                .insert(ticket.0, Asked::Take(self.workers.ended()));
             return self.tell_coordinator(ticket, Verdicts::default(), Some(take));
         }
         let index = usize::try_from(self.rng.below(count)).unwrap_or_default();
@@ -127,7 +139,13 @@ impl World {
 
     fn tell_coordinator(&mut self, ticket: Ticket, verdicts: Verdicts, take: Option<Take>) {
         let group = GroupId::try_from("workers").expect("a valid name");
-        let request = WorkRequest { group, topic: TOPIC, partitions: 1, verdicts, take };
+        let request = WorkRequest {
+            group,
+            topic: TOPIC,
+            partitions: 1,
+            verdicts,
+            take,
+        };
         self.send_to_coordinator(0, ticket, GroupRequest::Work(request));
     }
 
@@ -140,12 +158,18 @@ impl World {
         ticket: Ticket,
         result: &Result<GroupReply, GroupError>,
     ) -> Checked {
-        let Some(asked) = self.workers.asks.remove(&ticket.0) else { return Ok(()) };
-        let Ok(GroupReply::Worked(worked)) = result else { return Ok(()) };
+        let Some(asked) = self.workers.asks.remove(&ticket.0) else {
+            return Ok(());
+        };
+        let Ok(GroupReply::Worked(worked)) = result else {
+            return Ok(());
+        };
         match asked {
             Asked::Take(ended) => {
                 self.workers.given(worked, &ended)?;
-                self.workers.held.extend(worked.taken.iter().map(|(receipt, _)| *receipt));
+                self.workers
+                    .held
+                    .extend(worked.taken.iter().map(|(receipt, _)| *receipt));
             }
             Asked::Done(receipt) if worked.refused.is_empty() => {
                 self.workers.finished.insert(receipt.offset);
@@ -156,22 +180,40 @@ impl World {
     }
 
     /// Does what a coordinator wants of the topic that is worked on.
-    pub(crate) fn serve_workers(&mut self, id: BrokerId, leader_epoch: LeaderEpoch, action: Action) {
+    pub(crate) fn serve_workers(
+        &mut self,
+        id: BrokerId,
+        leader_epoch: LeaderEpoch,
+        action: Action,
+    ) {
         let (after_ms, input) = match action {
             Action::Peek(peek) => {
                 let found = self.peek(&peek);
                 let waits = !found.more && found.next == peek.from;
-                let after_ms = if waits { peek.wait_ms } else { self.rng.below(20) };
+                let after_ms = if waits {
+                    peek.wait_ms
+                } else {
+                    self.rng.below(20)
+                };
                 let found = Some(found).filter(|_| self.rng.below(20) > 0);
                 (after_ms, Input::Peeked { peek, found })
             }
             Action::WriteDeadLetter(dead_letter) => {
-                let outcome =
-                    if self.rng.below(3) == 0 { DeadLetterOutcome::Later } else { DeadLetterOutcome::Done };
+                let outcome = if self.rng.below(3) == 0 {
+                    DeadLetterOutcome::Later
+                } else {
+                    DeadLetterOutcome::Done
+                };
                 if outcome == DeadLetterOutcome::Done {
                     self.workers.dead.insert(dead_letter.offset);
                 }
-                (self.rng.below(50), Input::DeadLetterWritten { dead_letter, outcome })
+                (
+                    self.rng.below(50),
+                    Input::DeadLetterWritten {
+                        dead_letter,
+                        outcome,
+                    },
+                )
             }
             _ => return,
         };
@@ -187,18 +229,36 @@ impl World {
         input: Input,
     ) {
         let process = self.nodes.get(&id).and_then(|node| node.process.as_ref());
-        let Some(process) = process.map(|process| process.serial) else { return };
-        let input = Box::new(GroupInput::Step { leader_epoch, input });
-        self.schedule(self.now + after_ms.max(1), id, Happening::Groups { process, input });
+        let Some(process) = process.map(|process| process.serial) else {
+            return;
+        };
+        let input = Box::new(GroupInput::Step {
+            leader_epoch,
+            input,
+        });
+        self.schedule(
+            self.now + after_ms.max(1),
+            id,
+            Happening::Groups { process, input },
+        );
     }
 
     fn peek(&self, peek: &Peek) -> Found {
         let end = u64::try_from(self.workers.keys.len()).unwrap_or_default();
         let from = peek.from;
         let next = (from + FOUND_MAX).min(end);
-        let key = |offset: Offset| usize::try_from(offset).ok().and_then(|at| *self.workers.keys.get(at)?);
+        let key = |offset: Offset| {
+            usize::try_from(offset)
+                .ok()
+                .and_then(|at| *self.workers.keys.get(at)?)
+        };
         let records = (from..next).map(|offset| (offset, key(offset))).collect();
-        Found { next, more: next < end, records, ..Found::default() }
+        Found {
+            next,
+            more: next < end,
+            records,
+            ..Found::default()
+        }
     }
 
     /// Lets workers go on, without further failures, until every record has ended.
@@ -214,6 +274,8 @@ impl World {
             world.workers.is_over()
         })?;
         let workers = format!("{:?}", self.workers);
-        self.expect(done, Invariant::V1, || format!("records are left: {workers}"))
+        self.expect(done, Invariant::V1, || {
+            format!("records are left: {workers}")
+        })
     }
 }

@@ -21,7 +21,9 @@ impl World {
 
     /// One client does one thing.
     pub(crate) fn workload(&mut self) -> Checked {
-        let Some(every) = self.workload_every else { return Ok(()) };
+        let Some(every) = self.workload_every else {
+            return Ok(());
+        };
         let at = self.now + self.rng.between(every);
         self.schedule(at, BrokerId(1), Happening::Workload);
         if self.transactors.are_active() {
@@ -41,10 +43,17 @@ impl World {
     }
 
     /// Asks a random broker, which need not be right, who leads a random partition.
-    pub(crate) fn ask_for_a_leader(&mut self) -> Option<(BrokerId, TopicPartition, Option<BrokerId>)> {
+    pub(crate) fn ask_for_a_leader(
+        &mut self,
+    ) -> Option<(BrokerId, TopicPartition, Option<BrokerId>)> {
         let ids = self.ids();
         let asked = self.rng.pick(&ids)?;
-        let image = self.nodes[&asked].process.as_ref()?.control.image()?.clone();
+        let image = self.nodes[&asked]
+            .process
+            .as_ref()?
+            .control
+            .image()?
+            .clone();
         let partitions = self.data_partitions(&image);
         let (partition, leader) = self.rng.pick(&partitions)?;
         Some((asked, partition, leader))
@@ -52,8 +61,14 @@ impl World {
 
     /// Publishes where a random broker says that the leader is, or to that broker.
     fn random_publish(&mut self) {
-        let Some((asked, partition, leader)) = self.ask_for_a_leader() else { return };
-        let to = if self.rng.chance(50) { Some(asked) } else { leader };
+        let Some((asked, partition, leader)) = self.ask_for_a_leader() else {
+            return;
+        };
+        let to = if self.rng.chance(50) {
+            Some(asked)
+        } else {
+            leader
+        };
         let acks = match self.rng.below(10) {
             0 => Acks::Leader,
             1 => Acks::None,
@@ -68,44 +83,96 @@ impl World {
     /// Retention of a broker that thinks it leads finds that the log should start at some batch.
     fn random_trim(&mut self) {
         let ids = self.ids();
-        let Some(id) = self.rng.pick(&ids) else { return };
+        let Some(id) = self.rng.pick(&ids) else {
+            return;
+        };
         let node = &self.nodes[&id];
-        let Some(process) = node.process.as_ref() else { return };
-        let led = process.views.iter().filter(|(_, view)| view.role == Role::Leader);
+        let Some(process) = node.process.as_ref() else {
+            return;
+        };
+        let led = process
+            .views
+            .iter()
+            .filter(|(_, view)| view.role == Role::Leader);
         // The coordinator of groups cuts its log itself.
         let led = led.filter(|(partition, _)| !self.is_groups(**partition));
-        let led: Vec<_> = led.map(|(partition, view)| (*partition, view.leader_epoch)).collect();
+        let led: Vec<_> = led
+            .map(|(partition, view)| (*partition, view.leader_epoch))
+            .collect();
         let serial = process.serial;
-        let Some((partition, leader_epoch)) = self.rng.pick(&led) else { return };
-        let starts = self.nodes[&id].disk.written.get(&partition).into_iter().flat_map(|log| &log.batches);
+        let Some((partition, leader_epoch)) = self.rng.pick(&led) else {
+            return;
+        };
+        let starts = self.nodes[&id]
+            .disk
+            .written
+            .get(&partition)
+            .into_iter()
+            .flat_map(|log| &log.batches);
         let starts: Vec<_> = starts.map(Batch::base_offset).collect();
         // Mostly the older half, sometimes everything.
-        let most = if self.rng.chance(100) { starts.len() } else { starts.len() / 2 };
-        let Some(to) = self.rng.pick(&starts[..most]) else { return };
-        let input = Box::new(partition::Input::Trim { partition, leader_epoch, to });
-        self.schedule(self.now, id, Happening::Replicas { process: serial, input });
+        let most = if self.rng.chance(100) {
+            starts.len()
+        } else {
+            starts.len() / 2
+        };
+        let Some(to) = self.rng.pick(&starts[..most]) else {
+            return;
+        };
+        let input = Box::new(partition::Input::Trim {
+            partition,
+            leader_epoch,
+            to,
+        });
+        self.schedule(
+            self.now,
+            id,
+            Happening::Replicas {
+                process: serial,
+                input,
+            },
+        );
     }
 
     /// A consumer polls a random replica at its position (R6).
     fn random_read(&mut self) -> Checked {
-        let Some(image) = self.image() else { return Ok(()) };
-        let partitions: Vec<_> =
-            logs::partitions(&image).map(|(partition, min_isr, _)| (partition, min_isr)).collect();
-        let Some((partition, min_isr)) = self.rng.pick(&partitions) else { return Ok(()) };
+        let Some(image) = self.image() else {
+            return Ok(());
+        };
+        let partitions: Vec<_> = logs::partitions(&image)
+            .map(|(partition, min_isr, _)| (partition, min_isr))
+            .collect();
+        let Some((partition, min_isr)) = self.rng.pick(&partitions) else {
+            return Ok(());
+        };
         if self.logs.is_excused(partition, min_isr) {
             return Ok(());
         }
-        let replicas = self.entry(partition).map(|entry| entry.replicas).unwrap_or_default();
-        let Some(replica) = self.rng.pick(&replicas) else { return Ok(()) };
+        let replicas = self
+            .entry(partition)
+            .map(|entry| entry.replicas)
+            .unwrap_or_default();
+        let Some(replica) = self.rng.pick(&replicas) else {
+            return Ok(());
+        };
         let which = usize::from(self.rng.chance(500));
-        let position = self.clients.consumers[which].positions.get(&partition).copied().unwrap_or_default();
+        let position = self.clients.consumers[which]
+            .positions
+            .get(&partition)
+            .copied()
+            .unwrap_or_default();
         // What retention has deleted is passed over.
-        let start = self.view(replica, partition).map_or(0, |view| view.log_start);
+        let start = self
+            .view(replica, partition)
+            .map_or(0, |view| view.log_start);
         let position = position.max(start);
         let batches = self.readable(replica, partition, position);
         self.logs.read(partition, position, &batches)?;
         let consumer = &mut self.clients.consumers[which];
-        consumer.records += batches.iter().map(|batch| u64::from(batch.count())).sum::<u64>();
+        consumer.records += batches
+            .iter()
+            .map(|batch| u64::from(batch.count()))
+            .sum::<u64>();
         if let Some(last) = batches.last() {
             consumer.positions.insert(partition, last.end_offset());
         }
@@ -114,8 +181,13 @@ impl World {
 
     fn random_admin(&mut self) {
         let ids = self.ids();
-        let Some(asked) = self.rng.pick(&ids) else { return };
-        let to = self.status(asked).and_then(|status| status.controller).unwrap_or(asked);
+        let Some(asked) = self.rng.pick(&ids) else {
+            return;
+        };
+        let to = self
+            .status(asked)
+            .and_then(|status| status.controller)
+            .unwrap_or(asked);
         let name = format!("extra-{}", self.rng.below(4));
         let command = if self.rng.chance(400) {
             Command::DeleteTopic {
@@ -133,6 +205,7 @@ impl World {
     /// Returns the partitions that clients publish to, with their leaders: all but those that hold groups.
     fn data_partitions(&self, image: &Image) -> Vec<(TopicPartition, Option<BrokerId>)> {
         let all = logs::partitions(image).filter(|(partition, ..)| !self.is_groups(*partition));
-        all.map(|(partition, _, entry)| (partition, entry.leader)).collect()
+        all.map(|(partition, _, entry)| (partition, entry.leader))
+            .collect()
     }
 }

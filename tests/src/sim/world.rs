@@ -162,7 +162,12 @@ impl World {
     pub(crate) fn fault(&mut self, happen: impl FnOnce(&mut Self)) {
         let number = self.faults;
         self.faults += 1;
-        if self.setup.faults.as_ref().is_some_and(|only| !only.contains(&number)) {
+        if self
+            .setup
+            .faults
+            .as_ref()
+            .is_some_and(|only| !only.contains(&number))
+        {
             return;
         }
         // Generators of neighbouring seeds give the same numbers one step apart; these are far from each other.
@@ -183,7 +188,11 @@ impl World {
 
     /// Starts a broker's process on its volume; nothing happens if it is up.
     pub fn start(&mut self, id: BrokerId) {
-        let (run_id, base, seed) = (RunId(self.rng.uuid()), self.rng.below(1_000_000), self.rng.bits());
+        let (run_id, base, seed) = (
+            RunId(self.rng.uuid()),
+            self.rng.below(1_000_000),
+            self.rng.bits(),
+        );
         self.serial += 1;
         let (serial, now, rules) = (self.serial, self.now, self.rules());
         let genesis = (1..=self.setup.voters).map(BrokerId).collect();
@@ -202,7 +211,10 @@ impl World {
             seed,
             rules,
         };
-        let node = self.nodes.get_mut(&id).expect("scripts name existing brokers");
+        let node = self
+            .nodes
+            .get_mut(&id)
+            .expect("scripts name existing brokers");
         if node.process.is_some() {
             return;
         }
@@ -210,7 +222,12 @@ impl World {
         node.stopping = false;
         node.disk.hard.boot += 1;
         let clock = Clock::new(base, now, node.drift);
-        let replicas = ReplicasConfig { me: id, run_id, timeout_scale: 1, rules };
+        let replicas = ReplicasConfig {
+            me: id,
+            run_id,
+            timeout_scale: 1,
+            rules,
+        };
         node.process = Some(Process {
             serial,
             run_id,
@@ -234,23 +251,43 @@ impl World {
         });
         self.note(id, "start", serial, String::new);
         self.schedule(now, id, Happening::HealthTick { process: serial });
-        let peers = self.network.known[&id].iter().copied().filter(|peer| *peer != id).collect();
+        let peers = self.network.known[&id]
+            .iter()
+            .copied()
+            .filter(|peer| *peer != id)
+            .collect();
         self.schedule(
             now,
             id,
-            Happening::Control { process: serial, input: Box::new(control::Input::Peers(peers)) },
+            Happening::Control {
+                process: serial,
+                input: Box::new(control::Input::Peers(peers)),
+            },
         );
-        self.schedule(now, id, Happening::Control { process: serial, input: Box::new(control::Input::Tick) });
         self.schedule(
             now,
             id,
-            Happening::Replicas { process: serial, input: Box::new(partition::Input::Tick) },
+            Happening::Control {
+                process: serial,
+                input: Box::new(control::Input::Tick),
+            },
+        );
+        self.schedule(
+            now,
+            id,
+            Happening::Replicas {
+                process: serial,
+                input: Box::new(partition::Input::Tick),
+            },
         );
     }
 
     /// Ends a broker's process as `kill -9` does: queued writes are kept up to a random one.
     pub fn kill(&mut self, id: BrokerId) {
-        let node = self.nodes.get_mut(&id).expect("scripts name existing brokers");
+        let node = self
+            .nodes
+            .get_mut(&id)
+            .expect("scripts name existing brokers");
         if node.process.take().is_none() {
             return;
         }
@@ -265,7 +302,11 @@ impl World {
             .collect();
         for (other, process) in refused {
             if other != id && self.network.open(id, other) {
-                self.schedule(self.now + 1, other, Happening::Refused { process, peer: id });
+                self.schedule(
+                    self.now + 1,
+                    other,
+                    Happening::Refused { process, peer: id },
+                );
             }
         }
     }
@@ -274,8 +315,12 @@ impl World {
     pub fn lose_volume(&mut self, id: BrokerId) {
         self.kill(id);
         let storage = StorageId(self.rng.uuid());
-        let node = self.nodes.get_mut(&id).expect("scripts name existing brokers");
-        self.logs.volume_lost(id, &node.disk, self.metadata.newest().map(AsRef::as_ref));
+        let node = self
+            .nodes
+            .get_mut(&id)
+            .expect("scripts name existing brokers");
+        self.logs
+            .volume_lost(id, &node.disk, self.metadata.newest().map(AsRef::as_ref));
         let gone = std::mem::replace(&mut node.disk, Disk::new(id, storage));
         self.metadata.volume_lost(id, gone.hard.storage_id);
         self.gone_volumes.push((id, gone.hard.storage_id));
@@ -286,7 +331,10 @@ impl World {
     /// Ends a broker's process, copies its volume as it is then, and starts it again.
     pub fn copy_volume(&mut self, id: BrokerId) {
         self.kill(id);
-        let node = self.nodes.get_mut(&id).expect("scripts name existing brokers");
+        let node = self
+            .nodes
+            .get_mut(&id)
+            .expect("scripts name existing brokers");
         node.copy = Some(node.disk.clone());
         self.note(id, "volume-copied", 0, String::new);
         self.start(id);
@@ -295,9 +343,13 @@ impl World {
     /// Kills a broker and puts the older copy of its volume in place, if there is one. Counts as a lost volume.
     pub fn roll_volume_back(&mut self, id: BrokerId) {
         self.kill(id);
-        let node = self.nodes.get_mut(&id).expect("scripts name existing brokers");
+        let node = self
+            .nodes
+            .get_mut(&id)
+            .expect("scripts name existing brokers");
         let Some(copy) = node.copy.take() else { return };
-        self.logs.volume_lost(id, &node.disk, self.metadata.newest().map(AsRef::as_ref));
+        self.logs
+            .volume_lost(id, &node.disk, self.metadata.newest().map(AsRef::as_ref));
         node.disk = copy;
         node.old_copy = true;
         self.logs.rolled_back(id, node.disk.hard.storage_id);
@@ -308,14 +360,29 @@ impl World {
 
     pub(crate) fn schedule(&mut self, at: u64, node: BrokerId, what: Happening) {
         self.sequence += 1;
-        self.heap.push(Due { at: at.max(self.now), sequence: self.sequence, node, what });
+        self.heap.push(Due {
+            at: at.max(self.now),
+            sequence: self.sequence,
+            node,
+            what,
+        });
     }
 
     /// Schedules something within a process, behind everything scheduled so before: its machines' inboxes keep order.
     pub(crate) fn schedule_inner(&mut self, id: BrokerId, what: Happening) {
-        let lag = if self.rng.chance(100) { self.rng.below(15) } else { 0 };
+        let lag = if self.rng.chance(100) {
+            self.rng.below(15)
+        } else {
+            0
+        };
         let earliest = self.now + lag;
-        let Some(process) = self.nodes.get_mut(&id).and_then(|node| node.process.as_mut()) else { return };
+        let Some(process) = self
+            .nodes
+            .get_mut(&id)
+            .and_then(|node| node.process.as_mut())
+        else {
+            return;
+        };
         process.inner_at = process.inner_at.max(earliest);
         let at = process.inner_at;
         self.schedule(at, id, what);
@@ -324,12 +391,27 @@ impl World {
     /// Puts the next ticks of a broker's machines onto the heap.
     pub(crate) fn reschedule(&mut self, id: BrokerId) {
         let now = self.now;
-        let Some(process) = self.nodes.get_mut(&id).and_then(|node| node.process.as_mut()) else { return };
+        let Some(process) = self
+            .nodes
+            .get_mut(&id)
+            .and_then(|node| node.process.as_mut())
+        else {
+            return;
+        };
         let serial = process.serial;
         let due = |deadline: u64| process.clock.global(deadline).clamp(now + 1, now + 60_000);
-        let (control, replicas) = (due(process.control.deadline()), due(process.replicas.deadline()));
-        let control = process.control_tick.is_none_or(|at| control < at).then_some(control);
-        let replicas = process.replicas_tick.is_none_or(|at| replicas < at).then_some(replicas);
+        let (control, replicas) = (
+            due(process.control.deadline()),
+            due(process.replicas.deadline()),
+        );
+        let control = process
+            .control_tick
+            .is_none_or(|at| control < at)
+            .then_some(control);
+        let replicas = process
+            .replicas_tick
+            .is_none_or(|at| replicas < at)
+            .then_some(replicas);
         process.control_tick = control.or(process.control_tick);
         process.replicas_tick = replicas.or(process.replicas_tick);
         if let Some(at) = control {
@@ -378,7 +460,9 @@ impl World {
     fn happen(&mut self) {
         let Some(due) = self.heap.pop() else { return };
         self.now = self.now.max(due.at);
-        let Some(node) = self.nodes.get(&due.node) else { return };
+        let Some(node) = self.nodes.get(&due.node) else {
+            return;
+        };
         let holds = !matches!(due.what, Happening::Synced { .. } | Happening::Workload);
         if holds && node.process.is_some() && node.paused_until > self.now {
             let until = node.paused_until;
@@ -394,7 +478,13 @@ impl World {
         }
     }
 
-    pub(crate) fn note(&mut self, node: BrokerId, kind: &str, number: u64, text: impl FnOnce() -> String) {
+    pub(crate) fn note(
+        &mut self,
+        node: BrokerId,
+        kind: &str,
+        number: u64,
+        text: impl FnOnce() -> String,
+    ) {
         self.trace.note(self.now, node, kind, number, text);
     }
 
@@ -407,9 +497,12 @@ impl World {
             Happening::Refused { process, peer } if runs(process) => {
                 self.control_input(id, control::Input::Unreachable { peer })
             }
-            Happening::PushEnds { process, from, push, reply } if runs(process) => {
-                self.push_ends(id, from, push, reply)
-            }
+            Happening::PushEnds {
+                process,
+                from,
+                push,
+                reply,
+            } if runs(process) => self.push_ends(id, from, push, reply),
             Happening::ControlTick { process } if runs(process) => {
                 if self.tick_is_due(id, true) {
                     self.control_input(id, control::Input::Tick)
@@ -429,12 +522,18 @@ impl World {
                 self.contact_tick(id);
                 Ok(())
             }
-            Happening::Persisted { process, took_ms, actions } if runs(process) => {
-                self.persisted(id, process, took_ms, actions)
-            }
+            Happening::Persisted {
+                process,
+                took_ms,
+                actions,
+            } if runs(process) => self.persisted(id, process, took_ms, actions),
             Happening::Synced { process } if runs(process) => self.synced(id),
-            Happening::Control { process, input } if runs(process) => self.control_input(id, *input),
-            Happening::Replicas { process, input } if runs(process) => self.replicas_input(id, *input),
+            Happening::Control { process, input } if runs(process) => {
+                self.control_input(id, *input)
+            }
+            Happening::Replicas { process, input } if runs(process) => {
+                self.replicas_input(id, *input)
+            }
             Happening::Groups { process, input } if runs(process) => self.groups_input(id, *input),
             // For a process that ended meanwhile.
             Happening::Refused { .. }
@@ -453,10 +552,18 @@ impl World {
     /// Takes a scheduled tick; a stale one, which an earlier one replaced, is not due.
     fn tick_is_due(&mut self, id: BrokerId, control: bool) -> bool {
         let now = self.now;
-        let Some(process) = self.nodes.get_mut(&id).and_then(|node| node.process.as_mut()) else {
+        let Some(process) = self
+            .nodes
+            .get_mut(&id)
+            .and_then(|node| node.process.as_mut())
+        else {
             return false;
         };
-        let slot = if control { &mut process.control_tick } else { &mut process.replicas_tick };
+        let slot = if control {
+            &mut process.control_tick
+        } else {
+            &mut process.replicas_tick
+        };
         let due = slot.is_some_and(|at| at <= now);
         if due {
             *slot = None;

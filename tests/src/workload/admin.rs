@@ -38,17 +38,29 @@ pub async fn change(
 ) -> Outcome<()> {
     let base = format!("{}/admin/topics", cluster.url(via));
     let (method, url, content) = match change {
-        Change::Create => {
-            ("POST", format!("{base}?name={topic}&timeout_ms={TIMEOUT_MS}"), Content::default())
-        }
-        Change::Delete => ("DELETE", format!("{base}/{topic}?timeout_ms={TIMEOUT_MS}"), Content::default()),
+        Change::Create => (
+            "POST",
+            format!("{base}?name={topic}&timeout_ms={TIMEOUT_MS}"),
+            Content::default(),
+        ),
+        Change::Delete => (
+            "DELETE",
+            format!("{base}/{topic}?timeout_ms={TIMEOUT_MS}"),
+            Content::default(),
+        ),
         Change::Mark(mark) => {
             let body = json!({"owner": {"mark": mark}}).to_string();
-            ("PATCH", format!("{base}/{topic}?timeout_ms={TIMEOUT_MS}"), Content::json(body))
+            (
+                "PATCH",
+                format!("{base}/{topic}?timeout_ms={TIMEOUT_MS}"),
+                Content::json(body),
+            )
         }
-        Change::AddReplica(broker) => {
-            ("POST", format!("{base}/{topic}/replicas/{broker}?timeout_ms={TIMEOUT_MS}"), Content::default())
-        }
+        Change::AddReplica(broker) => (
+            "POST",
+            format!("{base}/{topic}/replicas/{broker}?timeout_ms={TIMEOUT_MS}"),
+            Content::default(),
+        ),
         Change::RemoveReplica(broker) => (
             "DELETE",
             format!("{base}/{topic}/replicas/{broker}?timeout_ms={TIMEOUT_MS}"),
@@ -81,9 +93,19 @@ struct Work<'a> {
 
 /// Makes, changes and deletes topics until it is told to stop.
 pub async fn administrate(stage: Stage, administrator: Administrator, stop: Stop) -> History {
-    let (route, rng) = (Route::new(&stage.cluster, administrator.seed), Rng::new(administrator.seed));
+    let (route, rng) = (
+        Route::new(&stage.cluster, administrator.seed),
+        Rng::new(administrator.seed),
+    );
     let history = History::default();
-    let mut work = Work { stage: &stage, http: Http::new(), route, rng, history, stop };
+    let mut work = Work {
+        stage: &stage,
+        http: Http::new(),
+        route,
+        rng,
+        history,
+        stop,
+    };
     for number in 0.. {
         if work.stop.stopped() {
             break;
@@ -101,12 +123,22 @@ impl Work<'_> {
         self.change(topic, Change::Mark(1)).await?;
         if self.rng.chance(500) {
             let (holds, leader) = self.replicas(topic).await?;
-            let followers: Vec<u32> = holds.iter().copied().filter(|id| Some(*id) != leader).collect();
+            let followers: Vec<u32> = holds
+                .iter()
+                .copied()
+                .filter(|id| Some(*id) != leader)
+                .collect();
             if let Some(removed) = self.rng.pick(&followers) {
                 self.change(topic, Change::RemoveReplica(removed)).await?;
                 // Back to as many as before, so that brokers that are to be emptied can be.
                 let there = |id: &u32| *id != removed && holds.contains(id);
-                let free: Vec<u32> = self.stage.cluster.ids().into_iter().filter(|id| !there(id)).collect();
+                let free: Vec<u32> = self
+                    .stage
+                    .cluster
+                    .ids()
+                    .into_iter()
+                    .filter(|id| !there(id))
+                    .collect();
                 if let Some(added) = self.rng.pick(&free) {
                     self.change(topic, Change::AddReplica(added)).await?;
                 }
@@ -132,15 +164,33 @@ impl Work<'_> {
             None => self.route.failed(&self.stage.cluster).await,
         }
         let span = self.stage.clock.since(began);
-        self.history.changes.push(AdminChange { topic: topic.to_owned(), change, via, span, outcome });
+        self.history.changes.push(AdminChange {
+            topic: topic.to_owned(),
+            change,
+            via,
+            span,
+            outcome,
+        });
         acked
     }
 
     /// Returns who holds a topic and who leads it.
     async fn replicas(&self, topic: &str) -> Option<(Vec<u32>, Option<u32>)> {
-        let url = format!("{}/admin/topics/{topic}", self.stage.cluster.url(self.route.broker));
-        let answer = self.http.try_send("GET", &url, Content::default(), WAIT_MAX).await.ok()?;
-        let body: Value = serde_json::from_slice(&answer.body).ok().filter(|_| answer.status == 200)?;
-        Some((ids_of(&body["replicas"]), body["leader"].as_u64().and_then(|id| id.try_into().ok())))
+        let url = format!(
+            "{}/admin/topics/{topic}",
+            self.stage.cluster.url(self.route.broker)
+        );
+        let answer = self
+            .http
+            .try_send("GET", &url, Content::default(), WAIT_MAX)
+            .await
+            .ok()?;
+        let body: Value = serde_json::from_slice(&answer.body)
+            .ok()
+            .filter(|_| answer.status == 200)?;
+        Some((
+            ids_of(&body["replicas"]),
+            body["leader"].as_u64().and_then(|id| id.try_into().ok()),
+        ))
     }
 }

@@ -37,7 +37,13 @@ impl Load {
             crew.add(publish(stage.clone(), plan, crew.stop.clone()));
         }
         for seed in 0..readers {
-            crew.add(read(stage.clone(), vec![place.clone()], From::Any, seed, crew.stop.clone()));
+            crew.add(read(
+                stage.clone(),
+                vec![place.clone()],
+                From::Any,
+                seed,
+                crew.stop.clone(),
+            ));
         }
         for broker in cluster.ids() {
             crew.add(watch(stage.clone(), broker, crew.stop.clone()));
@@ -56,7 +62,11 @@ impl Load {
         let what = format!("publishers get {more} more records acknowledged");
         eventually(&what, Duration::from_secs(30), async || {
             let acked = self.acked();
-            if acked >= aim { Ok(()) } else { bail!("{acked} of {aim}") }
+            if acked >= aim {
+                Ok(())
+            } else {
+                bail!("{acked} of {aim}")
+            }
         })
         .await;
     }
@@ -65,7 +75,10 @@ impl Load {
     pub async fn stop(self) -> Loaded {
         let mut history = History::default();
         self.crew.finish(&mut history).await;
-        Loaded { history, place: self.place }
+        Loaded {
+            history,
+            place: self.place,
+        }
     }
 }
 
@@ -89,9 +102,16 @@ impl Loaded {
 
     /// Prints counts and the longest pause under the name of the fault.
     pub fn report(&self, fault: &str) {
-        let unknown =
-            self.history.publishes.iter().filter(|publish| matches!(publish.outcome, Outcome::Unknown(_)));
-        let (acked, all, unknown) = (self.history.acked(), self.history.publishes.len(), unknown.count());
+        let unknown = self
+            .history
+            .publishes
+            .iter()
+            .filter(|publish| matches!(publish.outcome, Outcome::Unknown(_)));
+        let (acked, all, unknown) = (
+            self.history.acked(),
+            self.history.publishes.len(),
+            unknown.count(),
+        );
         let (pause, claims) = (self.longest_pause(), &self.history.claims);
         eprintln!(
             "{fault}: {acked} of {all} acknowledged, {unknown} unknown, longest pause {pause:?}, controllers by epoch {claims:?}"
@@ -105,6 +125,11 @@ impl Loaded {
     pub fn check(&self, log: &[Stored]) {
         let broken = check(&self.history, &Ending::of_log(&self.place, log));
         let shown: Vec<String> = broken.iter().take(10).map(ToString::to_string).collect();
-        assert!(broken.is_empty(), "{} broken rules:\n  {}", broken.len(), shown.join("\n  "));
+        assert!(
+            broken.is_empty(),
+            "{} broken rules:\n  {}",
+            broken.len(),
+            shown.join("\n  ")
+        );
     }
 }

@@ -11,7 +11,12 @@ use std::time::Duration;
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Reads all `places` on one broker from their beginning, again and again, until it is told to stop.
-pub async fn read_again_and_again(stage: Stage, places: Vec<Place>, broker: u32, stop: Stop) -> History {
+pub async fn read_again_and_again(
+    stage: Stage,
+    places: Vec<Place>,
+    broker: u32,
+    stop: Stop,
+) -> History {
     let http = Http::new();
     let mut history = History::default();
     while !stop.stopped() {

@@ -39,7 +39,15 @@ impl Plan {
     /// Returns a publisher that sends one record after the other as fast as it can.
     pub fn eager(number: usize, place: Place, seed: u64) -> Self {
         let (pause, timeout) = (Duration::ZERO, Duration::from_secs(8));
-        Self { number, place, batch: 1, retry: Retry::Never, pause, timeout, seed }
+        Self {
+            number,
+            place,
+            batch: 1,
+            retry: Retry::Never,
+            pause,
+            timeout,
+            seed,
+        }
     }
 }
 
@@ -59,8 +67,10 @@ pub async fn publish(stage: Stage, plan: Plan, stop: Stop) -> History {
     let mut history = History::default();
     let (mut made, mut number) = (0_u64, 0_u64);
     while !stop.stopped() {
-        let values: Vec<String> =
-            (made..).take(plan.batch).map(|value| format!("p{}-{value}", plan.number)).collect();
+        let values: Vec<String> = (made..)
+            .take(plan.batch)
+            .map(|value| format!("p{}-{value}", plan.number))
+            .collect();
         let count = values.len() as u64;
         let sequence = match plan.retry {
             Retry::Never => None,
@@ -69,7 +79,11 @@ pub async fn publish(stage: Stage, plan: Plan, stop: Stop) -> History {
         let publish = one(&stage, &plan, &http, &mut route, values, sequence, &stop).await;
         made += count;
         // A number that was certainly not used is the next one still; values are never sent twice under another number.
-        number += if matches!(publish.outcome, Outcome::Refused(_)) { 0 } else { count };
+        number += if matches!(publish.outcome, Outcome::Refused(_)) {
+            0
+        } else {
+            count
+        };
         let acked = publish.outcome.acked().is_some();
         if acked {
             stage.note_acked(plan.number, publish.values.len());
@@ -96,7 +110,12 @@ async fn one(
     let mut perhaps = None;
     loop {
         let via = route.broker;
-        let sent = Request { place: &plan.place, values: &values, sequence, timeout: plan.timeout };
+        let sent = Request {
+            place: &plan.place,
+            values: &values,
+            sequence,
+            timeout: plan.timeout,
+        };
         let outcome = sent.send(http, &cluster.url(via)).await;
         tries += 1;
         let repeat = sequence.is_some() && !stop.stopped();
@@ -111,7 +130,9 @@ async fn one(
                 route.failed(cluster).await;
                 continue;
             }
-            (Outcome::Refused(why), Some(earlier)) => Outcome::Unknown(format!("{earlier}; then {why}")),
+            (Outcome::Refused(why), Some(earlier)) => {
+                Outcome::Unknown(format!("{earlier}; then {why}"))
+            }
             (outcome, _) => outcome,
         };
         match &outcome {
@@ -120,7 +141,16 @@ async fn one(
         }
         let (number, sequence) = (plan.number, sequence.map(|sequence| sequence.number));
         let (place, span) = (plan.place.clone(), stage.clock.since(began));
-        return Publish { publisher: number, place, values, via, span, tries, sequence, outcome };
+        return Publish {
+            publisher: number,
+            place,
+            values,
+            via,
+            span,
+            tries,
+            sequence,
+            outcome,
+        };
     }
 }
 
@@ -141,10 +171,18 @@ impl Request<'_> {
     /// Sends it to one broker and sorts what came back.
     pub async fn send(&self, http: &Http, url: &str) -> Outcome<u64> {
         // The broker gives up a little earlier, so that its own, more exact answer still arrives.
-        let theirs = self.timeout.saturating_sub(Duration::from_millis(300)).as_millis();
+        let theirs = self
+            .timeout
+            .saturating_sub(Duration::from_millis(300))
+            .as_millis();
         let Place { topic, partition } = self.place;
-        let url = format!("{url}/topics/{topic}/publish?acks=all&partition={partition}&timeout_ms={theirs}");
-        match http.try_send("POST", &url, self.content(), self.timeout).await {
+        let url = format!(
+            "{url}/topics/{topic}/publish?acks=all&partition={partition}&timeout_ms={theirs}"
+        );
+        match http
+            .try_send("POST", &url, self.content(), self.timeout)
+            .await
+        {
             Ok(answer) => {
                 let body = serde_json::from_slice(&answer.body).unwrap_or_default();
                 sort(answer.status, &body, self.values.len(), &answer.to_string())
@@ -174,12 +212,18 @@ impl Request<'_> {
 
 /// Returns what an answer to a publish of `count` records means.
 fn sort(status: u16, body: &Value, count: usize, shown: &str) -> Outcome<u64> {
-    let offset = if count == 1 { &body["offset"] } else { &body["results"][0]["offset"] };
+    let offset = if count == 1 {
+        &body["offset"]
+    } else {
+        &body["results"][0]["offset"]
+    };
     match (status, offset.as_u64(), body["ambiguous"].as_bool()) {
         (200, Some(offset), _) => Outcome::Acked(offset),
         (_, _, Some(false)) => Outcome::Refused(shown.to_owned()),
         (400..500, _, None) => Outcome::Refused(shown.to_owned()),
-        (503, _, None) if body["code"] == "NOT_ENOUGH_REPLICAS" => Outcome::Refused(shown.to_owned()),
+        (503, _, None) if body["code"] == "NOT_ENOUGH_REPLICAS" => {
+            Outcome::Refused(shown.to_owned())
+        }
         _ => Outcome::Unknown(shown.to_owned()),
     }
 }
@@ -188,7 +232,14 @@ fn sort(status: u16, body: &Value, count: usize, shown: &str) -> Outcome<u64> {
 pub async fn publish_once(http: &Http, url: &str, topic: &str, value: &str) -> Outcome<u64> {
     let (place, values) = (Place::of(topic, 0), [value.to_owned()]);
     let timeout = Duration::from_secs(8);
-    Request { place: &place, values: &values, sequence: None, timeout }.send(http, url).await
+    Request {
+        place: &place,
+        values: &values,
+        sequence: None,
+        timeout,
+    }
+    .send(http, url)
+    .await
 }
 
 #[cfg(test)]
@@ -199,7 +250,15 @@ mod tests {
     fn an_answer_is_taken_for_no_more_than_it_says() {
         let kind = |status, body: Value, count| sort(status, &body, count, "shown").kind();
         assert_eq!(sort(200, &json!({"offset": 7}), 1, ""), Outcome::Acked(7));
-        assert_eq!(sort(200, &json!({"results": [{"offset": 7}, {"offset": 8}]}), 2, ""), Outcome::Acked(7));
+        assert_eq!(
+            sort(
+                200,
+                &json!({"results": [{"offset": 7}, {"offset": 8}]}),
+                2,
+                ""
+            ),
+            Outcome::Acked(7)
+        );
         for (status, body) in [
             (404, json!({"code": "TOPIC_NOT_FOUND"})),
             (503, json!({"code": "NOT_LEADER", "ambiguous": false})),
@@ -223,9 +282,30 @@ mod tests {
     #[test]
     fn a_sequence_number_travels_in_three_headers() {
         let (place, values) = (Place::of("t", 0), ["v".to_owned()]);
-        let sequence = Some(Sequence { producer: Uuid::from_u128(7), number: 3 });
-        let request = Request { place: &place, values: &values, sequence, timeout: Duration::from_secs(1) };
-        let names: Vec<String> = request.content().headers.into_iter().map(|(name, _)| name).collect();
-        assert_eq!(names, ["content-type", "producer-id", "producer-epoch", "producer-seq"]);
+        let sequence = Some(Sequence {
+            producer: Uuid::from_u128(7),
+            number: 3,
+        });
+        let request = Request {
+            place: &place,
+            values: &values,
+            sequence,
+            timeout: Duration::from_secs(1),
+        };
+        let names: Vec<String> = request
+            .content()
+            .headers
+            .into_iter()
+            .map(|(name, _)| name)
+            .collect();
+        assert_eq!(
+            names,
+            [
+                "content-type",
+                "producer-id",
+                "producer-epoch",
+                "producer-seq"
+            ]
+        );
     }
 }

@@ -65,13 +65,23 @@ pub async fn read(stage: Stage, places: Vec<Place>, from: From, seed: u64, stop:
                 Ok(records) => {
                     let (group, via, from) = (None, broker, Some(*next));
                     *next = records.last().map_or(*next, |(offset, _)| offset + 1);
-                    let (reader, place, span) = (name.clone(), place.clone(), stage.clock.since(began));
-                    history.reads.push(Read { reader, group, place, via, from, records, span });
+                    let (reader, place, span) =
+                        (name.clone(), place.clone(), stage.clock.since(began));
+                    history.reads.push(Read {
+                        reader,
+                        group,
+                        place,
+                        via,
+                        from,
+                        records,
+                        span,
+                    });
                 }
                 Err(error) => {
-                    history
-                        .noticed
-                        .push(Violation::of(Rule::ReadInOrder, format!("{name}: {url}: {error:#}")));
+                    history.noticed.push(Violation::of(
+                        Rule::ReadInOrder,
+                        format!("{name}: {url}: {error:#}"),
+                    ));
                 }
             }
         }
@@ -99,7 +109,10 @@ pub fn values(list: &Value) -> anyhow::Result<Vec<(u64, String)>> {
     let list = list.as_array().context("no records")?;
     let value = |record: &Value| -> anyhow::Result<(u64, String)> {
         let stored = Stored::of(record)?;
-        let value = stored.value.as_str().with_context(|| format!("no text in {record}"))?;
+        let value = stored
+            .value
+            .as_str()
+            .with_context(|| format!("no text in {record}"))?;
         Ok((stored.offset, value.to_owned()))
     };
     list.iter().map(value).collect()

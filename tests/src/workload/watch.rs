@@ -29,7 +29,8 @@ pub async fn watch(stage: Stage, broker: u32, stop: Stop) -> History {
         if let (Some(process), Some(shown)) = (process, shown)
             && stage.cluster.run_of(broker) == Some(process)
         {
-            if let Some((_, before)) = last.filter(|(of, before)| *of == process && *before > shown) {
+            if let Some((_, before)) = last.filter(|(of, before)| *of == process && *before > shown)
+            {
                 let what = format!(
                     "broker {broker} showed version {}.{} and at {} ms {}.{}",
                     before.0,
@@ -38,7 +39,9 @@ pub async fn watch(stage: Stage, broker: u32, stop: Stop) -> History {
                     shown.0,
                     shown.1
                 );
-                history.noticed.push(Violation::of(Rule::MetadataGoesForward, what));
+                history
+                    .noticed
+                    .push(Violation::of(Rule::MetadataGoesForward, what));
             }
             last = Some((process, shown));
         }
@@ -48,7 +51,20 @@ pub async fn watch(stage: Stage, broker: u32, stop: Stop) -> History {
 }
 
 async fn metadata(http: &Http, url: &str) -> Option<(u64, u64)> {
-    let answer = http.try_send("GET", &format!("{url}/metadata"), Content::default(), WAIT_MAX).await.ok()?;
-    let body: Value = serde_json::from_slice(&answer.body).ok().filter(|_| answer.status == 200)?;
-    Some((body["controller_epoch"].as_u64()?, body["version"].as_u64()?))
+    let answer = http
+        .try_send(
+            "GET",
+            &format!("{url}/metadata"),
+            Content::default(),
+            WAIT_MAX,
+        )
+        .await
+        .ok()?;
+    let body: Value = serde_json::from_slice(&answer.body)
+        .ok()
+        .filter(|_| answer.status == 200)?;
+    Some((
+        body["controller_epoch"].as_u64()?,
+        body["version"].as_u64()?,
+    ))
 }

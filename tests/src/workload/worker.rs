@@ -37,25 +37,38 @@ pub struct Worker {
 pub async fn prepare(http: &Http, url: &str, worker: &Worker) -> anyhow::Result<()> {
     let body = format!(r#"{{"topic": "{}", {SETTINGS}}}"#, worker.topic);
     let url = format!("{url}/groups/{}", worker.group);
-    let answer = http.try_send("PATCH", &url, Content::json(body), WAIT_MAX).await?;
+    let answer = http
+        .try_send("PATCH", &url, Content::json(body), WAIT_MAX)
+        .await?;
     ensure!(answer.status == 200, "{answer}");
     Ok(())
 }
 
 /// Works until it is told to stop.
 pub async fn work(stage: Stage, worker: Worker, stop: Stop) -> History {
-    let (http, mut route, mut rng) =
-        (Http::new(), Route::new(&stage.cluster, worker.seed), Rng::new(worker.seed));
+    let (http, mut route, mut rng) = (
+        Http::new(),
+        Route::new(&stage.cluster, worker.seed),
+        Rng::new(worker.seed),
+    );
     let mut history = History::default();
     while !stop.stopped() {
         let Worker { group, topic, .. } = &worker;
-        let take =
-            json!({"topic": topic, "group_id": group, "max_records": RECORDS_MAX, "timeout_ms": WAIT_MS});
+        let take = json!({"topic": topic, "group_id": group, "max_records": RECORDS_MAX, "timeout_ms": WAIT_MS});
         let began = stage.clock.now();
         let url = stage.cluster.url(route.broker);
-        let sent =
-            http.try_send("POST", &format!("{url}/take"), Content::json(take.to_string()), WAIT_MAX).await;
-        let taken = sent.ok().filter(|answer| answer.status == 200).map(|answer| answer.json());
+        let sent = http
+            .try_send(
+                "POST",
+                &format!("{url}/take"),
+                Content::json(take.to_string()),
+                WAIT_MAX,
+            )
+            .await;
+        let taken = sent
+            .ok()
+            .filter(|answer| answer.status == 200)
+            .map(|answer| answer.json());
         let Some(taken) = taken else {
             route.failed(&stage.cluster).await;
             continue;
@@ -75,7 +88,16 @@ pub async fn work(stage: Stage, worker: Worker, stop: Stop) -> History {
         // Every so often one is as good as dead for a while.
         if !rng.chance(25) {
             let what: Vec<Saying> = handled.iter().map(|_| choose(&mut rng)).collect();
-            say(&stage, &http, &mut route, &worker, &records, &what, &mut handled).await;
+            say(
+                &stage,
+                &http,
+                &mut route,
+                &worker,
+                &records,
+                &what,
+                &mut handled,
+            )
+            .await;
         }
         history.handled.append(&mut handled);
         route.answered(&stage.cluster);
@@ -84,7 +106,10 @@ pub async fn work(stage: Stage, worker: Worker, stop: Stop) -> History {
 }
 
 fn number(value: &Value) -> u32 {
-    value.as_u64().and_then(|number| u32::try_from(number).ok()).unwrap_or(u32::MAX)
+    value
+        .as_u64()
+        .and_then(|number| u32::try_from(number).ok())
+        .unwrap_or(u32::MAX)
 }
 
 fn choose(rng: &mut Rng) -> Saying {
@@ -117,7 +142,9 @@ async fn say(
     });
     let began = stage.clock.now();
     let url = format!("{}/ack", stage.cluster.url(route.broker));
-    let sent = http.try_send("POST", &url, Content::json(body.to_string()), WAIT_MAX).await;
+    let sent = http
+        .try_send("POST", &url, Content::json(body.to_string()), WAIT_MAX)
+        .await;
     let outcome = match &sent {
         Ok(answer) => sort(answer),
         Err(error) => unanswered(error),
@@ -131,7 +158,11 @@ async fn say(
             }
             outcome => outcome.clone(),
         };
-        one.said = Some(Said { what: *what, span: stage.clock.since(began), outcome });
+        one.said = Some(Said {
+            what: *what,
+            span: stage.clock.since(began),
+            outcome,
+        });
     }
     if !matches!(outcome, Outcome::Acked(())) && expired.is_empty() {
         route.failed(&stage.cluster).await;

@@ -7,21 +7,37 @@ use serde_json::{Value, json};
 const SCHEDULED: &str = "backup.schedule=0 3 * * *,backup.destination=s3://backups/prod";
 
 fn object(objects: &[Object], kind: &str, name: &str) -> Value {
-    objects.iter().find(|it| it.kind() == kind && it.name() == name).unwrap().value.clone()
+    objects
+        .iter()
+        .find(|it| it.kind() == kind && it.name() == name)
+        .unwrap()
+        .value
+        .clone()
 }
 
 fn pod(objects: &[Object]) -> Value {
-    object(objects, "CronJob", "pubsub-backup")["spec"]["jobTemplate"]["spec"]["template"]["spec"].clone()
+    object(objects, "CronJob", "pubsub-backup")["spec"]["jobTemplate"]["spec"]["template"]["spec"]
+        .clone()
 }
 
 #[test]
 fn nothing_is_created_without_a_schedule_and_a_schedule_needs_a_destination() {
-    assert!(!parse(&render(&[])).iter().any(|it| it.name().ends_with("-backup")));
+    assert!(
+        !parse(&render(&[]))
+            .iter()
+            .any(|it| it.name().ends_with("-backup"))
+    );
     assert!(refused(&["--set", "backup.schedule=@daily"]).contains("needs backup.destination"));
-    for wrong in ["schedule=daily", "destination=/mnt", "endpoint=https://u:p@host", "keep=30"] {
+    for wrong in [
+        "schedule=daily",
+        "destination=/mnt",
+        "endpoint=https://u:p@host",
+        "keep=30",
+    ] {
         let name = wrong.split('=').next().unwrap();
         assert!(
-            refused(&["--set", &format!("{SCHEDULED},backup.{wrong}")]).contains(&format!("/backup/{name}"))
+            refused(&["--set", &format!("{SCHEDULED},backup.{wrong}")])
+                .contains(&format!("/backup/{name}"))
         );
     }
 }
@@ -33,12 +49,29 @@ fn the_pod_is_restricted_reports_prunes_and_gets_its_secrets() {
     let pod = pod(&parse(&render(&["--set", SCHEDULED, "--set", settings])));
     assert_eq!(breaches(&pod), Vec::<String>::new());
     let container = &pod["containers"][0];
-    assert_eq!(container["args"], json!(["backup", "s3://backups/prod", "--report", "--keep", "30d"]));
-    let variable =
-        |name: &str| container["env"].as_array().unwrap().iter().find(|it| it["name"] == name).unwrap();
-    assert!(variable("PUBSUB_BROKERS")["value"].as_str().unwrap().starts_with("https://"));
+    assert_eq!(
+        container["args"],
+        json!(["backup", "s3://backups/prod", "--report", "--keep", "30d"])
+    );
+    let variable = |name: &str| {
+        container["env"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|it| it["name"] == name)
+            .unwrap()
+    };
+    assert!(
+        variable("PUBSUB_BROKERS")["value"]
+            .as_str()
+            .unwrap()
+            .starts_with("https://")
+    );
     assert_eq!(variable("AWS_ENDPOINT_URL")["value"], "https://s3.example");
-    assert_eq!(variable("AWS_SECRET_ACCESS_KEY")["valueFrom"]["secretKeyRef"]["name"], "s3");
+    assert_eq!(
+        variable("AWS_SECRET_ACCESS_KEY")["valueFrom"]["secretKeyRef"]["name"],
+        "s3"
+    );
     assert_eq!(
         variable("PUBSUB_BACKUP_KEY")["valueFrom"]["secretKeyRef"],
         json!({"name": "key", "key": "backup-key"})
@@ -53,10 +86,19 @@ fn workload_identity_no_pruning_and_a_closed_client_port_work() {
     let settings = "backup.keep=null,backup.serviceAccount.annotations.role=r,\
         networkPolicy.clientsFrom[0].podSelector.matchLabels.a=b";
     let objects = parse(&render(&["--set", SCHEDULED, "--set", settings]));
-    assert_eq!(pod(&objects)["containers"][0]["args"], json!(["backup", "s3://backups/prod", "--report"]));
+    assert_eq!(
+        pod(&objects)["containers"][0]["args"],
+        json!(["backup", "s3://backups/prod", "--report"])
+    );
     assert!(!pod(&objects).to_string().contains("AWS_ACCESS_KEY_ID"));
-    assert_eq!(object(&objects, "ServiceAccount", "pubsub-backup")["metadata"]["annotations"]["role"], "r");
-    let clients =
-        object(&objects, "NetworkPolicy", "pubsub-broker")["spec"]["ingress"][1]["from"].to_string();
-    assert!(clients.contains(r#""app.kubernetes.io/component":"backup""#), "{clients}");
+    assert_eq!(
+        object(&objects, "ServiceAccount", "pubsub-backup")["metadata"]["annotations"]["role"],
+        "r"
+    );
+    let clients = object(&objects, "NetworkPolicy", "pubsub-broker")["spec"]["ingress"][1]["from"]
+        .to_string();
+    assert!(
+        clients.contains(r#""app.kubernetes.io/component":"backup""#),
+        "{clients}"
+    );
 }

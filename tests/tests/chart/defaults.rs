@@ -45,11 +45,15 @@ fn null_removes_user_ids_and_resources() {
     // A later upgrade with --reuse-values has no default for these keys, so the null reaches the schema.
     let mut reused: Value = serde_yaml::from_str(&values()).unwrap();
     reused.as_object_mut().unwrap().remove("podSecurity");
-    reused["broker"].as_object_mut().unwrap().remove("resources");
+    reused["broker"]
+        .as_object_mut()
+        .unwrap()
+        .remove("resources");
     for text in [render(&null), render_reusing(&reused.to_string(), &null)] {
         let objects = objects::parse(&text);
         for (object, pod) in pods(&objects) {
-            let context = json!({"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}});
+            let context =
+                json!({"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}});
             assert_eq!(pod["securityContext"], context, "{object}");
             let unlimited = pod["containers"][0]["resources"] == json!({});
             assert_eq!(unlimited, object.kind() == "StatefulSet", "{object}");
@@ -60,7 +64,8 @@ fn null_removes_user_ids_and_resources() {
 #[test]
 fn every_feature_can_be_enabled_with_the_values_of_an_older_chart() {
     for version in ["0.1.0", "0.2.0", "0.3.0"] {
-        let old = fs::read_to_string(root().join(format!("tests/tests/chart/defaults-{version}.yaml")));
+        let old =
+            fs::read_to_string(root().join(format!("tests/tests/chart/defaults-{version}.yaml")));
         let old = old.unwrap();
         for settings in [
             "broker.log=info",
@@ -70,34 +75,56 @@ fn every_feature_can_be_enabled_with_the_values_of_an_older_chart() {
             "ingress.enabled=true,ingress.hosts={a.example}",
         ] {
             // The one default that has changed.
-            let args = ["--set", settings, "--set", "broker.terminationGracePeriodSeconds=90"];
-            assert!(render_reusing(&old, &args) == render(&args), "{version}: {settings}");
+            let args = [
+                "--set",
+                settings,
+                "--set",
+                "broker.terminationGracePeriodSeconds=90",
+            ];
+            assert!(
+                render_reusing(&old, &args) == render(&args),
+                "{version}: {settings}"
+            );
         }
     }
 }
 
 #[test]
 fn the_copy_of_the_defaults_is_current() {
-    let header =
-        "# A copy of values.yaml for templates/_defaults.tpl. `UPDATE_GOLDEN=1 make chart` writes it.";
+    let header = "# A copy of values.yaml for templates/_defaults.tpl. `UPDATE_GOLDEN=1 make chart` writes it.";
     let values = values();
-    let lines = values.lines().filter(|line| !line.is_empty() && !line.trim_start().starts_with('#'));
-    let copy = std::iter::once(header).chain(lines).collect::<Vec<_>>().join("\n") + "\n";
+    let lines = values
+        .lines()
+        .filter(|line| !line.is_empty() && !line.trim_start().starts_with('#'));
+    let copy = std::iter::once(header)
+        .chain(lines)
+        .collect::<Vec<_>>()
+        .join("\n")
+        + "\n";
     let file = root().join("charts/pubsub/files/defaults.yaml");
     if std::env::var_os("UPDATE_GOLDEN").is_some() && fs::read_to_string(&file).unwrap() != copy {
         fs::write(&file, &copy).unwrap();
     }
-    assert!(fs::read_to_string(&file).unwrap() == copy, "UPDATE_GOLDEN=1 writes files/defaults.yaml");
+    assert!(
+        fs::read_to_string(&file).unwrap() == copy,
+        "UPDATE_GOLDEN=1 writes files/defaults.yaml"
+    );
 }
 
 #[test]
 fn every_template_fills_in_the_defaults_first() {
     fn check(path: &Path) {
         if path.is_dir() {
-            fs::read_dir(path).unwrap().for_each(|entry| check(&entry.unwrap().path()));
+            fs::read_dir(path)
+                .unwrap()
+                .for_each(|entry| check(&entry.unwrap().path()));
         } else if path.extension().is_some_and(|extension| extension != "tpl") {
             let text = fs::read_to_string(path).unwrap();
-            assert!(text.starts_with(r#"{{- include "pubsub.defaults" . -}}"#), "{}", path.display());
+            assert!(
+                text.starts_with(r#"{{- include "pubsub.defaults" . -}}"#),
+                "{}",
+                path.display()
+            );
         }
     }
     check(&root().join("charts/pubsub/templates"));

@@ -17,7 +17,10 @@ struct TestNamespace {
 impl TestNamespace {
     async fn new(namespace: &'static str) -> Self {
         let server = ApiServer::shared().await;
-        server.kubectl(&["create", "namespace", namespace]).await.unwrap();
+        server
+            .kubectl(&["create", "namespace", namespace])
+            .await
+            .unwrap();
         Self { server, namespace }
     }
 
@@ -25,8 +28,22 @@ impl TestNamespace {
     fn upgrade(&self, release: &str, settings: &str) -> Result<Vec<Object>, String> {
         let kubeconfig = self.server.dir().join("plane/kubeconfig");
         let kubeconfig = kubeconfig.to_str().unwrap();
-        let place = ["--kubeconfig", kubeconfig, "--namespace", self.namespace, "--kube-version", KUBERNETES];
-        let look = ["template", release, "charts/pubsub", "--dry-run=server", "--set", settings];
+        let place = [
+            "--kubeconfig",
+            kubeconfig,
+            "--namespace",
+            self.namespace,
+            "--kube-version",
+            KUBERNETES,
+        ];
+        let look = [
+            "template",
+            release,
+            "charts/pubsub",
+            "--dry-run=server",
+            "--set",
+            settings,
+        ];
         let output = helm(&look.into_iter().chain(place).collect::<Vec<_>>());
         match output.status.success() {
             true => Ok(objects::parse(&String::from_utf8(output.stdout).unwrap())),
@@ -37,20 +54,34 @@ impl TestNamespace {
     /// Stores the workloads of a release.
     async fn install(&self, release: &str, settings: &str) {
         let objects = self.upgrade(release, settings).unwrap();
-        let workloads =
-            objects.into_iter().filter(|object| ["Deployment", "StatefulSet"].contains(&object.kind()));
+        let workloads = objects
+            .into_iter()
+            .filter(|object| ["Deployment", "StatefulSet"].contains(&object.kind()));
         let items: Vec<_> = workloads.map(|object| object.value).collect();
         let list = json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string();
-        self.server.kubectl_with(&["apply", "-f", "-"], &list).await.unwrap();
+        self.server
+            .kubectl_with(&["apply", "-f", "-"], &list)
+            .await
+            .unwrap();
     }
 
     /// Stores the Secrets of a release with a generated certificate, and returns the data of the one that brokers mount.
     async fn certificate(&self, names: &str) -> Value {
-        let objects = self.upgrade("pubsub", &format!("tls.enabled=true,tls.names={{{names}}}")).unwrap();
+        let objects = self
+            .upgrade("pubsub", &format!("tls.enabled=true,tls.names={{{names}}}"))
+            .unwrap();
         for secret in objects.iter().filter(|object| object.kind() == "Secret") {
-            self.server.kubectl_with(&["apply", "-f", "-"], &secret.value.to_string()).await.unwrap();
+            self.server
+                .kubectl_with(&["apply", "-f", "-"], &secret.value.to_string())
+                .await
+                .unwrap();
         }
-        objects.iter().find(|object| object.name() == "pubsub-tls").unwrap().value["data"].clone()
+        objects
+            .iter()
+            .find(|object| object.name() == "pubsub-tls")
+            .unwrap()
+            .value["data"]
+            .clone()
     }
 }
 
@@ -58,11 +89,27 @@ impl TestNamespace {
 fn accepts(trusted: &Value, served: &Value, host: &str) -> bool {
     let directory = tempfile::tempdir().unwrap();
     for (data, name) in [(trusted, "ca.crt"), (served, "tls.crt")] {
-        std::fs::write(directory.path().join(name), STANDARD.decode(data[name].as_str().unwrap()).unwrap())
-            .unwrap();
+        std::fs::write(
+            directory.path().join(name),
+            STANDARD.decode(data[name].as_str().unwrap()).unwrap(),
+        )
+        .unwrap();
     }
-    let verify = ["verify", "-CAfile", "ca.crt", "-verify_hostname", host, "tls.crt"];
-    Command::new("openssl").args(verify).current_dir(directory.path()).output().unwrap().status.success()
+    let verify = [
+        "verify",
+        "-CAfile",
+        "ca.crt",
+        "-verify_hostname",
+        host,
+        "tls.crt",
+    ];
+    Command::new("openssl")
+        .args(verify)
+        .current_dir(directory.path())
+        .output()
+        .unwrap()
+        .status
+        .success()
 }
 
 #[tokio::test]
@@ -70,14 +117,25 @@ fn accepts(trusted: &Value, served: &Value, host: &str) -> bool {
 async fn a_name_that_is_added_later_is_signed_by_the_same_ca() {
     let place = TestNamespace::new("names").await;
     let first = place.certificate("ab.example.com").await;
-    assert_eq!(first.as_object().unwrap().len(), 3, "brokers do not get the CA's key");
+    assert_eq!(
+        first.as_object().unwrap().len(),
+        3,
+        "brokers do not get the CA's key"
+    );
     let long = format!("{0}.{0}.{0}.example.com", "x".repeat(50));
     // The first two are parts of a name that the certificate has.
     for name in ["b.example.com", "b.example", &long] {
         assert!(!accepts(&first, &first, name));
         let renewed = place.certificate(name).await;
-        assert!(accepts(&first, &renewed, name) && accepts(&first, &renewed, "pubsub.names.svc"), "{name}");
-        assert_eq!(place.certificate(name).await, renewed, "{name} is signed only once");
+        assert!(
+            accepts(&first, &renewed, name) && accepts(&first, &renewed, "pubsub.names.svc"),
+            "{name}"
+        );
+        assert_eq!(
+            place.certificate(name).await,
+            renewed,
+            "{name} is signed only once"
+        );
     }
 }
 
@@ -85,23 +143,43 @@ async fn a_name_that_is_added_later_is_signed_by_the_same_ca() {
 #[ignore = "needs an API server: make operator"]
 async fn a_new_name_is_refused_if_the_key_of_the_ca_is_not_there() {
     let place = TestNamespace::new("keyless").await;
-    let kubectl =
-        async |args: &[&str]| place.server.kubectl(&[&["-n", "keyless"], args].concat()).await.unwrap();
+    let kubectl = async |args: &[&str]| {
+        place
+            .server
+            .kubectl(&[&["-n", "keyless"], args].concat())
+            .await
+            .unwrap()
+    };
     let assert_refused = || {
-        let said =
-            place.upgrade("pubsub", "tls.enabled=true,tls.names={new.example}").err().unwrap_or_default();
-        assert!(said.contains("new.example") && said.contains("delete secret pubsub-tls,"), "{said}");
+        let said = place
+            .upgrade("pubsub", "tls.enabled=true,tls.names={new.example}")
+            .err()
+            .unwrap_or_default();
+        assert!(
+            said.contains("new.example") && said.contains("delete secret pubsub-tls,"),
+            "{said}"
+        );
     };
     let first = place.certificate("*.old.example").await;
     // As an older chart left it.
     kubectl(&["delete", "secret", "pubsub-tls-ca"]).await;
-    assert_eq!(place.certificate("*.old.example,a.old.example").await, first);
+    assert_eq!(
+        place.certificate("*.old.example,a.old.example").await,
+        first
+    );
     assert_refused();
     kubectl(&["delete", "secret", "pubsub-tls"]).await;
     let second = place.certificate("new.example").await;
     assert!(accepts(&second, &second, "new.example"));
     // As a rollback leaves it: the stored CA is not the one that clients trust.
-    kubectl(&["patch", "secret", "pubsub-tls", "-p", &json!({"data": first}).to_string()]).await;
+    kubectl(&[
+        "patch",
+        "secret",
+        "pubsub-tls",
+        "-p",
+        &json!({"data": first}).to_string(),
+    ])
+    .await;
     assert_refused();
 }
 
@@ -109,19 +187,43 @@ async fn a_new_name_is_refused_if_the_key_of_the_ca_is_not_there() {
 #[ignore = "needs an API server: make operator"]
 async fn the_permission_to_upgrade_while_brokers_are_missing_expires() {
     let place = TestNamespace::new("expires").await;
-    let upgrade = |value: &str| place.upgrade("pubsub", &format!("broker.upgradeWhileMissing={value}"));
-    place.install("pubsub", "broker.upgradeWhileMissing=true").await;
-    assert!(upgrade("true").is_ok(), "a value that is left over does not block an ordinary upgrade");
+    let upgrade =
+        |value: &str| place.upgrade("pubsub", &format!("broker.upgradeWhileMissing={value}"));
+    place
+        .install("pubsub", "broker.upgradeWhileMissing=true")
+        .await;
+    assert!(
+        upgrade("true").is_ok(),
+        "a value that is left over does not block an ordinary upgrade"
+    );
     let status = json!({"status": {"replicas": 3, "readyReplicas": 2}}).to_string();
-    let patch = ["-n", "expires", "patch", "statefulset/pubsub-broker", "--subresource=status"];
-    place.server.kubectl(&[&patch[..], &["--type=merge", "-p", &status]].concat()).await.unwrap();
+    let patch = [
+        "-n",
+        "expires",
+        "patch",
+        "statefulset/pubsub-broker",
+        "--subresource=status",
+    ];
+    place
+        .server
+        .kubectl(&[&patch[..], &["--type=merge", "-p", &status]].concat())
+        .await
+        .unwrap();
     // `helm template` always renders revision 1.
     for expired in ["true", "false", "2"] {
         let said = upgrade(expired).err().unwrap_or_default();
-        assert!(said.contains("set broker.upgradeWhileMissing=1 "), "{expired}: {said}");
+        assert!(
+            said.contains("set broker.upgradeWhileMissing=1 "),
+            "{expired}: {said}"
+        );
     }
-    place.install("pubsub", "broker.upgradeWhileMissing=1").await;
-    assert!(upgrade("true").is_ok(), "the previous upgrade did not have true");
+    place
+        .install("pubsub", "broker.upgradeWhileMissing=1")
+        .await;
+    assert!(
+        upgrade("true").is_ok(),
+        "the previous upgrade did not have true"
+    );
 }
 
 #[tokio::test]
@@ -131,13 +233,24 @@ async fn an_operator_that_leaves_namespaces_takes_its_finalizers_off_first() {
     // Where the Job looks that runs before such an upgrade, and what it leaves alone.
     let released = |settings: &str| {
         let objects = place.upgrade("pubsub", settings).unwrap();
-        let job = objects.iter().find(|object| object.annotation("helm.sh/hook") == Some("pre-upgrade"))?;
-        let env = job.pod().unwrap()["containers"][0]["env"].as_array().unwrap();
-        let value = |name: &str| env.iter().find(|variable| variable["name"] == name)?["value"].as_str();
-        let except = value("PUBSUB_EXCEPT").map(|names| format!(" but {names}")).unwrap_or_default();
+        let job = objects
+            .iter()
+            .find(|object| object.annotation("helm.sh/hook") == Some("pre-upgrade"))?;
+        let env = job.pod().unwrap()["containers"][0]["env"]
+            .as_array()
+            .unwrap();
+        let value =
+            |name: &str| env.iter().find(|variable| variable["name"] == name)?["value"].as_str();
+        let except = value("PUBSUB_EXCEPT")
+            .map(|names| format!(" but {names}"))
+            .unwrap_or_default();
         Some(format!("{}{except}", value("PUBSUB_WATCH").unwrap()))
     };
-    assert_eq!(released("operator.watch=own"), None, "nothing is installed yet");
+    assert_eq!(
+        released("operator.watch=own"),
+        None,
+        "nothing is installed yet"
+    );
     place.install("pubsub", "operator.watch={a,b}").await;
     for (settings, expected) in [
         ("operator.watch={b,a,c}", None),
@@ -148,25 +261,38 @@ async fn an_operator_that_leaves_namespaces_takes_its_finalizers_off_first() {
         assert_eq!(released(settings).as_deref(), expected, "{settings}");
     }
     place.install("pubsub", "operator.watch=all").await;
-    assert_eq!(released("operator.watch=own").as_deref(), Some("all but leaves"));
+    assert_eq!(
+        released("operator.watch=own").as_deref(),
+        Some("all but leaves")
+    );
 }
 
 #[tokio::test]
 #[ignore = "needs an API server: make operator"]
 async fn an_upgrade_stops_no_brokers_but_all_of_them() {
     let place = TestNamespace::new("scaled").await;
-    let upgrade = |replicas: u32| place.upgrade("pubsub", &format!("broker.replicaCount={replicas}"));
+    let upgrade =
+        |replicas: u32| place.upgrade("pubsub", &format!("broker.replicaCount={replicas}"));
     place.install("pubsub", "broker.replicaCount=3").await;
     let scale = async |replicas: &str| {
         place
             .server
-            .kubectl(&["-n", "scaled", "scale", "statefulset/pubsub-broker", replicas])
+            .kubectl(&[
+                "-n",
+                "scaled",
+                "scale",
+                "statefulset/pubsub-broker",
+                replicas,
+            ])
             .await
             .unwrap();
     };
     scale("--replicas=5").await;
     let said = upgrade(3).err().unwrap();
-    assert!(said.contains("pubsub-broker has 5 brokers") && said.contains("cluster drain 5"), "{said}");
+    assert!(
+        said.contains("pubsub-broker has 5 brokers") && said.contains("cluster drain 5"),
+        "{said}"
+    );
     assert!(upgrade(5).is_ok() && upgrade(0).is_ok());
     scale("--replicas=3").await;
     assert!(upgrade(3).is_ok(), "they were emptied and stopped");
@@ -179,11 +305,24 @@ async fn an_upgrade_waits_for_brokers_that_are_missing_unless_it_brings_them_bac
     place.install("pubsub", "broker.replicaCount=3").await;
     let ready = async |replicas: u32| {
         let status = json!({"status": {"replicas": 3, "readyReplicas": replicas}}).to_string();
-        let patch = ["-n", "missing", "patch", "statefulset/pubsub-broker", "--subresource=status"];
-        place.server.kubectl(&[&patch[..], &["--type=merge", "-p", &status]].concat()).await.unwrap();
+        let patch = [
+            "-n",
+            "missing",
+            "patch",
+            "statefulset/pubsub-broker",
+            "--subresource=status",
+        ];
+        place
+            .server
+            .kubectl(&[&patch[..], &["--type=merge", "-p", &status]].concat())
+            .await
+            .unwrap();
     };
     ready(2).await;
-    let said = place.upgrade("pubsub", "broker.log=debug").err().unwrap_or_default();
+    let said = place
+        .upgrade("pubsub", "broker.log=debug")
+        .err()
+        .unwrap_or_default();
     assert!(
         said.contains("2 of the 3 brokers") && said.contains("broker.upgradeWhileMissing=true"),
         "{said}"
@@ -193,7 +332,10 @@ async fn an_upgrade_waits_for_brokers_that_are_missing_unless_it_brings_them_bac
     }
     for whole in [3, 0] {
         ready(whole).await;
-        assert!(place.upgrade("pubsub", "broker.log=debug").is_ok(), "{whole} are ready");
+        assert!(
+            place.upgrade("pubsub", "broker.log=debug").is_ok(),
+            "{whole} are ready"
+        );
     }
 }
 
@@ -201,20 +343,38 @@ async fn an_upgrade_waits_for_brokers_that_are_missing_unless_it_brings_them_bac
 #[ignore = "needs an API server: make operator"]
 async fn volumes_that_can_not_be_changed_are_refused_with_the_way_to_change_them() {
     let place = TestNamespace::new("volumes").await;
-    place.install("pubsub", "persistence.size=10Gi,persistence.storageClass=fast").await;
-    let upgrade = |more: &str| place.upgrade("pubsub", &format!("persistence.storageClass=fast{more}"));
+    place
+        .install(
+            "pubsub",
+            "persistence.size=10Gi,persistence.storageClass=fast",
+        )
+        .await;
+    let upgrade =
+        |more: &str| place.upgrade("pubsub", &format!("persistence.storageClass=fast{more}"));
     for same in ["", ",persistence.size=10240Mi"] {
         assert_eq!(upgrade(same).err(), None, "{same}");
     }
     for (changed, said) in [
         (",persistence.size=20Gi", r#"persistence.size is "20Gi""#),
-        (",persistence.storageClass=slow", r#"persistence.storageClass is "slow""#),
-        (",persistence.accessMode=ReadWriteOncePod", "persistence.accessMode is"),
+        (
+            ",persistence.storageClass=slow",
+            r#"persistence.storageClass is "slow""#,
+        ),
+        (
+            ",persistence.accessMode=ReadWriteOncePod",
+            "persistence.accessMode is",
+        ),
         (",persistence.annotations.a=b", "persistence.annotations is"),
-        (",persistence.enabled=false,persistence.acceptDataLoss=true", "persistence.enabled is false"),
+        (
+            ",persistence.enabled=false,persistence.acceptDataLoss=true",
+            "persistence.enabled is false",
+        ),
     ] {
         let refused = upgrade(changed).err().unwrap_or_default();
-        assert!(refused.contains(said) && refused.contains("--cascade=orphan"), "{changed}: {refused}");
+        assert!(
+            refused.contains(said) && refused.contains("--cascade=orphan"),
+            "{changed}: {refused}"
+        );
     }
 }
 
@@ -225,15 +385,23 @@ async fn secret_and_certificate_are_made_once_where_the_cluster_answers_and_fina
     let place = TestNamespace::new("made").await;
     let made = || {
         let objects = place.upgrade("pubsub", "tls.enabled=true").unwrap();
-        let hook = objects.iter().find(|object| object.annotation("helm.sh/hook") == Some("pre-delete"));
+        let hook = objects
+            .iter()
+            .find(|object| object.annotation("helm.sh/hook") == Some("pre-delete"));
         assert!(hook.is_some_and(|hook| hook.kind() == "Job"));
-        let secrets = objects.into_iter().filter(|object| object.kind() == "Secret");
+        let secrets = objects
+            .into_iter()
+            .filter(|object| object.kind() == "Secret");
         secrets.map(|secret| secret.value).collect::<Vec<_>>()
     };
     let first = made();
     assert_eq!(first.len(), 3, "cluster secret, certificate, CA");
     for secret in &first {
-        place.server.kubectl_with(&["apply", "-f", "-"], &secret.to_string()).await.unwrap();
+        place
+            .server
+            .kubectl_with(&["apply", "-f", "-"], &secret.to_string())
+            .await
+            .unwrap();
     }
     for (again, first) in made().iter().zip(&first) {
         assert_eq!(again["data"], first["data"]);
@@ -245,7 +413,9 @@ async fn secret_and_certificate_are_made_once_where_the_cluster_answers_and_fina
 async fn a_release_whose_only_broker_was_stopped_starts_it_again() {
     let place = TestNamespace::new("stopped").await;
     for replicas in [1, 0] {
-        place.install("pubsub", &format!("broker.replicaCount={replicas}")).await;
+        place
+            .install("pubsub", &format!("broker.replicaCount={replicas}"))
+            .await;
     }
     assert!(place.upgrade("pubsub", "broker.replicaCount=1").is_ok());
 }
@@ -255,8 +425,15 @@ async fn a_release_whose_only_broker_was_stopped_starts_it_again() {
 async fn two_operators_do_not_look_after_the_same_topics() {
     let place = TestNamespace::new("shared").await;
     place.install("pubsub", "operator.watch={shared,a}").await;
-    assert!(place.upgrade("pubsub", "operator.watch=own").is_ok(), "it is the same operator");
-    for overlap in ["operator.watch=own", "operator.watch=all", "operator.watch={b,a}"] {
+    assert!(
+        place.upgrade("pubsub", "operator.watch=own").is_ok(),
+        "it is the same operator"
+    );
+    for overlap in [
+        "operator.watch=own",
+        "operator.watch=all",
+        "operator.watch={b,a}",
+    ] {
         let said = place.upgrade("other", overlap).err().unwrap_or_default();
         assert!(
             said.contains("overlaps with the namespaces that pubsub-operator watches"),
@@ -271,10 +448,21 @@ async fn two_operators_do_not_look_after_the_same_topics() {
 #[tokio::test]
 #[ignore = "needs an API server: make operator"]
 async fn only_one_release_enables_tenancy() {
-    let (first, second) =
-        (TestNamespace::new("tenancy-first").await, TestNamespace::new("tenancy-second").await);
+    let (first, second) = (
+        TestNamespace::new("tenancy-first").await,
+        TestNamespace::new("tenancy-second").await,
+    );
     first.install("pubsub", "tenancy.enabled=true").await;
-    assert!(first.upgrade("pubsub", "tenancy.enabled=true").is_ok(), "it is the same operator");
-    let said = second.upgrade("pubsub", "tenancy.enabled=true").err().unwrap_or_default();
-    assert!(said.contains("tenancy-first/pubsub-operator already serves the Tenants"), "{said}");
+    assert!(
+        first.upgrade("pubsub", "tenancy.enabled=true").is_ok(),
+        "it is the same operator"
+    );
+    let said = second
+        .upgrade("pubsub", "tenancy.enabled=true")
+        .err()
+        .unwrap_or_default();
+    assert!(
+        said.contains("tenancy-first/pubsub-operator already serves the Tenants"),
+        "{said}"
+    );
 }

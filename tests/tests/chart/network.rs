@@ -5,20 +5,39 @@ use crate::objects::{self, Object};
 use serde_json::{Value, json};
 
 fn spec<'a>(objects: &'a [Object], kind: &str, name: &str) -> &'a Value {
-    &objects.iter().find(|object| object.kind() == kind && object.name() == name).unwrap().value["spec"]
+    &objects
+        .iter()
+        .find(|object| object.kind() == kind && object.name() == name)
+        .unwrap()
+        .value["spec"]
 }
 
 #[test]
 fn scrapers_reach_only_ports_that_serve_metrics() {
     let scraper = json!({"podSelector": {"matchLabels": {"app": "prometheus"}}});
-    let policy = json!({"clientsFrom": [{"ipBlock": {"cidr": "192.0.2.0/24"}}], "metricsFrom": [scraper]});
+    let policy =
+        json!({"clientsFrom": [{"ipBlock": {"cidr": "192.0.2.0/24"}}], "metricsFrom": [scraper]});
     let kafka = "kafka.enabled=true,kafka.outside.enabled=true";
-    let objects =
-        objects::parse(&render(&["--set-json", &format!("networkPolicy={policy}"), "--set", kafka]));
+    let objects = objects::parse(&render(&[
+        "--set-json",
+        &format!("networkPolicy={policy}"),
+        "--set",
+        kafka,
+    ]));
     for name in ["broker", "operator", "discovery"] {
-        let rules = spec(&objects, "NetworkPolicy", &format!("pubsub-{name}"))["ingress"].as_array().unwrap();
-        let admits = |rule: &&Value| rule["from"].as_array().is_none_or(|peers| peers.contains(&scraper));
-        let open: Vec<_> = rules.iter().filter(admits).map(|rule| &rule["ports"]).collect();
+        let rules = spec(&objects, "NetworkPolicy", &format!("pubsub-{name}"))["ingress"]
+            .as_array()
+            .unwrap();
+        let admits = |rule: &&Value| {
+            rule["from"]
+                .as_array()
+                .is_none_or(|peers| peers.contains(&scraper))
+        };
+        let open: Vec<_> = rules
+            .iter()
+            .filter(admits)
+            .map(|rule| &rule["ports"])
+            .collect();
         assert_eq!(open, [&json!([{"port": "metrics"}])], "{name}");
     }
 }
@@ -30,13 +49,19 @@ fn service_ports_have_the_application_protocol_that_is_set() {
     let objects = objects::parse(&render(&["--set", settings]));
     for (name, expected) in [
         ("pubsub", json!(["https", "example.com/kafka"])),
-        ("pubsub-broker", json!(["https", null, null, "example.com/kafka"])),
+        (
+            "pubsub-broker",
+            json!(["https", null, null, "example.com/kafka"]),
+        ),
         ("pubsub-kafka", json!(["example.com/kafka"])),
         ("pubsub-discovery", json!(["tcp", null])),
     ] {
         let ports = spec(&objects, "Service", name)["ports"].as_array().unwrap();
         assert_eq!(
-            ports.iter().map(|port| port["appProtocol"].clone()).collect::<Value>(),
+            ports
+                .iter()
+                .map(|port| port["appProtocol"].clone())
+                .collect::<Value>(),
             expected,
             "{name}"
         );
@@ -45,7 +70,10 @@ fn service_ports_have_the_application_protocol_that_is_set() {
 
 #[test]
 fn source_ranges_need_a_load_balancer() {
-    for (setting, name) in [("broker.service", "pubsub"), ("kafka.outside.service", "pubsub-kafka")] {
+    for (setting, name) in [
+        ("broker.service", "pubsub"),
+        ("kafka.outside.service", "pubsub-kafka"),
+    ] {
         let ranges = format!(
             "kafka.outside.enabled=true,{setting}.loadBalancerSourceRanges={{192.0.2.0/24,2001:db8::/32}}"
         );
@@ -60,7 +88,11 @@ fn source_ranges_need_a_load_balancer() {
 
 #[test]
 fn the_ingress_leads_to_the_client_service() {
-    assert!(objects::parse(&render(&[])).iter().all(|object| object.kind() != "Ingress"));
+    assert!(
+        objects::parse(&render(&[]))
+            .iter()
+            .all(|object| object.kind() != "Ingress")
+    );
     let plain = "ingress.enabled=true,ingress.hosts={a.example}";
     let secured = format!("{plain},ingress.className=own,ingress.tlsSecret=public");
     let backend = json!({"service": {"name": "pubsub", "port": {"name": "http"}}});
@@ -70,7 +102,14 @@ fn the_ingress_leads_to_the_client_service() {
         "tls": [{"secretName": "public", "hosts": ["a.example"]}],
         "rules": [{"host": "a.example", "http": {"paths": paths}}],
     });
-    assert_eq!(spec(&objects::parse(&render(&["--set", &secured])), "Ingress", "pubsub"), &expected);
+    assert_eq!(
+        spec(
+            &objects::parse(&render(&["--set", &secured])),
+            "Ingress",
+            "pubsub"
+        ),
+        &expected
+    );
     assert!(!notes(&["--set", &secured]).contains("WARNING"));
     let said = notes(&["--set", plain, "--set", "auth.mode=warn"]);
     assert!(

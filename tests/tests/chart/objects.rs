@@ -12,9 +12,12 @@ pub(crate) struct Object {
 
 /// Returns the objects of a rendering.
 pub(crate) fn parse(text: &str) -> Vec<Object> {
-    let values =
-        serde_yaml::Deserializer::from_str(text).map(|document| Value::deserialize(document).unwrap());
-    values.filter(|value| !value.is_null()).map(|value| Object { value }).collect()
+    let values = serde_yaml::Deserializer::from_str(text)
+        .map(|document| Value::deserialize(document).unwrap());
+    values
+        .filter(|value| !value.is_null())
+        .map(|value| Object { value })
+        .collect()
 }
 
 impl fmt::Display for Object {
@@ -25,7 +28,10 @@ impl fmt::Display for Object {
 
 impl Object {
     fn text(&self, pointer: &str) -> &str {
-        self.value.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
+        self.value
+            .pointer(pointer)
+            .and_then(Value::as_str)
+            .unwrap_or_default()
     }
 
     pub(crate) fn kind(&self) -> &str {
@@ -41,7 +47,10 @@ impl Object {
     }
 
     pub(crate) fn annotation(&self, name: &str) -> Option<&str> {
-        self.value.pointer("/metadata/annotations")?.get(name)?.as_str()
+        self.value
+            .pointer("/metadata/annotations")?
+            .get(name)?
+            .as_str()
     }
 
     /// Whether it exists only at certain moments of a release's life.
@@ -60,15 +69,20 @@ impl Object {
     /// Returns the labels of that pod.
     fn pod_labels(&self) -> Option<&Map<String, Value>> {
         self.pod()?;
-        let pointer =
-            if self.kind() == "Pod" { "/metadata/labels" } else { "/spec/template/metadata/labels" };
+        let pointer = if self.kind() == "Pod" {
+            "/metadata/labels"
+        } else {
+            "/spec/template/metadata/labels"
+        };
         self.value.pointer(pointer)?.as_object()
     }
 }
 
 /// Returns all objects that make pods, with the pods.
 pub(crate) fn pods(objects: &[Object]) -> impl Iterator<Item = (&Object, &Value)> {
-    objects.iter().filter_map(|object| Some((object, object.pod()?)))
+    objects
+        .iter()
+        .filter_map(|object| Some((object, object.pod()?)))
 }
 
 /// Returns a value in which 9 and 9.0 are the same: writers of YAML differ in that.
@@ -76,22 +90,29 @@ pub(crate) fn with_plain_numbers(value: &Value) -> Value {
     match value {
         Value::Number(number) => number.as_f64().map_or(Value::Null, Value::from),
         Value::Array(items) => items.iter().map(with_plain_numbers).collect(),
-        Value::Object(fields) => {
-            fields.iter().map(|(key, value)| (key.clone(), with_plain_numbers(value))).collect()
-        }
+        Value::Object(fields) => fields
+            .iter()
+            .map(|(key, value)| (key.clone(), with_plain_numbers(value)))
+            .collect(),
         Value::Null | Value::Bool(_) | Value::String(_) => value.clone(),
     }
 }
 
 fn list<'a>(value: &'a Value, key: &str) -> impl Iterator<Item = &'a Value> {
-    value.get(key).and_then(Value::as_array).into_iter().flatten()
+    value
+        .get(key)
+        .and_then(Value::as_array)
+        .into_iter()
+        .flatten()
 }
 
 /// Returns a variable of the first container of a component's pods.
 pub(crate) fn env(objects: &[Object], component: &str, name: &str) -> Option<String> {
     let of = |object: &&Object| {
         !object.is_hook()
-            && object.pod_labels().is_some_and(|labels| labels["app.kubernetes.io/component"] == component)
+            && object
+                .pod_labels()
+                .is_some_and(|labels| labels["app.kubernetes.io/component"] == component)
     };
     let pod = objects.iter().find(of)?.pod()?;
     let variable = list(&pod["containers"][0], "env").find(|variable| variable["name"] == name)?;
@@ -112,50 +133,93 @@ pub(crate) fn breaches(pod: &Value) -> Vec<String> {
     let context = &pod["securityContext"];
     expect(context["runAsNonRoot"] == true, "runAsNonRoot".to_owned());
     expect(context["runAsUser"] != 0, "runAsUser".to_owned());
-    expect(context["seccompProfile"]["type"] == "RuntimeDefault", "seccompProfile".to_owned());
+    expect(
+        context["seccompProfile"]["type"] == "RuntimeDefault",
+        "seccompProfile".to_owned(),
+    );
     expect(context.get("sysctls").is_none(), "sysctls".to_owned());
     for volume in list(pod, "volumes") {
-        let allowed =
-            ["configMap", "emptyDir", "secret", "projected", "downwardAPI", "persistentVolumeClaim"];
-        let kinds = volume.as_object().unwrap().keys().filter(|key| *key != "name");
-        kinds.for_each(|kind| expect(allowed.contains(&kind.as_str()), format!("a volume of kind {kind}")));
+        let allowed = [
+            "configMap",
+            "emptyDir",
+            "secret",
+            "projected",
+            "downwardAPI",
+            "persistentVolumeClaim",
+        ];
+        let kinds = volume
+            .as_object()
+            .unwrap()
+            .keys()
+            .filter(|key| *key != "name");
+        kinds.for_each(|kind| {
+            expect(
+                allowed.contains(&kind.as_str()),
+                format!("a volume of kind {kind}"),
+            )
+        });
     }
     for container in list(pod, "containers").chain(list(pod, "initContainers")) {
         let context = &container["securityContext"];
-        expect(context["allowPrivilegeEscalation"] == false, "allowPrivilegeEscalation".to_owned());
-        expect(context["capabilities"] == serde_json::json!({"drop": ["ALL"]}), "capabilities".to_owned());
-        expect(context["readOnlyRootFilesystem"] == true, "readOnlyRootFilesystem".to_owned());
+        expect(
+            context["allowPrivilegeEscalation"] == false,
+            "allowPrivilegeEscalation".to_owned(),
+        );
+        expect(
+            context["capabilities"] == serde_json::json!({"drop": ["ALL"]}),
+            "capabilities".to_owned(),
+        );
+        expect(
+            context["readOnlyRootFilesystem"] == true,
+            "readOnlyRootFilesystem".to_owned(),
+        );
         expect(
             context.get("privileged").is_none() && context.get("procMount").is_none(),
             "privileged".to_owned(),
         );
-        expect(list(container, "ports").all(|port| port.get("hostPort").is_none()), "hostPort".to_owned());
-        expect(container["resources"]["limits"].get("memory").is_some(), "no bound on memory".to_owned());
+        expect(
+            list(container, "ports").all(|port| port.get("hostPort").is_none()),
+            "hostPort".to_owned(),
+        );
+        expect(
+            container["resources"]["limits"].get("memory").is_some(),
+            "no bound on memory".to_owned(),
+        );
     }
     found
 }
 
 fn matches(selector: &Value, labels: &Map<String, Value>) -> bool {
     let selector = selector.as_object().unwrap();
-    !selector.is_empty() && selector.iter().all(|(key, value)| labels.get(key) == Some(value))
+    !selector.is_empty()
+        && selector
+            .iter()
+            .all(|(key, value)| labels.get(key) == Some(value))
 }
 
 /// Returns every selector of labels that belong to this release, with what it should find and a way to it.
 fn selectors(object: &Object) -> Vec<(String, Value)> {
     let at = |pointer: &str| object.value.pointer(pointer).cloned();
     let mut found: Vec<(String, Value)> = Vec::new();
-    let mut add =
-        |way: String, selector: Option<Value>| found.extend(selector.map(|selector| (way, selector)));
+    let mut add = |way: String, selector: Option<Value>| {
+        found.extend(selector.map(|selector| (way, selector)))
+    };
     match object.kind() {
         "Service" => add("selector".to_owned(), at("/spec/selector")),
         "PodDisruptionBudget" => add("selector".to_owned(), at("/spec/selector/matchLabels")),
         "NetworkPolicy" => {
-            add("podSelector".to_owned(), at("/spec/podSelector/matchLabels"));
+            add(
+                "podSelector".to_owned(),
+                at("/spec/podSelector/matchLabels"),
+            );
             for (number, rule) in list(&object.value["spec"], "ingress").enumerate() {
                 // Peers with a namespace are named by whoever installs the release.
                 let own = list(rule, "from").filter(|peer| peer.get("namespaceSelector").is_none());
                 own.for_each(|peer| {
-                    add(format!("rule {number}"), peer.pointer("/podSelector/matchLabels").cloned())
+                    add(
+                        format!("rule {number}"),
+                        peer.pointer("/podSelector/matchLabels").cloned(),
+                    )
                 });
             }
         }
@@ -164,7 +228,10 @@ fn selectors(object: &Object) -> Vec<(String, Value)> {
     if let Some(pod) = object.pod() {
         for constraint in list(pod, "topologySpreadConstraints") {
             let selector = constraint.pointer("/labelSelector/matchLabels").cloned();
-            add("topologySpreadConstraints".to_owned(), Some(selector.unwrap_or(Value::Object(Map::new()))));
+            add(
+                "topologySpreadConstraints".to_owned(),
+                Some(selector.unwrap_or(Value::Object(Map::new()))),
+            );
         }
     }
     found
@@ -173,7 +240,10 @@ fn selectors(object: &Object) -> Vec<(String, Value)> {
 /// Returns selectors that match no pod, or pods of more than one component; and workloads that would lose their own pods.
 pub(crate) fn selectors_that_miss(objects: &[Object]) -> Vec<String> {
     let mut misses = Vec::new();
-    let labelled: Vec<_> = objects.iter().filter_map(|object| object.pod_labels()).collect();
+    let labelled: Vec<_> = objects
+        .iter()
+        .filter_map(|object| object.pod_labels())
+        .collect();
     for object in objects {
         if let Some(selector) = object.value.pointer("/spec/selector/matchLabels")
             && let Some(labels) = object.pod_labels()
@@ -183,8 +253,9 @@ pub(crate) fn selectors_that_miss(objects: &[Object]) -> Vec<String> {
         }
         for (way, selector) in selectors(object) {
             let found = labelled.iter().filter(|labels| matches(&selector, labels));
-            let components: BTreeSet<String> =
-                found.map(|labels| labels["app.kubernetes.io/component"].to_string()).collect();
+            let components: BTreeSet<String> = found
+                .map(|labels| labels["app.kubernetes.io/component"].to_string())
+                .collect();
             if components.len() != 1 {
                 misses.push(format!("{object}, {way}: {selector} finds {components:?}"));
             }
@@ -193,13 +264,19 @@ pub(crate) fn selectors_that_miss(objects: &[Object]) -> Vec<String> {
             let selector = &object.value["spec"]["selector"]["matchLabels"];
             let port = &object.value["spec"]["endpoints"][0]["port"];
             let scraped = objects.iter().filter(|other| {
-                let labels = other.value.pointer("/metadata/labels").and_then(Value::as_object);
+                let labels = other
+                    .value
+                    .pointer("/metadata/labels")
+                    .and_then(Value::as_object);
                 other.kind() == "Service" && labels.is_some_and(|labels| matches(selector, labels))
             });
-            let with_port =
-                scraped.filter(|service| list(&service.value["spec"], "ports").any(|p| &p["name"] == port));
+            let with_port = scraped.filter(|service| {
+                list(&service.value["spec"], "ports").any(|p| &p["name"] == port)
+            });
             if with_port.count() != 1 {
-                misses.push(format!("{object} does not find exactly one Service with that port"));
+                misses.push(format!(
+                    "{object} does not find exactly one Service with that port"
+                ));
             }
         }
     }
@@ -208,8 +285,11 @@ pub(crate) fn selectors_that_miss(objects: &[Object]) -> Vec<String> {
 
 /// Returns the names of ports of the pods that a selector finds.
 fn ports(objects: &[Object], selector: &Value) -> BTreeSet<String> {
-    let found =
-        objects.iter().filter(|object| object.pod_labels().is_some_and(|labels| matches(selector, labels)));
+    let found = objects.iter().filter(|object| {
+        object
+            .pod_labels()
+            .is_some_and(|labels| matches(selector, labels))
+    });
     let containers = found.flat_map(|object| list(object.pod().unwrap(), "containers"));
     containers
         .flat_map(|container| list(container, "ports"))
@@ -221,18 +301,24 @@ fn ports(objects: &[Object], selector: &Value) -> BTreeSet<String> {
 /// Returns names that lead nowhere: ports, accounts, secrets, config maps, roles, the StatefulSet's Service and its volumes.
 pub(crate) fn dangling(objects: &[Object]) -> Vec<String> {
     let exists = |kind: &str, name: &Value| {
-        objects.iter().any(|object| object.kind() == kind && Some(object.name()) == name.as_str())
+        objects
+            .iter()
+            .any(|object| object.kind() == kind && Some(object.name()) == name.as_str())
     };
     let mut misses = Vec::new();
     for object in objects {
         let spec = &object.value["spec"];
         let (selector, named) = match object.kind() {
-            "Service" => {
-                (&spec["selector"], list(spec, "ports").map(|port| &port["targetPort"]).collect::<Vec<_>>())
-            }
+            "Service" => (
+                &spec["selector"],
+                list(spec, "ports")
+                    .map(|port| &port["targetPort"])
+                    .collect::<Vec<_>>(),
+            ),
             "NetworkPolicy" => {
-                let ports =
-                    list(spec, "ingress").flat_map(|rule| list(rule, "ports")).map(|port| &port["port"]);
+                let ports = list(spec, "ingress")
+                    .flat_map(|rule| list(rule, "ports"))
+                    .map(|port| &port["port"]);
                 (&spec["podSelector"]["matchLabels"], ports.collect())
             }
             "StatefulSet" => {
@@ -242,7 +328,10 @@ pub(crate) fn dangling(objects: &[Object]) -> Vec<String> {
                 (&Value::Null, vec![])
             }
             "RoleBinding" | "ClusterRoleBinding" => {
-                let (role, subject) = (&object.value["roleRef"], &object.value["subjects"][0]["name"]);
+                let (role, subject) = (
+                    &object.value["roleRef"],
+                    &object.value["subjects"][0]["name"],
+                );
                 if !exists(role["kind"].as_str().unwrap(), &role["name"])
                     || !exists("ServiceAccount", subject)
                 {
@@ -252,9 +341,14 @@ pub(crate) fn dangling(objects: &[Object]) -> Vec<String> {
             }
             _ => (&Value::Null, vec![]),
         };
-        let known = if named.is_empty() { BTreeSet::new() } else { ports(objects, selector) };
-        let unknown =
-            named.into_iter().filter(|port| !port.as_str().is_some_and(|port| known.contains(port)));
+        let known = if named.is_empty() {
+            BTreeSet::new()
+        } else {
+            ports(objects, selector)
+        };
+        let unknown = named
+            .into_iter()
+            .filter(|port| !port.as_str().is_some_and(|port| known.contains(port)));
         misses.extend(unknown.map(|port| format!("{object}: port {port}")));
         if let Some(pod) = object.pod() {
             misses.extend(dangling_in_pod(object, pod, &exists));
@@ -263,13 +357,24 @@ pub(crate) fn dangling(objects: &[Object]) -> Vec<String> {
     misses
 }
 
-fn dangling_in_pod(object: &Object, pod: &Value, exists: &dyn Fn(&str, &Value) -> bool) -> Vec<String> {
+fn dangling_in_pod(
+    object: &Object,
+    pod: &Value,
+    exists: &dyn Fn(&str, &Value) -> bool,
+) -> Vec<String> {
     let mut misses = Vec::new();
-    if let Some(account) = pod.get("serviceAccountName").filter(|name| !exists("ServiceAccount", name)) {
+    if let Some(account) = pod
+        .get("serviceAccountName")
+        .filter(|name| !exists("ServiceAccount", name))
+    {
         misses.push(format!("{object}: account {account}"));
     }
-    let claims = list(&object.value["spec"], "volumeClaimTemplates").map(|claim| &claim["metadata"]["name"]);
-    let volumes: Vec<&Value> = list(pod, "volumes").map(|volume| &volume["name"]).chain(claims).collect();
+    let claims =
+        list(&object.value["spec"], "volumeClaimTemplates").map(|claim| &claim["metadata"]["name"]);
+    let volumes: Vec<&Value> = list(pod, "volumes")
+        .map(|volume| &volume["name"])
+        .chain(claims)
+        .collect();
     for map in list(pod, "volumes").filter_map(|volume| volume.pointer("/configMap/name")) {
         if !exists("ConfigMap", map) {
             misses.push(format!("{object}: config map {map}"));
@@ -286,12 +391,15 @@ fn dangling_in_pod(object: &Object, pod: &Value, exists: &dyn Fn(&str, &Value) -
                 misses.push(format!("{object}: {probe} asks port {port}"));
             }
         }
-        for mount in
-            list(container, "volumeMounts").map(|mount| &mount["name"]).filter(|name| !volumes.contains(name))
+        for mount in list(container, "volumeMounts")
+            .map(|mount| &mount["name"])
+            .filter(|name| !volumes.contains(name))
         {
             misses.push(format!("{object}: volume {mount}"));
         }
-        for secret in list(container, "env").filter_map(|env| env.pointer("/valueFrom/secretKeyRef/name")) {
+        for secret in
+            list(container, "env").filter_map(|env| env.pointer("/valueFrom/secretKeyRef/name"))
+        {
             // Secrets that the values name are somebody else's.
             let given = ["cluster", "keys"].iter().any(|name| secret == name);
             if !given && !exists("Secret", secret) {

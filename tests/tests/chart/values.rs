@@ -21,20 +21,34 @@ fn resolved<'a>(all: &'a Value, schema: &'a Value) -> &'a Value {
 fn listed(all: &Value, schema: &Value, at: &str, into: &mut BTreeSet<String>) {
     let properties = resolved(all, schema)["properties"].as_object();
     for (name, property) in properties.into_iter().flatten() {
-        let path = if at.is_empty() { name.clone() } else { format!("{at}.{name}") };
+        let path = if at.is_empty() {
+            name.clone()
+        } else {
+            format!("{at}.{name}")
+        };
         listed(all, property, &path, into);
         into.insert(path);
     }
 }
 
 /// Collects the settings that have a default, as far as the schema lists what is in them.
-fn with_default(all: &Value, schema: &Value, values: &Value, at: &str, into: &mut BTreeSet<String>) {
+fn with_default(
+    all: &Value,
+    schema: &Value,
+    values: &Value,
+    at: &str,
+    into: &mut BTreeSet<String>,
+) {
     let schema = resolved(all, schema);
     if schema.get("properties").is_none() {
         return;
     }
     for (name, value) in values.as_object().into_iter().flatten() {
-        let path = if at.is_empty() { name.clone() } else { format!("{at}.{name}") };
+        let path = if at.is_empty() {
+            name.clone()
+        } else {
+            format!("{at}.{name}")
+        };
         with_default(all, &schema["properties"][name], value, &path, into);
         into.insert(path);
     }
@@ -53,15 +67,22 @@ pub(crate) fn differences() -> Vec<String> {
     known.remove("enabled");
     // Names inside of lists have no default.
     let in_lists = |path: &&String| !given.contains(*path);
-    let missing = known.iter().filter(in_lists).map(|path| format!("{path} is not in values.yaml"));
-    let unknown = given.difference(&known).map(|path| format!("{path} is not in values.schema.json"));
+    let missing = known
+        .iter()
+        .filter(in_lists)
+        .map(|path| format!("{path} is not in values.yaml"));
+    let unknown = given
+        .difference(&known)
+        .map(|path| format!("{path} is not in values.schema.json"));
     missing.chain(unknown).collect()
 }
 
 /// Returns objects of the schema that list what they hold, but take anything else too.
 pub(crate) fn open_objects() -> Vec<String> {
     fn look(at: &str, schema: &Value, found: &mut Vec<String>) {
-        let Some(object) = schema.as_object() else { return };
+        let Some(object) = schema.as_object() else {
+            return;
+        };
         if object.contains_key("properties")
             && object.get("additionalProperties") != Some(&Value::Bool(false))
         {

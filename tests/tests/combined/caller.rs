@@ -34,29 +34,52 @@ pub(crate) struct Caller {
 
 impl Caller {
     pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
-        Self { cluster, token: None, http: Http::new() }
+        Self {
+            cluster,
+            token: None,
+            http: Http::new(),
+        }
     }
 
     pub(crate) fn with_token(&self, token: Option<String>) -> Self {
-        Self { token, ..self.clone() }
+        Self {
+            token,
+            ..self.clone()
+        }
     }
 
     pub(crate) fn content(&self, body: &Value) -> Content {
-        let content = if body.is_null() { Content::default() } else { Content::json(body.to_string()) };
+        let content = if body.is_null() {
+            Content::default()
+        } else {
+            Content::json(body.to_string())
+        };
         match &self.token {
             Some(token) => content.with("authorization", &format!("Bearer {token}")),
             None => content,
         }
     }
 
-    pub(crate) async fn send_once(&self, via: u32, operation: &str, content: Content) -> Result<Answer> {
+    pub(crate) async fn send_once(
+        &self,
+        via: u32,
+        operation: &str,
+        content: Content,
+    ) -> Result<Answer> {
         let (method, path) = operation.split_once(' ').unwrap();
         let url = format!("{}{path}", self.cluster.url(via));
-        self.http.send(method, &url, content.with("accept", "application/json")).await
+        self.http
+            .send(method, &url, content.with("accept", "application/json"))
+            .await
     }
 
     /// Sends a request that is safe to repeat, until the response is not a temporary error.
-    pub(crate) async fn send_content(&self, via: u32, operation: &str, content: Content) -> Result<Answer> {
+    pub(crate) async fn send_content(
+        &self,
+        via: u32,
+        operation: &str,
+        content: Content,
+    ) -> Result<Answer> {
         until(operation, async || {
             let response = self.send_once(via, operation, content.clone()).await?;
             ensure!(![503, 504].contains(&response.status), "{response}");
@@ -83,7 +106,9 @@ impl Caller {
     /// Opens an event stream.
     pub(crate) async fn stream(&self, via: u32, path: &str) -> Result<reqwest::Response> {
         let content = self.content(NO_BODY).with("accept", "text/event-stream");
-        self.http.stream(&format!("{}{path}", self.cluster.url(via)), content).await
+        self.http
+            .stream(&format!("{}{path}", self.cluster.url(via)), content)
+            .await
     }
 
     /// Returns all pages of an export.
@@ -101,12 +126,19 @@ impl Caller {
     pub(crate) async fn delayed(&self, topic: &str) -> Result<usize> {
         let pages = self.pages(1, "/export/delayed").await?;
         let all = |name| pages.iter().flat_map(move |page| items(&page[name]));
-        let is_removed = |id| all("removed").any(|ids| (ids[0].as_u64()..ids[1].as_u64()).contains(&id));
-        Ok(all("added").filter(|entry| entry["topic"] == topic && !is_removed(entry["id"].as_u64())).count())
+        let is_removed =
+            |id| all("removed").any(|ids| (ids[0].as_u64()..ids[1].as_u64()).contains(&id));
+        Ok(all("added")
+            .filter(|entry| entry["topic"] == topic && !is_removed(entry["id"].as_u64()))
+            .count())
     }
 
     /// Waits until `check` accepts what every broker returns for `path`.
-    pub(crate) async fn everywhere(&self, path: &str, check: impl Fn(&Answer) -> bool) -> Result<()> {
+    pub(crate) async fn everywhere(
+        &self,
+        path: &str,
+        check: impl Fn(&Answer) -> bool,
+    ) -> Result<()> {
         for via in self.cluster.ids() {
             until("every broker has the change", async || {
                 let response = self.send(via, &format!("GET {path}"), NO_BODY).await?;

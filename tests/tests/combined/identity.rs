@@ -21,7 +21,8 @@ const LEEWAY_SECONDS: i64 = 30;
 
 static CORP: LazyLock<Issuer> = LazyLock::new(Issuer::start_with_tls);
 static ROTATING: LazyLock<Issuer> = LazyLock::new(Issuer::start);
-static CLUSTER: Shared = Shared::new(|| settings(&json!([CORP.entry("corp"), ROTATING.entry("rotating")])));
+static CLUSTER: Shared =
+    Shared::new(|| settings(&json!([CORP.entry("corp"), ROTATING.entry("rotating")])));
 
 fn settings(issuers: &Value) -> Settings {
     let environment = [
@@ -30,13 +31,22 @@ fn settings(issuers: &Value) -> Settings {
         ("PUBSUB_ADMINS", "user:corp:root"),
         ("PUBSUB_OIDC_ISSUERS", &issuers.to_string()),
     ];
-    let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-    Settings { environment, kafka: true, ..Settings::default() }
+    let environment = environment
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .into();
+    Settings {
+        environment,
+        kafka: true,
+        ..Settings::default()
+    }
 }
 
 async fn administrator() -> (Caller, Common) {
     let cluster = CLUSTER.get().await;
-    (Caller::new(Arc::clone(&cluster)).with_token(Some(CORP.token("root", &[]))), cluster)
+    (
+        Caller::new(Arc::clone(&cluster)).with_token(Some(CORP.token("root", &[]))),
+        cluster,
+    )
 }
 
 impl Caller {
@@ -46,26 +56,47 @@ impl Caller {
 
     /// Makes one attempt, so that a 503 shows.
     async fn session(&self, via: u32) -> Result<Answer> {
-        self.send_once(via, "GET /session", self.content(NO_BODY)).await
+        self.send_once(via, "GET /session", self.content(NO_BODY))
+            .await
     }
 
     /// Returns a caller that shows the ticket from a session cookie.
     async fn log_in(&self, via: u32) -> Result<Self> {
-        let cookie = self.send(via, "POST /session", NO_BODY).await?.header("set-cookie");
-        ensure!(cookie.len() <= 4_096, "browsers drop a cookie of {} bytes", cookie.len());
-        Ok(self.showing(cookie.split(['=', ';']).nth(1).context("no cookie")?.to_owned()))
+        let cookie = self
+            .send(via, "POST /session", NO_BODY)
+            .await?
+            .header("set-cookie");
+        ensure!(
+            cookie.len() <= 4_096,
+            "browsers drop a cookie of {} bytes",
+            cookie.len()
+        );
+        Ok(self.showing(
+            cookie
+                .split(['=', ';'])
+                .nth(1)
+                .context("no cookie")?
+                .to_owned(),
+        ))
     }
 
     async fn is_refused(&self, why: &str) -> Result<()> {
-        self.everywhere("/session", |session| session.status == 401 && session.text().contains(why)).await
+        self.everywhere("/session", |session| {
+            session.status == 401 && session.text().contains(why)
+        })
+        .await
     }
 
     async fn is_accepted(&self) -> Result<()> {
-        self.everywhere("/session", |session| session.status == 200).await
+        self.everywhere("/session", |session| session.status == 200)
+            .await
     }
 
     async fn has_grants(&self, names: &[&str]) -> Result<()> {
-        self.everywhere("/session", |session| session.json()["grants"] == json!(names)).await
+        self.everywhere("/session", |session| {
+            session.json()["grants"] == json!(names)
+        })
+        .await
     }
 
     async fn open_kafka(&self) -> Result<Connection> {
@@ -75,9 +106,13 @@ impl Caller {
 
 /// Runs SASL OAUTHBEARER, and returns the error code and the lifetime of the session in ms.
 async fn oauthbearer(kafka: &mut Connection, token: &str) -> Result<(i16, i64)> {
-    kafka.call(Api::SaslHandshake, 1, |to| to.string("OAUTHBEARER")).await?;
+    kafka
+        .call(Api::SaslHandshake, 1, |to| to.string("OAUTHBEARER"))
+        .await?;
     let message = Bytes::from(format!("n,,\x01auth=Bearer {token}\x01\x01"));
-    let response = kafka.call(Api::SaslAuthenticate, 1, |to| to.bytes(&[message])).await?;
+    let response = kafka
+        .call(Api::SaslAuthenticate, 1, |to| to.bytes(&[message]))
+        .await?;
     let lifetime = Reader::new(&response[response.len() - 8..], false).i64()?;
     Ok((Reader::new(&response, false).i16()?, lifetime))
 }
@@ -101,9 +136,15 @@ async fn grants_name_the_users_of_one_issuer_and_tokens_for_others_are_refused()
     assert_eq!(root.call(2, "PUT /admin/grants/shop", &grant).await?, grant);
     let alice = root.showing(CORP.token("alice", &[]));
     alice.has_grants(&["shop"]).await?;
-    root.showing(CORP.token("bob", &["other", "shop"])).has_grants(&["shop"]).await?;
-    root.showing(CORP.token("shop", &["alice", "root"])).has_grants(&[]).await?;
-    alice.call(3, "POST /admin/topics", &json!({"name": "shop"})).await?;
+    root.showing(CORP.token("bob", &["other", "shop"]))
+        .has_grants(&["shop"])
+        .await?;
+    root.showing(CORP.token("shop", &["alice", "root"]))
+        .has_grants(&[])
+        .await?;
+    alice
+        .call(3, "POST /admin/topics", &json!({"name": "shop"}))
+        .await?;
     assert!(
         cluster
             .whole_log(3)
@@ -118,28 +159,54 @@ async fn grants_name_the_users_of_one_issuer_and_tokens_for_others_are_refused()
     };
     for (token, why) in [
         (with("aud", json!("pubsub2")), "audience is"),
-        (with("iss", json!("https://other.example")), "PUBSUB_OIDC_ISSUERS"),
-        (with("exp", json!(in_seconds(-2 * LEEWAY_SECONDS))), "expired"),
+        (
+            with("iss", json!("https://other.example")),
+            "PUBSUB_OIDC_ISSUERS",
+        ),
+        (
+            with("exp", json!(in_seconds(-2 * LEEWAY_SECONDS))),
+            "expired",
+        ),
         (with("sub", json!(null)), "claim sub"),
     ] {
         root.showing(token.clone()).is_refused(why).await?;
-        assert_eq!(oauthbearer(&mut root.open_kafka().await?, &token).await?.0, SASL_FAILED, "{why}");
+        assert_eq!(
+            oauthbearer(&mut root.open_kafka().await?, &token).await?.0,
+            SASL_FAILED,
+            "{why}"
+        );
     }
 
-    let as_released = root.content(NO_BODY).with("user-agent", "pubsub-client/0.1.0");
-    let listed = root.send_content(2, "GET /admin/grants", as_released).await?.json();
-    assert_eq!(listed["shop"], json!({"topics": ["shop"], "allow": ["manage"]}));
+    let as_released = root
+        .content(NO_BODY)
+        .with("user-agent", "pubsub-client/0.1.0");
+    let listed = root
+        .send_content(2, "GET /admin/grants", as_released)
+        .await?
+        .json();
+    assert_eq!(
+        listed["shop"],
+        json!({"topics": ["shop"], "allow": ["manage"]})
+    );
     assert_eq!(root.get(2, "/admin/grants").await?["shop"], grant);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_key_works_at_once_and_a_removed_one_ends_its_tokens_sessions_and_connections() -> Result<()> {
+async fn a_new_key_works_at_once_and_a_removed_one_ends_its_tokens_sessions_and_connections()
+-> Result<()> {
     let (root, _cluster) = administrator().await;
     let (token, new_key) = (ROTATING.token("root", &[]), Key::new());
-    let (old, new) = (root.showing(token.clone()), root.showing(new_key.sign(&ROTATING.claims("root", &[]))));
+    let (old, new) = (
+        root.showing(token.clone()),
+        root.showing(new_key.sign(&ROTATING.claims("root", &[]))),
+    );
     old.is_accepted().await?;
-    assert_eq!(old.get(1, "/session").await?["administrator"], false, "only corp's root is one");
+    assert_eq!(
+        old.get(1, "/session").await?["administrator"],
+        false,
+        "only corp's root is one"
+    );
     let (old_session, mut kafka) = (old.log_in(1).await?, root.open_kafka().await?);
     old_session.is_accepted().await?;
     assert!(oauthbearer(&mut kafka, &token).await?.0 == 0 && is_served(&mut kafka).await);
@@ -149,17 +216,32 @@ async fn a_new_key_works_at_once_and_a_removed_one_ends_its_tokens_sessions_and_
     // The other brokers first hear of the key from a cookie.
     let new_session = new.log_in(1).await?;
     for via in [2, 3] {
-        assert_eq!(new_session.send(via, "GET /session", NO_BODY).await?.status, 200);
+        assert_eq!(
+            new_session.send(via, "GET /session", NO_BODY).await?.status,
+            200
+        );
     }
     is_closed(&mut kafka).await?;
-    futures::try_join!(old.is_refused("not signed"), old_session.is_refused("has been removed"))?;
+    futures::try_join!(
+        old.is_refused("not signed"),
+        old_session.is_refused("has been removed")
+    )?;
 
     let (started, before) = (Instant::now(), ROTATING.state().fetches);
     let invented = (0..100).map(|_| root.showing(Key::new().sign(&ROTATING.claims("eve", &[]))));
-    let refusals = invented.map(async |caller| caller.send(1, "GET /session", NO_BODY).await.unwrap().status);
+    let refusals = invented.map(async |caller| {
+        caller
+            .send(1, "GET /session", NO_BODY)
+            .await
+            .unwrap()
+            .status
+    });
     assert_eq!(futures::future::join_all(refusals).await, [401; 100]);
     let fetches = ROTATING.state().fetches - before;
-    assert!(fetches <= 3 * (started.elapsed().as_secs() / 3 + 1), "{fetches} fetches by three brokers");
+    assert!(
+        fetches <= 3 * (started.elapsed().as_secs() / 3 + 1),
+        "{fetches} fetches by three brokers"
+    );
     Ok(())
 }
 
@@ -172,9 +254,17 @@ async fn a_kafka_connection_ends_with_its_token_unless_it_authenticates_again() 
     claims["exp"] = json!(in_seconds(seconds - LEEWAY_SECONDS));
     for kafka in [&mut expiring, &mut renewed] {
         let (code, lifetime_ms) = oauthbearer(kafka, &CORP.key.sign(&claims)).await?;
-        assert!(code == 0 && (1..=seconds * 1_000).contains(&lifetime_ms), "{code}, {lifetime_ms} ms");
+        assert!(
+            code == 0 && (1..=seconds * 1_000).contains(&lifetime_ms),
+            "{code}, {lifetime_ms} ms"
+        );
     }
-    assert_eq!(oauthbearer(&mut renewed, &CORP.token("carol", &[])).await?.0, 0);
+    assert_eq!(
+        oauthbearer(&mut renewed, &CORP.token("carol", &[]))
+            .await?
+            .0,
+        0
+    );
     is_closed(&mut expiring).await?;
     assert!(is_served(&mut renewed).await);
     Ok(())
@@ -183,12 +273,17 @@ async fn a_kafka_connection_ends_with_its_token_unless_it_authenticates_again() 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_keeps_the_groups_that_matter_or_is_refused_with_the_reason() -> Result<()> {
     let (root, _cluster) = administrator().await;
-    let groups: Vec<_> = (0..60).map(|number| format!("{number:03}-{}", "g".repeat(150))).collect();
-    let dave = root.showing(CORP.token("dave", &groups.iter().map(String::as_str).collect::<Vec<_>>()));
+    let groups: Vec<_> = (0..60)
+        .map(|number| format!("{number:03}-{}", "g".repeat(150)))
+        .collect();
+    let dave = root.showing(CORP.token(
+        "dave",
+        &groups.iter().map(String::as_str).collect::<Vec<_>>(),
+    ));
     let grant = async |number: usize| {
-        let grant =
-            json!({"user_groups": [format!("corp:{}", groups[number])], "topics": ["a"], "allow": ["read"]});
-        root.call(1, &format!("PUT /admin/grants/many-{number}"), &grant).await
+        let grant = json!({"user_groups": [format!("corp:{}", groups[number])], "topics": ["a"], "allow": ["read"]});
+        root.call(1, &format!("PUT /admin/grants/many-{number}"), &grant)
+            .await
     };
     grant(59).await?;
     dave.log_in(1).await?.has_grants(&["many-59"]).await?;
@@ -196,7 +291,10 @@ async fn a_session_keeps_the_groups_that_matter_or_is_refused_with_the_reason() 
         grant(number).await?;
     }
     let refused = dave.send(1, "POST /session", NO_BODY).await?;
-    assert!(refused.status == 403 && refused.text().contains("fit into a cookie"), "{refused}");
+    assert!(
+        refused.status == 403 && refused.text().contains("fit into a cookie"),
+        "{refused}"
+    );
     Ok(())
 }
 
@@ -207,12 +305,23 @@ async fn dead_letters_are_written_with_the_grants_of_the_user_who_redirected_the
     root.call(1, "PUT /admin/grants/jobs", &grant).await?;
     let erin = root.showing(CORP.token("erin", &["unused", "jobs"]));
     erin.has_grants(&["jobs"]).await?;
-    erin.call(1, "POST /admin/topics?wait=ready", &json!({"name": "jobs"})).await?;
-    erin.call(1, "PATCH /groups/jobs", &json!({"topic": "jobs", "dead_letter_topic": "jobs-failed"})).await?;
+    erin.call(1, "POST /admin/topics?wait=ready", &json!({"name": "jobs"}))
+        .await?;
+    erin.call(
+        1,
+        "PATCH /groups/jobs",
+        &json!({"topic": "jobs", "dead_letter_topic": "jobs-failed"}),
+    )
+    .await?;
     let error = |group: &Answer| {
-        items(&group.json()["work"]).first().map(|work| work["dead_letter_error"].to_string())
+        items(&group.json()["work"])
+            .first()
+            .map(|work| work["dead_letter_error"].to_string())
     };
-    root.everywhere("/groups/jobs", |group| error(group).is_some_and(|error| error == "null")).await?;
+    root.everywhere("/groups/jobs", |group| {
+        error(group).is_some_and(|error| error == "null")
+    })
+    .await?;
     root.send(1, "DELETE /admin/grants/jobs", NO_BODY).await?;
     root.everywhere("/groups/jobs", |group| {
         error(group).is_some_and(|error| error.contains("user corp:erin"))
@@ -221,7 +330,8 @@ async fn dead_letters_are_written_with_the_grants_of_the_user_who_redirected_the
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn deleting_a_service_account_revokes_its_tokens_and_sessions_but_not_its_successors() -> Result<()> {
+async fn deleting_a_service_account_revokes_its_tokens_and_sessions_but_not_its_successors()
+-> Result<()> {
     let ((root, _cluster), key, listed_at) = (administrator().await, Key::new(), in_seconds(0));
     let token = |uid: &str, issued: i64| {
         let own = json!({"serviceaccount": {"name": "web", "uid": uid}});
@@ -235,10 +345,14 @@ async fn deleting_a_service_account_revokes_its_tokens_and_sessions_but_not_its_
         let supplied = json!({"keys": [key.public()], "issuers": ["https://kops"],
             "audiences": ["kubernetes.svc.default"], "namespaces": {"shop": shop}});
         root.call(1, "PUT /admin/account-keys", &supplied).await?;
-        root.everywhere("/admin/account-keys", |stored| stored.json() == supplied).await
+        root.everywhere("/admin/account-keys", |stored| stored.json() == supplied)
+            .await
     };
-    let [deleted, kept, recreated] =
-        [token("1", listed_at - 60), token("2", listed_at - 60), token("3", listed_at)];
+    let [deleted, kept, recreated] = [
+        token("1", listed_at - 60),
+        token("2", listed_at - 60),
+        token("3", listed_at),
+    ];
     supply(&["1", "2"]).await?;
     let (session, mut kafka) = (deleted.log_in(1).await?, deleted.connect(2).await?);
     session.is_accepted().await?;
@@ -251,14 +365,25 @@ async fn deleting_a_service_account_revokes_its_tokens_and_sessions_but_not_its_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn known_keys_outlast_an_outage_and_a_restart_and_an_untrusted_issuer_supplies_none() -> Result<()> {
+async fn known_keys_outlast_an_outage_and_a_restart_and_an_untrusted_issuer_supplies_none()
+-> Result<()> {
     let _alone = alone().await;
     let (issuer, renamed, untrusted) = (Issuer::start(), Issuer::start(), Issuer::start_with_tls());
     renamed.state().discovery["issuer"] = json!("https://other.example");
-    let mut entries = json!([issuer.entry("corp"), renamed.entry("renamed"), untrusted.entry("untrusted")]);
+    let mut entries = json!([
+        issuer.entry("corp"),
+        renamed.entry("renamed"),
+        untrusted.entry("untrusted")
+    ]);
     entries[2]["ca"] = CORP.entry("corp")["ca"].take();
-    let cluster =
-        Arc::new(Cluster::ready(Settings { brokers: 1, voters: vec![1], ..settings(&entries) }).await);
+    let cluster = Arc::new(
+        Cluster::ready(Settings {
+            brokers: 1,
+            voters: vec![1],
+            ..settings(&entries)
+        })
+        .await,
+    );
     let alice = Caller::new(Arc::clone(&cluster)).showing(issuer.token("alice", &[]));
     let session = alice.log_in(1).await?;
 
@@ -269,17 +394,32 @@ async fn known_keys_outlast_an_outage_and_a_restart_and_an_untrusted_issuer_supp
         assert_eq!(caller.session(1).await?.status, 200);
     }
     let new_key = Key::new();
-    let tokens =
-        [new_key.sign(&issuer.claims("bob", &[])), renamed.token("bob", &[]), untrusted.token("bob", &[])];
-    let undecided = tokens.iter().map(async |token| alice.showing(token.clone()).session(1).await.unwrap());
+    let tokens = [
+        new_key.sign(&issuer.claims("bob", &[])),
+        renamed.token("bob", &[]),
+        untrusted.token("bob", &[]),
+    ];
+    let undecided = tokens
+        .iter()
+        .map(async |token| alice.showing(token.clone()).session(1).await.unwrap());
     for response in futures::future::join_all(undecided).await {
-        assert!(response.status == 503 && response.text().contains("keys of OIDC issuer"), "{response}");
+        assert!(
+            response.status == 503 && response.text().contains("keys of OIDC issuer"),
+            "{response}"
+        );
     }
     // Kafka clients retry after a closed connection, but not after a failed login.
-    assert!(oauthbearer(&mut alice.open_kafka().await?, &tokens[0]).await.is_err());
+    assert!(
+        oauthbearer(&mut alice.open_kafka().await?, &tokens[0])
+            .await
+            .is_err()
+    );
     until("the log has the reasons", async || {
         let log = cluster.whole_log(1);
-        ensure!(log.contains("must equal the configured one") && log.contains("invalid peer certificate"));
+        ensure!(
+            log.contains("must equal the configured one")
+                && log.contains("invalid peer certificate")
+        );
         Ok(())
     })
     .await?;

@@ -17,7 +17,12 @@ pub(crate) const AUDIENCE: &str = "pubsub";
 
 /// Returns a time from now, as a claim has it.
 pub(crate) fn in_seconds(seconds: i64) -> i64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs().cast_signed() + seconds
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap()
+        .as_secs()
+        .cast_signed()
+        + seconds
 }
 
 /// A signing key with an id of its own.
@@ -32,13 +37,16 @@ impl Key {
     }
 
     pub(crate) fn public(&self) -> Value {
-        let part = |from: usize| URL_SAFE_NO_PAD.encode(&self.1.public_key().as_ref()[from..from + 32]);
+        let part =
+            |from: usize| URL_SAFE_NO_PAD.encode(&self.1.public_key().as_ref()[from..from + 32]);
         json!({"kty": "EC", "kid": self.0, "crv": "P-256", "x": part(1), "y": part(33)})
     }
 
     pub(crate) fn sign(&self, claims: &Value) -> String {
         let header = json!({"alg": "ES256", "kid": self.0});
-        let text = [&header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+        let text = [&header, claims]
+            .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
+            .join(".");
         let signature = self.1.sign(&SystemRandom::new(), text.as_bytes()).unwrap();
         format!("{text}.{}", URL_SAFE_NO_PAD.encode(signature))
     }
@@ -71,32 +79,54 @@ impl Issuer {
     pub(crate) fn start_with_tls() -> Self {
         let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
         let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
-        let builder = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
-        let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
-        let tls = builder.with_single_cert(vec![made.cert.der().clone()], key).unwrap();
-        Self { ca: Some(made.cert.pem()), ..Self::serve(Some(Arc::new(tls))) }
+        let builder =
+            ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let builder = builder
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth();
+        let tls = builder
+            .with_single_cert(vec![made.cert.der().clone()], key)
+            .unwrap();
+        Self {
+            ca: Some(made.cert.pem()),
+            ..Self::serve(Some(Arc::new(tls)))
+        }
     }
 
     fn serve(tls: Option<Arc<ServerConfig>>) -> Self {
         let (listener, key) = (TcpListener::bind("127.0.0.1:0").unwrap(), Key::new());
-        let url =
-            format!("http{}://{}", if tls.is_some() { "s" } else { "" }, listener.local_addr().unwrap());
+        let url = format!(
+            "http{}://{}",
+            if tls.is_some() { "s" } else { "" },
+            listener.local_addr().unwrap()
+        );
         let discovery = json!({"issuer": url, "jwks_uri": format!("{url}/keys")});
-        let state =
-            Arc::new(Mutex::new(State { discovery, keys: vec![key.public()], is_down: false, fetches: 0 }));
+        let state = Arc::new(Mutex::new(State {
+            discovery,
+            keys: vec![key.public()],
+            is_down: false,
+            fetches: 0,
+        }));
         let served = Arc::clone(&state);
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 // A broker may be killed during its request, or refuse the certificate.
                 let _ = match tls.clone() {
-                    Some(tls) => {
-                        respond(StreamOwned::new(ServerConnection::new(tls).unwrap(), stream), &served)
-                    }
+                    Some(tls) => respond(
+                        StreamOwned::new(ServerConnection::new(tls).unwrap(), stream),
+                        &served,
+                    ),
                     None => respond(stream, &served),
                 };
             }
         });
-        Self { url, key, ca: None, state }
+        Self {
+            url,
+            key,
+            ca: None,
+            state,
+        }
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
@@ -121,7 +151,11 @@ fn respond(mut stream: impl Read + Write, state: &Mutex<State>) -> std::io::Resu
     let lines = BufReader::new(&mut stream).lines().map_while(Result::ok);
     let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
     let mut state = state.lock().unwrap();
-    let body = match head.first().and_then(|line| line.split(' ').nth(1)).filter(|_| !state.is_down) {
+    let body = match head
+        .first()
+        .and_then(|line| line.split(' ').nth(1))
+        .filter(|_| !state.is_down)
+    {
         Some("/.well-known/openid-configuration") => state.discovery.to_string(),
         Some("/keys") => {
             state.fetches += 1;
@@ -130,6 +164,10 @@ fn respond(mut stream: impl Read + Write, state: &Mutex<State>) -> std::io::Resu
         _ => return Ok(()),
     };
     drop(state);
-    write!(stream, "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len())?;
+    write!(
+        stream,
+        "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}",
+        body.len()
+    )?;
     stream.flush()
 }

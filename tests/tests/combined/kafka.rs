@@ -54,8 +54,12 @@ impl Request {
             Api::FindCoordinator | Api::WriteTxnMarkers => 1,
             _ => 0,
         };
-        let is_flexible = Api::ALL.iter().any(|(known, .., from)| *known == api && version >= *from);
-        let body = connection.call_any(api, version, |to| self.write(api, to)).await?;
+        let is_flexible = Api::ALL
+            .iter()
+            .any(|(known, .., from)| *known == api && version >= *from);
+        let body = connection
+            .call_any(api, version, |to| self.write(api, to))
+            .await?;
         let (code, number) = read(api, &mut Reader::new(&body, is_flexible))?;
         Ok(Response { code, number, body })
     }
@@ -83,16 +87,27 @@ impl Request {
             Api::JoinGroup => {
                 let mut subscription = Writer::bare();
                 subscription.i16(0).i32(1).string(topic).i32(-1);
-                to.string(group).i32(120_000).string(MEMBER).string("consumer");
-                to.i32(1).string("range").bytes(&[subscription.into_bytes()])
+                to.string(group)
+                    .i32(120_000)
+                    .string(MEMBER)
+                    .string("consumer");
+                to.i32(1)
+                    .string("range")
+                    .bytes(&[subscription.into_bytes()])
             }
             Api::Heartbeat => to.string(group).i32(self.generation).string(MEMBER),
             Api::SyncGroup => to.string(group).i32(self.generation).string(MEMBER).i32(0),
             Api::LeaveGroup => to.string(group).string(MEMBER),
             Api::DescribeGroups => to.i32(1).string(group),
-            Api::CreateTopics => {
-                to.i32(1).string(topic).i32(self.partition).i16(3).i32(0).i32(0).i32(10_000).i8(0)
-            }
+            Api::CreateTopics => to
+                .i32(1)
+                .string(topic)
+                .i32(self.partition)
+                .i16(3)
+                .i32(0)
+                .i32(0)
+                .i32(10_000)
+                .i8(0),
             Api::DeleteTopics => to.i32(1).string(topic).i32(10_000),
             Api::DescribeConfigs => to.i32(1).i8(2).string(topic).no_list().i8(0),
             Api::DescribeLogDirs => to.no_list(),
@@ -109,7 +124,11 @@ impl Request {
                     .nullable_string(None)
                     .nullable_string(None)
                     .i32(120_000);
-                one(to).string(topic).nullable_string(None).list(&[(); 0], |_, ()| {}).tags()
+                one(to)
+                    .string(topic)
+                    .nullable_string(None)
+                    .list(&[(); 0], |_, ()| {})
+                    .tags()
             }
             Api::ConsumerGroupDescribe => one(to).string(group).i8(0).tags(),
             _ => self.write_admin(api, to),
@@ -119,24 +138,48 @@ impl Request {
     fn write_admin<'a>(&self, api: Api, to: &'a mut Writer) -> &'a mut Writer {
         let topic = &self.topic;
         match api {
-            Api::AlterConfigs => {
-                to.i32(1).i8(2).string(topic).i32(1).string("retention.ms").string("3600000").i8(0)
-            }
-            Api::IncrementalAlterConfigs => {
-                to.i32(1).i8(2).string(topic).i32(1).string("retention.ms").i8(0).string("3600000").i8(0)
-            }
-            Api::CreatePartitions => to.i32(1).string(topic).i32(self.partition).no_list().i32(10_000).i8(0),
+            Api::AlterConfigs => to
+                .i32(1)
+                .i8(2)
+                .string(topic)
+                .i32(1)
+                .string("retention.ms")
+                .string("3600000")
+                .i8(0),
+            Api::IncrementalAlterConfigs => to
+                .i32(1)
+                .i8(2)
+                .string(topic)
+                .i32(1)
+                .string("retention.ms")
+                .i8(0)
+                .string("3600000")
+                .i8(0),
+            Api::CreatePartitions => to
+                .i32(1)
+                .string(topic)
+                .i32(self.partition)
+                .no_list()
+                .i32(10_000)
+                .i8(0),
             Api::DeleteRecords => self.partition(to).i64(self.offset).i32(10_000),
             Api::ElectLeaders => self.partition(to).i32(10_000),
-            Api::AlterPartitionReassignments => {
-                one(self.partition(to.i32(10_000))).i32(self.broker).tags().tags().tags()
-            }
+            Api::AlterPartitionReassignments => one(self.partition(to.i32(10_000)))
+                .i32(self.broker)
+                .tags()
+                .tags()
+                .tags(),
             Api::ListPartitionReassignments => self.partition(to.i32(10_000)).tags().tags(),
             Api::DescribeCluster => to.i8(1).tags(),
             // A filter that selects everything.
-            Api::DescribeAcls => {
-                to.i8(1).nullable_string(None).i8(1).nullable_string(None).nullable_string(None).i8(1).i8(1)
-            }
+            Api::DescribeAcls => to
+                .i8(1)
+                .nullable_string(None)
+                .i8(1)
+                .nullable_string(None)
+                .nullable_string(None)
+                .i8(1)
+                .i8(1),
             _ => self.write_transactional(api, to),
         }
     }
@@ -146,16 +189,23 @@ impl Request {
         match api {
             Api::AddPartitionsToTxn => self.partition(to.string(group).i64(id).i16(epoch)),
             Api::AddOffsetsToTxn => to.string(group).i64(id).i16(epoch).string(group),
-            Api::TxnOffsetCommit => {
-                self.partition(to.string(group).string(group).i64(id).i16(epoch)).i64(self.offset).string("")
-            }
+            Api::TxnOffsetCommit => self
+                .partition(to.string(group).string(group).i64(id).i16(epoch))
+                .i64(self.offset)
+                .string(""),
             Api::EndTxn => to.string(group).i64(id).i16(epoch).i8(1),
-            Api::WriteTxnMarkers => {
-                self.partition(one(to).i64(id).i16(epoch).i8(0)).tags().i32(0).tags().tags()
-            }
+            Api::WriteTxnMarkers => self
+                .partition(one(to).i64(id).i16(epoch).i8(0))
+                .tags()
+                .i32(0)
+                .tags()
+                .tags(),
             Api::DescribeProducers => self.partition(to).tags().tags(),
             Api::DescribeTransactions => one(to).string(group).tags(),
-            Api::ListTransactions => to.list(&[(); 0], |_, ()| {}).list(&[(); 0], |_, ()| {}).tags(),
+            Api::ListTransactions => to
+                .list(&[(); 0], |_, ()| {})
+                .list(&[(); 0], |_, ()| {})
+                .tags(),
             other => panic!("add a request for {other:?}"),
         }
     }
@@ -193,7 +243,8 @@ fn read(api: Api, from: &mut Reader<'_>) -> Result<(i16, i64), Malformed> {
             return Ok((code, from.i64()?));
         }
         Api::DeleteRecords => {
-            from.i32().and_then(|_throttle_ms| skip_to_first_partition(from))?;
+            from.i32()
+                .and_then(|_throttle_ms| skip_to_first_partition(from))?;
             let low_watermark = from.i64()?;
             return Ok((from.i16()?, low_watermark));
         }
@@ -203,7 +254,12 @@ fn read(api: Api, from: &mut Reader<'_>) -> Result<(i16, i64), Malformed> {
         },
         Api::AlterPartitionReassignments => {
             let _without_an_error = (from.i32()?, from.i16()?, from.nullable_string()?);
-            _ = (skip_length(from)?, from.string()?, skip_length(from)?, from.i32()?);
+            _ = (
+                skip_length(from)?,
+                from.string()?,
+                skip_length(from)?,
+                from.i32()?,
+            );
         }
         Api::OffsetCommit => skip_to_first_partition(from)?,
         Api::WriteTxnMarkers => {
@@ -217,13 +273,24 @@ fn read(api: Api, from: &mut Reader<'_>) -> Result<(i16, i64), Malformed> {
             );
         }
         Api::DescribeProducers => {
-            _ = (from.i32()?, skip_length(from)?, from.string()?, skip_length(from)?, from.i32()?);
+            _ = (
+                from.i32()?,
+                skip_length(from)?,
+                from.string()?,
+                skip_length(from)?,
+                from.i32()?,
+            );
         }
-        Api::Fetch | Api::ElectLeaders | Api::AddPartitionsToTxn | Api::TxnOffsetCommit => {
-            from.i32().and_then(|_throttle_ms| skip_to_first_partition(from))?
-        }
+        Api::Fetch | Api::ElectLeaders | Api::AddPartitionsToTxn | Api::TxnOffsetCommit => from
+            .i32()
+            .and_then(|_throttle_ms| skip_to_first_partition(from))?,
         Api::OffsetForLeaderEpoch => _ = (from.i32()?, from.i32()?, from.string()?, from.i32()?),
-        Api::Metadata => _ = (from.list(|from| Ok((from.i32()?, from.string()?, from.i32()?)))?, from.i32()?),
+        Api::Metadata => {
+            _ = (
+                from.list(|from| Ok((from.i32()?, from.string()?, from.i32()?)))?,
+                from.i32()?,
+            )
+        }
         Api::CreateTopics | Api::DeleteTopics | Api::CreatePartitions | Api::DeleteGroups => {
             _ = (from.i32()?, from.i32()?, from.string()?)
         }

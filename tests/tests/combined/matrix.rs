@@ -41,7 +41,11 @@ impl fmt::Display for Outcome {
         match self {
             Self::Http { status, body } => write!(f, "status {status}: {body:.200}"),
             Self::Kafka { code, body } => {
-                write!(f, "error code {code}: {:.200}", body.escape_debug().to_string())
+                write!(
+                    f,
+                    "error code {code}: {:.200}",
+                    body.escape_debug().to_string()
+                )
             }
             Self::Disconnected => f.write_str("disconnected"),
         }
@@ -52,20 +56,41 @@ impl fmt::Display for Outcome {
 async fn every_route_and_kafka_api_has_a_row() {
     let (world, rows) = (World::get().await, rows());
     let mut missing = Vec::new();
-    for (path, methods) in world.admin.get(1, "/openapi.json").await.unwrap()["paths"].as_object().unwrap() {
-        let routes =
-            methods.as_object().unwrap().keys().map(|method| format!("{} {path}", method.to_uppercase()));
+    for (path, methods) in world.admin.get(1, "/openapi.json").await.unwrap()["paths"]
+        .as_object()
+        .unwrap()
+    {
+        let routes = methods
+            .as_object()
+            .unwrap()
+            .keys()
+            .map(|method| format!("{} {path}", method.to_uppercase()));
         missing.extend(routes.filter(|name| !rows.iter().any(|row| row.route() == Some(name))));
     }
-    let versions = world.admin.connect(1).await.unwrap().call(Api::ApiVersions, 0, |to| to).await.unwrap();
-    let apis =
-        Reader::new(&versions[2..], false).list(|from| Ok((from.i16()?, from.i32()?))).unwrap().unwrap();
+    let versions = world
+        .admin
+        .connect(1)
+        .await
+        .unwrap()
+        .call(Api::ApiVersions, 0, |to| to)
+        .await
+        .unwrap();
+    let apis = Reader::new(&versions[2..], false)
+        .list(|from| Ok((from.i16()?, from.i32()?)))
+        .unwrap()
+        .unwrap();
     for (key, _versions) in apis {
-        if !rows.iter().any(|row| matches!(row.operation, Operation::Kafka(api) if api as i16 == key)) {
+        if !rows
+            .iter()
+            .any(|row| matches!(row.operation, Operation::Kafka(api) if api as i16 == key))
+        {
             missing.push(format!("Kafka API {key}"));
         }
     }
-    assert!(missing.is_empty(), "add a row to matrix/rows.rs for {missing:?}");
+    assert!(
+        missing.is_empty(),
+        "add a row to matrix/rows.rs for {missing:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -76,7 +101,9 @@ async fn every_operation_needs_exactly_its_grants_at_every_broker() {
 async fn check_rows(rows: &[Row]) {
     let world = World::get().await;
     let mut callers = BTreeMap::new();
-    for principal in Principal::insufficient().into_iter().chain(rows.iter().flat_map(|row| row.need.least()))
+    for principal in Principal::insufficient()
+        .into_iter()
+        .chain(rows.iter().flat_map(|row| row.need.least()))
     {
         for is_user in [false, true] {
             if let Entry::Vacant(entry) = callers.entry((principal, is_user)) {
@@ -84,10 +111,19 @@ async fn check_rows(rows: &[Row]) {
             }
         }
     }
-    let matrix = Matrix { shared: world.fixture().await.unwrap(), world, callers };
-    let cells = rows.iter().flat_map(|row| Role::ALL.map(|role| (row, role)));
+    let matrix = Matrix {
+        shared: world.fixture().await.unwrap(),
+        world,
+        callers,
+    };
+    let cells = rows
+        .iter()
+        .flat_map(|row| Role::ALL.map(|role| (row, role)));
     let checks = futures::stream::iter(cells).map(async |(row, role)| {
-        matrix.check(row, role).await.with_context(|| format!("{} at {role:?}", row.name()))
+        matrix
+            .check(row, role)
+            .await
+            .with_context(|| format!("{} at {role:?}", row.name()))
     });
     assert_all(checks.buffer_unordered(ROWS_AT_ONCE).collect().await);
 }
@@ -95,9 +131,17 @@ async fn check_rows(rows: &[Row]) {
 /// Reports all failed cells together, since their pattern usually points to the cause.
 #[track_caller]
 fn assert_all(results: Vec<Result<()>>) {
-    let failures: Vec<_> =
-        results.iter().filter_map(|result| Some(format!("{:#}", result.as_ref().err()?))).collect();
-    assert!(failures.is_empty(), "{} of {} failed:\n{}", failures.len(), results.len(), failures.join("\n"));
+    let failures: Vec<_> = results
+        .iter()
+        .filter_map(|result| Some(format!("{:#}", result.as_ref().err()?)))
+        .collect();
+    assert!(
+        failures.is_empty(),
+        "{} of {} failed:\n{}",
+        failures.len(),
+        results.len(),
+        failures.join("\n")
+    );
 }
 
 struct Matrix {
@@ -114,21 +158,43 @@ impl Matrix {
         let mut fixture = Some(self.fixture(row, via).await?);
         let refused = fixture.as_ref().unwrap();
         let before = self.world.snapshot(refused).await?;
-        for principal in
-            Principal::insufficient().into_iter().filter(|principal| !row.need.is_met_by(*principal))
+        for principal in Principal::insufficient()
+            .into_iter()
+            .filter(|principal| !row.need.is_met_by(*principal))
         {
-            let outcome = send(&self.callers[&(principal, role == USERS_AT)], via, row, refused).await?;
-            ensure!(is_refusal(row, refused, principal, &outcome), "{principal} got {outcome}");
+            let outcome = send(
+                &self.callers[&(principal, role == USERS_AT)],
+                via,
+                row,
+                refused,
+            )
+            .await?;
+            ensure!(
+                is_refusal(row, refused, principal, &outcome),
+                "{principal} got {outcome}"
+            );
         }
         let after = self.world.snapshot(refused).await?;
-        ensure!(before == after, "refused requests changed\n  {before}\nto\n  {after}");
+        ensure!(
+            before == after,
+            "refused requests changed\n  {before}\nto\n  {after}"
+        );
         for principal in row.need.least() {
             let fixture = match fixture.take() {
                 Some(unchanged) => unchanged,
                 None => self.fixture(row, via).await?,
             };
-            let outcome = send(&self.callers[&(principal, role == USERS_AT)], via, row, &fixture).await?;
-            ensure!(is_service(row, &fixture, role, &outcome), "{principal} got {outcome}");
+            let outcome = send(
+                &self.callers[&(principal, role == USERS_AT)],
+                via,
+                row,
+                &fixture,
+            )
+            .await?;
+            ensure!(
+                is_service(row, &fixture, role, &outcome),
+                "{principal} got {outcome}"
+            );
         }
         Ok(())
     }
@@ -139,7 +205,10 @@ impl Matrix {
         }
         let mut fixture = self.world.fixture().await?;
         if let Some((operation, body)) = row.preparation {
-            self.world.admin.call(via, &fixture.fill(operation), &fixture.json(body)).await?;
+            self.world
+                .admin
+                .call(via, &fixture.fill(operation), &fixture.json(body))
+                .await?;
         }
         if row.has_transaction {
             fixture.begin_transaction(&self.world.admin).await?;
@@ -156,13 +225,19 @@ impl Matrix {
 }
 
 fn is_refusal(row: &Row, fixture: &Fixture, principal: Principal, outcome: &Outcome) -> bool {
-    let is_hidden = |body: &str| row.lists.is_some_and(|name| !body.contains(&fixture.fill(name)));
+    let is_hidden = |body: &str| {
+        row.lists
+            .is_some_and(|name| !body.contains(&fixture.fill(name)))
+    };
     match outcome {
-        Outcome::Http { body, .. } | Outcome::Kafka { body, .. } if body.contains(SECRET_VALUE) => false,
+        Outcome::Http { body, .. } | Outcome::Kafka { body, .. } if body.contains(SECRET_VALUE) => {
+            false
+        }
         Outcome::Http { status, .. } if principal == Principal::Anonymous => *status == 401,
         Outcome::Http { status, body } => *status == 403 || (*status == 200 && is_hidden(body)),
         Outcome::Kafka { code, body } => {
-            let may_use_group = matches!(principal, Principal::Team { group, .. } if group & READ != 0);
+            let may_use_group =
+                matches!(principal, Principal::Team { group, .. } if group & READ != 0);
             DENIED.contains(code)
                 || (*code == 0 && is_hidden(body))
                 || (row.has_member && may_use_group && REJOIN.contains(code))
@@ -172,14 +247,21 @@ fn is_refusal(row: &Row, fixture: &Fixture, principal: Principal, outcome: &Outc
 }
 
 fn is_service(row: &Row, fixture: &Fixture, role: Role, outcome: &Outcome) -> bool {
-    let is_shown = |body: &str| row.lists.is_none_or(|name| body.contains(&fixture.fill(name)));
+    let is_shown = |body: &str| {
+        row.lists
+            .is_none_or(|name| body.contains(&fixture.fill(name)))
+    };
     match outcome {
-        Outcome::Http { status, body } => i32::from(*status) == row.result.unwrap_or(200) && is_shown(body),
-        Outcome::Kafka { code: NOT_LEADER, .. } => role != Role::Leader,
+        Outcome::Http { status, body } => {
+            i32::from(*status) == row.result.unwrap_or(200) && is_shown(body)
+        }
+        Outcome::Kafka {
+            code: NOT_LEADER, ..
+        } => role != Role::Leader,
         Outcome::Kafka { code, body } => {
             // A broker reports the sizes of its own replicas only.
-            let has_none =
-                matches!(row.operation, Operation::Kafka(Api::DescribeLogDirs)) && role != Role::Leader;
+            let has_none = matches!(row.operation, Operation::Kafka(Api::DescribeLogDirs))
+                && role != Role::Leader;
             i32::from(*code) == row.result.unwrap_or(0) && (is_shown(body) || has_none)
         }
         Outcome::Disconnected => false,
@@ -194,8 +276,9 @@ async fn send(caller: &Caller, via: u32, row: &Row, fixture: &Fixture) -> Result
         }
         Operation::Kafka(api) => return send_kafka(caller, via, api, fixture).await,
     };
-    let operation =
-        fixture.fill(&[row.instead.unwrap_or(route), row.query].concat()).replace("{via}", &via.to_string());
+    let operation = fixture
+        .fill(&[row.instead.unwrap_or(route), row.query].concat())
+        .replace("{via}", &via.to_string());
     let path = operation.split_once(' ').unwrap().1;
     if route.ends_with("/stream") {
         return Ok(Outcome::Http {
@@ -203,7 +286,11 @@ async fn send(caller: &Caller, via: u32, row: &Row, fixture: &Fixture) -> Result
             body: String::new(),
         });
     }
-    let body = if row.body.is_empty() { NO_BODY.clone() } else { fixture.json(row.body) };
+    let body = if row.body.is_empty() {
+        NO_BODY.clone()
+    } else {
+        fixture.json(row.body)
+    };
     let response = caller.send(via, &operation, &body).await?;
     let (mut status, mut body) = (response.status, response.text());
     if status == 200 && path.starts_with("/export/") {
@@ -227,26 +314,39 @@ async fn list(caller: &Caller, api: Api, fixture: &Fixture) -> Result<Outcome> {
         match send_kafka(caller, via, api, fixture).await? {
             Outcome::Kafka { code: 0, body } => merged += &body,
             refused => {
-                ensure!(merged.is_empty(), "only broker {via} responded with {refused}");
+                ensure!(
+                    merged.is_empty(),
+                    "only broker {via} responded with {refused}"
+                );
                 return Ok(refused);
             }
         }
     }
-    Ok(Outcome::Kafka { code: 0, body: merged })
+    Ok(Outcome::Kafka {
+        code: 0,
+        body: merged,
+    })
 }
 
 async fn send_kafka(caller: &Caller, mut via: u32, api: Api, fixture: &Fixture) -> Result<Outcome> {
     until("a final error code", async || {
-        let Ok(response) = fixture.request(api).send(&mut caller.connect(via).await?, api).await else {
+        let Ok(response) = fixture
+            .request(api)
+            .send(&mut caller.connect(via).await?, api)
+            .await
+        else {
             return Ok(Outcome::Disconnected);
         };
         if response.code == NOT_COORDINATOR {
             via = via % 3 + 1;
         }
-        let is_final =
-            !RETRIABLE.contains(&response.code) || (response.code == NOT_LEADER && via != fixture.leader);
+        let is_final = !RETRIABLE.contains(&response.code)
+            || (response.code == NOT_LEADER && via != fixture.leader);
         ensure!(is_final, "error code {}", response.code);
-        Ok(Outcome::Kafka { code: response.code, body: String::from_utf8_lossy(&response.body).into_owned() })
+        Ok(Outcome::Kafka {
+            code: response.code,
+            body: String::from_utf8_lossy(&response.body).into_owned(),
+        })
     })
     .await
 }

@@ -69,8 +69,14 @@ async fn the_cluster_behaves_like_the_model() {
             None => all_decided = false,
         }
     }
-    let missed: Vec<_> = COMBINATIONS.into_iter().filter(|name| !reached.contains(name)).collect();
-    assert!(missed.is_empty() || !all_decided, "no seed reaches {missed:?}");
+    let missed: Vec<_> = COMBINATIONS
+        .into_iter()
+        .filter(|name| !reached.contains(name))
+        .collect();
+    assert!(
+        missed.is_empty() || !all_decided,
+        "no seed reaches {missed:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -82,7 +88,8 @@ async fn fresh_seeds() {
         return;
     }
     let duration = variable("DURATION").unwrap_or_else(|| "1m".to_owned());
-    let end = Instant::now() + Duration::from_millis(milliseconds(&duration).expect("DURATION such as 20m"));
+    let end = Instant::now()
+        + Duration::from_millis(milliseconds(&duration).expect("DURATION such as 20m"));
     while Instant::now() < end {
         // Sequences leave their topics behind, so a new cluster keeps the later ones quick.
         let caller = start().await;
@@ -95,7 +102,14 @@ async fn fresh_seeds() {
 async fn start() -> Caller {
     // Its records are tiny, so even smaller segments are needed to roll.
     let environment = vec![(SMALL_SEGMENTS.0.to_owned(), "32768".to_owned())];
-    Caller::new(Arc::new(Cluster::ready(Settings { kafka: true, environment, ..Settings::default() }).await))
+    Caller::new(Arc::new(
+        Cluster::ready(Settings {
+            kafka: true,
+            environment,
+            ..Settings::default()
+        })
+        .await,
+    ))
 }
 
 /// Runs the sequence of a seed, and returns the combinations that it reached; `None` if it ended [`Undecided`].
@@ -103,7 +117,10 @@ async fn check(caller: &Caller, seed: u64) -> Option<BTreeSet<&'static str>> {
     let (mut operations, began) = (sequence(seed), Instant::now());
     match Run::all(caller, &operations).await {
         Ok(reached) => {
-            eprintln!("seed {seed} passed in {:.1?}, and reached {reached:?}", began.elapsed());
+            eprintln!(
+                "seed {seed} passed in {:.1?}, and reached {reached:?}",
+                began.elapsed()
+            );
             Some(reached)
         }
         Err((_, error)) if error.is::<Undecided>() => {
@@ -114,7 +131,10 @@ async fn check(caller: &Caller, seed: u64) -> Option<BTreeSet<&'static str>> {
             eprintln!("seed {seed} failed at operation {count}: {error:#}\nshrinking the sequence");
             operations.truncate(count);
             let (operations, error) = shrink(caller, operations, error).await;
-            let lines: String = operations.iter().map(|operation| format!("  {operation:?}\n")).collect();
+            let lines: String = operations
+                .iter()
+                .map(|operation| format!("  {operation:?}\n"))
+                .collect();
             panic!("make model-test SEED={seed} fails after:\n{lines}{error:#}");
         }
     }

@@ -36,7 +36,15 @@ async fn a_program_publishes_without_any_setting_and_one_of_another_namespace_on
         "spec": {"serviceAccounts": [account], "topics": [name], "allow": ["publish"]},
     });
     home.apply(&grant).await.unwrap();
-    home.call(["wait", "--for=condition=Ready", "grant/guest", "--timeout=30s"]).run().await.unwrap();
+    home.call([
+        "wait",
+        "--for=condition=Ready",
+        "grant/guest",
+        "--timeout=30s",
+    ])
+    .run()
+    .await
+    .unwrap();
     job::python(&elsewhere, &program).await.unwrap();
     home.remove("grant/guest").await;
     elsewhere.delete(Duration::from_secs(120)).await;
@@ -56,5 +64,9 @@ async fn metrics_are_scraped_without_a_token_and_nothing_else_is_told() {
     assert!(metrics.contains("pubsub_"), "{metrics}");
     let nobody = Content::default().with("authorization", "");
     let url = format!("{}/admin/topics", held.release.url(1));
-    Http::new().send("GET", &url, nobody).await.unwrap().expect_problem(401, "UNAUTHENTICATED");
+    Http::new()
+        .send("GET", &url, nobody)
+        .await
+        .unwrap()
+        .expect_problem(401, "UNAUTHENTICATED");
 }

@@ -20,9 +20,11 @@ const INSTALL_MAX: Duration = Duration::from_secs(60);
 #[ignore = "needs a kind cluster: make kind-test"]
 async fn every_program_of_the_image_runs_where_pods_are_restricted() {
     let namespace = Namespace::fresh("pubsub-image").await;
-    for (command, argument) in
-        [("/pubsub", "cluster"), ("/pubsub-broker", "BROKER_ID"), ("/pubsub-discovery", "DISCOVERY_PORT")]
-    {
+    for (command, argument) in [
+        ("/pubsub", "cluster"),
+        ("/pubsub-broker", "BROKER_ID"),
+        ("/pubsub-discovery", "DISCOVERY_PORT"),
+    ] {
         let help = job::run(&namespace, command, &["--help"], &[]).await;
         assert!(help.contains(argument), "{command}: {help}");
     }
@@ -36,7 +38,11 @@ async fn a_release_without_values_is_ready_within_a_minute() {
     let took = held.release.installed_in();
     figure("helm install without values until all is ready", took);
     assert!(took < INSTALL_MAX, "it took {took:?}");
-    assert_eq!(held.release.restarts().await.unwrap(), 0, "containers were started again");
+    assert_eq!(
+        held.release.restarts().await.unwrap(),
+        0,
+        "containers were started again"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -48,7 +54,15 @@ async fn records_go_in_by_the_service_and_come_out_of_every_pod_by_its_name() {
     // The image holds one text of many lines.
     let text = std::fs::read_to_string(checkout("LICENSE")).unwrap();
     let lines: Vec<&str> = text.lines().collect();
-    let publish = ["publish", &name, "--file", "/LICENSE", "--partition", "0", "--quiet"];
+    let publish = [
+        "publish",
+        &name,
+        "--file",
+        "/LICENSE",
+        "--partition",
+        "0",
+        "--quiet",
+    ];
     job::pubsub(namespace, &held.release.service_url(), &publish).await;
     let most = lines.len().to_string();
     let subscribe = [
@@ -65,7 +79,11 @@ async fn records_go_in_by_the_service_and_come_out_of_every_pod_by_its_name() {
     ];
     for id in held.release.ids() {
         let printed = job::pubsub(namespace, &held.release.inner_url(id), &subscribe).await;
-        assert_eq!(printed.lines().collect::<Vec<_>>(), lines, "through broker {id}");
+        assert_eq!(
+            printed.lines().collect::<Vec<_>>(),
+            lines,
+            "through broker {id}"
+        );
     }
 }
 
@@ -88,7 +106,12 @@ async fn what_the_readme_shows_works_and_the_charts_own_test_passes() {
             None => {}
         }
     }
-    assert!(lines.iter().any(|line| line.contains("helm -n pubsub test pubsub")), "{lines:?}");
+    assert!(
+        lines
+            .iter()
+            .any(|line| line.contains("helm -n pubsub test pubsub")),
+        "{lines:?}"
+    );
     // Another test makes it anew.
     lines.push(
         r#"kubectl -n pubsub patch topic/orders --type merge -p '{"spec":{"deletionPolicy":"Delete"}}'"#,
@@ -97,12 +120,19 @@ async fn what_the_readme_shows_works_and_the_charts_own_test_passes() {
     let port = ports::free().port().to_string();
     let script = lines
         .join("\n")
-        .replace("-n pubsub ", &format!("-n {} ", held.release.namespace.name))
+        .replace(
+            "-n pubsub ",
+            &format!("-n {} ", held.release.namespace.name),
+        )
         .replace(" 8080:", &format!(" {port}:"))
         .replace("127.0.0.1:8080", &format!("127.0.0.1:{port}"))
         .replace("manifests/", &checkout("manifests/"))
         .replace(" test pubsub", " test pubsub --logs");
-    let printed = Call::of("bash", ["-c", &script]).within(Duration::from_secs(240)).run().await.unwrap();
+    let printed = Call::of("bash", ["-c", &script])
+        .within(Duration::from_secs(240))
+        .run()
+        .await
+        .unwrap();
     assert!(printed.contains("\"hello\""), "{printed}");
     assert!(printed.contains("POD LOGS: pubsub-test-check"), "{printed}");
 }
@@ -111,7 +141,12 @@ async fn what_the_readme_shows_works_and_the_charts_own_test_passes() {
 #[ignore = "needs a kind cluster: make kind-test"]
 async fn the_documented_commands_that_restart_nothing_work_on_a_default_install() {
     let held = release().await;
-    run_pages("quick", &held.release.namespace.name, Duration::from_secs(240)).await;
+    run_pages(
+        "quick",
+        &held.release.namespace.name,
+        Duration::from_secs(240),
+    )
+    .await;
 }
 
 /// Runs one of the lists of documented commands in `tests/kind/pages.py`.
@@ -130,21 +165,38 @@ async fn a_release_is_uninstalled_with_topics_left_and_installed_again_and_its_n
     let release = Release::install(OTHER_NAMESPACE, WITHOUT_CRD).await;
     for policy in ["Delete", "DeleteIfEmpty", "Retain"] {
         let spec = json!({"deletionPolicy": policy});
-        TopicObject::ready(&release.namespace, &format!("left-{}", policy.to_lowercase()), &spec).await;
+        TopicObject::ready(
+            &release.namespace,
+            &format!("left-{}", policy.to_lowercase()),
+            &spec,
+        )
+        .await;
     }
     release.uninstall().await;
     release.install_again(WITHOUT_CRD).await;
     let began = Instant::now();
     TopicObject::ready(&release.namespace, "again", &json!({})).await;
-    figure("a Topic is Ready after helm uninstall and helm install", began.elapsed());
+    figure(
+        "a Topic is Ready after helm uninstall and helm install",
+        began.elapsed(),
+    );
 
     let began = Instant::now();
     release.uninstall().await;
     let uninstalled = began.elapsed();
     let took = release.namespace.delete(NAMESPACE_END_MAX).await;
-    figure("helm uninstall with Topics left, and the end of the namespace", [uninstalled, took]);
-    assert!(uninstalled + took < NAMESPACE_END_MAX, "{uninstalled:?} and {took:?}");
-    assert!(kubectl(["get", CRD]).run().await.is_ok(), "the resource definition is kept");
+    figure(
+        "helm uninstall with Topics left, and the end of the namespace",
+        [uninstalled, took],
+    );
+    assert!(
+        uninstalled + took < NAMESPACE_END_MAX,
+        "{uninstalled:?} and {took:?}"
+    );
+    assert!(
+        kubectl(["get", CRD]).run().await.is_ok(),
+        "the resource definition is kept"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -154,8 +206,16 @@ async fn a_namespace_that_is_deleted_with_the_release_in_it_ends_though_topics_a
     let release = Release::install(OTHER_NAMESPACE, WITHOUT_CRD).await;
     for policy in ["Delete", "DeleteIfEmpty"] {
         let spec = json!({"deletionPolicy": policy});
-        TopicObject::ready(&release.namespace, &format!("left-{}", policy.to_lowercase()), &spec).await;
+        TopicObject::ready(
+            &release.namespace,
+            &format!("left-{}", policy.to_lowercase()),
+            &spec,
+        )
+        .await;
     }
     let took = release.namespace.delete(2 * NAMESPACE_END_MAX).await;
-    figure("the end of a namespace with the release and Topics in it", took);
+    figure(
+        "the end of a namespace with the release and Topics in it",
+        took,
+    );
 }

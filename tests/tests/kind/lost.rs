@@ -31,11 +31,21 @@ async fn broker_lost_under_load(
     let (name, topic) = topic(release, "lost").await;
     let object = TopicObject::named(&release.namespace, &name);
     let victim = victim(&topic).await;
-    let (load, witness) = (Load::start(release, &topic, 4, 1), Witness::of(release, &name));
+    let (load, witness) = (
+        Load::start(release, &topic, 4, 1),
+        Witness::of(release, &name),
+    );
     load.progress(200).await;
     lose(victim).await;
     load.progress(200).await;
-    release.namespace.wait(&format!("pod/{}", release.pod(victim)), "condition=Ready", ROLL_DEADLINE).await;
+    release
+        .namespace
+        .wait(
+            &format!("pod/{}", release.pod(victim)),
+            "condition=Ready",
+            ROLL_DEADLINE,
+        )
+        .await;
     release.wait_ready().await;
     topic.wait_isr(victim, &release.ids()).await;
     load.progress(100).await;
@@ -54,7 +64,9 @@ async fn nothing_acknowledged_is_lost_when_the_controllers_process_is_killed() {
     let release = &held.release;
     let controller = async |_: &Topic| release.controller().await;
     broker_lost_under_load(release, "the controller killed", controller, async |id| {
-        process::signal(&release.namespace, &release.pod(id), "KILL").await.unwrap();
+        process::signal(&release.namespace, &release.pod(id), "KILL")
+            .await
+            .unwrap();
     })
     .await;
 }
@@ -69,7 +81,9 @@ async fn nothing_acknowledged_is_lost_when_the_leaders_process_is_killed() {
         "the leader killed",
         async |topic| topic.leader().await,
         async |id| {
-            process::signal(&release.namespace, &release.pod(id), "KILL").await.unwrap();
+            process::signal(&release.namespace, &release.pod(id), "KILL")
+                .await
+                .unwrap();
         },
     )
     .await;
@@ -98,29 +112,58 @@ async fn nothing_acknowledged_is_lost_when_the_leaders_pod_is_deleted_by_force()
 async fn service_accounts_are_accepted_again_after_all_volumes_are_lost() {
     let held = release().await;
     let (release, namespace) = (&held.release, &held.release.namespace);
-    let token = namespace.call(["create", "token", "default"]).run().await.unwrap();
+    let token = namespace
+        .call(["create", "token", "default"])
+        .run()
+        .await
+        .unwrap();
     let is_accepted = async || {
         let content = Content::default().with("authorization", &format!("Bearer {}", token.trim()));
-        let answer = Http::new().send("GET", &format!("{}/admin/topics", release.url(1)), content).await?;
+        let answer = Http::new()
+            .send("GET", &format!("{}/admin/topics", release.url(1)), content)
+            .await?;
         anyhow::ensure!(answer.status == 200, "{answer}");
         Ok(())
     };
     eventually("the token is accepted", ROLL_DEADLINE, &is_accepted).await;
-    release.begin_upgrade(&["--set", "broker.replicaCount=0"]).await.unwrap();
+    release
+        .begin_upgrade(&["--set", "broker.replicaCount=0"])
+        .await
+        .unwrap();
     let claims = namespace.call(["delete", "pvc", "-l", "app.kubernetes.io/component=broker"]);
     claims.within(ROLL_DEADLINE).run().await.unwrap();
-    release.begin_upgrade(&["--set", "broker.replicaCount=3"]).await.unwrap();
+    release
+        .begin_upgrade(&["--set", "broker.replicaCount=3"])
+        .await
+        .unwrap();
     release.wait_ready().await;
     let ready = Instant::now();
-    eventually("the operator sends the keys again", ROLL_DEADLINE, &is_accepted).await;
-    figure("tokens are accepted after empty brokers are ready", ready.elapsed());
-    namespace.rolled_out("statefulset/pubsub-broker", ROLL_DEADLINE).await;
+    eventually(
+        "the operator sends the keys again",
+        ROLL_DEADLINE,
+        &is_accepted,
+    )
+    .await;
+    figure(
+        "tokens are accepted after empty brokers are ready",
+        ready.elapsed(),
+    );
+    namespace
+        .rolled_out("statefulset/pubsub-broker", ROLL_DEADLINE)
+        .await;
 }
 
 /// A topic whose leader is on another node than the operator, with that leader: what stops with the node is not its witness too.
 async fn topic_led_elsewhere(release: &Arc<Release>) -> (String, Topic, u32, String) {
-    let operators = release.namespace.list("pods", "app.kubernetes.io/component=operator").await.unwrap();
-    let taken: Vec<&str> = operators.iter().filter_map(|pod| at(pod, "/spec/nodeName").as_str()).collect();
+    let operators = release
+        .namespace
+        .list("pods", "app.kubernetes.io/component=operator")
+        .await
+        .unwrap();
+    let taken: Vec<&str> = operators
+        .iter()
+        .filter_map(|pod| at(pod, "/spec/nodeName").as_str())
+        .collect();
     for _ in 0..TOPICS_TRIED {
         let (name, topic) = topic(release, "node-lost").await;
         let leader = topic.leader().await;
@@ -148,18 +191,29 @@ async fn nothing_acknowledged_is_lost_when_a_node_stops_and_topics_tell_the_trut
     let namespace = &release.namespace;
     let (name, topic, victim, node_name) = topic_led_elsewhere(release).await;
     let names = [name, spread(release, 1).await, spread(release, 2).await];
-    let [object, single, double] = [0, 1, 2].map(|index: usize| TopicObject::named(namespace, &names[index]));
+    let [object, single, double] =
+        [0, 1, 2].map(|index: usize| TopicObject::named(namespace, &names[index]));
     object.wait_cell("ISR", "3/3").await;
-    let witnesses: Vec<Witness> = names.iter().map(|name| Witness::of(release, name)).collect();
+    let witnesses: Vec<Witness> = names
+        .iter()
+        .map(|name| Witness::of(release, name))
+        .collect();
     let load = Load::start(release, &topic, 4, 1);
     load.progress(200).await;
 
     let cut = Instant::now();
     node::cut(&node_name).await;
-    let others: Vec<u32> = release.ids().into_iter().filter(|id| *id != victim).collect();
+    let others: Vec<u32> = release
+        .ids()
+        .into_iter()
+        .filter(|id| *id != victim)
+        .collect();
     let brokers = async {
         topic.wait_isr(others[0], &others).await;
-        figure("the brokers' own ISR falls after a node stops", cut.elapsed());
+        figure(
+            "the brokers' own ISR falls after a node stops",
+            cut.elapsed(),
+        );
     };
     let column = async {
         object.wait_cell("ISR", "2/3").await;
@@ -168,19 +222,27 @@ async fn nothing_acknowledged_is_lost_when_a_node_stops_and_topics_tell_the_trut
     tokio::join!(brokers, column);
     single.wait_condition("Ready", "False", "NoLeader").await;
     double.wait_condition("Ready", "False", "BelowMinISR").await;
-    figure("Ready is False for topics that need that node", cut.elapsed());
+    figure(
+        "Ready is False for topics that need that node",
+        cut.elapsed(),
+    );
     load.progress(200).await;
     object.wait_condition("Replicated", "False", "").await;
     object.wait_condition("Ready", "True", "").await;
     node::wait_lost(&node_name).await;
 
     node::start(&node_name).await;
-    namespace.rolled_out("statefulset/pubsub-broker", ROLL_DEADLINE).await;
+    namespace
+        .rolled_out("statefulset/pubsub-broker", ROLL_DEADLINE)
+        .await;
     release.wait_ready().await;
     let back = Instant::now();
     topic.wait_isr(victim, &release.ids()).await;
     object.wait_cell("ISR", "3/3").await;
-    figure("the ISR column returns after the broker is ready", back.elapsed());
+    figure(
+        "the ISR column returns after the broker is ready",
+        back.elapsed(),
+    );
     load.progress(100).await;
     judge(load, &topic, &release.ids(), "a node stopped", PAUSE_MAX).await;
     for object in [object, single, double] {

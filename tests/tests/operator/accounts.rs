@@ -14,13 +14,24 @@ use serde_json::json;
 
 async fn cluster() -> Cluster {
     let environment = [("PUBSUB_AUTH", "on"), ("PUBSUB_AUDIENCE", "pubsub")];
-    let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
-    Cluster::ready(Settings { brokers: 1, voters: vec![1], environment, ..Settings::default() }).await
+    let environment = environment
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .to_vec();
+    Cluster::ready(Settings {
+        brokers: 1,
+        voters: vec![1],
+        environment,
+        ..Settings::default()
+    })
+    .await
 }
 
 async fn status(cluster: &Cluster, token: &str) -> anyhow::Result<u16> {
     let content = Content::default().with("Authorization", &format!("Bearer {token}"));
-    Ok(Http::new().send("GET", &format!("{}/admin/brokers", cluster.url(1)), content).await?.status)
+    Ok(Http::new()
+        .send("GET", &format!("{}/admin/brokers", cluster.url(1)), content)
+        .await?
+        .status)
 }
 
 async fn until(cluster: &Cluster, what: &str, token: &str, expected: u16) {
@@ -34,14 +45,23 @@ async fn until(cluster: &Cluster, what: &str, token: &str, expected: u16) {
 
 /// Creates an account, and returns a token for a year with the API server's audience.
 async fn account(release: &Installed, name: &str) -> String {
-    release.kubectl(&format!("create serviceaccount {name}")).await.unwrap();
-    release.kubectl(&format!("create token {name} --duration=8760h")).await.unwrap()
+    release
+        .kubectl(&format!("create serviceaccount {name}"))
+        .await
+        .unwrap();
+    release
+        .kubectl(&format!("create token {name} --duration=8760h"))
+        .await
+        .unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a control plane: make operator"]
 async fn brokers_that_lost_their_volumes_or_have_other_keys_get_the_current_ones() {
-    let (release, cluster) = (Installed::new("keys", Tool::Kubectl, "auth.mode=on").await, cluster().await);
+    let (release, cluster) = (
+        Installed::new("keys", Tool::Kubectl, "auth.mode=on").await,
+        cluster().await,
+    );
     let _operator = release.operator(&cluster, &[]).await;
     let token = account(&release, "worker").await;
     until(&cluster, "the token is accepted", &token, 200).await;
@@ -51,7 +71,13 @@ async fn brokers_that_lost_their_volumes_or_have_other_keys_get_the_current_ones
     until(&cluster, "the keys are sent again", &token, 200).await;
 
     let credentials = Credentials::Secret(PeerSecret::new(SECRET).unwrap());
-    let client = Client::with_config(&cluster.urls(), TransportConfig { credentials, ..Default::default() });
+    let client = Client::with_config(
+        &cluster.urls(),
+        TransportConfig {
+            credentials,
+            ..Default::default()
+        },
+    );
     let admin = client.unwrap().admin();
     let current = admin.account_keys().await.unwrap().unwrap();
     assert_eq!(
@@ -59,26 +85,49 @@ async fn brokers_that_lost_their_volumes_or_have_other_keys_get_the_current_ones
         json!([["https://localhost"], ["https://localhost"]])
     );
     // As after a rotation: what the brokers have is not what Kubernetes publishes.
-    admin.set_account_keys(&json!({"keys": [{"kty": "EC", "kid": "former"}]})).await.unwrap();
+    admin
+        .set_account_keys(&json!({"keys": [{"kty": "EC", "kid": "former"}]}))
+        .await
+        .unwrap();
     until(&cluster, "the former key is replaced", &token, 200).await;
-    assert_eq!(admin.account_keys().await.unwrap().unwrap().keys, current.keys);
+    assert_eq!(
+        admin.account_keys().await.unwrap().unwrap().keys,
+        current.keys
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a control plane: make operator"]
 async fn deleting_an_account_revokes_its_tokens_also_while_the_operator_is_down() {
-    let (release, cluster) =
-        (Installed::new("revoked", Tool::Kubectl, "auth.mode=on").await, cluster().await);
+    let (release, cluster) = (
+        Installed::new("revoked", Tool::Kubectl, "auth.mode=on").await,
+        cluster().await,
+    );
     let operator = release.operator(&cluster, &[]).await;
-    let (first, unnoticed) = (account(&release, "worker").await, account(&release, "other").await);
+    let (first, unnoticed) = (
+        account(&release, "worker").await,
+        account(&release, "other").await,
+    );
     until(&cluster, "the token is accepted", &first, 200).await;
-    release.kubectl("delete serviceaccount worker").await.unwrap();
+    release
+        .kubectl("delete serviceaccount worker")
+        .await
+        .unwrap();
     let second = account(&release, "worker").await;
-    until(&cluster, "the deleted account's token is refused", &first, 401).await;
+    until(
+        &cluster,
+        "the deleted account's token is refused",
+        &first,
+        401,
+    )
+    .await;
     until(&cluster, "its successor's is accepted", &second, 200).await;
 
     operator.kill();
-    release.kubectl("delete serviceaccount other").await.unwrap();
+    release
+        .kubectl("delete serviceaccount other")
+        .await
+        .unwrap();
     assert_eq!(status(&cluster, &unnoticed).await.unwrap(), 200);
     let _operator = release.operator(&cluster, &[]).await;
     until(&cluster, "the next operator revokes it", &unnoticed, 401).await;

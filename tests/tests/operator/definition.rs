@@ -25,11 +25,18 @@ async fn an_object_without_a_spec_has_the_defaults_and_its_rules() {
     let metadata = "apiVersion: pubsub.dev/v1alpha1\nkind: Topic\nmetadata: {name: NAME}\n";
     for (name, rest) in [("without", ""), ("empty", "spec:\n")] {
         let manifest = metadata.replace("NAME", name) + rest;
-        space.server.kubectl_with(&["-n", &space.name, "apply", "-f", "-"], &manifest).await.unwrap();
+        space
+            .server
+            .kubectl_with(&["-n", &space.name, "apply", "-f", "-"], &manifest)
+            .await
+            .unwrap();
         let topic = space.get(name).await.unwrap();
         assert_eq!((topic.spec.partitions, topic.topic_name()), (1, name));
         space.apply(name, &json!({"partitions": 3})).await.unwrap();
-        let shrunk = space.server.kubectl_with(&["-n", &space.name, "replace", "-f", "-"], &manifest).await;
+        let shrunk = space
+            .server
+            .kubectl_with(&["-n", &space.name, "replace", "-f", "-"], &manifest)
+            .await;
         let refused = format!("{:#}", shrunk.unwrap_err());
         assert!(refused.contains("can only grow"), "{refused}");
     }
@@ -40,7 +47,10 @@ async fn an_object_without_a_spec_has_the_defaults_and_its_rules() {
 async fn specs_that_could_never_work_are_refused_with_what_would_be_right() {
     let space = space("refused").await;
     let cases = [
-        (json!({"minInSyncReplicas": 3, "replicationFactor": 2}), "minInSyncReplicas must not be more"),
+        (
+            json!({"minInSyncReplicas": 3, "replicationFactor": 2}),
+            "minInSyncReplicas must not be more",
+        ),
         (json!({"partitions": 0}), "partitions"),
         (json!({"partitions": 257}), "partitions"),
         (json!({"replicationFactor": 10}), "replicationFactor"),
@@ -49,7 +59,10 @@ async fn specs_that_could_never_work_are_refused_with_what_would_be_right() {
         (json!({"topicName": "a b"}), "topicName"),
         (json!({"topicName": "x".repeat(201)}), "topicName"),
         (json!({"retention": {"duration": "soon"}}), "duration"),
-        (json!({"retention": {"bytesPerPartition": "1KB"}}), "bytesPerPartition"),
+        (
+            json!({"retention": {"bytesPerPartition": "1KB"}}),
+            "bytesPerPartition",
+        ),
         (json!({"maxRecordBytes": "-1"}), "maxRecordBytes"),
         (json!({"cleanupPolicy": "Never"}), "cleanupPolicy"),
         (json!({"deletionPolicy": "delete"}), "deletionPolicy"),
@@ -63,7 +76,10 @@ async fn specs_that_could_never_work_are_refused_with_what_would_be_right() {
         json!({"topicName": "Some.Name_with-all", "encryption": "Disabled"}),
         json!({"minInSyncReplicas": 2}),
     ] {
-        space.apply(&format!("good-{}", good.to_string().len()), &good).await.unwrap();
+        space
+            .apply(&format!("good-{}", good.to_string().len()), &good)
+            .await
+            .unwrap();
     }
 }
 
@@ -72,20 +88,60 @@ async fn specs_that_could_never_work_are_refused_with_what_would_be_right() {
 async fn changes_that_would_lose_something_are_refused() {
     let space = space("changes").await;
     let cases: [(&str, Value, Value, Option<&str>); 9] = [
-        ("grow", json!({"partitions": 2}), json!({"partitions": 3}), None),
-        ("shrink", json!({"partitions": 3}), json!({"partitions": 2}), Some("can only grow")),
-        ("unset", json!({"partitions": 3}), json!({}), Some("can only grow")),
-        ("rename", json!({"topicName": "a"}), json!({"topicName": "b"}), Some("topicName can't be changed")),
-        ("forget", json!({"topicName": "a"}), json!({}), Some("topicName can't be changed")),
-        ("spell-out", json!({}), json!({"topicName": "spell-out"}), None),
+        (
+            "grow",
+            json!({"partitions": 2}),
+            json!({"partitions": 3}),
+            None,
+        ),
+        (
+            "shrink",
+            json!({"partitions": 3}),
+            json!({"partitions": 2}),
+            Some("can only grow"),
+        ),
+        (
+            "unset",
+            json!({"partitions": 3}),
+            json!({}),
+            Some("can only grow"),
+        ),
+        (
+            "rename",
+            json!({"topicName": "a"}),
+            json!({"topicName": "b"}),
+            Some("topicName can't be changed"),
+        ),
+        (
+            "forget",
+            json!({"topicName": "a"}),
+            json!({}),
+            Some("topicName can't be changed"),
+        ),
+        (
+            "spell-out",
+            json!({}),
+            json!({"topicName": "spell-out"}),
+            None,
+        ),
         (
             "downgrade",
             json!({"encryption": "Required"}),
             json!({"encryption": "Disabled"}),
             Some("stays Required"),
         ),
-        ("loosen", json!({"encryption": "Required"}), json!({}), Some("stays Required")),
-        ("tighten", json!({"encryption": "Disabled"}), json!({"encryption": "Required"}), None),
+        (
+            "loosen",
+            json!({"encryption": "Required"}),
+            json!({}),
+            Some("stays Required"),
+        ),
+        (
+            "tighten",
+            json!({"encryption": "Disabled"}),
+            json!({"encryption": "Required"}),
+            None,
+        ),
     ];
     for (name, before, after, refused) in cases {
         space.apply(name, &before).await.unwrap();

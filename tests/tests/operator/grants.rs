@@ -13,17 +13,27 @@ async fn apply(space: &Space, name: &str, spec: &Value) {
         "apiVersion": "pubsub.dev/v1alpha1", "kind": "Grant",
         "metadata": {"name": name, "namespace": space.name}, "spec": spec,
     });
-    space.server.kubectl_with(&["apply", "-f", "-"], &object.to_string()).await.unwrap();
+    space
+        .server
+        .kubectl_with(&["apply", "-f", "-"], &object.to_string())
+        .await
+        .unwrap();
 }
 
 /// Waits until a grant is what it should be, and returns what is said of it.
 async fn until(space: &Space, name: &str, reason: &str) -> String {
     eventually(&format!("{name} is {reason}"), TOPIC_DEADLINE, async || {
-        let found = space.server.kubectl(&["-n", &space.name, "get", "grant", name, "-o", "json"]).await?;
+        let found = space
+            .server
+            .kubectl(&["-n", &space.name, "get", "grant", name, "-o", "json"])
+            .await?;
         let found: Value = serde_json::from_str(&found)?;
         let condition = &found["status"]["conditions"][0];
         ensure!(condition["reason"] == reason, "{condition}");
-        Ok(condition["message"].as_str().context("a message")?.to_owned())
+        Ok(condition["message"]
+            .as_str()
+            .context("a message")?
+            .to_owned())
     })
     .await
 }
@@ -34,23 +44,45 @@ async fn a_service_account_may_do_what_a_grant_says_for_as_long_as_there_is_one(
     let space = space("grants").await;
     let audience = format!("pubsub.{}", space.name);
     let environment = [("PUBSUB_AUTH", "on"), ("PUBSUB_AUDIENCE", &audience)];
-    let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
-    let cluster = Cluster::ready(Settings { environment, ..Settings::default() }).await;
-    let _operator = Operator::of(&space, "operator-0", &cluster, &[("PUBSUB_CLUSTER_SECRET", SECRET)]);
+    let environment = environment
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .to_vec();
+    let cluster = Cluster::ready(Settings {
+        environment,
+        ..Settings::default()
+    })
+    .await;
+    let _operator = Operator::of(
+        &space,
+        "operator-0",
+        &cluster,
+        &[("PUBSUB_CLUSTER_SECRET", SECRET)],
+    );
     for name in ["orders", "secrets"] {
         space.apply(name, &json!({})).await.unwrap();
         space.ready(name).await;
     }
     let kubectl = async |arguments: &[&str]| {
         let arguments = [&["-n", space.name.as_str()], arguments].concat();
-        space.server.kubectl(&arguments).await.unwrap().trim().to_owned()
+        space
+            .server
+            .kubectl(&arguments)
+            .await
+            .unwrap()
+            .trim()
+            .to_owned()
     };
     kubectl(&["create", "serviceaccount", "worker"]).await;
     let token = kubectl(&["create", "token", "worker", "--audience", &audience]).await;
     let publish = async |topic: &str, token: &str| -> Answer {
-        let content = Content::json(r#"{"value":1}"#).with("Authorization", &format!("Bearer {token}"));
+        let content =
+            Content::json(r#"{"value":1}"#).with("Authorization", &format!("Bearer {token}"));
         Http::new()
-            .send("POST", &format!("{}/topics/{topic}/publish", cluster.url(2)), content)
+            .send(
+                "POST",
+                &format!("{}/topics/{topic}/publish", cluster.url(2)),
+                content,
+            )
             .await
             .unwrap()
     };
@@ -71,13 +103,31 @@ async fn a_service_account_may_do_what_a_grant_says_for_as_long_as_there_is_one(
         Ok(())
     })
     .await;
-    let refused = publish("secrets", &token).await.expect_problem(403, "FORBIDDEN");
-    assert!(refused["detail"].to_string().contains(&format!("{}/worker", space.name)), "{refused}");
+    let refused = publish("secrets", &token)
+        .await
+        .expect_problem(403, "FORBIDDEN");
+    assert!(
+        refused["detail"]
+            .to_string()
+            .contains(&format!("{}/worker", space.name)),
+        "{refused}"
+    );
     let meant_for_others = kubectl(&["create", "token", "worker", "--audience", "vault"]).await;
-    publish("orders", &meant_for_others).await.expect_problem(401, "UNAUTHENTICATED");
+    publish("orders", &meant_for_others)
+        .await
+        .expect_problem(401, "UNAUTHENTICATED");
 
-    apply(&space, "nobody", &json!({"topics": ["orders"], "allow": ["publish"]})).await;
-    assert!(until(&space, "nobody", "Refused").await.contains("applies to nobody"));
+    apply(
+        &space,
+        "nobody",
+        &json!({"topics": ["orders"], "allow": ["publish"]}),
+    )
+    .await;
+    assert!(
+        until(&space, "nobody", "Refused")
+            .await
+            .contains("applies to nobody")
+    );
 
     kubectl(&["delete", "grant", "workers"]).await;
     eventually("it may not any more", TOPIC_DEADLINE, async || {

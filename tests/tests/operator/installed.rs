@@ -36,8 +36,18 @@ impl Installed {
     }
 
     pub(crate) async fn in_space(space: Space, tool: Tool, settings: &str) -> Self {
-        let script = checkout(if tool == Tool::Helm4 { "scripts/helm4.sh" } else { "scripts/helm.sh" });
-        let helm = Call::of(&script, []).within(INSTALL_DEADLINE).run().await.unwrap().trim().to_owned();
+        let script = checkout(if tool == Tool::Helm4 {
+            "scripts/helm4.sh"
+        } else {
+            "scripts/helm.sh"
+        });
+        let helm = Call::of(&script, [])
+            .within(INSTALL_DEADLINE)
+            .run()
+            .await
+            .unwrap()
+            .trim()
+            .to_owned();
         let release = Self { space, tool, helm };
         release.upgrade(settings).await.unwrap();
         release
@@ -45,12 +55,27 @@ impl Installed {
 
     /// Installs or upgrades the release with the default values and these settings.
     pub(crate) async fn upgrade(&self, settings: &str) -> anyhow::Result<String> {
-        let (chart, common) = (checkout("charts/pubsub"), "crds.install=false,auth.existingSecret=secret");
-        let rest = ["pubsub", &chart, "--no-hooks", "--set", common, "--set", settings];
+        let (chart, common) = (
+            checkout("charts/pubsub"),
+            "crds.install=false,auth.existingSecret=secret",
+        );
+        let rest = [
+            "pubsub",
+            &chart,
+            "--no-hooks",
+            "--set",
+            common,
+            "--set",
+            settings,
+        ];
         if matches!(self.tool, Tool::Helm3 | Tool::Helm4) {
-            return self.helm(&[&["upgrade", "--install"], &rest[..]].concat()).await;
+            return self
+                .helm(&[&["upgrade", "--install"], &rest[..]].concat())
+                .await;
         }
-        let rendered = self.helm(&[&["template", "--kube-version=1.34.0"], &rest[..]].concat()).await?;
+        let rendered = self
+            .helm(&[&["template", "--kube-version=1.34.0"], &rest[..]].concat())
+            .await?;
         let mut apply = vec!["apply", "-f", "-"];
         if self.tool == Tool::KubectlPrune {
             apply.extend([
@@ -64,50 +89,100 @@ impl Installed {
 
     pub(crate) async fn helm(&self, arguments: &[&str]) -> anyhow::Result<String> {
         let kubeconfig = self.space.server.dir().join("plane/kubeconfig");
-        let place = ["--kubeconfig", kubeconfig.to_str().unwrap(), "--namespace", &self.space.name];
-        Call::of(&self.helm, arguments.iter().copied().chain(place)).within(3 * TOPIC_DEADLINE).run().await
+        let place = [
+            "--kubeconfig",
+            kubeconfig.to_str().unwrap(),
+            "--namespace",
+            &self.space.name,
+        ];
+        Call::of(&self.helm, arguments.iter().copied().chain(place))
+            .within(3 * TOPIC_DEADLINE)
+            .run()
+            .await
     }
 
     /// Runs kubectl with arguments that contain no spaces.
     pub(crate) async fn kubectl(&self, line: &str) -> anyhow::Result<String> {
-        let arguments: Vec<&str> = ["-n", &self.space.name].into_iter().chain(line.split(' ')).collect();
-        Ok(self.space.server.kubectl(&arguments).await?.trim().to_owned())
+        let arguments: Vec<&str> = ["-n", &self.space.name]
+            .into_iter()
+            .chain(line.split(' '))
+            .collect();
+        Ok(self
+            .space
+            .server
+            .kubectl(&arguments)
+            .await?
+            .trim()
+            .to_owned())
     }
 
     pub(crate) async fn get(&self, object: &str) -> anyhow::Result<Value> {
-        Ok(serde_json::from_str(&self.kubectl(&format!("get {object} -o json")).await?)?)
+        Ok(serde_json::from_str(
+            &self.kubectl(&format!("get {object} -o json")).await?,
+        )?)
     }
 
     pub(crate) async fn create(&self, object: &Value) {
         let arguments = ["-n", &self.space.name, "create", "-f", "-"];
-        self.space.server.kubectl_with(&arguments, &object.to_string()).await.unwrap();
+        self.space
+            .server
+            .kubectl_with(&arguments, &object.to_string())
+            .await
+            .unwrap();
     }
 
     /// Waits until a field of an object has a value, and returns the object.
     pub(crate) async fn until(&self, object: &str, path: &str, value: Value) -> Value {
-        eventually(&format!("{path} of {object} is {value}"), TOPIC_DEADLINE, async || {
-            let found = self.get(object).await?;
-            ensure!(found.pointer(path).unwrap_or(&Value::Null) == &value, "{:?}", found.pointer(path));
-            Ok(found)
-        })
+        eventually(
+            &format!("{path} of {object} is {value}"),
+            TOPIC_DEADLINE,
+            async || {
+                let found = self.get(object).await?;
+                ensure!(
+                    found.pointer(path).unwrap_or(&Value::Null) == &value,
+                    "{:?}",
+                    found.pointer(path)
+                );
+                Ok(found)
+            },
+        )
         .await
     }
 
     /// Waits until an entry of the scaling status contains a text, and returns the whole status.
     pub(crate) async fn reports(&self, key: &str, text: &str) -> Value {
-        eventually(&format!("{key} reports {text}"), 2 * TOPIC_DEADLINE, async || {
-            let status = self.get("configmap/pubsub-broker-status").await?["data"].take();
-            ensure!(status[key].as_str().is_some_and(|found| found.contains(text)), "{status}");
-            Ok(status)
-        })
+        eventually(
+            &format!("{key} reports {text}"),
+            2 * TOPIC_DEADLINE,
+            async || {
+                let status = self.get("configmap/pubsub-broker-status").await?["data"].take();
+                ensure!(
+                    status[key]
+                        .as_str()
+                        .is_some_and(|found| found.contains(text)),
+                    "{status}"
+                );
+                Ok(status)
+            },
+        )
         .await
     }
 
     /// Starts an operator under the chart's service account.
     pub(crate) async fn operator(&self, cluster: &Cluster, extra: &[(&str, &str)]) -> Operator {
-        let file = |name: &str| self.space.server.dir().join(format!("{}.{name}", self.space.name));
-        std::fs::write(file("token"), self.kubectl("create token pubsub-operator").await.unwrap()).unwrap();
-        let administrator = std::fs::read(self.space.server.dir().join("plane/kubeconfig")).unwrap();
+        let file = |name: &str| {
+            self.space
+                .server
+                .dir()
+                .join(format!("{}.{name}", self.space.name))
+        };
+        std::fs::write(
+            file("token"),
+            self.kubectl("create token pubsub-operator").await.unwrap(),
+        )
+        .unwrap();
+        let administrator =
+            std::fs::read(self.space.server.dir().join("plane/kubeconfig")).unwrap();
         let mut config: Value = serde_yaml::from_slice(&administrator).unwrap();
         config["users"][0]["user"] = json!({"tokenFile": file("token")});
         let kubeconfig = file("kubeconfig");
@@ -117,6 +192,11 @@ impl Installed {
             ("PUBSUB_STATEFULSET", "pubsub-broker"),
             ("PUBSUB_CLUSTER_SECRET", SECRET),
         ];
-        Operator::of(&self.space, "operator-0", cluster, &[&environment, extra].concat())
+        Operator::of(
+            &self.space,
+            "operator-0",
+            cluster,
+            &[&environment, extra].concat(),
+        )
     }
 }

@@ -15,7 +15,11 @@ const DEFINITION: &str = "crd/topics.pubsub.dev";
 
 /// Starts an API server whose CRDs can be deleted, and one broker.
 async fn start() -> (&'static ApiServer, Cluster) {
-    let settings = Settings { brokers: 1, voters: vec![1], ..Settings::default() };
+    let settings = Settings {
+        brokers: 1,
+        voters: vec![1],
+        ..Settings::default()
+    };
     tokio::join!(ApiServer::separate(), Cluster::ready(settings))
 }
 
@@ -23,20 +27,39 @@ async fn declare(space: &Space, kind: &str, name: &str, spec: Value) {
     let object =
         json!({"apiVersion": "pubsub.dev/v1alpha1", "kind": kind, "metadata": {"name": name}, "spec": spec})
             .to_string();
-    for command in [&["apply"][..], &["wait", "--for=condition=Ready", "--timeout=2m"]] {
+    for command in [
+        &["apply"][..],
+        &["wait", "--for=condition=Ready", "--timeout=2m"],
+    ] {
         let arguments = [command, &["-n", &space.name, "-f", "-"]].concat();
-        space.server.kubectl_with(&arguments, &object).await.unwrap();
+        space
+            .server
+            .kubectl_with(&arguments, &object)
+            .await
+            .unwrap();
     }
 }
 
 /// Declares `orders`, and gives it two records, a committed offset and a job in flight.
 async fn fill(space: &Space, cluster: &Cluster, prefix: &str) {
     declare(space, "Topic", "orders", json!({})).await;
-    declare(space, "Subscription", "workers", json!({"topic": "orders", "ackWait": "1h"})).await;
+    declare(
+        space,
+        "Subscription",
+        "workers",
+        json!({"topic": "orders", "ackWait": "1h"}),
+    )
+    .await;
 
     let topic = format!("{prefix}orders");
     let records = json!({"records": [{"value": 1}, {"value": 2}]});
-    ask(cluster, "POST", &format!("/topics/{topic}/publish"), &records).await;
+    ask(
+        cluster,
+        "POST",
+        &format!("/topics/{topic}/publish"),
+        &records,
+    )
+    .await;
     let commit = json!({"topic": topic, "group_id": format!("{prefix}readers"), "offset": 0});
     ask(cluster, "POST", "/commit", &commit).await;
     let take = json!({"topic": topic, "group_id": format!("{prefix}workers"), "max_records": 1, "timeout_ms": 5_000});
@@ -48,24 +71,42 @@ async fn assert_filled(cluster: &Cluster, prefix: &str) {
 
     let read = get(format!("/topics/{prefix}orders/records?from=earliest")).await;
     assert_eq!(read["records"].as_array().unwrap().len(), 2);
-    assert_eq!(get(format!("/groups/{prefix}readers")).await["partitions"][0]["committed"], 0);
+    assert_eq!(
+        get(format!("/groups/{prefix}readers")).await["partitions"][0]["committed"],
+        0
+    );
     let queue = &get(format!("/groups/{prefix}workers")).await["work"][0];
-    assert_eq!([&queue["out"], &queue["ack_wait_ms"]], [1, 3_600_000], "{queue}");
+    assert_eq!(
+        [&queue["out"], &queue["ack_wait_ms"]],
+        [1, 3_600_000],
+        "{queue}"
+    );
 }
 
 /// Deletes the Topic CRD first, while a tenant's Topics still have their finalizers.
 async fn delete_definitions(server: &ApiServer) {
-    server.kubectl(&["delete", DEFINITION, "--timeout=2m"]).await.unwrap();
+    server
+        .kubectl(&["delete", DEFINITION, "--timeout=2m"])
+        .await
+        .unwrap();
     let file = checkout("manifests/crd.yaml");
-    server.kubectl(&["delete", "-f", &file, "--ignore-not-found", "--timeout=2m"]).await.unwrap();
+    server
+        .kubectl(&["delete", "-f", &file, "--ignore-not-found", "--timeout=2m"])
+        .await
+        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a control plane: make operator"]
-async fn with_default_permissions_deleting_a_topic_erases_it_and_deleting_the_crds_erases_nothing() {
+async fn with_default_permissions_deleting_a_topic_erases_it_and_deleting_the_crds_erases_nothing()
+{
     let (server, cluster) = start().await;
-    let release =
-        Installed::in_space(server.namespace("home").await, Tool::Kubectl, "broker.replicaCount=1").await;
+    let release = Installed::in_space(
+        server.namespace("home").await,
+        Tool::Kubectl,
+        "broker.replicaCount=1",
+    )
+    .await;
     let _operator = release.operator(&cluster, &[]).await;
     let space = &release.space;
     fill(space, &cluster, "").await;
@@ -88,19 +129,29 @@ async fn with_default_permissions_deleting_a_topic_erases_it_and_deleting_the_cr
 #[ignore = "needs a control plane: make operator"]
 async fn a_tenant_keeps_its_records_offsets_and_jobs_when_the_crds_are_deleted() {
     let (server, cluster) = start().await;
-    let release =
-        Installed::in_space(server.namespace("home").await, Tool::Kubectl, "tenancy.enabled=true").await;
-    let _operator = release.operator(&cluster, &[("PUBSUB_TENANCY", "true")]).await;
+    let release = Installed::in_space(
+        server.namespace("home").await,
+        Tool::Kubectl,
+        "tenancy.enabled=true",
+    )
+    .await;
+    let _operator = release
+        .operator(&cluster, &[("PUBSUB_TENANCY", "true")])
+        .await;
     let team = server.namespace("team").await;
     declare(&team, "Tenant", &team.name, json!({"prefix": "team."})).await;
     fill(&team, &cluster, "team.").await;
 
     delete_definitions(server).await;
-    eventually("the tenant is removed from the brokers", TOPIC_DEADLINE, async || {
-        let tenants = ask(&cluster, "GET", "/admin/tenants", &Value::Null).await;
-        ensure!(!tenants.to_string().contains(&team.name), "{tenants}");
-        Ok(())
-    })
+    eventually(
+        "the tenant is removed from the brokers",
+        TOPIC_DEADLINE,
+        async || {
+            let tenants = ask(&cluster, "GET", "/admin/tenants", &Value::Null).await;
+            ensure!(!tenants.to_string().contains(&team.name), "{tenants}");
+            Ok(())
+        },
+    )
     .await;
     assert_filled(&cluster, "team.").await;
 
@@ -119,14 +170,30 @@ async fn a_topic_that_outlived_the_forced_removal_of_its_crd_keeps_its_records()
     fill(&space, &cluster, "").await;
     operator.kill();
 
-    server.kubectl(&["delete", DEFINITION, "--wait=false"]).await.unwrap();
+    server
+        .kubectl(&["delete", DEFINITION, "--wait=false"])
+        .await
+        .unwrap();
     eventually("the Topic is being deleted", TOPIC_DEADLINE, async || {
-        ensure!(space.get("orders").await?.metadata.deletion_timestamp.is_some());
+        ensure!(
+            space
+                .get("orders")
+                .await?
+                .metadata
+                .deletion_timestamp
+                .is_some()
+        );
         Ok(())
     })
     .await;
     server
-        .kubectl(&["patch", DEFINITION, "--type=merge", "-p", r#"{"metadata":{"finalizers":null}}"#])
+        .kubectl(&[
+            "patch",
+            DEFINITION,
+            "--type=merge",
+            "-p",
+            r#"{"metadata":{"finalizers":null}}"#,
+        ])
         .await
         .unwrap();
     server.install().await.unwrap();
@@ -145,14 +212,26 @@ async fn a_topic_that_kubectl_prunes_from_the_release_keeps_its_records() {
     let release = Installed::new("prune", Tool::KubectlPrune, &listed).await;
     let _operator = release.operator(&cluster, &[]).await;
     release.space.ready(&name).await;
-    ask(&cluster, "POST", &format!("/topics/{name}/publish"), &json!({"value": "kept"})).await;
+    ask(
+        &cluster,
+        "POST",
+        &format!("/topics/{name}/publish"),
+        &json!({"value": "kept"}),
+    )
+    .await;
 
     release.upgrade("topics=null").await.unwrap();
     release.space.gone(&name).await;
     release.upgrade(&listed).await.unwrap();
     release.space.ready(&name).await;
 
-    let read = ask(&cluster, "GET", &format!("/topics/{name}/records?from=earliest"), &Value::Null).await;
+    let read = ask(
+        &cluster,
+        "GET",
+        &format!("/topics/{name}/records?from=earliest"),
+        &Value::Null,
+    )
+    .await;
     assert_eq!(read["records"][0]["value"], "kept");
 }
 
@@ -165,5 +244,11 @@ async fn the_claims_of_unmanaged_brokers_are_exempted_from_argo_cd() {
     let _operator = release.operator(&*CLUSTER.get().await, &[]).await;
 
     let options = "/metadata/annotations/argocd.argoproj.io~1sync-options";
-    release.until("pvc/data-pubsub-broker-2", options, json!("Prune=false,Delete=false")).await;
+    release
+        .until(
+            "pvc/data-pubsub-broker-2",
+            options,
+            json!("Prune=false,Delete=false"),
+        )
+        .await;
 }

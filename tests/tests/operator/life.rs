@@ -18,10 +18,18 @@ use std::time::{Duration, Instant};
 
 /// Waits until somebody of that name holds the Lease.
 async fn held_by(space: &Space, name: &str) {
-    eventually(&format!("{name} holds the lease"), TOPIC_DEADLINE, async || {
-        let holder = space.holder().await?;
-        if holder == name { Ok(()) } else { bail!("{holder} holds it") }
-    })
+    eventually(
+        &format!("{name} holds the lease"),
+        TOPIC_DEADLINE,
+        async || {
+            let holder = space.holder().await?;
+            if holder == name {
+                Ok(())
+            } else {
+                bail!("{holder} holds it")
+            }
+        },
+    )
     .await;
 }
 
@@ -30,21 +38,50 @@ async fn held_by(space: &Space, name: &str) {
 async fn without_brokers_ready_is_unknown_and_comes_back_with_them() {
     let space = space("outage").await;
     let cluster = Cluster::ready(Settings::default()).await;
-    let operator = Operator::of(&space, "operator-0", &cluster, &[("PUBSUB_OBSERVATION_SECONDS", "2")]);
+    let operator = Operator::of(
+        &space,
+        "operator-0",
+        &cluster,
+        &[("PUBSUB_OBSERVATION_SECONDS", "2")],
+    );
     let topic = unique("outage");
-    space.apply("t", &json!({"topicName": topic})).await.unwrap();
+    space
+        .apply("t", &json!({"topicName": topic}))
+        .await
+        .unwrap();
     space.ready("t").await;
     for id in cluster.ids() {
         cluster.kill9(id);
     }
-    let down = space.until("t", "Ready", "Unknown", "BrokersUnreachable").await;
-    assert!(down.status.unwrap().isr.is_some(), "what was seen last is still shown");
-    space.apply("late", &json!({"topicName": unique("late")})).await.unwrap();
-    space.until("late", "Ready", "Unknown", "BrokersUnreachable").await;
-    eventually("topics are counted although no broker answers", TOPIC_DEADLINE, async || {
-        let metrics = Http::new().get(&format!("{}/metrics", operator.url)).await?.text();
-        if metrics.contains(r#"pubsub_operator_topics{ready="Unknown"} 2"#) { Ok(()) } else { bail!(metrics) }
-    })
+    let down = space
+        .until("t", "Ready", "Unknown", "BrokersUnreachable")
+        .await;
+    assert!(
+        down.status.unwrap().isr.is_some(),
+        "what was seen last is still shown"
+    );
+    space
+        .apply("late", &json!({"topicName": unique("late")}))
+        .await
+        .unwrap();
+    space
+        .until("late", "Ready", "Unknown", "BrokersUnreachable")
+        .await;
+    eventually(
+        "topics are counted although no broker answers",
+        TOPIC_DEADLINE,
+        async || {
+            let metrics = Http::new()
+                .get(&format!("{}/metrics", operator.url))
+                .await?
+                .text();
+            if metrics.contains(r#"pubsub_operator_topics{ready="Unknown"} 2"#) {
+                Ok(())
+            } else {
+                bail!(metrics)
+            }
+        },
+    )
     .await;
     for id in cluster.ids() {
         cluster.start_broker(id);
@@ -58,21 +95,42 @@ async fn without_brokers_ready_is_unknown_and_comes_back_with_them() {
 async fn while_most_brokers_are_down_ready_is_unknown_though_one_answers() {
     let space = space("minority").await;
     let cluster = Cluster::ready(Settings::default()).await;
-    let _operator = Operator::of(&space, "operator-0", &cluster, &[("PUBSUB_OBSERVATION_SECONDS", "2")]);
-    space.apply("t", &json!({"topicName": unique("minority"), "replicationFactor": 3})).await.unwrap();
+    let _operator = Operator::of(
+        &space,
+        "operator-0",
+        &cluster,
+        &[("PUBSUB_OBSERVATION_SECONDS", "2")],
+    );
+    space
+        .apply(
+            "t",
+            &json!({"topicName": unique("minority"), "replicationFactor": 3}),
+        )
+        .await
+        .unwrap();
     space.until("t", "Replicated", "True", "Replicated").await;
     let (killed, left) = ([1, 2], 3);
     for id in killed {
         cluster.kill9(id);
     }
     let blind = space.until("t", "Ready", "Unknown", "NoController").await;
-    let answers = Http::new().get(&format!("{}/admin/topics", cluster.url(left))).await.unwrap();
-    assert_eq!(answers.status, 200, "the one that is left tells what it heard last");
+    let answers = Http::new()
+        .get(&format!("{}/admin/topics", cluster.url(left)))
+        .await
+        .unwrap();
+    assert_eq!(
+        answers.status, 200,
+        "the one that is left tells what it heard last"
+    );
     let status = blind.status.unwrap();
     for type_ in ["Available", "Replicated"] {
         assert_eq!(condition(&status, type_), Some("Unknown"), "{type_}");
     }
-    assert_eq!(status.isr.as_deref(), Some("3/3"), "what was seen last is still shown");
+    assert_eq!(
+        status.isr.as_deref(),
+        Some("3/3"),
+        "what was seen last is still shown"
+    );
     for id in killed {
         cluster.start_broker(id);
     }
@@ -86,7 +144,13 @@ async fn a_replica_that_is_down_shows_in_the_isr_at_once() {
     let space = space("replica").await;
     let cluster = Cluster::ready(Settings::default()).await;
     let _operator = Operator::of(&space, "operator-0", &cluster, &[]);
-    space.apply("t", &json!({"topicName": unique("replica"), "replicationFactor": 3})).await.unwrap();
+    space
+        .apply(
+            "t",
+            &json!({"topicName": unique("replica"), "replicationFactor": 3}),
+        )
+        .await
+        .unwrap();
     space.until("t", "Replicated", "True", "Replicated").await;
     cluster.kill9(3);
     let reduced = space.until("t", "Replicated", "False", "ReplicaDown").await;
@@ -102,10 +166,17 @@ async fn a_replica_that_is_down_shows_in_the_isr_at_once() {
 async fn a_topic_is_let_go_once_its_cluster_is_gone_for_good() {
     let space = space("orphan").await;
     let cluster = Cluster::ready(Settings::default()).await;
-    let mut operator =
-        Operator::of(&space, "operator-0", &cluster, &[("PUBSUB_DELETION_DEADLINE_SECONDS", "8")]);
+    let mut operator = Operator::of(
+        &space,
+        "operator-0",
+        &cluster,
+        &[("PUBSUB_DELETION_DEADLINE_SECONDS", "8")],
+    );
     for name in ["late", "orphan"] {
-        space.apply(name, &json!({"topicName": unique(name)})).await.unwrap();
+        space
+            .apply(name, &json!({"topicName": unique(name)}))
+            .await
+            .unwrap();
         space.ready(name).await;
     }
     for id in cluster.ids() {
@@ -119,11 +190,25 @@ async fn a_topic_is_let_go_once_its_cluster_is_gone_for_good() {
         "brokers had time to come back: {:?}",
         began.elapsed()
     );
-    assert!(space.event("late", "DeletionDeadline").await.contains("8 s"));
+    assert!(
+        space
+            .event("late", "DeletionDeadline")
+            .await
+            .contains("8 s")
+    );
     operator.process().signal(Signal::TERM).unwrap();
-    operator.process().wait_ended(Duration::from_secs(10)).await.unwrap();
+    operator
+        .process()
+        .wait_ended(Duration::from_secs(10))
+        .await
+        .unwrap();
     // No StatefulSet of that name is there, and the deadline is far away.
-    let _operator = Operator::of(&space, "operator-0", &cluster, &[("PUBSUB_STATEFULSET", "pubsub-broker")]);
+    let _operator = Operator::of(
+        &space,
+        "operator-0",
+        &cluster,
+        &[("PUBSUB_STATEFULSET", "pubsub-broker")],
+    );
     space.delete("orphan").await.unwrap();
     space.gone("orphan").await;
     space.event("orphan", "Orphaned").await;
@@ -134,24 +219,58 @@ async fn a_topic_is_let_go_once_its_cluster_is_gone_for_good() {
 async fn what_happens_while_no_operator_runs_is_made_good_afterwards() {
     let (space, cluster) = (space("away").await, CLUSTER.get().await);
     let mut operator = Operator::of(&space, "operator-0", &cluster, &[]);
-    let (changed, deleted, drifted, fresh) =
-        (unique("changed"), unique("deleted"), unique("drifted"), unique("fresh"));
-    for (name, topic) in [("changed", &changed), ("deleted", &deleted), ("drifted", &drifted)] {
-        space.apply(name, &json!({"topicName": topic})).await.unwrap();
+    let (changed, deleted, drifted, fresh) = (
+        unique("changed"),
+        unique("deleted"),
+        unique("drifted"),
+        unique("fresh"),
+    );
+    for (name, topic) in [
+        ("changed", &changed),
+        ("deleted", &deleted),
+        ("drifted", &drifted),
+    ] {
+        space
+            .apply(name, &json!({"topicName": topic}))
+            .await
+            .unwrap();
         space.ready(name).await;
     }
     operator.process().signal(Signal::TERM).unwrap();
-    let status = operator.process().wait_ended(Duration::from_secs(10)).await.unwrap();
+    let status = operator
+        .process()
+        .wait_ended(Duration::from_secs(10))
+        .await
+        .unwrap();
     assert!(status.success(), "{status}");
-    assert_eq!(space.holder().await.unwrap(), "", "the lease was given back");
-    space.apply("changed", &json!({"topicName": changed, "partitions": 3})).await.unwrap();
-    space.apply("fresh", &json!({"topicName": fresh})).await.unwrap();
+    assert_eq!(
+        space.holder().await.unwrap(),
+        "",
+        "the lease was given back"
+    );
+    space
+        .apply("changed", &json!({"topicName": changed, "partitions": 3}))
+        .await
+        .unwrap();
+    space
+        .apply("fresh", &json!({"topicName": fresh}))
+        .await
+        .unwrap();
     space.delete("deleted").await.unwrap();
-    ask(&cluster, "PATCH", &format!("/admin/topics/{drifted}"), &json!({"retention_ms": 9_000})).await;
+    ask(
+        &cluster,
+        "PATCH",
+        &format!("/admin/topics/{drifted}"),
+        &json!({"retention_ms": 9_000}),
+    )
+    .await;
     let _operator = Operator::of(&space, "operator-1", &cluster, &[]);
     space.gone("deleted").await;
     assert_eq!(described(&cluster, &deleted).await, None);
-    assert_eq!(space.ready("changed").await.status.unwrap().partition_count, Some(3));
+    assert_eq!(
+        space.ready("changed").await.status.unwrap().partition_count,
+        Some(3)
+    );
     space.ready("fresh").await;
     space.event("drifted", "DriftCorrected").await;
 }
@@ -164,7 +283,10 @@ async fn of_two_operators_one_acts_and_the_other_takes_over() {
     let first = Operator::of(&space, "operator-a", &cluster, &settings);
     held_by(&space, "operator-a").await;
     let mut second = Operator::of(&space, "operator-b", &cluster, &settings);
-    space.apply("one", &json!({"topicName": unique("one")})).await.unwrap();
+    space
+        .apply("one", &json!({"topicName": unique("one")}))
+        .await
+        .unwrap();
     space.ready("one").await;
     eventually("the second one stands by", TOPIC_DEADLINE, async || {
         let http = Http::new();
@@ -182,14 +304,27 @@ async fn of_two_operators_one_acts_and_the_other_takes_over() {
     let killed = Instant::now();
     held_by(&space, "operator-b").await;
     let taken = killed.elapsed();
-    assert!(taken >= Duration::from_secs(3), "a holder that may be alive is waited for: {taken:?}");
-    space.apply("two", &json!({"topicName": unique("two")})).await.unwrap();
+    assert!(
+        taken >= Duration::from_secs(3),
+        "a holder that may be alive is waited for: {taken:?}"
+    );
+    space
+        .apply("two", &json!({"topicName": unique("two")}))
+        .await
+        .unwrap();
     space.ready("two").await;
     let third = Operator::of(&space, "operator-c", &cluster, &settings);
     second.process().signal(Signal::TERM).unwrap();
-    second.process().wait_ended(Duration::from_secs(10)).await.unwrap();
+    second
+        .process()
+        .wait_ended(Duration::from_secs(10))
+        .await
+        .unwrap();
     held_by(&space, "operator-c").await;
-    space.apply("three", &json!({"topicName": unique("three")})).await.unwrap();
+    space
+        .apply("three", &json!({"topicName": unique("three")}))
+        .await
+        .unwrap();
     space.ready("three").await;
     drop(third);
 }
@@ -207,16 +342,34 @@ async fn an_operator_that_is_frozen_for_longer_than_its_lease_does_not_act_on() 
     first.process().signal(Signal::CONT).unwrap();
     eventually("the first one notices", TOPIC_DEADLINE, async || {
         let log = first.log();
-        if log.contains("lease lost") { Ok(()) } else { bail!("{log}") }
+        if log.contains("lease lost") {
+            Ok(())
+        } else {
+            bail!("{log}")
+        }
     })
     .await;
-    space.apply("t", &json!({"topicName": unique("frozen")})).await.unwrap();
+    space
+        .apply("t", &json!({"topicName": unique("frozen")}))
+        .await
+        .unwrap();
     space.ready("t").await;
     assert_eq!(space.holder().await.unwrap(), "operator-b");
-    eventually("the first one tells nothing of topics any more", TOPIC_DEADLINE, async || {
-        let metrics = Http::new().get(&format!("{}/metrics", first.url)).await?.text();
-        if metrics.contains("pubsub_operator_topics{") { bail!(metrics) } else { Ok(()) }
-    })
+    eventually(
+        "the first one tells nothing of topics any more",
+        TOPIC_DEADLINE,
+        async || {
+            let metrics = Http::new()
+                .get(&format!("{}/metrics", first.url))
+                .await?
+                .text();
+            if metrics.contains("pubsub_operator_topics{") {
+                bail!(metrics)
+            } else {
+                Ok(())
+            }
+        },
+    )
     .await;
 }
 
@@ -226,33 +379,62 @@ async fn release_takes_the_finalizers_off_while_an_operator_runs() {
     let (space, cluster) = (space("release").await, CLUSTER.get().await);
     let _operator = Operator::of(&space, "operator-0", &cluster, &[]);
     let topic = unique("release");
-    space.apply("t", &json!({"topicName": topic})).await.unwrap();
+    space
+        .apply("t", &json!({"topicName": topic}))
+        .await
+        .unwrap();
     space.ready("t").await;
     Operator::release(&space, "uninstall").await;
     let left = space.get("t").await.unwrap();
     assert_eq!(left.metadata.finalizers, None);
-    assert_eq!(condition(&left.status.unwrap(), "Ready"), Some("Unknown"), "nobody looks any more");
+    assert_eq!(
+        condition(&left.status.unwrap(), "Ready"),
+        Some("Unknown"),
+        "nobody looks any more"
+    );
     assert_eq!(space.holder().await.unwrap(), "uninstall-release");
     space.delete("t").await.unwrap();
     space.gone("t").await;
-    assert!(described(&cluster, &topic).await.is_some(), "topics and records stay");
+    assert!(
+        described(&cluster, &topic).await.is_some(),
+        "topics and records stay"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a control plane: make operator"]
 async fn an_operator_that_ends_with_its_namespace_lets_go_of_all_topics() {
-    let (home, other, cluster) = (space("ending").await, space("elsewhere").await, CLUSTER.get().await);
+    let (home, other, cluster) = (
+        space("ending").await,
+        space("elsewhere").await,
+        CLUSTER.get().await,
+    );
     let watched = format!("{},{}", home.name, other.name);
-    let mut operator = Operator::of(&home, "operator-0", &cluster, &[("PUBSUB_WATCH", watched.as_str())]);
+    let mut operator = Operator::of(
+        &home,
+        "operator-0",
+        &cluster,
+        &[("PUBSUB_WATCH", watched.as_str())],
+    );
     for space in [&home, &other] {
-        space.apply("t", &json!({"topicName": unique("ending")})).await.unwrap();
+        space
+            .apply("t", &json!({"topicName": unique("ending")}))
+            .await
+            .unwrap();
         space.ready("t").await;
     }
     // Pods go first, and all else once they are gone. Here nothing deletes them, so the namespace stays as it is then.
     let namespaces: Api<Namespace> = Api::all(home.client.clone());
-    namespaces.delete(&home.name, &DeleteParams::default()).await.unwrap();
+    namespaces
+        .delete(&home.name, &DeleteParams::default())
+        .await
+        .unwrap();
     operator.process().signal(Signal::TERM).unwrap();
-    let status = operator.process().wait_ended(Duration::from_secs(20)).await.unwrap();
+    let status = operator
+        .process()
+        .wait_ended(Duration::from_secs(20))
+        .await
+        .unwrap();
     assert!(status.success(), "{status}");
     for space in [&home, &other] {
         let left = space.get("t").await.unwrap();
@@ -265,14 +447,23 @@ async fn an_operator_that_ends_with_its_namespace_lets_go_of_all_topics() {
 #[ignore = "needs a control plane: make operator"]
 async fn an_operator_that_is_installed_later_does_not_wait_for_a_release_that_is_over() {
     let (space, cluster) = (space("again").await, CLUSTER.get().await);
-    space.apply("t", &json!({"topicName": unique("again")})).await.unwrap();
+    space
+        .apply("t", &json!({"topicName": unique("again")}))
+        .await
+        .unwrap();
     Operator::release(&space, "uninstall").await;
     let api: Api<Lease> = Api::namespaced(space.client.clone(), &space.name);
     let written = api.get("pubsub-operator").await.unwrap().spec.unwrap();
     assert_eq!(written.lease_duration_seconds, Some(120));
     let long_ago = written.renew_time.unwrap().0 - Duration::from_secs(120);
     let patch = json!({"spec": {"renewTime": MicroTime(long_ago)}});
-    api.patch("pubsub-operator", &PatchParams::default(), &Patch::Merge(patch)).await.unwrap();
+    api.patch(
+        "pubsub-operator",
+        &PatchParams::default(),
+        &Patch::Merge(patch),
+    )
+    .await
+    .unwrap();
     let _operator = Operator::of(&space, "operator-1", &cluster, &[]);
     held_by(&space, "operator-1").await;
     space.ready("t").await;

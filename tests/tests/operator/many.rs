@@ -17,8 +17,17 @@ const TOPICS: usize = 1_000;
 /// Returns a process's resident memory, MiB.
 fn resident_mib(pid: u32) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
-    line.trim().split(' ').next().unwrap().parse::<u64>().unwrap() / 1024
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix("VmRSS:"))
+        .unwrap();
+    line.trim()
+        .split(' ')
+        .next()
+        .unwrap()
+        .parse::<u64>()
+        .unwrap()
+        / 1024
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -32,28 +41,55 @@ async fn a_thousand_topics_become_ready_and_then_cost_little() {
     let create = async |index: usize| {
         let topic_name = Some(format!("{prefix}-{index}"));
         space
-            .create(&format!("t{index}"), TopicSpec { topic_name, partitions: 1, ..TopicSpec::default() })
+            .create(
+                &format!("t{index}"),
+                TopicSpec {
+                    topic_name,
+                    partitions: 1,
+                    ..TopicSpec::default()
+                },
+            )
             .await
     };
-    let created: Vec<_> = futures::stream::iter(0..TOPICS).map(create).buffer_unordered(16).collect().await;
-    assert!(created.iter().all(Result::is_ok), "{:?}", created.into_iter().find(Result::is_err));
+    let created: Vec<_> = futures::stream::iter(0..TOPICS)
+        .map(create)
+        .buffer_unordered(16)
+        .collect()
+        .await;
+    assert!(
+        created.iter().all(Result::is_ok),
+        "{:?}",
+        created.into_iter().find(Result::is_err)
+    );
     let applied = began.elapsed();
-    eventually("all topics are ready", Duration::from_secs(180), async || {
-        let ready = space.count_ready().await?;
-        if ready == TOPICS {
-            return Ok(());
-        }
-        // To list them all is work for the server that this is about.
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        bail!("{ready} are")
-    })
+    eventually(
+        "all topics are ready",
+        Duration::from_secs(180),
+        async || {
+            let ready = space.count_ready().await?;
+            if ready == TOPICS {
+                return Ok(());
+            }
+            // To list them all is work for the server that this is about.
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            bail!("{ready} are")
+        },
+    )
     .await;
     let taken = began.elapsed();
     let pid = operator.process().pid();
-    let metrics = async || Http::new().get(&format!("{}/metrics", operator.url)).await.unwrap().text();
+    let metrics = async || {
+        Http::new()
+            .get(&format!("{}/metrics", operator.url))
+            .await
+            .unwrap()
+            .text()
+    };
     let sum = |text: &str, name: &str| -> f64 {
-        let values =
-            text.lines().filter(|line| line.starts_with(name)).filter_map(|line| line.rsplit(' ').next());
+        let values = text
+            .lines()
+            .filter(|line| line.starts_with(name))
+            .filter_map(|line| line.rsplit(' ').next());
         values.filter_map(|value| value.parse::<f64>().ok()).sum()
     };
     let before = metrics().await;

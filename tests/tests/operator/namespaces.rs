@@ -10,7 +10,11 @@ use serde_json::{Value, json};
 
 /// Starts an operator in a namespace of its own that watches two teams. `adopts` lets the second adopt unmanaged topics.
 async fn teams(cluster: &Cluster, adopts: bool) -> (Operator, Space, Space) {
-    let (home, one, other) = (space("home").await, space("team-a").await, space("team-b").await);
+    let (home, one, other) = (
+        space("home").await,
+        space("team-a").await,
+        space("team-b").await,
+    );
     let watched = format!("{},{}", one.name, other.name);
     let adopters = if adopts { &other.name } else { &home.name };
     let settings = [
@@ -18,11 +22,21 @@ async fn teams(cluster: &Cluster, adopts: bool) -> (Operator, Space, Space) {
         ("PUBSUB_RESYNC_SECONDS", "2"),
         ("PUBSUB_ADOPT_UNMANAGED", adopters.as_str()),
     ];
-    (Operator::of(&home, "operator-0", cluster, &settings), one, other)
+    (
+        Operator::of(&home, "operator-0", cluster, &settings),
+        one,
+        other,
+    )
 }
 
 async fn publish(cluster: &Cluster, topic: &str) {
-    ask(cluster, "POST", &format!("/topics/{topic}/publish"), &json!({"value": "private"})).await;
+    ask(
+        cluster,
+        "POST",
+        &format!("/topics/{topic}/publish"),
+        &json!({"value": "private"}),
+    )
+    .await;
 }
 
 /// Creates a topic with a record and no owner, as brokers do for dead letters.
@@ -32,7 +46,13 @@ async fn unmanaged(cluster: &Cluster, topic: &str) {
 }
 
 async fn records(cluster: &Cluster, topic: &str) -> usize {
-    let read = ask(cluster, "GET", &format!("/topics/{topic}/records?from=earliest"), &Value::Null).await;
+    let read = ask(
+        cluster,
+        "GET",
+        &format!("/topics/{topic}/records?from=earliest"),
+        &Value::Null,
+    )
+    .await;
     read["records"].as_array().unwrap().len()
 }
 
@@ -43,15 +63,25 @@ async fn owns(team: &Space, name: &str, spec: &Value) {
 
 /// Applies a Topic that would adopt and later delete a topic, and returns the message that rejects it.
 async fn rejected(team: &Space, name: &str, topic: &str, reason: &str) -> String {
-    team.apply(name, &json!({"topicName": topic, "adoptionPolicy": "Adopt"})).await.unwrap();
+    team.apply(
+        name,
+        &json!({"topicName": topic, "adoptionPolicy": "Adopt"}),
+    )
+    .await
+    .unwrap();
     let verdict = eventually("the operator decides", TOPIC_DEADLINE, async || {
         let conditions = team.get(name).await?.status.unwrap_or_default().conditions;
-        let accepted =
-            conditions.into_iter().find(|found| found.type_ == "Accepted" && found.status != "Unknown");
+        let accepted = conditions
+            .into_iter()
+            .find(|found| found.type_ == "Accepted" && found.status != "Unknown");
         accepted.ok_or_else(|| anyhow::anyhow!("no verdict yet"))
     });
     let verdict = verdict.await;
-    assert_eq!((verdict.status.as_str(), verdict.reason.as_str()), ("False", reason), "{verdict:?}");
+    assert_eq!(
+        (verdict.status.as_str(), verdict.reason.as_str()),
+        ("False", reason),
+        "{verdict:?}"
+    );
     verdict.message
 }
 
@@ -70,9 +100,17 @@ async fn dead_letters_belong_to_the_namespace_of_their_topic() {
     owns(&one, "jobs", &json!({"topicName": jobs})).await;
     rejected(&other, "early", &dead, "NameConflict").await;
     remove(&other, "early").await;
-    assert_eq!(described(&cluster, &dead).await, None, "it would have received the dead letters");
+    assert_eq!(
+        described(&cluster, &dead).await,
+        None,
+        "it would have received the dead letters"
+    );
     unmanaged(&cluster, &dead).await;
-    assert!(rejected(&other, "dead", &dead, "NameConflict").await.contains(&one.name));
+    assert!(
+        rejected(&other, "dead", &dead, "NameConflict")
+            .await
+            .contains(&one.name)
+    );
     remove(&other, "dead").await;
 
     remove(&one, "jobs").await;
@@ -93,7 +131,12 @@ async fn an_unmanaged_topic_is_adopted_only_with_the_administrators_consent() {
     }
     rejected(&one, "t", &topic, "ExistsUnmanaged").await;
     // Giving up a topic that it never had must not make it this namespace's.
-    one.apply("t", &json!({"topicName": topic, "deletionPolicy": "Retain"})).await.unwrap();
+    one.apply(
+        "t",
+        &json!({"topicName": topic, "deletionPolicy": "Retain"}),
+    )
+    .await
+    .unwrap();
     one.until("t", "Accepted", "False", "ExistsUnmanaged").await;
     remove(&one, "t").await;
     owns(&trusted, "t", &json!({"topicName": second})).await;
@@ -101,7 +144,13 @@ async fn an_unmanaged_topic_is_adopted_only_with_the_administrators_consent() {
 
     let (_, advice) = message.split_once("PATCH ").unwrap();
     let (path, body) = advice.split_once(" with ").unwrap();
-    ask(&cluster, "PATCH", path, &serde_json::from_str(body).unwrap()).await;
+    ask(
+        &cluster,
+        "PATCH",
+        path,
+        &serde_json::from_str(body).unwrap(),
+    )
+    .await;
     one.ready("t").await;
     assert_eq!(records(&cluster, &topic).await, 1);
 }
@@ -112,8 +161,16 @@ async fn the_records_of_a_deleted_topic_are_not_inherited_by_another_namespace()
     let cluster = CLUSTER.get().await;
     let (_operator, one, other) = teams(&cluster, true).await;
     let (deleted, retained) = (unique("deleted"), unique("retained"));
-    for (name, topic, policy) in [("deleted", &deleted, "Delete"), ("retained", &retained, "Retain")] {
-        owns(&one, name, &json!({"topicName": topic, "deletionPolicy": policy})).await;
+    for (name, topic, policy) in [
+        ("deleted", &deleted, "Delete"),
+        ("retained", &retained, "Retain"),
+    ] {
+        owns(
+            &one,
+            name,
+            &json!({"topicName": topic, "deletionPolicy": policy}),
+        )
+        .await;
         publish(&cluster, topic).await;
         rejected(&other, name, topic, "NameConflict").await;
         remove(&one, name).await;
@@ -121,16 +178,27 @@ async fn the_records_of_a_deleted_topic_are_not_inherited_by_another_namespace()
     other.ready("deleted").await;
     assert_eq!(records(&cluster, &deleted).await, 0, "it is a new topic");
 
-    eventually("the retained topic stays with its namespace", TOPIC_DEADLINE, async || {
-        let owner = described(&cluster, &retained).await.unwrap()["config"]["owner"].take();
-        ensure!(owner["kind"] == "Namespace" && owner["namespace"] == one.name.as_str(), "{owner}");
-        Ok(())
-    })
+    eventually(
+        "the retained topic stays with its namespace",
+        TOPIC_DEADLINE,
+        async || {
+            let owner = described(&cluster, &retained).await.unwrap()["config"]["owner"].take();
+            ensure!(
+                owner["kind"] == "Namespace" && owner["namespace"] == one.name.as_str(),
+                "{owner}"
+            );
+            Ok(())
+        },
+    )
     .await;
     remove(&other, "retained").await;
     rejected(&other, "retained", &retained, "NameConflict").await;
     owns(&one, "again", &json!({"topicName": retained})).await;
-    assert_eq!(records(&cluster, &retained).await, 1, "its own namespace gets the records back");
+    assert_eq!(
+        records(&cluster, &retained).await,
+        1,
+        "its own namespace gets the records back"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -139,7 +207,12 @@ async fn an_owner_can_transfer_its_records_to_another_namespace() {
     let cluster = CLUSTER.get().await;
     let (_operator, one, other) = teams(&cluster, false).await;
     let topic = unique("moved");
-    owns(&one, "t", &json!({"topicName": topic, "deletionPolicy": "Retain", "transferTo": other.name})).await;
+    owns(
+        &one,
+        "t",
+        &json!({"topicName": topic, "deletionPolicy": "Retain", "transferTo": other.name}),
+    )
+    .await;
     publish(&cluster, &topic).await;
     rejected(&other, "t", &topic, "NameConflict").await;
     remove(&one, "t").await;

@@ -15,22 +15,40 @@ fn object(kind: &str, name: &str, spec: &Value) -> String {
 
 async fn apply(space: &Space, kind: &str, name: &str, spec: Value) {
     let arguments = ["-n", &space.name, "apply", "-f", "-"];
-    space.server.kubectl_with(&arguments, &object(kind, name, &spec)).await.unwrap();
+    space
+        .server
+        .kubectl_with(&arguments, &object(kind, name, &spec))
+        .await
+        .unwrap();
 }
 
 async fn delete(space: &Space, object: &str) {
-    space.server.kubectl(&["-n", &space.name, "delete", object, "--timeout=45s"]).await.unwrap();
+    space
+        .server
+        .kubectl(&["-n", &space.name, "delete", object, "--timeout=45s"])
+        .await
+        .unwrap();
 }
 
 /// Waits until `Ready` has a reason, and returns the status.
 async fn until(space: &Space, object: &str, reason: &str) -> Value {
-    eventually(&format!("{object} in {} is {reason}", space.name), TOPIC_DEADLINE, async || {
-        let found = space.server.kubectl(&["-n", &space.name, "get", object, "-o", "json"]).await?;
-        let status = serde_json::from_str::<Value>(&found)?["status"].take();
-        let mut conditions = status["conditions"].as_array().into_iter().flatten();
-        ensure!(conditions.any(|found| found["type"] == "Ready" && found["reason"] == reason), "{status}");
-        Ok(status)
-    })
+    eventually(
+        &format!("{object} in {} is {reason}", space.name),
+        TOPIC_DEADLINE,
+        async || {
+            let found = space
+                .server
+                .kubectl(&["-n", &space.name, "get", object, "-o", "json"])
+                .await?;
+            let status = serde_json::from_str::<Value>(&found)?["status"].take();
+            let mut conditions = status["conditions"].as_array().into_iter().flatten();
+            ensure!(
+                conditions.any(|found| found["type"] == "Ready" && found["reason"] == reason),
+                "{status}"
+            );
+            Ok(status)
+        },
+    )
     .await
 }
 
@@ -41,9 +59,13 @@ async fn make_tenant(space: &Space, spec: Value) {
 
 /// Starts brokers and an operator with tenancy, and returns two namespaces. With `watches`, the first is served as it is.
 async fn start(watches: bool) -> (Cluster, Operator, Space, Space) {
-    let (server, cluster) = tokio::join!(ApiServer::separate(), Cluster::ready(Settings::default()));
-    let (home, a, b) =
-        (server.namespace("home").await, server.namespace("a").await, server.namespace("b").await);
+    let (server, cluster) =
+        tokio::join!(ApiServer::separate(), Cluster::ready(Settings::default()));
+    let (home, a, b) = (
+        server.namespace("home").await,
+        server.namespace("a").await,
+        server.namespace("b").await,
+    );
     let settings = [
         ("PUBSUB_TENANCY", "true"),
         ("PUBSUB_WATCH", if watches { &a.name } else { "own" }),
@@ -55,7 +77,13 @@ async fn start(watches: bool) -> (Cluster, Operator, Space, Space) {
 }
 
 async fn records(cluster: &Cluster, topic: &str) -> usize {
-    let read = ask(cluster, "GET", &format!("/topics/{topic}/records?from=earliest"), &Value::Null).await;
+    let read = ask(
+        cluster,
+        "GET",
+        &format!("/topics/{topic}/records?from=earliest"),
+        &Value::Null,
+    )
+    .await;
     read["records"].as_array().unwrap().len()
 }
 
@@ -65,60 +93,106 @@ async fn teams_have_their_own_names_and_quotas_and_share_only_by_grant() {
     let (cluster, _operator, a, b) = start(false).await;
     make_tenant(&a, json!({"prefix": "a.", "quotas": {"partitions": 2}})).await;
     // Declared first, by a namespace that is no tenant, it must neither get nor block the name.
-    apply(&b, "Topic", "squatter", json!({"topicName": "a.orders", "adoptionPolicy": "Adopt"})).await;
-    apply(&b, "Grant", "all", json!({"serviceAccounts": ["x/*"], "topics": ["*"], "allow": ["read"]})).await;
+    apply(
+        &b,
+        "Topic",
+        "squatter",
+        json!({"topicName": "a.orders", "adoptionPolicy": "Adopt"}),
+    )
+    .await;
+    apply(
+        &b,
+        "Grant",
+        "all",
+        json!({"serviceAccounts": ["x/*"], "topics": ["*"], "allow": ["read"]}),
+    )
+    .await;
     let shared = json!({"topic": "orders", "topicNamespace": a.name, "deadLetterTopic": "orders"});
     apply(&b, "Subscription", "audit", shared).await;
-    for (object, reason) in
-        [("pst/squatter", "NotATenant"), ("psg/all", "Ignored"), ("pss/audit", "NotATenant")]
-    {
+    for (object, reason) in [
+        ("pst/squatter", "NotATenant"),
+        ("psg/all", "Ignored"),
+        ("pss/audit", "NotATenant"),
+    ] {
         until(&b, object, reason).await;
     }
     apply(&a, "Topic", "orders", json!({"partitions": 2})).await;
-    assert_eq!(until(&a, "pst/orders", "Ready").await["topicName"], "a.orders");
+    assert_eq!(
+        until(&a, "pst/orders", "Ready").await["topicName"],
+        "a.orders"
+    );
     apply(&a, "Topic", "more", json!({})).await;
     let refused = until(&a, "pst/more", "QuotaExceeded").await;
-    assert!(refused["conditions"].to_string().contains("partitions"), "{refused}");
+    assert!(
+        refused["conditions"].to_string().contains("partitions"),
+        "{refused}"
+    );
     eventually("the team sees its usage", TOPIC_DEADLINE, async || {
         let status = until(&a, &format!("tenantusage/{}", a.name), "InForce").await;
-        ensure!(status["usage"]["partitions"] == 2 && status["quotas"]["partitions"] == 2, "{status}");
+        ensure!(
+            status["usage"]["partitions"] == 2 && status["quotas"]["partitions"] == 2,
+            "{status}"
+        );
         Ok(())
     })
     .await;
 
     make_tenant(&b, json!({"prefix": "b."})).await;
     apply(&b, "Topic", "orders", json!({})).await;
-    assert_eq!(until(&b, "pst/orders", "Ready").await["topicName"], "b.orders");
-    assert_eq!(until(&b, "pst/squatter", "Ready").await["topicName"], "b.a.orders");
-    assert_eq!(until(&b, "psg/all", "NotAsked").await["topics"], json!(["b.*"]));
+    assert_eq!(
+        until(&b, "pst/orders", "Ready").await["topicName"],
+        "b.orders"
+    );
+    assert_eq!(
+        until(&b, "pst/squatter", "Ready").await["topicName"],
+        "b.a.orders"
+    );
+    assert_eq!(
+        until(&b, "psg/all", "NotAsked").await["topics"],
+        json!(["b.*"])
+    );
     delete(&b, "pst/squatter").await;
     assert!(described(&cluster, "a.orders").await.is_some());
 
     until(&b, "pss/audit", "NotGranted").await;
-    let grant =
-        |allow| json!({"serviceAccounts": [format!("{}/*", b.name)], "topics": ["orders"], "allow": allow});
+    let grant = |allow| json!({"serviceAccounts": [format!("{}/*", b.name)], "topics": ["orders"], "allow": allow});
     apply(&a, "Grant", "share", grant(json!(["read"]))).await;
     let status = until(&b, "pss/audit", "Ready").await;
     let names = ["group", "topicName", "deadLetterTopicName"].map(|field| status[field].as_str());
     assert_eq!(names, [Some("b.audit"), Some("a.orders"), Some("b.orders")]);
     apply(&a, "Grant", "share", grant(json!(["read", "monitor"]))).await;
     until(&a, "psg/share", "Refused").await;
-    assert_eq!(until(&b, "pss/audit", "NotGranted").await["unfinished"], Value::Null);
+    assert_eq!(
+        until(&b, "pss/audit", "NotGranted").await["unfinished"],
+        Value::Null
+    );
 
-    ask(&cluster, "POST", "/topics/b.orders/publish", &json!({"value": 1})).await;
+    ask(
+        &cluster,
+        "POST",
+        "/topics/b.orders/publish",
+        &json!({"value": 1}),
+    )
+    .await;
     delete(&b, &format!("tenant/{}", b.name)).await;
-    for (object, reason) in
-        [("pst/orders", "NotATenant"), ("psg/all", "Ignored"), ("pss/audit", "NotATenant")]
-    {
+    for (object, reason) in [
+        ("pst/orders", "NotATenant"),
+        ("psg/all", "Ignored"),
+        ("pss/audit", "NotATenant"),
+    ] {
         until(&b, object, reason).await;
     }
-    eventually("the brokers have neither the tenant nor its grants", TOPIC_DEADLINE, async || {
-        for path in ["/admin/tenants", "/admin/grants"] {
-            let listed = ask(&cluster, "GET", path, &Value::Null).await.to_string();
-            ensure!(!listed.contains(&b.name), "{listed}");
-        }
-        Ok(())
-    })
+    eventually(
+        "the brokers have neither the tenant nor its grants",
+        TOPIC_DEADLINE,
+        async || {
+            for path in ["/admin/tenants", "/admin/grants"] {
+                let listed = ask(&cluster, "GET", path, &Value::Null).await.to_string();
+                ensure!(!listed.contains(&b.name), "{listed}");
+            }
+            Ok(())
+        },
+    )
     .await;
     delete(&b, "pst/orders").await;
     make_tenant(&b, json!({"prefix": "b."})).await;
@@ -132,10 +206,20 @@ async fn teams_have_their_own_names_and_quotas_and_share_only_by_grant() {
 async fn a_new_prefix_leads_no_resource_away_from_its_records() {
     let (cluster, _operator, a, b) = start(true).await;
     let retained = || json!({"deletionPolicy": "Retain"});
-    for (name, spec) in [("orders", json!({})), ("kept", retained()), ("b.taken", json!({}))] {
+    for (name, spec) in [
+        ("orders", json!({})),
+        ("kept", retained()),
+        ("b.taken", json!({})),
+    ] {
         apply(&a, "Topic", name, spec).await;
         until(&a, &format!("pst/{name}"), "Ready").await;
-        ask(&cluster, "POST", &format!("/topics/{name}/publish"), &json!({"value": 1})).await;
+        ask(
+            &cluster,
+            "POST",
+            &format!("/topics/{name}/publish"),
+            &json!({"value": 1}),
+        )
+        .await;
     }
     apply(&a, "Subscription", "mailers", json!({"topic": "orders"})).await;
     until(&a, "pss/mailers", "Ready").await;
@@ -147,26 +231,52 @@ async fn a_new_prefix_leads_no_resource_away_from_its_records() {
     for (prefix, name) in [("one.", "first"), ("two.", "second")] {
         make_tenant(&a, json!({"prefix": prefix})).await;
         apply(&a, "Topic", name, json!({})).await;
-        assert_eq!(until(&a, &format!("pst/{name}"), "Ready").await["topicName"], format!("{prefix}{name}"));
+        assert_eq!(
+            until(&a, &format!("pst/{name}"), "Ready").await["topicName"],
+            format!("{prefix}{name}")
+        );
         apply(&a, "Topic", "kept", retained()).await;
         assert_eq!(until(&a, "pst/kept", "Ready").await["topicName"], "kept");
         let changed = object("Tenant", &a.name, &json!({"prefix": "x."}));
-        let refused = a.server.kubectl_with(&["apply", "-f", "-"], &changed).await.unwrap_err();
-        assert!(refused.to_string().contains("prefix cannot be changed"), "{refused}");
+        let refused = a
+            .server
+            .kubectl_with(&["apply", "-f", "-"], &changed)
+            .await
+            .unwrap_err();
+        assert!(
+            refused.to_string().contains("prefix cannot be changed"),
+            "{refused}"
+        );
         if name == "first" {
             delete(&a, &tenant).await;
         }
     }
-    apply(&a, "Subscription", "mailers", json!({"topic": "orders", "maxAttempts": 2})).await;
-    eventually("the Subscription still configures its group", TOPIC_DEADLINE, async || {
-        let group = ask(&cluster, "GET", "/groups/mailers", &Value::Null).await;
-        ensure!(group["work"][0]["max_attempts"] == 2, "{group}");
-        Ok(())
-    })
+    apply(
+        &a,
+        "Subscription",
+        "mailers",
+        json!({"topic": "orders", "maxAttempts": 2}),
+    )
+    .await;
+    eventually(
+        "the Subscription still configures its group",
+        TOPIC_DEADLINE,
+        async || {
+            let group = ask(&cluster, "GET", "/groups/mailers", &Value::Null).await;
+            ensure!(group["work"][0]["max_attempts"] == 2, "{group}");
+            Ok(())
+        },
+    )
     .await;
     for (object, topic) in [("pst/orders", "orders"), ("pst/first", "one.first")] {
         assert_eq!(until(&a, object, "Ready").await["topicName"], topic);
     }
-    assert_eq!((records(&cluster, "orders").await, records(&cluster, "kept").await), (1, 1));
+    assert_eq!(
+        (
+            records(&cluster, "orders").await,
+            records(&cluster, "kept").await
+        ),
+        (1, 1)
+    );
     assert_eq!(described(&cluster, "two.orders").await, None);
 }

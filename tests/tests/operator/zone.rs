@@ -16,11 +16,22 @@ async fn the_zone_is_copied_from_the_node_and_kept_when_the_node_cannot_be_read(
             .env("KUBECONFIG", server.dir().join("plane/kubeconfig"))
             .args(["zone", "--node", node, "--file"])
             .arg(&file);
-        command.output().unwrap().status.success().then(|| std::fs::read_to_string(file).unwrap())
+        command
+            .output()
+            .unwrap()
+            .status
+            .success()
+            .then(|| std::fs::read_to_string(file).unwrap())
     };
-    for (name, labels) in [("zoned", json!({"topology.kubernetes.io/zone": "north"})), ("plain", json!({}))] {
+    for (name, labels) in [
+        ("zoned", json!({"topology.kubernetes.io/zone": "north"})),
+        ("plain", json!({})),
+    ] {
         let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name, "labels": labels}});
-        server.kubectl_with(&["apply", "-f", "-"], &node.to_string()).await.unwrap();
+        server
+            .kubectl_with(&["apply", "-f", "-"], &node.to_string())
+            .await
+            .unwrap();
     }
     let found = [
         copy("zoned", "zone-a"),
@@ -28,6 +39,12 @@ async fn the_zone_is_copied_from_the_node_and_kept_when_the_node_cannot_be_read(
         copy("missing", "zone-c"),
         copy("missing", "zone-a"),
     ];
-    server.kubectl(&["delete", "node", "zoned", "plain"]).await.unwrap();
-    assert_eq!(found.each_ref().map(Option::as_deref), [Some("north"), Some(""), None, Some("north")]);
+    server
+        .kubectl(&["delete", "node", "zoned", "plain"])
+        .await
+        .unwrap();
+    assert_eq!(
+        found.each_ref().map(Option::as_deref),
+        [Some("north"), Some(""), None, Some("north")]
+    );
 }

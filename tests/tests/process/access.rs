@@ -27,8 +27,14 @@ static CLUSTER: Shared = Shared::new(settings);
 
 fn settings() -> Settings {
     let environment = [("PUBSUB_AUTH", "on"), ("PUBSUB_ADMINS", "ops/*")];
-    let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-    Settings { environment, kafka: true, ..Settings::default() }
+    let environment = environment
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .into();
+    Settings {
+        environment,
+        kafka: true,
+        ..Settings::default()
+    }
 }
 
 fn secret(text: &str) -> PeerSecret {
@@ -48,9 +54,21 @@ fn administrator() -> String {
     ticket_of(Subject::Administrator)
 }
 
-async fn ask(cluster: &Cluster, token: Option<&str>, operation: &str, body: Option<&Value>) -> Answer {
+async fn ask(
+    cluster: &Cluster,
+    token: Option<&str>,
+    operation: &str,
+    body: Option<&Value>,
+) -> Answer {
     // Another broker each time: most requests have to be passed on.
-    ask_at(cluster, u32::try_from(operation.len() % 3).unwrap() + 1, token, operation, body).await
+    ask_at(
+        cluster,
+        u32::try_from(operation.len() % 3).unwrap() + 1,
+        token,
+        operation,
+        body,
+    )
+    .await
 }
 
 async fn ask_at(
@@ -62,25 +80,41 @@ async fn ask_at(
 ) -> Answer {
     let (method, path) = operation.split_once(' ').unwrap();
     let content = body.map_or_else(Content::default, |body| Content::json(body.to_string()));
-    let content = token
-        .into_iter()
-        .fold(content, |content, token| content.with("Authorization", &format!("Bearer {token}")));
+    let content = token.into_iter().fold(content, |content, token| {
+        content.with("Authorization", &format!("Bearer {token}"))
+    });
     let content = content.with("Accept", "application/json");
-    Http::new().send(method, &format!("{}{path}", cluster.url(via)), content).await.unwrap()
+    Http::new()
+        .send(method, &format!("{}{path}", cluster.url(via)), content)
+        .await
+        .unwrap()
 }
 
 async fn grant(cluster: &Cluster, name: &str, grant: &Value) {
-    let made = ask(cluster, Some(&administrator()), &format!("PUT /admin/grants/{name}"), Some(grant)).await;
+    let made = ask(
+        cluster,
+        Some(&administrator()),
+        &format!("PUT /admin/grants/{name}"),
+        Some(grant),
+    )
+    .await;
     made.expect(200);
 }
 
 /// Sends a request as an administrator, and returns the body of its successful response.
 async fn root_json(cluster: &Cluster, operation: &str, body: Option<&Value>) -> Value {
-    ask(cluster, Some(&administrator()), operation, body).await.expect(200)
+    ask(cluster, Some(&administrator()), operation, body)
+        .await
+        .expect(200)
 }
 
 async fn create(cluster: &Cluster, topic: &str) {
-    root_json(cluster, "POST /admin/topics?wait=ready", Some(&json!({"name": topic, "rf": 3}))).await;
+    root_json(
+        cluster,
+        "POST /admin/topics?wait=ready",
+        Some(&json!({"name": topic, "rf": 3})),
+    )
+    .await;
 }
 
 /// Gives the account `shop/{name}` a grant, and returns its token once every broker knows the grant.
@@ -89,11 +123,15 @@ async fn granted(cluster: &Cluster, name: &str, mut rights: Value) -> String {
     grant(cluster, name, &rights).await;
     let token = account(&format!("shop/{name}"));
     for id in cluster.ids() {
-        eventually("every broker knows the grant", Duration::from_secs(10), async || {
-            let session = ask_at(cluster, id, Some(&token), "GET /session", None).await;
-            anyhow::ensure!(session.json()["grants"] == json!([name]), "{session}");
-            Ok(())
-        })
+        eventually(
+            "every broker knows the grant",
+            Duration::from_secs(10),
+            async || {
+                let session = ask_at(cluster, id, Some(&token), "GET /session", None).await;
+                anyhow::ensure!(session.json()["grants"] == json!([name]), "{session}");
+                Ok(())
+            },
+        )
         .await;
     }
     token
@@ -106,18 +144,67 @@ type Needed = Option<(&'static str, &'static str)>;
 fn operations() -> Vec<Operation> {
     let own = json!({"topic": "kept", "group_id": "readers", "consumer_id": "c"});
     let commit = json!({"topic": "kept", "group_id": "readers", "consumer_id": "c", "offset": -1});
-    let (publish, read, manage) = (Some(("publish", "")), Some(("read", "")), Some(("manage", "")));
+    let (publish, read, manage) = (
+        Some(("publish", "")),
+        Some(("read", "")),
+        Some(("manage", "")),
+    );
     let all = Some(("read", "*"));
     [
-        ("POST /topics/{topic}/publish", "POST /topics/kept/publish", Some(json!({"value": 1})), publish),
-        ("GET /topics/{topic}/delayed", "GET /topics/kept/delayed", None, read),
-        ("DELETE /topics/{topic}/delayed/{id}", "DELETE /topics/kept/delayed/none", None, publish),
-        ("DELETE /topics/{topic}/delayed", "DELETE /topics/kept/delayed", None, manage),
-        ("GET /topics/{topic}/records", "GET /topics/kept/records", None, read),
-        ("GET /topics/{topic}/keys/{key}", "GET /topics/kept/keys/k", None, read),
-        ("GET /topics/{topic}/stream", "HEAD /topics/kept/stream", None, read),
-        ("GET /poll", "GET /poll?topic=kept&group_id=readers&consumer_id=c&timeout_ms=0", None, read),
-        ("POST /subscribe", "POST /subscribe", Some(own.clone()), read),
+        (
+            "POST /topics/{topic}/publish",
+            "POST /topics/kept/publish",
+            Some(json!({"value": 1})),
+            publish,
+        ),
+        (
+            "GET /topics/{topic}/delayed",
+            "GET /topics/kept/delayed",
+            None,
+            read,
+        ),
+        (
+            "DELETE /topics/{topic}/delayed/{id}",
+            "DELETE /topics/kept/delayed/none",
+            None,
+            publish,
+        ),
+        (
+            "DELETE /topics/{topic}/delayed",
+            "DELETE /topics/kept/delayed",
+            None,
+            manage,
+        ),
+        (
+            "GET /topics/{topic}/records",
+            "GET /topics/kept/records",
+            None,
+            read,
+        ),
+        (
+            "GET /topics/{topic}/keys/{key}",
+            "GET /topics/kept/keys/k",
+            None,
+            read,
+        ),
+        (
+            "GET /topics/{topic}/stream",
+            "HEAD /topics/kept/stream",
+            None,
+            read,
+        ),
+        (
+            "GET /poll",
+            "GET /poll?topic=kept&group_id=readers&consumer_id=c&timeout_ms=0",
+            None,
+            read,
+        ),
+        (
+            "POST /subscribe",
+            "POST /subscribe",
+            Some(own.clone()),
+            read,
+        ),
         ("POST /commit", "POST /commit", Some(commit), read),
         ("POST /unsubscribe", "POST /unsubscribe", Some(own), read),
         ("GET /replicas/{topic}", "GET /replicas/kept", None, read),
@@ -128,17 +215,42 @@ fn operations() -> Vec<Operation> {
             Some(json!({"topic": "kept", "to": 0})),
             manage,
         ),
-        ("DELETE /groups/{group}", "DELETE /groups/readers", None, manage),
-        ("GET /admin/topics/{name}", "GET /admin/topics/kept", None, read),
-        ("POST /admin/topics", "POST /admin/topics", Some(json!({"name": "kept"})), manage),
-        ("PATCH /admin/topics/{name}", "PATCH /admin/topics/kept", Some(json!({"retention_ms": 1})), manage),
+        (
+            "DELETE /groups/{group}",
+            "DELETE /groups/readers",
+            None,
+            manage,
+        ),
+        (
+            "GET /admin/topics/{name}",
+            "GET /admin/topics/kept",
+            None,
+            read,
+        ),
+        (
+            "POST /admin/topics",
+            "POST /admin/topics",
+            Some(json!({"name": "kept"})),
+            manage,
+        ),
+        (
+            "PATCH /admin/topics/{name}",
+            "PATCH /admin/topics/kept",
+            Some(json!({"retention_ms": 1})),
+            manage,
+        ),
         (
             "POST /admin/topics/{name}/replicas",
             "POST /admin/topics/kept/replicas?broker_id_to_add=9",
             None,
             manage,
         ),
-        ("POST /admin/topics/{name}/replicas/{broker}", "POST /admin/topics/kept/replicas/9", None, manage),
+        (
+            "POST /admin/topics/{name}/replicas/{broker}",
+            "POST /admin/topics/kept/replicas/9",
+            None,
+            manage,
+        ),
         (
             "DELETE /admin/topics/{name}/replicas/{broker}",
             "DELETE /admin/topics/kept/replicas/9",
@@ -151,18 +263,48 @@ fn operations() -> Vec<Operation> {
             Some(json!({"moves": []})),
             manage,
         ),
-        ("DELETE /admin/topics/{name}/reassign", "DELETE /admin/topics/kept/reassign", None, manage),
-        ("DELETE /admin/topics/{name}/pins", "DELETE /admin/topics/kept/pins", None, manage),
-        ("POST /admin/topics/{name}/elect", "POST /admin/topics/kept/elect", None, manage),
-        ("DELETE /admin/topics/{name}", "DELETE /admin/topics/kept", None, manage),
+        (
+            "DELETE /admin/topics/{name}/reassign",
+            "DELETE /admin/topics/kept/reassign",
+            None,
+            manage,
+        ),
+        (
+            "DELETE /admin/topics/{name}/pins",
+            "DELETE /admin/topics/kept/pins",
+            None,
+            manage,
+        ),
+        (
+            "POST /admin/topics/{name}/elect",
+            "POST /admin/topics/kept/elect",
+            None,
+            manage,
+        ),
+        (
+            "DELETE /admin/topics/{name}",
+            "DELETE /admin/topics/kept",
+            None,
+            manage,
+        ),
         ("GET /admin/rebalance", "GET /admin/rebalance", None, all),
         ("GET /admin/overview", "GET /admin/overview", None, all),
         ("GET /admin/events", "GET /admin/events?limit=1", None, all),
-        ("GET /admin/brokers/{broker}/load", "GET /admin/brokers/1/load", None, all),
+        (
+            "GET /admin/brokers/{broker}/load",
+            "GET /admin/brokers/1/load",
+            None,
+            all,
+        ),
         ("GET /stats", "GET /stats", None, all),
         ("GET /metrics", "GET /metrics", None, all),
         ("GET /healthz/cluster", "GET /healthz/cluster", None, all),
-        ("GET /admin/tenants/{name}", "GET /admin/tenants/none", None, all),
+        (
+            "GET /admin/tenants/{name}",
+            "GET /admin/tenants/none",
+            None,
+            all,
+        ),
     ]
     .into_iter()
     .chain(of_administrators())
@@ -174,22 +316,97 @@ fn of_administrators() -> Vec<Operation> {
     let lost = || Some(json!({"lost": []}));
     vec![
         ("POST /admin/backups", "POST /admin/backups", None, None),
-        ("PUT /admin/tenants/{name}", "PUT /admin/tenants/none", Some(json!({"prefix": "_"})), None),
-        ("DELETE /admin/tenants/{name}", "DELETE /admin/tenants/none", None, None),
+        (
+            "PUT /admin/tenants/{name}",
+            "PUT /admin/tenants/none",
+            Some(json!({"prefix": "_"})),
+            None,
+        ),
+        (
+            "DELETE /admin/tenants/{name}",
+            "DELETE /admin/tenants/none",
+            None,
+            None,
+        ),
         ("GET /admin/grants", "GET /admin/grants", None, None),
-        ("PUT /admin/grants/{name}", "PUT /admin/grants/mine", Some(json!({})), None),
-        ("DELETE /admin/grants/{name}", "DELETE /admin/grants/mine", None, None),
-        ("GET /admin/account-keys", "GET /admin/account-keys", None, None),
-        ("PUT /admin/account-keys", "PUT /admin/account-keys", Some(json!({})), None),
-        ("POST /admin/rebalance", "POST /admin/rebalance?timeout_ms=0", None, None),
-        ("DELETE /admin/rebalance", "DELETE /admin/rebalance", None, None),
-        ("DELETE /admin/brokers/{broker}", "DELETE /admin/brokers/9", None, None),
-        ("POST /admin/brokers/{broker}/drain", "POST /admin/brokers/9/drain", None, None),
-        ("DELETE /admin/brokers/{broker}/drain", "DELETE /admin/brokers/9/drain", None, None),
-        ("GET /admin/brokers/{broker}/recover", "GET /admin/brokers/1/recover", None, None),
-        ("POST /admin/brokers/{broker}/recover", "POST /admin/brokers/1/recover", lost(), None),
-        ("GET /admin/brokers/{broker}/found-anew", "GET /admin/brokers/1/found-anew", None, None),
-        ("POST /admin/brokers/{broker}/found-anew", "POST /admin/brokers/1/found-anew", lost(), None),
+        (
+            "PUT /admin/grants/{name}",
+            "PUT /admin/grants/mine",
+            Some(json!({})),
+            None,
+        ),
+        (
+            "DELETE /admin/grants/{name}",
+            "DELETE /admin/grants/mine",
+            None,
+            None,
+        ),
+        (
+            "GET /admin/account-keys",
+            "GET /admin/account-keys",
+            None,
+            None,
+        ),
+        (
+            "PUT /admin/account-keys",
+            "PUT /admin/account-keys",
+            Some(json!({})),
+            None,
+        ),
+        (
+            "POST /admin/rebalance",
+            "POST /admin/rebalance?timeout_ms=0",
+            None,
+            None,
+        ),
+        (
+            "DELETE /admin/rebalance",
+            "DELETE /admin/rebalance",
+            None,
+            None,
+        ),
+        (
+            "DELETE /admin/brokers/{broker}",
+            "DELETE /admin/brokers/9",
+            None,
+            None,
+        ),
+        (
+            "POST /admin/brokers/{broker}/drain",
+            "POST /admin/brokers/9/drain",
+            None,
+            None,
+        ),
+        (
+            "DELETE /admin/brokers/{broker}/drain",
+            "DELETE /admin/brokers/9/drain",
+            None,
+            None,
+        ),
+        (
+            "GET /admin/brokers/{broker}/recover",
+            "GET /admin/brokers/1/recover",
+            None,
+            None,
+        ),
+        (
+            "POST /admin/brokers/{broker}/recover",
+            "POST /admin/brokers/1/recover",
+            lost(),
+            None,
+        ),
+        (
+            "GET /admin/brokers/{broker}/found-anew",
+            "GET /admin/brokers/1/found-anew",
+            None,
+            None,
+        ),
+        (
+            "POST /admin/brokers/{broker}/found-anew",
+            "POST /admin/brokers/1/found-anew",
+            lost(),
+            None,
+        ),
     ]
 }
 
@@ -209,34 +426,92 @@ fn of_workers() -> Vec<Operation> {
             Some(json!({"topic": "kept", "group_id": "readers", "done": ["0:0:1"]})),
             read,
         ),
-        ("GET /groups/{group}/dead-letters", "GET /groups/readers/dead-letters?topic=kept", None, read),
+        (
+            "GET /groups/{group}/dead-letters",
+            "GET /groups/readers/dead-letters?topic=kept",
+            None,
+            read,
+        ),
         (
             "POST /groups/{group}/redrive",
             "POST /groups/readers/redrive",
             Some(json!({"topic": "kept"})),
             Some(("publish+read", "")),
         ),
-        ("POST /admin/topics/{name}/purge", "POST /admin/topics/kept/purge", Some(json!({})), manage),
-        ("PATCH /groups/{group}", "PATCH /groups/readers", Some(json!({"topic": "kept"})), manage),
-        ("GET /groups/{group}/jobs", "GET /groups/readers/jobs?topic=kept", None, read),
-        ("POST /groups/{group}/retry", "POST /groups/readers/retry", Some(json!({"topic": "kept"})), manage),
-        ("GET /groups/{group}/lag", "GET /groups/readers/lag?topic=kept", None, read),
+        (
+            "POST /admin/topics/{name}/purge",
+            "POST /admin/topics/kept/purge",
+            Some(json!({})),
+            manage,
+        ),
+        (
+            "PATCH /groups/{group}",
+            "PATCH /groups/readers",
+            Some(json!({"topic": "kept"})),
+            manage,
+        ),
+        (
+            "GET /groups/{group}/jobs",
+            "GET /groups/readers/jobs?topic=kept",
+            None,
+            read,
+        ),
+        (
+            "POST /groups/{group}/retry",
+            "POST /groups/readers/retry",
+            Some(json!({"topic": "kept"})),
+            manage,
+        ),
+        (
+            "GET /groups/{group}/lag",
+            "GET /groups/readers/lag?topic=kept",
+            None,
+            read,
+        ),
     ]
 }
 
 /// The same of backups.
 fn of_backups() -> Vec<Operation> {
-    let (import, progress) = (Some(("manage+publish", "")), Some(("manage+publish+read", "")));
+    let (import, progress) = (
+        Some(("manage+publish", "")),
+        Some(("manage+publish+read", "")),
+    );
     vec![
-        ("GET /topics/{topic}/export", "GET /topics/kept/export", None, Some(("read", ""))),
-        ("POST /topics/{topic}/import", "POST /topics/kept/import", None, import),
-        ("POST /topics/{topic}/import/delayed", "POST /topics/kept/import/delayed", None, import),
-        ("POST /topics/{topic}/import/progress", "POST /topics/kept/import/progress", None, progress),
+        (
+            "GET /topics/{topic}/export",
+            "GET /topics/kept/export",
+            None,
+            Some(("read", "")),
+        ),
+        (
+            "POST /topics/{topic}/import",
+            "POST /topics/kept/import",
+            None,
+            import,
+        ),
+        (
+            "POST /topics/{topic}/import/delayed",
+            "POST /topics/kept/import/delayed",
+            None,
+            import,
+        ),
+        (
+            "POST /topics/{topic}/import/progress",
+            "POST /topics/kept/import/progress",
+            None,
+            progress,
+        ),
     ]
 }
 
 /// What is open to everybody, and what anybody may ask who is known: their answers hold what one may see.
-const OPEN: &[&str] = &["GET /livez", "GET /readyz", "GET /docs", "GET /openapi.json"];
+const OPEN: &[&str] = &[
+    "GET /livez",
+    "GET /readyz",
+    "GET /docs",
+    "GET /openapi.json",
+];
 const KNOWN: &[&str] = &[
     "GET /session",
     "POST /session",
@@ -253,8 +528,10 @@ const KNOWN: &[&str] = &[
     "POST /admin/topics:batch",
 ];
 /// These need an open transaction, which the authorization matrix provides.
-const ABORTS: &[&str] =
-    &["POST /admin/transactions/{transactional_id}/abort", "POST /admin/transactions/abort"];
+const ABORTS: &[&str] = &[
+    "POST /admin/transactions/{transactional_id}/abort",
+    "POST /admin/transactions/abort",
+];
 
 type Operation = (&'static str, &'static str, Option<Value>, Needed);
 
@@ -265,10 +542,19 @@ async fn strangers_are_refused(cluster: &Cluster, operations: &[Operation]) {
         Duration::from_secs(60),
     );
     let over = ticket::issue(&secret(SECRET), Subject::Administrator, Duration::ZERO);
-    let strangers =
-        [None, Some("pst_never-made"), Some("a.b.c"), Some(foreign.as_str()), Some(over.as_str())];
+    let strangers = [
+        None,
+        Some("pst_never-made"),
+        Some("a.b.c"),
+        Some(foreign.as_str()),
+        Some(over.as_str()),
+    ];
     for operation in OPEN {
-        assert_eq!(ask(cluster, None, operation, None).await.status, 200, "{operation}");
+        assert_eq!(
+            ask(cluster, None, operation, None).await.status,
+            200,
+            "{operation}"
+        );
     }
     for (operation, body) in KNOWN
         .iter()
@@ -277,8 +563,16 @@ async fn strangers_are_refused(cluster: &Cluster, operations: &[Operation]) {
     {
         for token in strangers {
             let refused = ask(cluster, token, operation, body).await;
-            assert_eq!(refused.status, 401, "{operation} with {token:?}: {}", refused.text());
-            assert!(refused.header("www-authenticate").starts_with("Bearer"), "{operation}");
+            assert_eq!(
+                refused.status,
+                401,
+                "{operation} with {token:?}: {}",
+                refused.text()
+            );
+            assert!(
+                refused.header("www-authenticate").starts_with("Bearer"),
+                "{operation}"
+            );
         }
     }
 }
@@ -293,25 +587,40 @@ async fn those_with_other_rights_are_refused(cluster: &Cluster, operations: &[Op
             .into_iter()
             .filter(|action| needed.is_none_or(|(needs, _)| !needs.starts_with(*action)))
             .collect();
-        let elsewhere =
-            json!({"service_accounts": ["shop/all-but"], "topics": ["*"], "groups": ["*"], "allow": others});
+        let elsewhere = json!({"service_accounts": ["shop/all-but"], "topics": ["*"], "groups": ["*"], "allow": others});
         grant(cluster, "all-but", &elsewhere).await;
         // Whoever may do anything with a topic may see it.
         if !["GET /replicas/{topic}", "GET /admin/topics/{name}"].contains(name) {
             let refused = async || {
                 let refused = ask(cluster, Some(&all_but), operation, body.as_ref()).await;
-                anyhow::ensure!(refused.status == 403, "{operation} with {others:?}: {}", refused.text());
+                anyhow::ensure!(
+                    refused.status == 403,
+                    "{operation} with {others:?}: {}",
+                    refused.text()
+                );
                 Ok(())
             };
-            eventually("every broker knows the grant", Duration::from_secs(5), refused).await;
+            eventually(
+                "every broker knows the grant",
+                Duration::from_secs(5),
+                refused,
+            )
+            .await;
         }
     }
 }
 
 async fn those_who_may_are_served(cluster: &Cluster, operations: &[Operation]) {
     for (name, operation, body, needed) in operations {
-        let topics = if needed.is_some_and(|(_, topics)| topics == "*") { "*" } else { "kept" };
-        let allow: Vec<_> = needed.iter().flat_map(|(actions, _)| actions.split('+')).collect();
+        let topics = if needed.is_some_and(|(_, topics)| topics == "*") {
+            "*"
+        } else {
+            "kept"
+        };
+        let allow: Vec<_> = needed
+            .iter()
+            .flat_map(|(actions, _)| actions.split('+'))
+            .collect();
         let token = match allow.is_empty() {
             true => account("ops/anybody"),
             false => {
@@ -322,7 +631,11 @@ async fn those_who_may_are_served(cluster: &Cluster, operations: &[Operation]) {
         };
         let done = async || {
             let answer = ask(cluster, Some(&token), operation, body.as_ref()).await;
-            anyhow::ensure!(![401, 403].contains(&answer.status), "{name}: {}", answer.text());
+            anyhow::ensure!(
+                ![401, 403].contains(&answer.status),
+                "{name}: {}",
+                answer.text()
+            );
             Ok(())
         };
         eventually(&format!("{name} is done"), Duration::from_secs(5), done).await;
@@ -333,36 +646,69 @@ async fn those_who_may_are_served(cluster: &Cluster, operations: &[Operation]) {
 async fn every_operation_is_done_for_those_who_may_and_for_nobody_else() {
     let cluster = CLUSTER.get().await;
     let root = administrator();
-    let made =
-        ask(&cluster, Some(&root), "POST /admin/topics?wait=ready", Some(&json!({"name": "kept", "rf": 3})))
-            .await;
+    let made = ask(
+        &cluster,
+        Some(&root),
+        "POST /admin/topics?wait=ready",
+        Some(&json!({"name": "kept", "rf": 3})),
+    )
+    .await;
     made.expect(200);
-    ask(&cluster, Some(&root), "POST /topics/kept/publish", Some(&json!({"value": "first"})))
+    ask(
+        &cluster,
+        Some(&root),
+        "POST /topics/kept/publish",
+        Some(&json!({"value": "first"})),
+    )
+    .await
+    .expect(200);
+    let document = Http::new()
+        .get(&format!("{}/openapi.json", cluster.url(1)))
         .await
+        .unwrap()
         .expect(200);
-    let document = Http::new().get(&format!("{}/openapi.json", cluster.url(1))).await.unwrap().expect(200);
-    let described = document["paths"].as_object().unwrap().iter().flat_map(|(path, methods)| {
-        let methods = methods.as_object().unwrap().keys();
-        methods.map(move |method| format!("{} {path}", method.to_uppercase()))
-    });
+    let described = document["paths"]
+        .as_object()
+        .unwrap()
+        .iter()
+        .flat_map(|(path, methods)| {
+            let methods = methods.as_object().unwrap().keys();
+            methods.map(move |method| format!("{} {path}", method.to_uppercase()))
+        });
     let operations = [of_backups(), operations(), of_workers()].concat();
     for operation in described {
         let listed = operations.iter().any(|(name, ..)| *name == operation);
-        assert!(listed || [OPEN, KNOWN, ABORTS].concat().contains(&&*operation), "{operation} is in no list");
+        assert!(
+            listed || [OPEN, KNOWN, ABORTS].concat().contains(&&*operation),
+            "{operation} is in no list"
+        );
     }
     strangers_are_refused(&cluster, &operations).await;
     those_with_other_rights_are_refused(&cluster, &operations).await;
     // Nothing was done: the topic is as it was, with its one record.
-    let kept = ask(&cluster, Some(&root), "GET /admin/topics/kept?ends=true", None).await.expect(200);
+    let kept = ask(
+        &cluster,
+        Some(&root),
+        "GET /admin/topics/kept?ends=true",
+        None,
+    )
+    .await
+    .expect(200);
     assert_eq!(
-        (&kept["config"].get("retention_ms"), &kept["partitions"][0]["high_watermark"]),
+        (
+            &kept["config"].get("retention_ms"),
+            &kept["partitions"][0]["high_watermark"]
+        ),
         (&None, &json!(1))
     );
     those_who_may_are_served(&cluster, &operations).await;
     // Logs say who asked and from where, and never with what.
     for id in cluster.ids() {
         let log = cluster.whole_log(id);
-        assert!(log.contains("audit principal=") && log.contains("from=127.0.0.1"), "{log}");
+        assert!(
+            log.contains("audit principal=") && log.contains("from=127.0.0.1"),
+            "{log}"
+        );
         for secret in ["never-made", ticket::TICKET_PREFIX, SECRET] {
             assert!(!log.contains(secret), "broker {id} logged {secret}");
         }
@@ -374,44 +720,88 @@ async fn lists_show_what_one_may_see_and_the_mark_of_brokers_opens_nothing() {
     let cluster = CLUSTER.get().await;
     let root = administrator();
     for name in ["seen.a", "seen.b", "hidden"] {
-        ask(&cluster, Some(&root), "POST /admin/topics", Some(&json!({"name": name, "rf": 1})))
-            .await
-            .expect(200);
+        ask(
+            &cluster,
+            Some(&root),
+            "POST /admin/topics",
+            Some(&json!({"name": name, "rf": 1})),
+        )
+        .await
+        .expect(200);
     }
-    let sees = json!({"service_accounts": ["shop/sees"], "topics": ["seen.*"], "allow": ["publish"]});
+    let sees =
+        json!({"service_accounts": ["shop/sees"], "topics": ["seen.*"], "allow": ["publish"]});
     grant(&cluster, "sees", &sees).await;
     let token = account("shop/sees");
     let lists = async || {
-        let listed = ask(&cluster, Some(&token), "GET /admin/topics", None).await.expect(200);
-        let names: Vec<_> =
-            listed["topics"].as_array().unwrap().iter().map(|topic| topic["name"].clone()).collect();
+        let listed = ask(&cluster, Some(&token), "GET /admin/topics", None)
+            .await
+            .expect(200);
+        let names: Vec<_> = listed["topics"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|topic| topic["name"].clone())
+            .collect();
         anyhow::ensure!(names == ["seen.a", "seen.b"], "{names:?}");
         for path in ["GET /metadata", "GET /admin/isr"] {
             let text = ask(&cluster, Some(&token), path, None).await.text();
-            anyhow::ensure!(text.contains("seen.b") && !text.contains("hidden"), "{path}: {text}");
+            anyhow::ensure!(
+                text.contains("seen.b") && !text.contains("hidden"),
+                "{path}: {text}"
+            );
         }
         Ok(())
     };
     eventually("lists are short", Duration::from_secs(5), lists).await;
-    let why = ask(&cluster, Some(&token), "GET /session?topic=hidden&to=publish", None).await.expect(200);
-    assert_eq!((&why["allowed"], &why["grants"]), (&json!(false), &json!(["sees"])));
-    assert!(why["because"].as_str().unwrap().contains("topics [hidden]"), "{why}");
+    let why = ask(
+        &cluster,
+        Some(&token),
+        "GET /session?topic=hidden&to=publish",
+        None,
+    )
+    .await
+    .expect(200);
+    assert_eq!(
+        (&why["allowed"], &why["grants"]),
+        (&json!(false), &json!(["sees"]))
+    );
+    assert!(
+        why["because"].as_str().unwrap().contains("topics [hidden]"),
+        "{why}"
+    );
     let marked = Content::json(r#"{"value":1}"#).with("X-Pubsub-Forwarded", "1");
     let url = format!("{}/topics/hidden/publish", cluster.url(1));
-    Http::new().send("POST", &url, marked).await.unwrap().expect_problem(401, "UNAUTHENTICATED");
+    Http::new()
+        .send("POST", &url, marked)
+        .await
+        .unwrap()
+        .expect_problem(401, "UNAUTHENTICATED");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_revoked_reader_is_cut_off_and_a_new_token_follows_the_old_one_without_a_gap() {
     let cluster = CLUSTER.get().await;
     let root = administrator();
-    ask(&cluster, Some(&root), "POST /admin/topics?wait=ready", Some(&json!({"name": "followed"})))
-        .await
-        .expect(200);
-    let hash =
-        |token: &str| -> String { Sha256::digest(token).iter().map(|byte| format!("{byte:02x}")).collect() };
+    ask(
+        &cluster,
+        Some(&root),
+        "POST /admin/topics?wait=ready",
+        Some(&json!({"name": "followed"})),
+    )
+    .await
+    .expect(200);
+    let hash = |token: &str| -> String {
+        Sha256::digest(token)
+            .iter()
+            .map(|byte| format!("{byte:02x}"))
+            .collect()
+    };
     let with = |tokens: &[&str]| {
-        let tokens: Vec<_> = tokens.iter().map(|token| json!({"sha256": hash(token)})).collect();
+        let tokens: Vec<_> = tokens
+            .iter()
+            .map(|token| json!({"sha256": hash(token)}))
+            .collect();
         json!({"tokens": tokens, "topics": ["followed"], "allow": ["read"]})
     };
     let (old, new) = ("pst_the-old-one", "pst_the-new-one");
@@ -442,8 +832,13 @@ async fn a_revoked_reader_is_cut_off_and_a_new_token_follows_the_old_one_without
         }
         text
     };
-    let text = tokio::time::timeout(Duration::from_secs(15), ended).await.expect("the stream ends");
-    assert!(text.contains("event: error") && text.contains("UNAUTHENTICATED"), "{text}");
+    let text = tokio::time::timeout(Duration::from_secs(15), ended)
+        .await
+        .expect("the stream ends");
+    assert!(
+        text.contains("event: error") && text.contains("UNAUTHENTICATED"),
+        "{text}"
+    );
     reads(new).await;
     ask(&cluster, Some(old), "GET /topics/followed/records", None)
         .await
@@ -451,14 +846,24 @@ async fn a_revoked_reader_is_cut_off_and_a_new_token_follows_the_old_one_without
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whoever_was_let_in_stays_so_while_the_controller_is_gone_and_after_all_have_started_anew() {
+async fn whoever_was_let_in_stays_so_while_the_controller_is_gone_and_after_all_have_started_anew()
+{
     let _alone = alone().await;
     let environment = vec![("PUBSUB_AUTH".to_owned(), "on".to_owned())];
-    let cluster = Cluster::ready(Settings { environment, ..Settings::default() }).await;
+    let cluster = Cluster::ready(Settings {
+        environment,
+        ..Settings::default()
+    })
+    .await;
     let root = administrator();
-    ask(&cluster, Some(&root), "POST /admin/topics?wait=ready", Some(&json!({"name": "t", "rf": 3})))
-        .await
-        .expect(200);
+    ask(
+        &cluster,
+        Some(&root),
+        "POST /admin/topics?wait=ready",
+        Some(&json!({"name": "t", "rf": 3})),
+    )
+    .await
+    .expect(200);
     grant(
         &cluster,
         "web",
@@ -469,9 +874,15 @@ async fn whoever_was_let_in_stays_so_while_the_controller_is_gone_and_after_all_
     let judged = async || {
         for via in cluster.ids() {
             let send = async |token: &str| {
-                let content =
-                    Content::json(r#"{"value":1}"#).with("Authorization", &format!("Bearer {token}"));
-                Http::new().send("POST", &format!("{}/topics/t/publish", cluster.url(via)), content).await
+                let content = Content::json(r#"{"value":1}"#)
+                    .with("Authorization", &format!("Bearer {token}"));
+                Http::new()
+                    .send(
+                        "POST",
+                        &format!("{}/topics/t/publish", cluster.url(via)),
+                        content,
+                    )
+                    .await
             };
             let (let_in, refused) = (send(&web).await?, send(&other).await?);
             anyhow::ensure!(
@@ -484,13 +895,22 @@ async fn whoever_was_let_in_stays_so_while_the_controller_is_gone_and_after_all_
         Ok(())
     };
     eventually("grants count", Duration::from_secs(10), judged).await;
-    let controller =
-        ask(&cluster, Some(&root), "GET /admin/leader", None).await.expect(200)["controller_id"].clone();
+    let controller = ask(&cluster, Some(&root), "GET /admin/leader", None)
+        .await
+        .expect(200)["controller_id"]
+        .clone();
     cluster.kill9(u32::try_from(controller.as_u64().unwrap()).unwrap());
-    let survivor = cluster.ids().into_iter().find(|id| json!(id) != controller).unwrap();
+    let survivor = cluster
+        .ids()
+        .into_iter()
+        .find(|id| json!(id) != controller)
+        .unwrap();
     let content = Content::default().with("Authorization", &format!("Bearer {web}"));
     let url = format!("{}/topics/t/records", cluster.url(survivor));
-    assert_eq!(Http::new().send("GET", &url, content).await.unwrap().status, 200);
+    assert_eq!(
+        Http::new().send("GET", &url, content).await.unwrap().status,
+        200
+    );
     for id in cluster.ids() {
         cluster.restart(id);
     }
@@ -504,7 +924,13 @@ async fn the_clusters_secret_changes_under_load_without_a_failed_publish() {
     let _alone = alone().await;
     // The first step is done: everybody accepts both, and signs with the old one.
     let environment = vec![("PUBSUB_CLUSTER_SECRET_OTHER".to_owned(), NEW.to_owned())];
-    let cluster = Arc::new(Cluster::ready(Settings { environment, ..Settings::default() }).await);
+    let cluster = Arc::new(
+        Cluster::ready(Settings {
+            environment,
+            ..Settings::default()
+        })
+        .await,
+    );
     let topic = Topic::create(&cluster, 1, "signed", "rf=3&wait=ready").await;
     let stop = Arc::new(AtomicBool::new(false));
     let (client, name) = (Client::new(&cluster.urls()).unwrap(), topic.name.clone());
@@ -515,7 +941,10 @@ async fn the_clusters_secret_changes_under_load_without_a_failed_publish() {
             let producer = client.producer(&name);
             let mut published = 0;
             while !stop.load(Ordering::Relaxed) {
-                producer.publish(&NewRecord::json(&published).unwrap()).await.unwrap();
+                producer
+                    .publish(&NewRecord::json(&published).unwrap())
+                    .await
+                    .unwrap();
                 published += 1;
                 progress.send_replace(published);
             }
@@ -524,13 +953,19 @@ async fn the_clusters_secret_changes_under_load_without_a_failed_publish() {
     });
     for (secret, other) in [(NEW, SECRET), (NEW, "")] {
         for id in cluster.ids() {
-            let variables = [("PUBSUB_CLUSTER_SECRET", secret), ("PUBSUB_CLUSTER_SECRET_OTHER", other)];
+            let variables = [
+                ("PUBSUB_CLUSTER_SECRET", secret),
+                ("PUBSUB_CLUSTER_SECRET_OTHER", other),
+            ];
             cluster.set_environment(id, &variables);
             cluster.sigterm(id).await.unwrap();
             cluster.start_broker(id);
             cluster.wait_ready().await;
             let before = *acknowledged.borrow();
-            acknowledged.wait_for(|count| *count > before + 20).await.expect("no publish failed");
+            acknowledged
+                .wait_for(|count| *count > before + 20)
+                .await
+                .expect("no publish failed");
         }
     }
     stop.store(true, Ordering::Relaxed);

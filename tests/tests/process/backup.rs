@@ -35,13 +35,23 @@ async fn pubsub(cluster: &Cluster, arguments: &[&str]) -> Output {
 }
 
 async fn output(command: &mut Command) -> Output {
-    tokio::time::timeout(Duration::from_secs(90), command.output()).await.expect("the command ends").unwrap()
+    tokio::time::timeout(Duration::from_secs(90), command.output())
+        .await
+        .expect("the command ends")
+        .unwrap()
 }
 
 #[track_caller]
 fn done(output: &Output) -> Value {
-    let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success(), "{}\nstdout: {out}\nstderr: {err}", output.status);
+    let (out, err) = (
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr),
+    );
+    assert!(
+        output.status.success(),
+        "{}\nstdout: {out}\nstderr: {err}",
+        output.status
+    );
     serde_json::from_str(&out).unwrap_or_default()
 }
 
@@ -56,9 +66,16 @@ fn failed(output: &Output, code: i32) -> String {
 /// Sends an operation such as `GET /groups` to a broker, and returns the response.
 async fn request(cluster: &Cluster, via: u32, operation: &str, body: &Value) -> Answer {
     let (method, path) = operation.split_once(' ').unwrap();
-    let content = if body.is_null() { Content::default() } else { Content::json(body.to_string()) };
+    let content = if body.is_null() {
+        Content::default()
+    } else {
+        Content::json(body.to_string())
+    };
     let url = format!("{}{path}", cluster.url(via));
-    Http::new().try_send(method, &url, content, Duration::from_secs(30)).await.unwrap()
+    Http::new()
+        .try_send(method, &url, content, Duration::from_secs(30))
+        .await
+        .unwrap()
 }
 
 /// As [`request`], of an operation that must succeed.
@@ -72,7 +89,9 @@ async fn call(cluster: &Cluster, operation: &str, body: Value) -> Value {
 async fn records(cluster: &Cluster, topic: &str, partition: u32) -> Vec<Value> {
     let (mut all, mut from) = (Vec::new(), 0);
     loop {
-        let path = format!("GET /topics/{topic}/records?partition={partition}&from={from}&max_records=1000");
+        let path = format!(
+            "GET /topics/{topic}/records?partition={partition}&from={from}&max_records=1000"
+        );
         let page = call(cluster, &path, Value::Null).await;
         let page = page["records"].as_array().unwrap();
         let Some(last) = page.last() else { return all };
@@ -83,22 +102,43 @@ async fn records(cluster: &Cluster, topic: &str, partition: u32) -> Vec<Value> {
 
 async fn read_some(cluster: &Arc<Cluster>, topic: &Topic, group: &str) -> u64 {
     topic.subscribe(1, group, "me").await.unwrap().expect(200);
-    let polled = topic.poll(1, &format!("group_id={group}&consumer_id=me&timeout_ms=5000")).await.unwrap();
+    let polled = topic
+        .poll(
+            1,
+            &format!("group_id={group}&consumer_id=me&timeout_ms=5000"),
+        )
+        .await
+        .unwrap();
     let url = format!("{}/unsubscribe", cluster.url(1));
     let body = json!({"topic": topic.name, "group_id": group, "consumer_id": "me"});
-    Http::new().post_json(&url, &body).await.unwrap().expect(200);
+    Http::new()
+        .post_json(&url, &body)
+        .await
+        .unwrap()
+        .expect(200);
     polled.expect(200)["records"][0]["offset"].as_u64().unwrap()
 }
 
 async fn commit(topic: &Topic, group: &str, offset: i64) {
     topic.subscribe(1, group, "me").await.unwrap().expect(200);
-    topic.commit(1, group, "me", offset).await.unwrap().expect(200);
+    topic
+        .commit(1, group, "me", offset)
+        .await
+        .unwrap()
+        .expect(200);
 }
 
 fn contents(records: &[pubsub_tests::cluster::topic::Stored]) -> Vec<(u64, Value, Value, Value)> {
     records
         .iter()
-        .map(|record| (record.offset, record.key.clone(), record.headers.clone(), record.value.clone()))
+        .map(|record| {
+            (
+                record.offset,
+                record.key.clone(),
+                record.headers.clone(),
+                record.value.clone(),
+            )
+        })
         .collect()
 }
 
@@ -113,31 +153,55 @@ async fn save(dir: &Path) -> Source {
     let busy = Topic::create(&cluster, 1, "busy", "rf=3&max_record_bytes=100000").await;
     let several = Topic::create(&cluster, 1, "several", "rf=2&partitions=3").await;
     let trimmed = Topic::create(&cluster, 1, "trimmed", "rf=3&retention_bytes=1").await;
-    std::fs::write(dir.join("names"), [&*busy.name, &several.name, &trimmed.name].join(" ")).unwrap();
+    std::fs::write(
+        dir.join("names"),
+        [&*busy.name, &several.name, &trimmed.name].join(" "),
+    )
+    .unwrap();
 
     let record = json!({"key": "k", "headers": {"h": 1}, "value": {"n": 0}}).to_string();
-    busy.post(1, "", Content::json(record)).await.unwrap().expect(200);
-    busy.post(1, "", Content::of("application/octet-stream", [0, 255])).await.unwrap().expect(200);
+    busy.post(1, "", Content::json(record))
+        .await
+        .unwrap()
+        .expect(200);
+    busy.post(1, "", Content::of("application/octet-stream", [0, 255]))
+        .await
+        .unwrap()
+        .expect(200);
     busy.publish_many(1, (2..500).map(Value::from)).await;
     commit(&busy, "readers", 199).await;
     let filter = json!([{"equals": "key-7"}]);
-    let settings = json!({"topic": several.name, "from": "latest", "filter": filter, "dead_letters": "all"});
-    let (url, settings) = (format!("{}/groups/workers", cluster.url(1)), Content::json(settings.to_string()));
-    Http::new().try_send("PATCH", &url, settings, Duration::from_secs(20)).await.unwrap().expect(200);
+    let settings =
+        json!({"topic": several.name, "from": "latest", "filter": filter, "dead_letters": "all"});
+    let (url, settings) = (
+        format!("{}/groups/workers", cluster.url(1)),
+        Content::json(settings.to_string()),
+    );
+    Http::new()
+        .try_send("PATCH", &url, settings, Duration::from_secs(20))
+        .await
+        .unwrap()
+        .expect(200);
     for n in 0..30 {
         let body = json!({"key": format!("key-{n}"), "value": n}).to_string();
-        several.post(1, "", Content::json(body)).await.unwrap().expect(200);
+        several
+            .post(1, "", Content::json(body))
+            .await
+            .unwrap()
+            .expect(200);
     }
     for n in 0..5 {
         trimmed.publish(1, n).await;
     }
     commit(&trimmed, "readers", 4).await;
-    let trimmed_at = eventually("old records are deleted", Duration::from_secs(20), async || {
-        match trimmed.replicas(1).await?["partitions"][0]["log_start"].as_u64() {
+    let trimmed_at = eventually(
+        "old records are deleted",
+        Duration::from_secs(20),
+        async || match trimmed.replicas(1).await?["partitions"][0]["log_start"].as_u64() {
             Some(4) => Ok(4),
             start => bail!("the log starts at {start:?}"),
-        }
-    })
+        },
+    )
     .await;
 
     let publishing = {
@@ -149,14 +213,27 @@ async fn save(dir: &Path) -> Source {
         })
     };
     let target = dir.join("saved");
-    let saved = done(&pubsub(&cluster, &["backup", target.to_str().unwrap(), "-q", "-o", "json"]).await);
+    let saved = done(
+        &pubsub(
+            &cluster,
+            &["backup", target.to_str().unwrap(), "-q", "-o", "json"],
+        )
+        .await,
+    );
     publishing.abort();
     assert_eq!(saved["topics"].as_array().map(Vec::len), Some(3), "{saved}");
     let again = pubsub(&cluster, &["backup", target.to_str().unwrap()]).await;
-    assert_eq!(again.status.code(), Some(2), "a finished backup is not written over");
+    assert_eq!(
+        again.status.code(),
+        Some(2),
+        "a finished backup is not written over"
+    );
     busy.settle().await;
     let (records, _) = busy.local(1, 0).await.unwrap();
-    Source { records: contents(&records), trimmed_at }
+    Source {
+        records: contents(&records),
+        trimmed_at,
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -180,22 +257,51 @@ async fn a_cluster_that_was_saved_under_load_goes_on_elsewhere() {
     let busy = Topic::named(&cluster, names[0]);
     let (records, _) = busy.local(1, 0).await.unwrap();
     assert!(records.len() >= 500, "{} records", records.len());
-    assert_eq!(contents(&records), source.records[..records.len()], "from the first one on, without a gap");
-    assert_eq!(read_some(&cluster, &busy, "readers").await, 200, "the group goes on where it was");
+    assert_eq!(
+        contents(&records),
+        source.records[..records.len()],
+        "from the first one on, without a gap"
+    );
+    assert_eq!(
+        read_some(&cluster, &busy, "readers").await,
+        200,
+        "the group goes on where it was"
+    );
     let take = json!({"topic": names[1], "group_id": "workers"});
-    let taken = Http::new().post_json(&format!("{}/take", cluster.url(1)), &take).await.unwrap().expect(200);
-    assert_eq!(taken["records"][0]["key"], "key-7", "workers have their filter, and what waited for them");
-    let workers = Http::new().get(&format!("{}/groups/workers", cluster.url(1))).await.unwrap().expect(200);
+    let taken = Http::new()
+        .post_json(&format!("{}/take", cluster.url(1)), &take)
+        .await
+        .unwrap()
+        .expect(200);
+    assert_eq!(
+        taken["records"][0]["key"], "key-7",
+        "workers have their filter, and what waited for them"
+    );
+    let workers = Http::new()
+        .get(&format!("{}/groups/workers", cluster.url(1)))
+        .await
+        .unwrap()
+        .expect(200);
     assert_eq!(workers["work"][0]["dead_letters"], "all");
 
     let described = async |name: &str| {
-        Http::new().get(&format!("{}/admin/topics/{name}", cluster.url(1))).await.unwrap().expect(200)
+        Http::new()
+            .get(&format!("{}/admin/topics/{name}", cluster.url(1)))
+            .await
+            .unwrap()
+            .expect(200)
     };
-    assert_eq!(described(names[0]).await["config"]["max_record_bytes"], 100_000);
+    assert_eq!(
+        described(names[0]).await["config"]["max_record_bytes"],
+        100_000
+    );
     assert_eq!(described(names[1]).await["partition_count"], 3);
     let trimmed = Topic::named(&cluster, names[2]);
     assert_eq!(source.trimmed_at, 4);
-    assert_eq!(contents(&trimmed.local(1, 4).await.unwrap().0), [(4, Value::Null, json!({}), json!(4))]);
+    assert_eq!(
+        contents(&trimmed.local(1, 4).await.unwrap().0),
+        [(4, Value::Null, json!({}), json!(4))]
+    );
     assert_eq!(trimmed.publish(1, "next").await, 5);
     assert_eq!(read_some(&cluster, &trimmed, "readers").await, 5);
 }

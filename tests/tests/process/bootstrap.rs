@@ -27,7 +27,10 @@ async fn waits_and_rejoins(cluster: &Cluster, topic: &Topic, reason: &str) {
         Ok(())
     })
     .await;
-    let ready = Http::new().get(&format!("{}/readyz", cluster.url(1))).await.unwrap();
+    let ready = Http::new()
+        .get(&format!("{}/readyz", cluster.url(1)))
+        .await
+        .unwrap();
     assert_eq!(ready.status, 503, "{ready}");
 
     cluster.start_broker(2);
@@ -51,7 +54,10 @@ async fn an_empty_sole_voter_waits_for_brokers_to_register_with_a_restarted_disc
     cluster.kill_discovery();
     cluster.start_discovery();
     let url = format!("{}/readyz", cluster.discovery_url());
-    eventually("discovery responds", READY_DEADLINE, async || Http::new().get(&url).await).await;
+    eventually("discovery responds", READY_DEADLINE, async || {
+        Http::new().get(&url).await
+    })
+    .await;
     cluster.set_environment(1, &[("VOTERS", "1"), ("PUBSUB_BOOTSTRAP_DELAY", "1h")]);
 
     waits_and_rejoins(&cluster, &topic, "waiting for other brokers to register").await;

@@ -11,12 +11,24 @@ async fn keeps_all_rules(name: &str) {
     let _alone = alone().await;
     let schedules = named(&[name.to_owned()]).expect("a schedule of that name");
     let keep = std::env::temp_dir().join("pubsub-chaos");
-    let options = Options { duration: Duration::ZERO, seed: 1, schedules, long_readers: 0, times: 1, keep };
+    let options = Options {
+        duration: Duration::ZERO,
+        seed: 1,
+        schedules,
+        long_readers: 0,
+        times: 1,
+        keep,
+    };
     // Nobody interrupts it, for as long as the sender is there.
     let (_interrupt, mut interrupted) = watch::channel(false);
-    let run = one(&options.schedules[0], options.seed, &options, &mut interrupted)
-        .await
-        .expect("the harness works");
+    let run = one(
+        &options.schedules[0],
+        options.seed,
+        &options,
+        &mut interrupted,
+    )
+    .await
+    .expect("the harness works");
     eprintln!("{}", run.line());
     let broken: Vec<String> = run.violations.iter().map(ToString::to_string).collect();
     assert!(broken.is_empty(), "{}", broken.join("\n"));

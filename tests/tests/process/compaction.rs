@@ -19,17 +19,25 @@ async fn publish(topic: &Topic, numbers: std::ops::Range<u32>) {
     for number in numbers {
         let key = ["a", "b", "c"][usize::try_from(number % 3).unwrap()];
         let record = json!({"key": key, "value": number});
-        topic.post(1 + number % 3, "", Content::json(record.to_string())).await.unwrap().expect(200);
+        topic
+            .post(1 + number % 3, "", Content::json(record.to_string()))
+            .await
+            .unwrap()
+            .expect(200);
     }
 }
 
 /// Returns what a broker's own replica holds.
 async fn left(topic: &Topic, id: u32) -> anyhow::Result<Vec<(u64, Value)>> {
-    let answer =
-        Http::default().get(&topic.url(id, "records?partition=0&from=0&max_records=1000")).await?.json();
+    let answer = Http::default()
+        .get(&topic.url(id, "records?partition=0&from=0&max_records=1000"))
+        .await?
+        .json();
     ensure!(answer["replica_id"] == id, "{answer}");
     let records = answer["records"].as_array().into_iter().flatten();
-    Ok(records.map(|at| (at["offset"].as_u64().unwrap(), at["value"].clone())).collect())
+    Ok(records
+        .map(|at| (at["offset"].as_u64().unwrap(), at["value"].clone()))
+        .collect())
 }
 
 /// As many records as are left may come before the next round, and the newest batch is left alone.
@@ -42,9 +50,18 @@ async fn the_newest_record_of_each_key_is_left_on_every_replica_also_on_one_that
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);
     let topic = Topic::create(&cluster, 1, "compacted", "rf=3&compact=true").await;
     let first = json!({"key": "z", "value": "first"}).to_string();
-    topic.post(1, "", Content::json(first)).await.unwrap().expect(200);
+    topic
+        .post(1, "", Content::json(first))
+        .await
+        .unwrap()
+        .expect(200);
     publish(&topic, 1..60).await;
-    let newest = [(0, json!("first")), (57, json!(57)), (58, json!(58)), (59, json!(59))];
+    let newest = [
+        (0, json!("first")),
+        (57, json!(57)),
+        (58, json!(58)),
+        (59, json!(59)),
+    ];
     for id in [1, 2, 3] {
         eventually("the newest are left", WAIT_MAX, async || {
             let left = left(&topic, id).await?;
@@ -54,9 +71,20 @@ async fn the_newest_record_of_each_key_is_left_on_every_replica_also_on_one_that
         .await;
     }
     // Positions stay valid: who was in the middle goes on with the next record there is.
-    topic.commit(2, "readers", "one", 9).await.unwrap().expect(200);
-    let polled = topic.poll(2, "group_id=readers&consumer_id=one").await.unwrap().expect(200);
-    assert!(polled["records"][0]["offset"].as_u64() > Some(9), "{polled}");
+    topic
+        .commit(2, "readers", "one", 9)
+        .await
+        .unwrap()
+        .expect(200);
+    let polled = topic
+        .poll(2, "group_id=readers&consumer_id=one")
+        .await
+        .unwrap()
+        .expect(200);
+    assert!(
+        polled["records"][0]["offset"].as_u64() > Some(9),
+        "{polled}"
+    );
     assert_eq!(polled["next_offset"], json!(60), "{polled}");
 
     cluster.kill9(3);
@@ -65,13 +93,22 @@ async fn the_newest_record_of_each_key_is_left_on_every_replica_also_on_one_that
     cluster.start_broker(3);
     topic.wait_isr(1, &[1, 2, 3]).await;
     publish(&topic, 62..90).await;
-    let newest = [(0, json!("first")), (87, json!(87)), (88, json!(88)), (89, json!(89))];
+    let newest = [
+        (0, json!("first")),
+        (87, json!(87)),
+        (88, json!(88)),
+        (89, json!(89)),
+    ];
     for id in [3, 1, 2] {
-        eventually("the newest are left, also on the new replica", WAIT_MAX, async || {
-            let left = left(&topic, id).await?;
-            ensure!(is_compacted(&left, &newest), "{left:?} on broker {id}");
-            Ok(())
-        })
+        eventually(
+            "the newest are left, also on the new replica",
+            WAIT_MAX,
+            async || {
+                let left = left(&topic, id).await?;
+                ensure!(is_compacted(&left, &newest), "{left:?} on broker {id}");
+                Ok(())
+            },
+        )
         .await;
     }
     pubsub(&cluster, &["check", &topic.name]);
@@ -83,13 +120,24 @@ async fn the_newest_record_of_each_key_is_left_on_every_replica_also_on_one_that
     pubsub(&other, &["restore", saved.to_str().unwrap()]);
     let restored = Topic::named(&other, &topic.name);
     let left = left(&restored, 1).await.unwrap();
-    assert!(is_compacted(&left, &newest), "with the offsets that they had: {left:?}");
-    let polled = restored.poll(2, "group_id=readers&consumer_id=one").await.unwrap().expect(200);
+    assert!(
+        is_compacted(&left, &newest),
+        "with the offsets that they had: {left:?}"
+    );
+    let polled = restored
+        .poll(2, "group_id=readers&consumer_id=one")
+        .await
+        .unwrap()
+        .expect(200);
     assert_eq!(polled["records"][0]["offset"], left[1].0, "{polled}");
 }
 
 fn pubsub(cluster: &Cluster, arguments: &[&str]) {
     let mut command = Command::new(binary("pubsub"));
-    let done = command.args(arguments).env("PUBSUB_BROKERS", cluster.urls().join(",")).output().unwrap();
+    let done = command
+        .args(arguments)
+        .env("PUBSUB_BROKERS", cluster.urls().join(","))
+        .output()
+        .unwrap();
     assert!(done.status.success(), "{arguments:?}: {done:?}");
 }

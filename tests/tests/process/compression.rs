@@ -18,7 +18,8 @@ const RECORDS: u32 = 300;
 fn batch() -> Batch {
     let mut builder = BatchBuilder::new();
     for number in 0..RECORDS {
-        let value = json!({"order": number, "status": "created", "customer": "the same one each time"});
+        let value =
+            json!({"order": number, "status": "created", "customer": "the same one each time"});
         builder.push(None, b"", ValueKind::Json, value.to_string().as_bytes());
     }
     builder.build(0, LeaderEpoch(0), 0).unwrap()
@@ -27,9 +28,14 @@ fn batch() -> Batch {
 /// Returns the bytes of the newest batch that a broker stores.
 fn newest(cluster: &Cluster, broker: u32) -> anyhow::Result<usize> {
     let file = cluster.place(broker).data.join("pubsub.sqlite");
-    let connection = rusqlite::Connection::open_with_flags(file, rusqlite::OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+    let connection =
+        rusqlite::Connection::open_with_flags(file, rusqlite::OpenFlags::SQLITE_OPEN_READ_ONLY)?;
     let query = "SELECT bytes FROM v_batches WHERE records = ?1 ORDER BY base_offset DESC LIMIT 1";
-    Ok(usize::try_from(connection.query_row(query, [RECORDS], |row| row.get::<_, i64>(0))?)?)
+    Ok(usize::try_from(connection.query_row(
+        query,
+        [RECORDS],
+        |row| row.get::<_, i64>(0),
+    )?)?)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -44,25 +50,49 @@ async fn a_compressed_batch_is_stored_as_it_came_and_read_as_what_it_holds() {
             let answer = topic.post(via, "?partition=0", content).await?.expect(200);
             for broker in cluster.ids() {
                 let stored = newest(&cluster, broker)?;
-                ensure!(stored == sent.bytes().len(), "broker {broker} stores {stored} bytes of {how:?}");
+                ensure!(
+                    stored == sent.bytes().len(),
+                    "broker {broker} stores {stored} bytes of {how:?}"
+                );
             }
             Ok(answer["base_offset"].as_u64().unwrap())
         };
         // The first ones are stored plain: the cluster's feature level has to rise.
-        let offset = eventually("batches are stored compressed", Duration::from_secs(20), publish).await;
+        let offset = eventually(
+            "batches are stored compressed",
+            Duration::from_secs(20),
+            publish,
+        )
+        .await;
         for broker in cluster.ids() {
-            let query = format!("from_offset={}&max_records=1000&timeout_ms=2000", offset + 7);
+            let query = format!(
+                "from_offset={}&max_records=1000&timeout_ms=2000",
+                offset + 7
+            );
             let read = records_of(&topic.poll(broker, &query).await.unwrap().expect(200)).unwrap();
-            assert_eq!(read.len(), RECORDS as usize - 7, "{how:?} from broker {broker}");
-            assert_eq!((read[0].offset, &read[0].value["order"]), (offset + 7, &json!(7)));
+            assert_eq!(
+                read.len(),
+                RECORDS as usize - 7,
+                "{how:?} from broker {broker}"
+            );
+            assert_eq!(
+                (read[0].offset, &read[0].value["order"]),
+                (offset + 7, &json!(7))
+            );
         }
     }
     // Programs of the release before ask for batches too, and know no compression.
     let url = topic.url(3, "records?partition=0&from=0&max_records=1000");
     let content = Content::default().with("accept", BATCH_MEDIA_TYPE);
-    let answer = pubsub_tests::http::Http::new().send("GET", &url, content).await.unwrap();
+    let answer = pubsub_tests::http::Http::new()
+        .send("GET", &url, content)
+        .await
+        .unwrap();
     let first = Batch::decode(answer.body).unwrap();
-    assert_eq!((first.compression(), first.records().count()), (None, RECORDS as usize));
+    assert_eq!(
+        (first.compression(), first.records().count()),
+        (None, RECORDS as usize)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -74,7 +104,11 @@ async fn a_topic_says_how_batches_are_compressed_that_come_plain() {
     for (compression, via) in [(json!("zstd"), 1), (json!(null), 2), (json!("lz4"), 3)] {
         let change = Content::json(json!({"compression": compression}).to_string());
         let url = format!("{}/admin/topics/{}", cluster.url(via), topic.name);
-        let altered = pubsub_tests::http::Http::new().send("PATCH", &url, change).await.unwrap().expect(200);
+        let altered = pubsub_tests::http::Http::new()
+            .send("PATCH", &url, change)
+            .await
+            .unwrap()
+            .expect(200);
         assert_eq!(altered["config"]["compression"], compression);
         // Another broker may lead, and learn of the setting a moment later.
         let publish = async || {
@@ -89,11 +123,20 @@ async fn a_topic_says_how_batches_are_compressed_that_come_plain() {
             );
             Ok(answer["base_offset"].as_u64().unwrap())
         };
-        let offset = eventually("it is stored as the topic says", Duration::from_secs(20), publish).await;
+        let offset = eventually(
+            "it is stored as the topic says",
+            Duration::from_secs(20),
+            publish,
+        )
+        .await;
         for broker in cluster.ids() {
             let query = format!("from_offset={offset}&max_records=1000&timeout_ms=2000");
             let read = records_of(&topic.poll(broker, &query).await.unwrap().expect(200)).unwrap();
-            assert_eq!((read.len(), &read[9].value["order"]), (RECORDS as usize, &json!(9)), "{compression}");
+            assert_eq!(
+                (read.len(), &read[9].value["order"]),
+                (RECORDS as usize, &json!(9)),
+                "{compression}"
+            );
         }
     }
 }

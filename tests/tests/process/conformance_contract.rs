@@ -22,8 +22,16 @@ static CLUSTER: Shared = Shared::new(Settings::default);
 
 /// Errors that need a fault of some kind: which test shows each.
 const SHOWN_ELSEWHERE: &[(ErrorCode, &str, &str)] = &[
-    (ErrorCode::Internal, "broker/src/http.rs", "a_panic_is_answered_as_a_problem"),
-    (ErrorCode::ForeignOrigin, "broker/src/http.rs", "a_page_from_elsewhere_is_told_what_would_let_it_in"),
+    (
+        ErrorCode::Internal,
+        "broker/src/http.rs",
+        "a_panic_is_answered_as_a_problem",
+    ),
+    (
+        ErrorCode::ForeignOrigin,
+        "broker/src/http.rs",
+        "a_page_from_elsewhere_is_told_what_would_let_it_in",
+    ),
     (
         ErrorCode::Unauthenticated,
         "tests/tests/process/access.rs",
@@ -34,10 +42,26 @@ const SHOWN_ELSEWHERE: &[(ErrorCode, &str, &str)] = &[
         "tests/tests/process/access.rs",
         "every_operation_is_done_for_those_who_may_and_for_nobody_else",
     ),
-    (ErrorCode::CorruptRecord, "broker/src/http/serve/error.rs", "a_damaged_batch_is_named"),
-    (ErrorCode::Overloaded, "broker/src/http/serve/error.rs", "who_is_too_many_is_told_when_to_come_back"),
-    (ErrorCode::BrokerUnreachable, "broker/src/service/error.rs", "a_refused_connection_is_definite"),
-    (ErrorCode::OutcomeUnknown, "broker/src/service/error.rs", "a_connection_cut_after_sending_is_ambiguous"),
+    (
+        ErrorCode::CorruptRecord,
+        "broker/src/http/serve/error.rs",
+        "a_damaged_batch_is_named",
+    ),
+    (
+        ErrorCode::Overloaded,
+        "broker/src/http/serve/error.rs",
+        "who_is_too_many_is_told_when_to_come_back",
+    ),
+    (
+        ErrorCode::BrokerUnreachable,
+        "broker/src/service/error.rs",
+        "a_refused_connection_is_definite",
+    ),
+    (
+        ErrorCode::OutcomeUnknown,
+        "broker/src/service/error.rs",
+        "a_connection_cut_after_sending_is_ambiguous",
+    ),
     (
         ErrorCode::CommitTimeout,
         "tests/tests/process/faults.rs",
@@ -174,7 +198,10 @@ struct Operation {
 
 impl Operation {
     fn parameters(&self) -> impl Iterator<Item = &Value> {
-        self.described["parameters"].as_array().into_iter().flatten()
+        self.described["parameters"]
+            .as_array()
+            .into_iter()
+            .flatten()
     }
 
     /// Returns the error codes that are named, with the status that each is under.
@@ -182,8 +209,12 @@ impl Operation {
         let mut named = BTreeSet::new();
         for (status, answer) in self.described["responses"].as_object().unwrap() {
             let text = answer["description"].as_str().unwrap();
-            let words: BTreeSet<&str> = text.split(|c: char| !c.is_ascii_uppercase() && c != '_').collect();
-            let codes = ErrorCode::ALL.iter().filter(|code| words.contains(code.as_str()));
+            let words: BTreeSet<&str> = text
+                .split(|c: char| !c.is_ascii_uppercase() && c != '_')
+                .collect();
+            let codes = ErrorCode::ALL
+                .iter()
+                .filter(|code| words.contains(code.as_str()));
             named.extend(codes.map(|code| (status.parse::<u16>().unwrap(), *code)));
         }
         named
@@ -198,8 +229,14 @@ async fn described(cluster: &Cluster) -> Vec<Operation> {
         for (method, described) in item.as_object().unwrap() {
             let method = method.to_uppercase();
             if ["GET", "POST", "PUT", "PATCH", "DELETE"].contains(&method.as_str()) {
-                let (name, path, described) = (format!("{method} {path}"), path.clone(), described.clone());
-                operations.push(Operation { name, method, path, described });
+                let (name, path, described) =
+                    (format!("{method} {path}"), path.clone(), described.clone());
+                operations.push(Operation {
+                    name,
+                    method,
+                    path,
+                    described,
+                });
             }
         }
     }
@@ -208,8 +245,14 @@ async fn described(cluster: &Cluster) -> Vec<Operation> {
 
 async fn ask(case: &Case) -> Answer {
     let method = case.operation.split(' ').next().unwrap();
-    let mut answer = Http::new().send(method, &case.url, case.content.clone()).await.unwrap();
-    answer.asked = format!("{} ({} wanted) {}", case.operation, case.expected, answer.asked);
+    let mut answer = Http::new()
+        .send(method, &case.url, case.content.clone())
+        .await
+        .unwrap();
+    answer.asked = format!(
+        "{} ({} wanted) {}",
+        case.operation, case.expected, answer.asked
+    );
     answer
 }
 
@@ -240,25 +283,45 @@ impl World {
         let topic = Topic::create(&cluster, 1, "contract", "rf=2&partitions=2&wait=ready").await;
         for partition in 0..2 {
             let body = json!({"records": [{"value": 1}, {"value": 2}, {"value": 3}]}).to_string();
-            topic.post(2, &format!("?partition={partition}"), Content::json(body)).await.unwrap().expect(200);
+            topic
+                .post(2, &format!("?partition={partition}"), Content::json(body))
+                .await
+                .unwrap()
+                .expect(200);
         }
         let pair = Topic::create(&cluster, 1, "pair", "rf=2&min_isr=2&wait=ready").await;
         let leader = pair.leader().await;
         let holders = ids_of(&pair.replicas(1).await.unwrap()["partitions"][0]["replicas"]);
         let owned = Topic::named(&cluster, &unique("owned"));
         let body = json!({"name": owned.name, "owner": {"uid": "u"}, "rf": 2, "owner_id": 1});
-        Http::new().post_json(&format!("{}/admin/topics", cluster.url(1)), &body).await.unwrap().expect(200);
+        Http::new()
+            .post_json(&format!("{}/admin/topics", cluster.url(1)), &body)
+            .await
+            .unwrap()
+            .expect(200);
         let owned_on = ids_of(&owned.replicas(1).await.unwrap()["partitions"][0]["replicas"]);
         let single = Topic::create(&cluster, 1, "single", "rf=3").await;
         single.publish(1, "only").await;
         let spare = cluster.others(single.leader().await)[0];
         let (group, idle) = (unique("read"), unique("idle"));
-        single.commit(1, &idle, "gone", 0).await.unwrap().expect(200);
+        single
+            .commit(1, &idle, "gone", 0)
+            .await
+            .unwrap()
+            .expect(200);
         Self {
             follower: holders.iter().copied().find(|id| *id != leader).unwrap(),
-            stranger: cluster.ids().into_iter().find(|id| !holders.contains(id)).unwrap(),
+            stranger: cluster
+                .ids()
+                .into_iter()
+                .find(|id| !holders.contains(id))
+                .unwrap(),
             owned_follower: owned_on.iter().copied().find(|id| *id != 1).unwrap(),
-            owned_stranger: cluster.ids().into_iter().find(|id| !owned_on.contains(id)).unwrap(),
+            owned_stranger: cluster
+                .ids()
+                .into_iter()
+                .find(|id| !owned_on.contains(id))
+                .unwrap(),
             cluster,
             topic,
             pair,
@@ -272,7 +335,11 @@ impl World {
 
     /// Takes or renews the membership that cases run into.
     async fn hold(&self) {
-        self.single.subscribe(1, &self.group, "c").await.unwrap().expect(200);
+        self.single
+            .subscribe(1, &self.group, "c")
+            .await
+            .unwrap()
+            .expect(200);
     }
 
     /// Returns an address at a broker that is another one each time.
@@ -281,15 +348,31 @@ impl World {
         format!("{}/v1{rest}", self.cluster.url(spread))
     }
 
-    fn case(&self, operation: &'static str, expected: &'static str, rest: &str, body: Option<Value>) -> Case {
+    fn case(
+        &self,
+        operation: &'static str,
+        expected: &'static str,
+        rest: &str,
+        body: Option<Value>,
+    ) -> Case {
         let content = body.map_or_else(Content::default, |body| Content::json(body.to_string()));
-        Case { operation: operation.to_owned(), expected, url: self.url(rest), content }
+        Case {
+            operation: operation.to_owned(),
+            expected,
+            url: self.url(rest),
+            content,
+        }
     }
 
     /// What every operation refuses: a parameter that it does not take, and a body compressed in a way that it does not read.
     fn anywhere(&self, operation: &Operation) -> Vec<Case> {
-        let path = operation.path.replace("{topic}", &self.topic.name).replace("{name}", &self.topic.name);
-        let path = path.replace("{group}", &self.group).replace("{broker}", "1");
+        let path = operation
+            .path
+            .replace("{topic}", &self.topic.name)
+            .replace("{name}", &self.topic.name);
+        let path = path
+            .replace("{group}", &self.group)
+            .replace("{broker}", "1");
         let case = |expected, query: &str, content| Case {
             operation: operation.name.clone(),
             expected,
@@ -316,13 +399,21 @@ impl World {
         let value = || Content::json(r#"{"value":1}"#);
         let id = uuid::Uuid::new_v4().to_string();
         let once = |epoch: u32, sequence: u32| {
-            let content = value().with("Producer-Id", &id).with("Producer-Epoch", &epoch.to_string());
+            let content = value()
+                .with("Producer-Id", &id)
+                .with("Producer-Epoch", &epoch.to_string());
             content.with("Producer-Seq", &sequence.to_string())
         };
         let to_first = format!("{at}?partition=0");
-        let mut cases: Vec<Case> = (0..8).map(|sequence| case("200", &to_first, once(1, sequence))).collect();
+        let mut cases: Vec<Case> = (0..8)
+            .map(|sequence| case("200", &to_first, once(1, sequence)))
+            .collect();
         let large = |bytes: usize| Content::json(json!({"value": "x".repeat(bytes)}).to_string());
-        let mut misled = case("NOT_LEADER", &to_first, value().with("X-Pubsub-Forwarded", "1"));
+        let mut misled = case(
+            "NOT_LEADER",
+            &to_first,
+            value().with("X-Pubsub-Forwarded", "1"),
+        );
         misled.url = self.pair.url(self.follower, "publish");
         cases.extend([
             case("200", &at, value()),
@@ -330,10 +421,18 @@ impl World {
             case("OUT_OF_ORDER", &to_first, once(1, 90)),
             case("PRODUCER_FENCED", &to_first, once(0, 8)),
             case("200", &at, value().with("Idempotency-Key", &id)),
-            case("IDEMPOTENCY_KEY_REUSED", &at, large(1).with("Idempotency-Key", &id)),
+            case(
+                "IDEMPOTENCY_KEY_REUSED",
+                &at,
+                large(1).with("Idempotency-Key", &id),
+            ),
             case("TOPIC_NOT_FOUND", "/topics/no-such-topic/publish", value()),
             case("PARTITION_NOT_FOUND", &format!("{at}?partition=2"), value()),
-            case("UNEXPECTED_END", &to_first, value().with("Pubsub-Expected-Offset", "99999")),
+            case(
+                "UNEXPECTED_END",
+                &to_first,
+                value().with("Pubsub-Expected-Offset", "99999"),
+            ),
             case("RECORD_TOO_LARGE", &at, large(RECORD_BYTES_MAX + 1)),
             case("BODY_TOO_LARGE", &at, large(BODY_BYTES_MAX)),
             case("UNSUPPORTED_MEDIA_TYPE", &at, Content::of("image/png", "x")),
@@ -345,12 +444,26 @@ impl World {
     }
 
     async fn delaying(&self) -> Vec<Case> {
-        let (list, all) = ("GET /topics/{topic}/delayed", "DELETE /topics/{topic}/delayed");
+        let (list, all) = (
+            "GET /topics/{topic}/delayed",
+            "DELETE /topics/{topic}/delayed",
+        );
         let one = "DELETE /topics/{topic}/delayed/{id}";
-        let published = self.topic.post(1, "?delay_ms=3600000", Content::json(r#"{"value":1}"#)).await;
-        let id = published.unwrap().expect(202)["id"].as_str().unwrap().to_owned();
+        let published = self
+            .topic
+            .post(1, "?delay_ms=3600000", Content::json(r#"{"value":1}"#))
+            .await;
+        let id = published.unwrap().expect(202)["id"]
+            .as_str()
+            .unwrap()
+            .to_owned();
         let case = |operation: &'static str, expected, topic: &str| {
-            let path = operation.split_once(' ').unwrap().1.replace("{topic}", topic).replace("{id}", &id);
+            let path = operation
+                .split_once(' ')
+                .unwrap()
+                .1
+                .replace("{topic}", topic)
+                .replace("{id}", &id);
             self.case(operation, expected, &path, None)
         };
         let mut cases = Vec::new();
@@ -367,12 +480,21 @@ impl World {
         let (topic, single, group) = (&self.topic.name, &self.single.name, &self.group);
         let case = |operation, expected, rest: &str| self.case(operation, expected, rest, None);
         let mut cases = vec![];
-        for (operation, path) in
-            [("GET /topics/{topic}/records", "records"), ("GET /topics/{topic}/stream", "stream")]
-        {
+        for (operation, path) in [
+            ("GET /topics/{topic}/records", "records"),
+            ("GET /topics/{topic}/stream", "stream"),
+        ] {
             cases.extend([
-                case(operation, "TOPIC_NOT_FOUND", &format!("/topics/no-such-topic/{path}")),
-                case(operation, "PARTITION_NOT_FOUND", &format!("/topics/{topic}/{path}?partition=2")),
+                case(
+                    operation,
+                    "TOPIC_NOT_FOUND",
+                    &format!("/topics/no-such-topic/{path}"),
+                ),
+                case(
+                    operation,
+                    "PARTITION_NOT_FOUND",
+                    &format!("/topics/{topic}/{path}?partition=2"),
+                ),
                 case(
                     operation,
                     "VALIDATION_FAILED",
@@ -387,16 +509,28 @@ impl World {
         }
         let poll = "GET /poll";
         cases.extend([
-            case("GET /topics/{topic}/records", "200", &format!("/topics/{topic}/records?partition=1")),
+            case(
+                "GET /topics/{topic}/records",
+                "200",
+                &format!("/topics/{topic}/records?partition=1"),
+            ),
             case(
                 "GET /topics/{topic}/stream",
                 "CONSUMER_REQUIRED",
                 &format!("/topics/{topic}/stream?group_id=g"),
             ),
             case(poll, "200", &format!("/poll?topic={topic}&timeout_ms=0")),
-            case(poll, "CONSUMER_REQUIRED", &format!("/poll?topic={topic}&group_id=g")),
+            case(
+                poll,
+                "CONSUMER_REQUIRED",
+                &format!("/poll?topic={topic}&group_id=g"),
+            ),
             case(poll, "TOPIC_NOT_FOUND", "/poll?topic=no-such-topic"),
-            case(poll, "PARTITION_NOT_FOUND", &format!("/poll?topic={topic}&partition=2")),
+            case(
+                poll,
+                "PARTITION_NOT_FOUND",
+                &format!("/poll?topic={topic}&partition=2"),
+            ),
             case(
                 poll,
                 "GROUP_BUSY",
@@ -413,15 +547,33 @@ impl World {
                 "OFFSET_OUT_OF_RANGE",
                 &format!("/poll?topic={topic}&partition=0&from_offset=1797646553000"),
             ),
-            case("GET /replicas/{topic}", "200", &format!("/replicas/{topic}")),
-            case("GET /replicas/{topic}", "TOPIC_NOT_FOUND", "/replicas/no-such-topic"),
+            case(
+                "GET /replicas/{topic}",
+                "200",
+                &format!("/replicas/{topic}"),
+            ),
+            case(
+                "GET /replicas/{topic}",
+                "TOPIC_NOT_FOUND",
+                "/replicas/no-such-topic",
+            ),
         ]);
         cases
     }
 
     async fn looking_up(&self) -> Vec<Case> {
-        let compacted = Topic::create(&self.cluster, 1, "compacted", "rf=2&compact=true&wait=ready").await;
-        compacted.post(1, "", Content::json(r#"{"key":"k","value":1}"#)).await.unwrap().expect(200);
+        let compacted = Topic::create(
+            &self.cluster,
+            1,
+            "compacted",
+            "rf=2&compact=true&wait=ready",
+        )
+        .await;
+        compacted
+            .post(1, "", Content::json(r#"{"key":"k","value":1}"#))
+            .await
+            .unwrap()
+            .expect(200);
         let case = |expected, topic: &str, key: &str| {
             self.case(
                 "GET /topics/{topic}/keys/{key}",
@@ -433,7 +585,11 @@ impl World {
         vec![
             case("200", &compacted.name, "k"),
             case("KEY_NOT_FOUND", &compacted.name, "other"),
-            case("VALIDATION_FAILED", &compacted.name, &"k".repeat(limits::LOOKUP_KEY_BYTES_MAX + 1)),
+            case(
+                "VALIDATION_FAILED",
+                &compacted.name,
+                &"k".repeat(limits::LOOKUP_KEY_BYTES_MAX + 1),
+            ),
             case("CONFLICT", &self.topic.name, "k"),
             case("TOPIC_NOT_FOUND", "no-such-topic", "k"),
             case("UNSUPPORTED", "__groups", "k"),
@@ -441,12 +597,17 @@ impl World {
     }
 
     fn grouping(&self) -> Vec<Case> {
-        let (topic, single, group, idle) = (&self.topic.name, &self.single.name, &self.group, &self.idle);
+        let (topic, single, group, idle) =
+            (&self.topic.name, &self.single.name, &self.group, &self.idle);
         let large = json!({"topic": "x".repeat(BODY_BYTES_MAX)});
-        let post = |operation, expected, path: &str, body| self.case(operation, expected, path, Some(body));
+        let post = |operation, expected, path: &str, body| {
+            self.case(operation, expected, path, Some(body))
+        };
         let as_member = |consumer: &str, more: Value| {
             let mut body = json!({"topic": single, "group_id": group, "consumer_id": consumer});
-            body.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+            body.as_object_mut()
+                .unwrap()
+                .extend(more.as_object().unwrap().clone());
             body
         };
         let (subscribe, commit, leave) = ("POST /subscribe", "POST /commit", "POST /unsubscribe");
@@ -454,23 +615,73 @@ impl World {
         let reset_at = |group: &str| format!("/groups/{group}/reset");
         let mut cases = vec![
             post(subscribe, "200", "/subscribe", json!({"topic": topic})),
-            post(subscribe, "CONSUMER_REQUIRED", "/subscribe", json!({"topic": topic, "group_id": "g"})),
-            post(subscribe, "TOPIC_NOT_FOUND", "/subscribe", json!({"topic": "no-such-topic"})),
-            post(subscribe, "GROUP_BUSY", "/subscribe", as_member("d", json!({}))),
-            post(subscribe, "MEMBER_FENCED", "/subscribe", as_member("c", json!({"member_epoch": 99_999}))),
+            post(
+                subscribe,
+                "CONSUMER_REQUIRED",
+                "/subscribe",
+                json!({"topic": topic, "group_id": "g"}),
+            ),
+            post(
+                subscribe,
+                "TOPIC_NOT_FOUND",
+                "/subscribe",
+                json!({"topic": "no-such-topic"}),
+            ),
+            post(
+                subscribe,
+                "GROUP_BUSY",
+                "/subscribe",
+                as_member("d", json!({})),
+            ),
+            post(
+                subscribe,
+                "MEMBER_FENCED",
+                "/subscribe",
+                as_member("c", json!({"member_epoch": 99_999})),
+            ),
             post(subscribe, "VALIDATION_FAILED", "/subscribe", json!({})),
-            post(commit, "200", "/commit", as_member("c", json!({"offset": 0}))),
-            post(commit, "INVALID_OFFSET", "/commit", as_member("c", json!({"offset": -2}))),
-            post(commit, "OFFSET_OUT_OF_RANGE", "/commit", as_member("c", json!({"offset": 1}))),
-            post(commit, "MEMBER_FENCED", "/commit", as_member("d", json!({"offset": 0}))),
-            post(commit, "TOPIC_NOT_FOUND", "/commit", json!({"topic": "no-such-topic", "offset": 0})),
+            post(
+                commit,
+                "200",
+                "/commit",
+                as_member("c", json!({"offset": 0})),
+            ),
+            post(
+                commit,
+                "INVALID_OFFSET",
+                "/commit",
+                as_member("c", json!({"offset": -2})),
+            ),
+            post(
+                commit,
+                "OFFSET_OUT_OF_RANGE",
+                "/commit",
+                as_member("c", json!({"offset": 1})),
+            ),
+            post(
+                commit,
+                "MEMBER_FENCED",
+                "/commit",
+                as_member("d", json!({"offset": 0})),
+            ),
+            post(
+                commit,
+                "TOPIC_NOT_FOUND",
+                "/commit",
+                json!({"topic": "no-such-topic", "offset": 0}),
+            ),
             post(
                 commit,
                 "PARTITION_NOT_FOUND",
                 "/commit",
                 json!({"topic": topic, "partition": 2, "offset": 0}),
             ),
-            post(commit, "VALIDATION_FAILED", "/commit", json!({"topic": topic})),
+            post(
+                commit,
+                "VALIDATION_FAILED",
+                "/commit",
+                json!({"topic": topic}),
+            ),
             post(leave, "200", "/unsubscribe", as_member("d", json!({}))),
             post(
                 leave,
@@ -478,27 +689,81 @@ impl World {
                 "/unsubscribe",
                 json!({"topic": "none", "group_id": "g", "consumer_id": "c"}),
             ),
-            post(leave, "VALIDATION_FAILED", "/unsubscribe", json!({"topic": topic})),
+            post(
+                leave,
+                "VALIDATION_FAILED",
+                "/unsubscribe",
+                json!({"topic": topic}),
+            ),
             self.case("GET /groups", "200", "/groups", None),
-            self.case("GET /groups/{group}", "200", &format!("/groups/{group}"), None),
-            self.case("GET /groups/{group}", "GROUP_NOT_FOUND", "/groups/no-such-group", None),
+            self.case(
+                "GET /groups/{group}",
+                "200",
+                &format!("/groups/{group}"),
+                None,
+            ),
+            self.case(
+                "GET /groups/{group}",
+                "GROUP_NOT_FOUND",
+                "/groups/no-such-group",
+                None,
+            ),
             post(reset, "200", &reset_at(idle), json!({"to": "earliest"})),
-            post(reset, "GROUP_NOT_FOUND", &reset_at("no-such-group"), json!({"to": "earliest"})),
-            post(reset, "TOPIC_NOT_FOUND", &reset_at(idle), json!({"to": 0, "topic": "no-such-topic"})),
+            post(
+                reset,
+                "GROUP_NOT_FOUND",
+                &reset_at("no-such-group"),
+                json!({"to": "earliest"}),
+            ),
+            post(
+                reset,
+                "TOPIC_NOT_FOUND",
+                &reset_at(idle),
+                json!({"to": 0, "topic": "no-such-topic"}),
+            ),
             post(
                 reset,
                 "PARTITION_NOT_FOUND",
                 &reset_at(idle),
                 json!({"to": 0, "topic": topic, "partitions": [2]}),
             ),
-            post(reset, "GROUP_NOT_EMPTY", &reset_at(group), json!({"to": "latest"})),
-            post(reset, "OFFSET_OUT_OF_RANGE", &reset_at(idle), json!({"to": 99_999})),
+            post(
+                reset,
+                "GROUP_NOT_EMPTY",
+                &reset_at(group),
+                json!({"to": "latest"}),
+            ),
+            post(
+                reset,
+                "OFFSET_OUT_OF_RANGE",
+                &reset_at(idle),
+                json!({"to": 99_999}),
+            ),
             post(reset, "VALIDATION_FAILED", &reset_at(idle), json!({})),
-            self.case("DELETE /groups/{group}", "GROUP_NOT_EMPTY", &format!("/groups/{group}"), None),
-            self.case("DELETE /groups/{group}", "GROUP_NOT_FOUND", "/groups/no-such-group", None),
-            self.case("DELETE /groups/{group}", "200", &format!("/groups/{idle}"), None),
+            self.case(
+                "DELETE /groups/{group}",
+                "GROUP_NOT_EMPTY",
+                &format!("/groups/{group}"),
+                None,
+            ),
+            self.case(
+                "DELETE /groups/{group}",
+                "GROUP_NOT_FOUND",
+                "/groups/no-such-group",
+                None,
+            ),
+            self.case(
+                "DELETE /groups/{group}",
+                "200",
+                &format!("/groups/{idle}"),
+                None,
+            ),
         ];
-        let routes = [(subscribe, "/subscribe"), (commit, "/commit"), (leave, "/unsubscribe")];
+        let routes = [
+            (subscribe, "/subscribe"),
+            (commit, "/commit"),
+            (leave, "/unsubscribe"),
+        ];
         for (operation, path) in routes {
             cases.push(post(operation, "BODY_TOO_LARGE", path, large.clone()));
         }
@@ -509,7 +774,12 @@ impl World {
     fn controlling_jobs(&self) -> Vec<Case> {
         let (single, group) = (self.single.name.as_str(), self.group.as_str());
         let retry = |expected, group: &str, body| {
-            self.case("POST /groups/{group}/retry", expected, &format!("/groups/{group}/retry"), Some(body))
+            self.case(
+                "POST /groups/{group}/retry",
+                expected,
+                &format!("/groups/{group}/retry"),
+                Some(body),
+            )
         };
         let get = |operation: &'static str, expected, group: &str, topic: &str| {
             let path = operation["GET ".len()..].replace("{group}", group);
@@ -521,16 +791,33 @@ impl World {
         let mut cases = vec![
             get(jobs, "GROUP_NOT_FOUND", "no-such-group", single),
             retry("GROUP_NOT_FOUND", "no-such-group", json!({"topic": single})),
-            retry("PARTITION_NOT_FOUND", group, json!({"topic": single, "jobs": [job]})),
+            retry(
+                "PARTITION_NOT_FOUND",
+                group,
+                json!({"topic": single, "jobs": [job]}),
+            ),
             retry(
                 "VALIDATION_FAILED",
                 group,
                 json!({"topic": single, "jobs": vec![job; limits::WORK_OPEN_MAX + 1]}),
             ),
-            retry("BODY_TOO_LARGE", group, json!({"topic": "x".repeat(BODY_BYTES_MAX)})),
-            self.case("PATCH /groups/{group}", "CONFLICT", &format!("/groups/{group}"), pause),
+            retry(
+                "BODY_TOO_LARGE",
+                group,
+                json!({"topic": "x".repeat(BODY_BYTES_MAX)}),
+            ),
+            self.case(
+                "PATCH /groups/{group}",
+                "CONFLICT",
+                &format!("/groups/{group}"),
+                pause,
+            ),
         ];
-        for (expected, topic) in [("200", single), ("TOPIC_NOT_FOUND", "none"), ("UNSUPPORTED", "__groups")] {
+        for (expected, topic) in [
+            ("200", single),
+            ("TOPIC_NOT_FOUND", "none"),
+            ("UNSUPPORTED", "__groups"),
+        ] {
             cases.extend([jobs, lag].map(|operation| get(operation, expected, group, topic)));
             cases.push(retry(expected, group, json!({"topic": topic})));
         }
@@ -539,21 +826,49 @@ impl World {
 
     /// Before [`Self::grouping`], which deletes the idle group.
     fn working(&self) -> Vec<Case> {
-        let (topic, single, group, idle) = (&self.topic.name, &self.single.name, &self.group, &self.idle);
+        let (topic, single, group, idle) =
+            (&self.topic.name, &self.single.name, &self.group, &self.idle);
         let large = json!({"topic": "x".repeat(BODY_BYTES_MAX)});
-        let post = |operation, expected, path: &str, body| self.case(operation, expected, path, Some(body));
+        let post = |operation, expected, path: &str, body| {
+            self.case(operation, expected, path, Some(body))
+        };
         let (take, ack, set) = ("POST /take", "POST /ack", "PATCH /groups/{group}");
         vec![
             post(take, "BODY_TOO_LARGE", "/take", large.clone()),
             post(ack, "BODY_TOO_LARGE", "/ack", large.clone()),
             post(set, "BODY_TOO_LARGE", &format!("/groups/{idle}"), large),
-            post(take, "200", "/take", json!({"topic": topic, "group_id": "workers", "timeout_ms": 0})),
-            post(take, "TOPIC_NOT_FOUND", "/take", json!({"topic": "none", "group_id": "g"})),
-            post(take, "CONFLICT", "/take", json!({"topic": single, "group_id": group})),
-            post(take, "UNSUPPORTED", "/take", json!({"topic": "__groups", "group_id": "g"})),
+            post(
+                take,
+                "200",
+                "/take",
+                json!({"topic": topic, "group_id": "workers", "timeout_ms": 0}),
+            ),
+            post(
+                take,
+                "TOPIC_NOT_FOUND",
+                "/take",
+                json!({"topic": "none", "group_id": "g"}),
+            ),
+            post(
+                take,
+                "CONFLICT",
+                "/take",
+                json!({"topic": single, "group_id": group}),
+            ),
+            post(
+                take,
+                "UNSUPPORTED",
+                "/take",
+                json!({"topic": "__groups", "group_id": "g"}),
+            ),
             post(take, "VALIDATION_FAILED", "/take", json!({"topic": topic})),
             // What is finished may be said to be so again.
-            post(ack, "200", "/ack", json!({"topic": single, "group_id": idle, "done": ["0:0:1"]})),
+            post(
+                ack,
+                "200",
+                "/ack",
+                json!({"topic": single, "group_id": idle, "done": ["0:0:1"]}),
+            ),
             post(
                 ack,
                 "RECEIPT_EXPIRED",
@@ -566,17 +881,42 @@ impl World {
                 "/ack",
                 json!({"topic": "none", "group_id": "g", "done": ["0:0:1"]}),
             ),
-            post(ack, "CONFLICT", "/ack", json!({"topic": single, "group_id": group, "done": ["0:0:1"]})),
+            post(
+                ack,
+                "CONFLICT",
+                "/ack",
+                json!({"topic": single, "group_id": group, "done": ["0:0:1"]}),
+            ),
             post(
                 ack,
                 "UNSUPPORTED",
                 "/ack",
                 json!({"topic": "__groups", "group_id": "g", "done": ["0:0:1"]}),
             ),
-            post(ack, "VALIDATION_FAILED", "/ack", json!({"topic": topic, "group_id": "g"})),
-            post(set, "200", &format!("/groups/{idle}"), json!({"topic": single, "max_attempts": 3})),
-            post(set, "TOPIC_NOT_FOUND", &format!("/groups/{idle}"), json!({"topic": "none"})),
-            post(set, "UNSUPPORTED", &format!("/groups/{idle}"), json!({"topic": "__groups"})),
+            post(
+                ack,
+                "VALIDATION_FAILED",
+                "/ack",
+                json!({"topic": topic, "group_id": "g"}),
+            ),
+            post(
+                set,
+                "200",
+                &format!("/groups/{idle}"),
+                json!({"topic": single, "max_attempts": 3}),
+            ),
+            post(
+                set,
+                "TOPIC_NOT_FOUND",
+                &format!("/groups/{idle}"),
+                json!({"topic": "none"}),
+            ),
+            post(
+                set,
+                "UNSUPPORTED",
+                &format!("/groups/{idle}"),
+                json!({"topic": "__groups"}),
+            ),
             post(
                 set,
                 "VALIDATION_FAILED",
@@ -604,12 +944,21 @@ impl World {
         };
         let purge = |expected, topic: &str, query: &str, body| {
             let path = format!("/admin/topics/{topic}/purge{query}");
-            self.case("POST /admin/topics/{name}/purge", expected, &path, Some(body))
+            self.case(
+                "POST /admin/topics/{name}/purge",
+                expected,
+                &path,
+                Some(body),
+            )
         };
         let too_many = vec![json!({"partition": 0, "offset": 0}); limits::REDRIVE_STEP_LETTERS + 1];
         vec![
             list("200", idle, &format!("topic={single}")),
-            list("GROUP_NOT_FOUND", "no-such-group", &format!("topic={single}")),
+            list(
+                "GROUP_NOT_FOUND",
+                "no-such-group",
+                &format!("topic={single}"),
+            ),
             list("TOPIC_NOT_FOUND", idle, "topic=none"),
             list("UNSUPPORTED", idle, "topic=__groups"),
             list("VALIDATION_FAILED", idle, "limit=1"),
@@ -617,15 +966,33 @@ impl World {
             redrive("GROUP_NOT_FOUND", "no-such-group", json!({"topic": single})),
             redrive("TOPIC_NOT_FOUND", idle, json!({"topic": "none"})),
             redrive("UNSUPPORTED", idle, json!({"topic": "__groups"})),
-            redrive("VALIDATION_FAILED", idle, json!({"topic": single, "dead_letters": too_many})),
-            redrive("VALIDATION_FAILED", idle, json!({"topic": single, "after": "x"})),
+            redrive(
+                "VALIDATION_FAILED",
+                idle,
+                json!({"topic": single, "dead_letters": too_many}),
+            ),
+            redrive(
+                "VALIDATION_FAILED",
+                idle,
+                json!({"topic": single, "after": "x"}),
+            ),
             redrive("BODY_TOO_LARGE", idle, large.clone()),
             purge("200", single, "", json!({"before_offset": 0})),
             purge("TOPIC_NOT_FOUND", "none", "", json!({})),
             purge("PARTITION_NOT_FOUND", single, "", json!({"partition": 1})),
-            purge("OFFSET_OUT_OF_RANGE", single, "", json!({"before_offset": 99_999})),
+            purge(
+                "OFFSET_OUT_OF_RANGE",
+                single,
+                "",
+                json!({"before_offset": 99_999}),
+            ),
             purge("TOPIC_OWNED", owned, "?owner_uid=v", json!({})),
-            purge("VALIDATION_FAILED", single, "", json!({"before_ms": 1_797_646_553})),
+            purge(
+                "VALIDATION_FAILED",
+                single,
+                "",
+                json!({"before_ms": 1_797_646_553}),
+            ),
             purge("BODY_TOO_LARGE", single, "", large),
         ]
     }
@@ -633,8 +1000,10 @@ impl World {
     fn copying(&self) -> Vec<Case> {
         let (topic, pair, single) = (&self.topic.name, &self.pair.name, &self.single.name);
         let (export, import) = ("GET /topics/{topic}/export", "POST /topics/{topic}/import");
-        let (progress, delayed) =
-            ("POST /topics/{topic}/import/progress", "POST /topics/{topic}/import/delayed");
+        let (progress, delayed) = (
+            "POST /topics/{topic}/import/progress",
+            "POST /topics/{topic}/import/delayed",
+        );
         let mut batch = BatchBuilder::new();
         batch.push(None, b"", ValueKind::Json, b"1");
         let batch = STANDARD.encode(batch.build(0, Default::default(), 0).unwrap().bytes());
@@ -642,10 +1011,15 @@ impl World {
             let delayed = json!([{"partition": partition, "due_ms": i64::MAX, "batch": batch}]);
             Some(json!({"backup": "b", "sequence": sequence, "delayed": delayed}))
         };
-        let at =
-            |partition: u32, committed: i64| Some(json!({"partition": partition, "committed": committed}));
+        let at = |partition: u32, committed: i64| {
+            Some(json!({"partition": partition, "committed": committed}))
+        };
         let case = |operation: &'static str, expected, topic: &str, query: &str, body| {
-            let path = operation.split_once(' ').unwrap().1.replace("{topic}", topic);
+            let path = operation
+                .split_once(' ')
+                .unwrap()
+                .1
+                .replace("{topic}", topic);
             self.case(operation, expected, &format!("{path}{query}"), body)
         };
         let mut cases = vec![
@@ -680,36 +1054,92 @@ impl World {
     fn topics(&self) -> Vec<Case> {
         let (topic, owned, made) = (&self.topic.name, &self.owned.name, unique("made"));
         let case = |operation, expected, rest: &str| self.case(operation, expected, rest, None);
-        let send = |operation, expected, rest: &str, body| self.case(operation, expected, rest, Some(body));
-        let (create, alter, remove) =
-            ("POST /admin/topics", "PATCH /admin/topics/{name}", "DELETE /admin/topics/{name}");
+        let send = |operation, expected, rest: &str, body| {
+            self.case(operation, expected, rest, Some(body))
+        };
+        let (create, alter, remove) = (
+            "POST /admin/topics",
+            "PATCH /admin/topics/{name}",
+            "DELETE /admin/topics/{name}",
+        );
         let at = |name: &str| format!("/admin/topics/{name}");
         let large = json!({"name": "x".repeat(BODY_BYTES_MAX)});
         let batch = "POST /admin/topics:batch";
         vec![
             case("GET /admin/topics", "200", "/admin/topics"),
             case("GET /admin/topics/{name}", "200", &at(topic)),
-            case("GET /admin/topics/{name}", "TOPIC_NOT_FOUND", &at("no-such-topic")),
+            case(
+                "GET /admin/topics/{name}",
+                "TOPIC_NOT_FOUND",
+                &at("no-such-topic"),
+            ),
             case(create, "200", &format!("/admin/topics?name={made}")),
             case(create, "UNKNOWN_BROKER", "/admin/topics?name=a&owner_id=99"),
-            case(create, "TOPIC_EXISTS", &format!("/admin/topics?name={topic}&partitions=7")),
-            send(create, "TOPIC_OWNED", "/admin/topics", json!({"name": owned, "owner": {"uid": "v"}})),
+            case(
+                create,
+                "TOPIC_EXISTS",
+                &format!("/admin/topics?name={topic}&partitions=7"),
+            ),
+            send(
+                create,
+                "TOPIC_OWNED",
+                "/admin/topics",
+                json!({"name": owned, "owner": {"uid": "v"}}),
+            ),
             case(create, "TOO_FEW_BROKERS", "/admin/topics?name=a&rf=9"),
             case(create, "VALIDATION_FAILED", "/admin/topics"),
             send(create, "BODY_TOO_LARGE", "/admin/topics", large.clone()),
-            send(batch, "200", "/admin/topics:batch", json!({"topics": [{"name": made}]})),
+            send(
+                batch,
+                "200",
+                "/admin/topics:batch",
+                json!({"topics": [{"name": made}]}),
+            ),
             send(batch, "VALIDATION_FAILED", "/admin/topics:batch", json!({})),
-            send(batch, "BODY_TOO_LARGE", "/admin/topics:batch", large.clone()),
+            send(
+                batch,
+                "BODY_TOO_LARGE",
+                "/admin/topics:batch",
+                large.clone(),
+            ),
             send(alter, "200", &at(&made), json!({"retention_ms": 100_000})),
-            send(alter, "TOPIC_NOT_FOUND", &at("no-such-topic"), json!({"min_isr": 1})),
-            send(alter, "TOPIC_OWNED", &format!("{}?owner_uid=v", at(owned)), json!({"min_isr": 1})),
-            send(alter, "TOO_FEW_BROKERS", &at(&made), json!({"replication_factor": 9})),
-            send(alter, "VALIDATION_FAILED", &at(&made), json!({"min_isr": 0})),
+            send(
+                alter,
+                "TOPIC_NOT_FOUND",
+                &at("no-such-topic"),
+                json!({"min_isr": 1}),
+            ),
+            send(
+                alter,
+                "TOPIC_OWNED",
+                &format!("{}?owner_uid=v", at(owned)),
+                json!({"min_isr": 1}),
+            ),
+            send(
+                alter,
+                "TOO_FEW_BROKERS",
+                &at(&made),
+                json!({"replication_factor": 9}),
+            ),
+            send(
+                alter,
+                "VALIDATION_FAILED",
+                &at(&made),
+                json!({"min_isr": 0}),
+            ),
             send(alter, "BODY_TOO_LARGE", &at(&made), large.clone()),
             case(remove, "TOPIC_NOT_FOUND", &at("no-such-topic")),
             case(remove, "TOPIC_OWNED", &format!("{}?owner_uid=v", at(owned))),
-            case(remove, "TOPIC_NOT_EMPTY", &format!("{}?if_empty=true", at(topic))),
-            case(remove, "VALIDATION_FAILED", &format!("{}?if_empty=perhaps", at(topic))),
+            case(
+                remove,
+                "TOPIC_NOT_EMPTY",
+                &format!("{}?if_empty=true", at(topic)),
+            ),
+            case(
+                remove,
+                "VALIDATION_FAILED",
+                &format!("{}?if_empty=perhaps", at(topic)),
+            ),
             send(remove, "BODY_TOO_LARGE", &at(topic), large),
             case(remove, "200", &at(&made)),
         ]
@@ -719,11 +1149,21 @@ impl World {
         let (list, topic) = ("GET /admin/transactions", self.topic.name.as_str());
         let abort = |expected, topic: &str, partition: u32| {
             let place = json!({"topic": topic, "partition": partition, "first_offset": 0});
-            self.case(ABORT_HANGING, expected, "/admin/transactions/abort", Some(place))
+            self.case(
+                ABORT_HANGING,
+                expected,
+                "/admin/transactions/abort",
+                Some(place),
+            )
         };
         vec![
             self.case(list, "200", "/admin/transactions", None),
-            self.case(list, "TOPIC_NOT_FOUND", "/admin/transactions?topic=no-such-topic", None),
+            self.case(
+                list,
+                "TOPIC_NOT_FOUND",
+                "/admin/transactions?topic=no-such-topic",
+                None,
+            ),
             self.case(ABORT, "CONFLICT", "/admin/transactions/unknown/abort", None),
             abort("CONFLICT", topic, 0),
             abort("PARTITION_NOT_FOUND", topic, 999),
@@ -736,36 +1176,84 @@ impl World {
         let name = unique("contract");
         let at = format!("/admin/grants/{name}");
         let tenant = format!("/admin/tenants/{name}");
-        let (get_tenant, put_tenant, remove_tenant) =
-            ("GET /admin/tenants/{name}", "PUT /admin/tenants/{name}", "DELETE /admin/tenants/{name}");
+        let (get_tenant, put_tenant, remove_tenant) = (
+            "GET /admin/tenants/{name}",
+            "PUT /admin/tenants/{name}",
+            "DELETE /admin/tenants/{name}",
+        );
         let grant = json!({"service_accounts": ["a/b"], "topics": ["a"], "allow": ["read"]});
         let large = json!({"topics": ["x".repeat(BODY_BYTES_MAX)]});
-        let (put, remove, keys) =
-            ("PUT /admin/grants/{name}", "DELETE /admin/grants/{name}", "PUT /admin/account-keys");
-        let send = |operation, expected, rest: &str, body| self.case(operation, expected, rest, Some(body));
+        let (put, remove, keys) = (
+            "PUT /admin/grants/{name}",
+            "DELETE /admin/grants/{name}",
+            "PUT /admin/account-keys",
+        );
+        let send = |operation, expected, rest: &str, body| {
+            self.case(operation, expected, rest, Some(body))
+        };
         vec![
             send(put, "200", &at, grant),
-            send(put, "VALIDATION_FAILED", &at, json!({"topics": ["a"], "allow": ["read"]})),
+            send(
+                put,
+                "VALIDATION_FAILED",
+                &at,
+                json!({"topics": ["a"], "allow": ["read"]}),
+            ),
             send(put, "BODY_TOO_LARGE", &at, large.clone()),
             self.case("POST /admin/backups", "200", "/admin/backups", None),
-            send("POST /admin/backups", "BODY_TOO_LARGE", "/admin/backups", large.clone()),
-            send(put_tenant, "200", &tenant, json!({"quotas": {"partitions": 1}})),
-            send(put_tenant, "CONFLICT", &format!("{tenant}.inner"), json!({})),
-            send(put_tenant, "VALIDATION_FAILED", &tenant, json!({"prefix": "__"})),
+            send(
+                "POST /admin/backups",
+                "BODY_TOO_LARGE",
+                "/admin/backups",
+                large.clone(),
+            ),
+            send(
+                put_tenant,
+                "200",
+                &tenant,
+                json!({"quotas": {"partitions": 1}}),
+            ),
+            send(
+                put_tenant,
+                "CONFLICT",
+                &format!("{tenant}.inner"),
+                json!({}),
+            ),
+            send(
+                put_tenant,
+                "VALIDATION_FAILED",
+                &tenant,
+                json!({"prefix": "__"}),
+            ),
             send(put_tenant, "BODY_TOO_LARGE", &tenant, large.clone()),
             self.case("GET /admin/tenants", "200", "/admin/tenants", None),
             self.case(get_tenant, "200", &tenant, None),
             send(remove_tenant, "BODY_TOO_LARGE", &tenant, large.clone()),
             self.case(remove_tenant, "200", &tenant, None),
             self.case(remove_tenant, "TENANT_NOT_FOUND", &tenant, None),
-            self.case(get_tenant, "TENANT_NOT_FOUND", "/admin/tenants/no-such-tenant", None),
+            self.case(
+                get_tenant,
+                "TENANT_NOT_FOUND",
+                "/admin/tenants/no-such-tenant",
+                None,
+            ),
             self.case("GET /admin/grants", "200", "/admin/grants", None),
             send(remove, "BODY_TOO_LARGE", &at, large.clone()),
             self.case(remove, "200", &at, None),
             self.case(remove, "GRANT_NOT_FOUND", &at, None),
             send(keys, "200", "/admin/account-keys", json!({"keys": []})),
-            self.case("GET /admin/account-keys", "200", "/admin/account-keys", None),
-            send(keys, "VALIDATION_FAILED", "/admin/account-keys", json!({"keys": "none"})),
+            self.case(
+                "GET /admin/account-keys",
+                "200",
+                "/admin/account-keys",
+                None,
+            ),
+            send(
+                keys,
+                "VALIDATION_FAILED",
+                "/admin/account-keys",
+                json!({"keys": "none"}),
+            ),
             send(keys, "BODY_TOO_LARGE", "/admin/account-keys", large),
         ]
     }
@@ -775,56 +1263,168 @@ impl World {
         let (follower, stranger) = (self.follower, self.stranger);
         let (owned, holds, free) = (&self.owned.name, self.owned_follower, self.owned_stranger);
         let case = |operation, expected, rest: &str| self.case(operation, expected, rest, None);
-        let send = |operation, expected, rest: &str, body| self.case(operation, expected, rest, Some(body));
+        let send = |operation, expected, rest: &str, body| {
+            self.case(operation, expected, rest, Some(body))
+        };
         let large = json!({"x": "x".repeat(BODY_BYTES_MAX)});
         let (add, add_on, drop) = (
             "POST /admin/topics/{name}/replicas",
             "POST /admin/topics/{name}/replicas/{broker}",
             "DELETE /admin/topics/{name}/replicas/{broker}",
         );
-        let (reassign, cancel) =
-            ("POST /admin/topics/{name}/reassign", "DELETE /admin/topics/{name}/reassign");
+        let (reassign, cancel) = (
+            "POST /admin/topics/{name}/reassign",
+            "DELETE /admin/topics/{name}/reassign",
+        );
         let elect = "POST /admin/topics/{name}/elect";
         let unpin = "DELETE /admin/topics/{name}/pins";
         let of = |name: &str, rest: &str| format!("/admin/topics/{name}/{rest}");
         let moves = |replicas: &[u32]| json!({"moves": [{"partition": 0, "replicas": replicas}]});
         vec![
-            case(drop, "TOPIC_OWNED", &of(owned, &format!("replicas/{holds}?owner_uid=v"))),
-            case(add, "TOPIC_OWNED", &of(owned, &format!("replicas?broker_id_to_add={free}&owner_uid=v"))),
-            case(add_on, "TOPIC_OWNED", &of(owned, &format!("replicas/{free}?owner_uid=v"))),
-            send(reassign, "TOPIC_OWNED", &of(owned, "reassign?owner_uid=v"), moves(&[1])),
+            case(
+                drop,
+                "TOPIC_OWNED",
+                &of(owned, &format!("replicas/{holds}?owner_uid=v")),
+            ),
+            case(
+                add,
+                "TOPIC_OWNED",
+                &of(
+                    owned,
+                    &format!("replicas?broker_id_to_add={free}&owner_uid=v"),
+                ),
+            ),
+            case(
+                add_on,
+                "TOPIC_OWNED",
+                &of(owned, &format!("replicas/{free}?owner_uid=v")),
+            ),
+            send(
+                reassign,
+                "TOPIC_OWNED",
+                &of(owned, "reassign?owner_uid=v"),
+                moves(&[1]),
+            ),
             case(cancel, "TOPIC_OWNED", &of(owned, "reassign?owner_uid=v")),
             case(elect, "TOPIC_OWNED", &of(owned, "elect?owner_uid=v")),
-            case(drop, "CONFLICT", &of(topic, &format!("replicas/{follower}"))),
-            case(drop, "INVALID_REPLICAS", &of(topic, &format!("replicas/{stranger}"))),
+            case(
+                drop,
+                "CONFLICT",
+                &of(topic, &format!("replicas/{follower}")),
+            ),
+            case(
+                drop,
+                "INVALID_REPLICAS",
+                &of(topic, &format!("replicas/{stranger}")),
+            ),
             case(drop, "TOPIC_NOT_FOUND", &of("no-such-topic", "replicas/1")),
             case(drop, "VALIDATION_FAILED", &of(topic, "replicas/x")),
-            send(drop, "BODY_TOO_LARGE", &of(topic, "replicas/1"), large.clone()),
-            case(add, "200", &of(topic, &format!("replicas?broker_id_to_add={stranger}"))),
-            case(add, "UNKNOWN_BROKER", &of(topic, "replicas?broker_id_to_add=99")),
-            case(add, "INVALID_REPLICAS", &of(single, "replicas?broker_id_to_add=1")),
-            case(add, "TOPIC_NOT_FOUND", &of("no-such-topic", "replicas?broker_id_to_add=1")),
+            send(
+                drop,
+                "BODY_TOO_LARGE",
+                &of(topic, "replicas/1"),
+                large.clone(),
+            ),
+            case(
+                add,
+                "200",
+                &of(topic, &format!("replicas?broker_id_to_add={stranger}")),
+            ),
+            case(
+                add,
+                "UNKNOWN_BROKER",
+                &of(topic, "replicas?broker_id_to_add=99"),
+            ),
+            case(
+                add,
+                "INVALID_REPLICAS",
+                &of(single, "replicas?broker_id_to_add=1"),
+            ),
+            case(
+                add,
+                "TOPIC_NOT_FOUND",
+                &of("no-such-topic", "replicas?broker_id_to_add=1"),
+            ),
             case(add, "VALIDATION_FAILED", &of(topic, "replicas")),
-            send(add, "BODY_TOO_LARGE", &of(topic, "replicas?broker_id_to_add=1"), large.clone()),
-            case(drop, "200", &of(single, &format!("replicas/{}", self.spare))),
-            case(add_on, "200", &of(single, &format!("replicas/{}", self.spare))),
+            send(
+                add,
+                "BODY_TOO_LARGE",
+                &of(topic, "replicas?broker_id_to_add=1"),
+                large.clone(),
+            ),
+            case(
+                drop,
+                "200",
+                &of(single, &format!("replicas/{}", self.spare)),
+            ),
+            case(
+                add_on,
+                "200",
+                &of(single, &format!("replicas/{}", self.spare)),
+            ),
             case(add_on, "UNKNOWN_BROKER", &of(topic, "replicas/99")),
-            case(add_on, "INVALID_REPLICAS", &of(topic, &format!("replicas/{follower}"))),
-            case(add_on, "TOPIC_NOT_FOUND", &of("no-such-topic", "replicas/1")),
+            case(
+                add_on,
+                "INVALID_REPLICAS",
+                &of(topic, &format!("replicas/{follower}")),
+            ),
+            case(
+                add_on,
+                "TOPIC_NOT_FOUND",
+                &of("no-such-topic", "replicas/1"),
+            ),
             case(add_on, "VALIDATION_FAILED", &of(topic, "replicas/x")),
-            send(add_on, "BODY_TOO_LARGE", &of(topic, "replicas/1"), large.clone()),
-            send(reassign, "UNKNOWN_BROKER", &of(single, "reassign"), moves(&[1, 2, 99])),
-            send(reassign, "TOPIC_NOT_FOUND", &of("no-such-topic", "reassign"), moves(&[1])),
-            send(reassign, "VALIDATION_FAILED", &of(single, "reassign"), json!({})),
-            send(reassign, "BODY_TOO_LARGE", &of(single, "reassign"), large.clone()),
+            send(
+                add_on,
+                "BODY_TOO_LARGE",
+                &of(topic, "replicas/1"),
+                large.clone(),
+            ),
+            send(
+                reassign,
+                "UNKNOWN_BROKER",
+                &of(single, "reassign"),
+                moves(&[1, 2, 99]),
+            ),
+            send(
+                reassign,
+                "TOPIC_NOT_FOUND",
+                &of("no-such-topic", "reassign"),
+                moves(&[1]),
+            ),
+            send(
+                reassign,
+                "VALIDATION_FAILED",
+                &of(single, "reassign"),
+                json!({}),
+            ),
+            send(
+                reassign,
+                "BODY_TOO_LARGE",
+                &of(single, "reassign"),
+                large.clone(),
+            ),
             send(reassign, "200", &of(single, "reassign"), moves(&[3, 2, 1])),
             case(cancel, "200", &of(single, "reassign")),
             case(cancel, "TOPIC_NOT_FOUND", &of("no-such-topic", "reassign")),
-            case(cancel, "VALIDATION_FAILED", &of(single, "reassign?timeout_ms=x")),
-            send(cancel, "BODY_TOO_LARGE", &of(single, "reassign"), large.clone()),
+            case(
+                cancel,
+                "VALIDATION_FAILED",
+                &of(single, "reassign?timeout_ms=x"),
+            ),
+            send(
+                cancel,
+                "BODY_TOO_LARGE",
+                &of(single, "reassign"),
+                large.clone(),
+            ),
             case(elect, "200", &of(single, "elect")),
             case(elect, "TOPIC_NOT_FOUND", &of("no-such-topic", "elect")),
-            case(elect, "CONFLICT", &of(single, "elect?partition=0&broker_id=99")),
+            case(
+                elect,
+                "CONFLICT",
+                &of(single, "elect?partition=0&broker_id=99"),
+            ),
             case(elect, "VALIDATION_FAILED", &of(single, "elect?partition=5")),
             send(elect, "BODY_TOO_LARGE", &of(single, "elect"), large.clone()),
             case(unpin, "200", &of(single, "pins")),
@@ -837,32 +1437,83 @@ impl World {
 
     fn changing_brokers(&self) -> Vec<Case> {
         let case = |operation, expected, rest: &str| self.case(operation, expected, rest, None);
-        let send = |operation, expected, rest: &str, body| self.case(operation, expected, rest, Some(body));
+        let send = |operation, expected, rest: &str, body| {
+            self.case(operation, expected, rest, Some(body))
+        };
         let large = json!({"x": "x".repeat(BODY_BYTES_MAX)});
-        let (drain, keep) = ("POST /admin/brokers/{broker}/drain", "DELETE /admin/brokers/{broker}/drain");
-        let (forget, anew) = ("DELETE /admin/brokers/{broker}", "POST /admin/brokers/{broker}/found-anew");
+        let (drain, keep) = (
+            "POST /admin/brokers/{broker}/drain",
+            "DELETE /admin/brokers/{broker}/drain",
+        );
+        let (forget, anew) = (
+            "DELETE /admin/brokers/{broker}",
+            "POST /admin/brokers/{broker}/found-anew",
+        );
         vec![
             case(forget, "200", "/admin/brokers/99"),
             case(forget, "CONFLICT", "/admin/brokers/1"),
             case(forget, "VALIDATION_FAILED", "/admin/brokers/x"),
             send(forget, "BODY_TOO_LARGE", "/admin/brokers/99", large.clone()),
             case("GET /admin/rebalance", "200", "/admin/rebalance"),
-            case("POST /admin/rebalance", "VALIDATION_FAILED", "/admin/rebalance?timeout_ms=0"),
-            send("POST /admin/rebalance", "BODY_TOO_LARGE", "/admin/rebalance", large.clone()),
+            case(
+                "POST /admin/rebalance",
+                "VALIDATION_FAILED",
+                "/admin/rebalance?timeout_ms=0",
+            ),
+            send(
+                "POST /admin/rebalance",
+                "BODY_TOO_LARGE",
+                "/admin/rebalance",
+                large.clone(),
+            ),
             case("DELETE /admin/rebalance", "200", "/admin/rebalance"),
-            case("DELETE /admin/rebalance", "VALIDATION_FAILED", "/admin/rebalance?timeout_ms=0"),
-            send("DELETE /admin/rebalance", "BODY_TOO_LARGE", "/admin/rebalance", large.clone()),
+            case(
+                "DELETE /admin/rebalance",
+                "VALIDATION_FAILED",
+                "/admin/rebalance?timeout_ms=0",
+            ),
+            send(
+                "DELETE /admin/rebalance",
+                "BODY_TOO_LARGE",
+                "/admin/rebalance",
+                large.clone(),
+            ),
             case(drain, "UNKNOWN_BROKER", "/admin/brokers/99/drain"),
             case(drain, "CONFLICT", "/admin/brokers/1/drain"),
             case(drain, "VALIDATION_FAILED", "/admin/brokers/x/drain"),
-            send(drain, "BODY_TOO_LARGE", "/admin/brokers/1/drain", large.clone()),
+            send(
+                drain,
+                "BODY_TOO_LARGE",
+                "/admin/brokers/1/drain",
+                large.clone(),
+            ),
             case(keep, "200", "/admin/brokers/1/drain"),
             case(keep, "UNKNOWN_BROKER", "/admin/brokers/99/drain"),
             case(keep, "VALIDATION_FAILED", "/admin/brokers/x/drain"),
-            send(keep, "BODY_TOO_LARGE", "/admin/brokers/1/drain", large.clone()),
-            send(RECOVER, "CONFLICT", "/admin/brokers/1/recover", json!({"lost": [2, 3]})),
-            send(RECOVER, "BODY_TOO_LARGE", "/admin/brokers/1/recover", large.clone()),
-            send(anew, "CONFLICT", "/admin/brokers/1/found-anew", json!({"lost": [2, 3]})),
+            send(
+                keep,
+                "BODY_TOO_LARGE",
+                "/admin/brokers/1/drain",
+                large.clone(),
+            ),
+            send(
+                RECOVER,
+                "CONFLICT",
+                "/admin/brokers/1/recover",
+                json!({"lost": [2, 3]}),
+            ),
+            send(
+                RECOVER,
+                "BODY_TOO_LARGE",
+                "/admin/brokers/1/recover",
+                large.clone(),
+            ),
+            send(
+                anew,
+                "CONFLICT",
+                "/admin/brokers/1/found-anew",
+                json!({"lost": [2, 3]}),
+            ),
             send(anew, "BODY_TOO_LARGE", "/admin/brokers/1/found-anew", large),
         ]
     }
@@ -876,13 +1527,41 @@ impl World {
             case("GET /admin/isr", "200", "/admin/isr"),
             case("GET /admin/brokers", "200", "/admin/brokers"),
             case("GET /admin/overview", "200", "/admin/overview"),
-            case("GET /admin/brokers/{broker}/load", "200", "/admin/brokers/1/load"),
-            case("GET /admin/brokers/{broker}/load", "UNKNOWN_BROKER", "/admin/brokers/99/load"),
-            case("GET /admin/brokers/{broker}/load", "VALIDATION_FAILED", "/admin/brokers/x/load"),
-            case("GET /admin/brokers/{broker}/recover", "200", "/admin/brokers/1/recover"),
-            case("GET /admin/brokers/{broker}/recover", "CONFLICT", "/admin/brokers/99/recover"),
-            case("GET /admin/brokers/{broker}/found-anew", "200", "/admin/brokers/1/found-anew"),
-            case("GET /admin/brokers/{broker}/found-anew", "CONFLICT", "/admin/brokers/99/found-anew"),
+            case(
+                "GET /admin/brokers/{broker}/load",
+                "200",
+                "/admin/brokers/1/load",
+            ),
+            case(
+                "GET /admin/brokers/{broker}/load",
+                "UNKNOWN_BROKER",
+                "/admin/brokers/99/load",
+            ),
+            case(
+                "GET /admin/brokers/{broker}/load",
+                "VALIDATION_FAILED",
+                "/admin/brokers/x/load",
+            ),
+            case(
+                "GET /admin/brokers/{broker}/recover",
+                "200",
+                "/admin/brokers/1/recover",
+            ),
+            case(
+                "GET /admin/brokers/{broker}/recover",
+                "CONFLICT",
+                "/admin/brokers/99/recover",
+            ),
+            case(
+                "GET /admin/brokers/{broker}/found-anew",
+                "200",
+                "/admin/brokers/1/found-anew",
+            ),
+            case(
+                "GET /admin/brokers/{broker}/found-anew",
+                "CONFLICT",
+                "/admin/brokers/99/found-anew",
+            ),
             case("GET /session", "200", "/session?topic=a&to=publish"),
             case("GET /session", "VALIDATION_FAILED", "/session?to=write"),
             case("POST /session", "200", "/session"),
@@ -896,29 +1575,51 @@ impl World {
             case("GET /openapi.json", "200", "/openapi.json"),
             case("GET /docs", "200", "/docs"),
             listed,
-            case("GET /admin/events", "VALIDATION_FAILED", "/admin/events?limit=0"),
-            case("GET /admin/topics", "VALIDATION_FAILED", "/admin/topics?internal=perhaps"),
+            case(
+                "GET /admin/events",
+                "VALIDATION_FAILED",
+                "/admin/events?limit=0",
+            ),
+            case(
+                "GET /admin/topics",
+                "VALIDATION_FAILED",
+                "/admin/topics?internal=perhaps",
+            ),
         ]
     }
 }
 
 /// Checks an answer against its case and against the description, and returns what it showed.
 fn check(case: &Case, answer: &Answer, operations: &[Operation]) -> (String, String) {
-    let operation = operations.iter().find(|operation| operation.name == case.operation);
+    let operation = operations
+        .iter()
+        .find(|operation| operation.name == case.operation);
     let operation = operation.unwrap_or_else(|| panic!("{} is not described", case.operation));
     if let Ok(status) = case.expected.parse::<u16>() {
         assert_eq!(answer.status, status, "{answer}");
         let described = operation.described["responses"].get(case.expected);
-        assert!(described.is_some(), "{} does not describe {status}", case.operation);
+        assert!(
+            described.is_some(),
+            "{} does not describe {status}",
+            case.operation
+        );
         return (operation.name.clone(), case.expected.to_owned());
     }
     assert!(answer.status >= 400, "{answer}");
     let problem = answer.problem();
     assert_eq!(problem["code"], case.expected, "{answer}");
-    let Some(code) = ErrorCode::ALL.iter().copied().find(|code| code.as_str() == case.expected) else {
+    let Some(code) = ErrorCode::ALL
+        .iter()
+        .copied()
+        .find(|code| code.as_str() == case.expected)
+    else {
         let described =
             operation.described["responses"][answer.status.to_string()]["description"].to_string();
-        assert!(described.contains(case.expected), "{} does not describe {answer}", operation.name);
+        assert!(
+            described.contains(case.expected),
+            "{} does not describe {answer}",
+            operation.name
+        );
         return (operation.name.clone(), case.expected.to_owned());
     };
     assert_eq!(answer.status, code.status(), "{answer}");
@@ -934,9 +1635,15 @@ fn check(case: &Case, answer: &Answer, operations: &[Operation]) -> (String, Str
 
 /// Checks that a test is there.
 fn assert_test(file: &str, test: &str) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join(file);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .parent()
+        .unwrap()
+        .join(file);
     let text = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{file}: {error}"));
-    assert!(text.contains(&format!("fn {test}(")), "{file} has no test {test}");
+    assert!(
+        text.contains(&format!("fn {test}(")),
+        "{file} has no test {test}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -961,20 +1668,35 @@ async fn everything_described_is_shown() {
         world.granting(),
         world.looking(),
     ];
-    let anywhere: Vec<Case> = operations.iter().flat_map(|operation| world.anywhere(operation)).collect();
+    let anywhere: Vec<Case> = operations
+        .iter()
+        .flat_map(|operation| world.anywhere(operation))
+        .collect();
     for case in cases.iter().flatten().chain(&anywhere) {
         world.hold().await;
         let (operation, what) = check(case, &ask(case).await, &operations);
         shown.entry(operation).or_default().insert(what);
     }
-    let stream =
-        Http::new().open(&world.url(&format!("/topics/{}/stream", world.topic.name)), "*/*").await.unwrap();
+    let stream = Http::new()
+        .open(
+            &world.url(&format!("/topics/{}/stream", world.topic.name)),
+            "*/*",
+        )
+        .await
+        .unwrap();
     assert_eq!(stream.status(), 200);
-    shown.entry("GET /topics/{topic}/stream".to_owned()).or_default().insert("200".to_owned());
+    shown
+        .entry("GET /topics/{topic}/stream".to_owned())
+        .or_default()
+        .insert("200".to_owned());
     let mut missing = vec![];
     for operation in &operations {
         let seen = shown.remove(&operation.name).unwrap_or_default();
-        if !seen.contains("200") && !DONE_ELSEWHERE.iter().any(|(name, ..)| *name == operation.name) {
+        if !seen.contains("200")
+            && !DONE_ELSEWHERE
+                .iter()
+                .any(|(name, ..)| *name == operation.name)
+        {
             missing.push(format!("{}: 200", operation.name));
         }
         for (_, code) in operation.errors() {
@@ -987,17 +1709,36 @@ async fn everything_described_is_shown() {
             }
         }
     }
-    assert!(missing.is_empty(), "described, and shown by no test:\n  {}", missing.join("\n  "));
-    DONE_ELSEWHERE.iter().for_each(|(_, file, test)| assert_test(file, test));
-    SHOWN_ELSEWHERE.iter().for_each(|(_, file, test)| assert_test(file, test));
-    SHOWN_ELSEWHERE_OF.iter().for_each(|(_, _, file, test)| assert_test(file, test));
+    assert!(
+        missing.is_empty(),
+        "described, and shown by no test:\n  {}",
+        missing.join("\n  ")
+    );
+    DONE_ELSEWHERE
+        .iter()
+        .for_each(|(_, file, test)| assert_test(file, test));
+    SHOWN_ELSEWHERE
+        .iter()
+        .for_each(|(_, file, test)| assert_test(file, test));
+    SHOWN_ELSEWHERE_OF
+        .iter()
+        .for_each(|(_, _, file, test)| assert_test(file, test));
 }
 
 #[test]
 fn the_limits_that_are_documented_are_those_of_the_brokers() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("docs/reference/api.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .parent()
+        .unwrap()
+        .join("docs/reference/api.md");
     let text = std::fs::read_to_string(path).unwrap();
-    let table = text.split("## Limits").nth(1).unwrap().split("## ").next().unwrap();
+    let table = text
+        .split("## Limits")
+        .nth(1)
+        .unwrap()
+        .split("## ")
+        .next()
+        .unwrap();
     let numbers = [
         BODY_BYTES_MAX,
         RECORD_BYTES_MAX,
@@ -1014,7 +1755,9 @@ fn the_limits_that_are_documented_are_those_of_the_brokers() {
         limits::TOPIC_NAME_BYTES_MAX,
         limits::GROUP_NAME_BYTES_MAX,
     ];
-    let numbers = numbers.into_iter().map(|number| u64::try_from(number).unwrap());
+    let numbers = numbers
+        .into_iter()
+        .map(|number| u64::try_from(number).unwrap());
     let more = [
         limits::POLL_RECORDS_MAX.into(),
         limits::POLL_TIMEOUT_MS_MAX,
@@ -1024,11 +1767,17 @@ fn the_limits_that_are_documented_are_those_of_the_brokers() {
         limits::GROUP_SESSION_MS,
         limits::BODY_TIMEOUT_MS / 1_000,
     ];
-    let known: Vec<&str> = table.split(|c: char| !c.is_ascii_digit() && c != ',').collect();
+    let known: Vec<&str> = table
+        .split(|c: char| !c.is_ascii_digit() && c != ',')
+        .collect();
     for number in numbers.chain(more) {
         let digits = number.to_string();
-        let grouped: Vec<&str> =
-            digits.as_bytes().rchunks(3).rev().map(|part| std::str::from_utf8(part).unwrap()).collect();
+        let grouped: Vec<&str> = digits
+            .as_bytes()
+            .rchunks(3)
+            .rev()
+            .map(|part| std::str::from_utf8(part).unwrap())
+            .collect();
         let written = grouped.join(",");
         assert!(
             known.iter().any(|known| known.trim_matches(',') == written),
@@ -1055,9 +1804,9 @@ fn good_body(operation: &Operation) -> Content {
         (_, Some("purge")) => Content::json(r#"{"before_offset":0}"#),
         ("PUT", Some("account-keys")) => Content::json(r#"{"keys":[]}"#),
         ("PUT", _) if operation.path.contains("/admin/tenants/") => Content::json("{}"),
-        ("PUT", _) => {
-            Content::json(r#"{"tokens":[],"service_accounts":["a/b"],"topics":["t"],"allow":["read"]}"#)
-        }
+        ("PUT", _) => Content::json(
+            r#"{"tokens":[],"service_accounts":["a/b"],"topics":["t"],"allow":["read"]}"#,
+        ),
         ("POST", Some("topics")) => Content::json(r#"{"name":"t"}"#),
         (_, Some("topics:batch")) => Content::json(r#"{"topics":[{"name":"t"}]}"#),
         (_, Some("publish")) => Content::json(r#"{"value":1}"#),
@@ -1075,9 +1824,17 @@ fn refused_values(schema: &Value) -> Vec<String> {
     match kind {
         "integer" => {
             let bound = |name: &str| {
-                schema[name].to_string().split('.').next().and_then(|whole| whole.parse::<i64>().ok())
+                schema[name]
+                    .to_string()
+                    .split('.')
+                    .next()
+                    .and_then(|whole| whole.parse::<i64>().ok())
             };
-            let mut values = vec!["x".to_owned(), "1.5".to_owned(), "18446744073709551616".to_owned()];
+            let mut values = vec![
+                "x".to_owned(),
+                "1.5".to_owned(),
+                "18446744073709551616".to_owned(),
+            ];
             values.extend(bound("minimum").map(|least| (least - 1).to_string()));
             values.extend(bound("maximum").map(|most| (most + 1).to_string()));
             values
@@ -1093,14 +1850,23 @@ async fn every_bound_of_a_parameter_is_kept_and_named() {
     let topic = Topic::create(&cluster, 1, "bounds", "rf=3").await;
     let mut tried = 0;
     for operation in described(&cluster).await {
-        let path = operation.path.replace("{topic}", &topic.name).replace("{name}", &topic.name);
+        let path = operation
+            .path
+            .replace("{topic}", &topic.name)
+            .replace("{name}", &topic.name);
         let path = path.replace("{group}", "g").replace("{broker}", "1");
-        for parameter in operation.parameters().filter(|parameter| parameter["in"] == "query") {
+        for parameter in operation
+            .parameters()
+            .filter(|parameter| parameter["in"] == "query")
+        {
             let name = parameter["name"].as_str().unwrap();
             let schema = &parameter["schema"];
             for value in refused_values(schema) {
                 let mut query = format!("{name}={value}");
-                for (needed, given) in [("topic", topic.name.as_str()), ("name", topic.name.as_str())] {
+                for (needed, given) in [
+                    ("topic", topic.name.as_str()),
+                    ("name", topic.name.as_str()),
+                ] {
                     let needs = operation
                         .parameters()
                         .any(|parameter| parameter["name"] == needed && parameter["in"] == "query");
@@ -1109,10 +1875,15 @@ async fn every_bound_of_a_parameter_is_kept_and_named() {
                     }
                 }
                 let url = format!("{}{path}?{query}", cluster.url(tried % 3 + 1));
-                let answer = Http::new().send(&operation.method, &url, good_body(&operation)).await.unwrap();
+                let answer = Http::new()
+                    .send(&operation.method, &url, good_body(&operation))
+                    .await
+                    .unwrap();
                 let problem = answer.expect_problem(422, "VALIDATION_FAILED");
                 assert!(
-                    problem["detail"].to_string().contains(&format!("\"{name}\"")),
+                    problem["detail"]
+                        .to_string()
+                        .contains(&format!("\"{name}\"")),
                     "{} names no {name}: {problem}",
                     operation.name
                 );
@@ -1130,39 +1901,66 @@ async fn answers_say_who_gave_them_to_which_request_on_every_route() {
         for prefix in ["", "/v1"] {
             let path = operation.path.replace(['{', '}'], "");
             let url = format!("{}{prefix}{path}", cluster.url(2));
-            let content =
-                Content::default().with("X-Request-Id", "contract-1").with("accept", "application/json");
-            let answer = Http::new().send(&operation.method, &url, content).await.unwrap();
+            let content = Content::default()
+                .with("X-Request-Id", "contract-1")
+                .with("accept", "application/json");
+            let answer = Http::new()
+                .send(&operation.method, &url, content)
+                .await
+                .unwrap();
             assert_eq!(answer.header("x-request-id"), "contract-1", "{answer}");
             assert!(!answer.header("x-pubsub-broker").is_empty(), "{answer}");
             if answer.status >= 400 {
                 answer.problem();
             }
         }
-        let url = format!("{}{}", cluster.url(1), operation.path.replace(['{', '}'], ""));
+        let url = format!(
+            "{}{}",
+            cluster.url(1),
+            operation.path.replace(['{', '}'], "")
+        );
         for method in ["TRACE", "OPTIONS"] {
-            let answer = Http::new().send(method, &url, Content::default()).await.unwrap();
-            assert!(answer.header("allow").contains(&operation.method), "{answer} {:?}", answer.headers);
+            let answer = Http::new()
+                .send(method, &url, Content::default())
+                .await
+                .unwrap();
+            assert!(
+                answer.header("allow").contains(&operation.method),
+                "{answer} {:?}",
+                answer.headers
+            );
             answer.expect_problem(405, "METHOD_NOT_ALLOWED");
         }
         if operation.method != "GET" {
             continue;
         }
         let (head, get) = (
-            Http::new().send("HEAD", &url, Content::default()).await.unwrap(),
+            Http::new()
+                .send("HEAD", &url, Content::default())
+                .await
+                .unwrap(),
             Http::new().open(&url, "*/*").await.unwrap(),
         );
-        assert_eq!((head.status, head.body.len()), (get.status().as_u16(), 0), "{head}");
+        assert_eq!(
+            (head.status, head.body.len()),
+            (get.status().as_u16(), 0),
+            "{head}"
+        );
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broker_without_a_cluster_refuses_everything_for_certain() {
     let operations = described(&*CLUSTER.get().await).await;
-    let lonely = Cluster::start(Settings { brokers: 1, ..Settings::default() });
+    let lonely = Cluster::start(Settings {
+        brokers: 1,
+        ..Settings::default()
+    });
     let http = Http::new();
     eventually("it listens", Duration::from_secs(20), async || {
-        http.get(&format!("{}/livez", lonely.url(1))).await.map(drop)
+        http.get(&format!("{}/livez", lonely.url(1)))
+            .await
+            .map(drop)
     })
     .await;
     // What is for brokers that can't join their cluster does not wait for one.
@@ -1173,20 +1971,38 @@ async fn a_broker_without_a_cluster_refuses_everything_for_certain() {
     };
     let asked = operations.iter().filter(needs_one);
     let answers = join_all(asked.map(async |operation| {
-        let path = operation.path.replace("{topic}", "t").replace("{name}", "t");
+        let path = operation
+            .path
+            .replace("{topic}", "t")
+            .replace("{name}", "t");
         let path = path.replace("{group}", "g").replace("{broker}", "1");
-        let values = [("topic", "t"), ("name", "t"), ("broker_id_to_add", "1"), ("timeout_ms", "800")];
+        let values = [
+            ("topic", "t"),
+            ("name", "t"),
+            ("broker_id_to_add", "1"),
+            ("timeout_ms", "800"),
+        ];
         let takes = |(name, _): &&(&str, &str)| {
-            let named = |parameter: &Value| parameter["name"] == *name && parameter["in"] == "query";
+            let named =
+                |parameter: &Value| parameter["name"] == *name && parameter["in"] == "query";
             operation.parameters().any(named)
         };
-        let given: Vec<_> =
-            values.iter().filter(takes).map(|(name, value)| format!("{name}={value}")).collect();
+        let given: Vec<_> = values
+            .iter()
+            .filter(takes)
+            .map(|(name, value)| format!("{name}={value}"))
+            .collect();
         let url = format!("{}{path}?{}", lonely.url(1), given.join("&"));
         let content = good_body(operation);
         (
             operation,
-            http.send(&operation.method, &url, content.with("accept", "application/json")).await.unwrap(),
+            http.send(
+                &operation.method,
+                &url,
+                content.with("accept", "application/json"),
+            )
+            .await
+            .unwrap(),
         )
     }))
     .await;
@@ -1207,19 +2023,35 @@ async fn publishes_are_refused_for_certain_without_replicas_or_room() {
     cluster.kill9(cluster.others(leader)[0]);
     // Until the leader learns of it, what became of a record is not known.
     let refused = eventually("the leader knows", Duration::from_secs(30), async || {
-        let answer = topic.post(leader, "?timeout_ms=1000", Content::json(r#"{"value":1}"#)).await?;
-        if answer.status == 503 { Ok(answer) } else { bail!("{answer}") }
+        let answer = topic
+            .post(leader, "?timeout_ms=1000", Content::json(r#"{"value":1}"#))
+            .await?;
+        if answer.status == 503 {
+            Ok(answer)
+        } else {
+            bail!("{answer}")
+        }
     })
     .await;
     assert_eq!(refused.header("retry-after"), "1", "{refused}");
     let problem = refused.expect_problem(503, "NOT_ENOUGH_REPLICAS");
     assert_eq!(problem["ambiguous"], false);
-    let all_of_it = ("PUBSUB_MIN_FREE_BYTES".to_owned(), (1_u64 << 60).to_string());
-    let settings =
-        Settings { brokers: 1, voters: vec![1], environment: vec![all_of_it], ..Settings::default() };
+    let all_of_it = (
+        "PUBSUB_MIN_FREE_BYTES".to_owned(),
+        (1_u64 << 60).to_string(),
+    );
+    let settings = Settings {
+        brokers: 1,
+        voters: vec![1],
+        environment: vec![all_of_it],
+        ..Settings::default()
+    };
     let full = std::sync::Arc::new(Cluster::ready(settings).await);
     let topic = Topic::create(&full, 1, "full", "rf=1").await;
-    let problem =
-        topic.post(1, "", Content::json(r#"{"value":1}"#)).await.unwrap().expect_problem(507, "STORAGE_FULL");
+    let problem = topic
+        .post(1, "", Content::json(r#"{"value":1}"#))
+        .await
+        .unwrap()
+        .expect_problem(507, "STORAGE_FULL");
     assert_eq!(problem["ambiguous"], false);
 }

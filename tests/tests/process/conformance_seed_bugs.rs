@@ -54,7 +54,10 @@ async fn seed_bug_07_a_key_with_half_a_surrogate_is_refused_and_writes_go_on() {
         }
     }
     for (offset, id) in cluster.ids().into_iter().enumerate() {
-        assert_eq!(topic.publish(id, "good").await, u64::try_from(offset).unwrap());
+        assert_eq!(
+            topic.publish(id, "good").await,
+            u64::try_from(offset).unwrap()
+        );
     }
     assert_eq!(topic.equal_log(&cluster.ids()).await.len(), 3);
 }
@@ -65,13 +68,19 @@ async fn seed_bug_08_numbers_that_json_does_not_have_are_refused_and_polls_go_on
     topic.publish(1, "before").await;
     for id in cluster.ids() {
         for number in ["NaN", "Infinity", "-Infinity"] {
-            for body in [format!(r#"{{"value":{number}}}"#), format!(r#"{{"value":[{{"n":{number}}}]}}"#)] {
+            for body in [
+                format!(r#"{{"value":{number}}}"#),
+                format!(r#"{{"value":[{{"n":{number}}}]}}"#),
+            ] {
                 let answer = topic.post(id, "", Content::json(body)).await.unwrap();
                 answer.expect_problem(422, "");
             }
         }
         // A number too large for a float is JSON: it is refused, or it survives.
-        let answer = topic.post(id, "", Content::json(r#"{"value":1e400}"#)).await.unwrap();
+        let answer = topic
+            .post(id, "", Content::json(r#"{"value":1e400}"#))
+            .await
+            .unwrap();
         assert!([200, 400, 422].contains(&answer.status), "{answer}");
     }
     topic.publish(2, "after").await;
@@ -80,8 +89,14 @@ async fn seed_bug_08_numbers_that_json_does_not_have_are_refused_and_polls_go_on
         let url = topic.url(id, "records?partition=0&from=0&max_records=100");
         let answer = Http::new().get(&url).await.unwrap();
         let text = answer.text();
-        assert!(answer.status == 200 && text.contains("before") && text.contains("after"), "{answer}");
-        assert!(!text.contains("NaN") && !text.contains("Infinity"), "{answer}");
+        assert!(
+            answer.status == 200 && text.contains("before") && text.contains("after"),
+            "{answer}"
+        );
+        assert!(
+            !text.contains("NaN") && !text.contains("Infinity"),
+            "{answer}"
+        );
     }
 }
 
@@ -104,7 +119,11 @@ async fn seed_bug_13_forty_topics_cause_no_election_and_are_known_everywhere() {
             leader_answer(&http, &cluster.url(id)).await.unwrap();
         }
     }
-    assert_eq!(cluster.controller().await, (controller, epoch), "nobody was thought dead");
+    assert_eq!(
+        cluster.controller().await,
+        (controller, epoch),
+        "nobody was thought dead"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -114,15 +133,27 @@ async fn seed_bug_14_a_group_has_one_consumer_through_all_brokers() {
     topic.settle().await;
     let outside = stranger_to(&cluster, &topic).await;
     // Polls that don't wait are answered as soon as there are coordinators.
-    topic.subscribe(outside, &unique("group"), "a").await.unwrap().expect(200);
+    topic
+        .subscribe(outside, &unique("group"), "a")
+        .await
+        .unwrap()
+        .expect(200);
     let group = unique("group");
     let poll = |consumer: &str| format!("group_id={group}&consumer_id={consumer}&timeout_ms=0");
     let first = topic.poll(outside, &poll("a")).await.unwrap().expect(200);
     assert_eq!(records_of(&first).unwrap().len(), 10);
     for id in cluster.ids() {
         for consumer in ["b", "c"] {
-            topic.poll(id, &poll(consumer)).await.unwrap().expect_problem(409, "GROUP_BUSY");
-            topic.subscribe(id, &group, consumer).await.unwrap().expect_problem(409, "GROUP_BUSY");
+            topic
+                .poll(id, &poll(consumer))
+                .await
+                .unwrap()
+                .expect_problem(409, "GROUP_BUSY");
+            topic
+                .subscribe(id, &group, consumer)
+                .await
+                .unwrap()
+                .expect_problem(409, "GROUP_BUSY");
         }
         topic.poll(id, &poll("a")).await.unwrap().expect(200);
     }
@@ -133,14 +164,30 @@ async fn seed_bug_15_a_commit_by_a_stranger_takes_nothing_from_the_member() {
     let (cluster, topic) = topic("stranger", "rf=3").await;
     topic.publish_many(1, (0..10).map(Value::from)).await;
     let group = unique("group");
-    topic.subscribe(1, &group, "member").await.unwrap().expect(200);
+    topic
+        .subscribe(1, &group, "member")
+        .await
+        .unwrap()
+        .expect(200);
     for id in cluster.ids() {
-        topic.commit(id, &group, "stranger", 5).await.unwrap().expect_problem(409, "MEMBER_FENCED");
+        topic
+            .commit(id, &group, "stranger", 5)
+            .await
+            .unwrap()
+            .expect_problem(409, "MEMBER_FENCED");
     }
-    topic.commit(2, &group, "member", 3).await.unwrap().expect(200);
+    topic
+        .commit(2, &group, "member", 3)
+        .await
+        .unwrap()
+        .expect(200);
     let query = format!("group_id={group}&consumer_id=member&timeout_ms=3000");
     let body = topic.poll(3, &query).await.unwrap().expect(200);
-    assert_eq!((&body["committed"], &body["records"][0]["offset"]), (&json!(3), &json!(4)), "{body}");
+    assert_eq!(
+        (&body["committed"], &body["records"][0]["offset"]),
+        (&json!(3), &json!(4)),
+        "{body}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -153,17 +200,37 @@ async fn seed_bug_16_a_commit_beyond_the_end_is_refused_and_moves_nothing() {
     topic.commit(1, &group, "c", 2).await.unwrap().expect(200);
     let http = Http::new();
     for id in cluster.ids() {
-        for offset in ["10", "999999", "-2", "9223372036854775807", "1180591620717411303424", "1.5", "\"x\""]
-        {
-            let identity = format!(r#""topic":"{}","group_id":"{group}","consumer_id":"c""#, topic.name);
+        for offset in [
+            "10",
+            "999999",
+            "-2",
+            "9223372036854775807",
+            "1180591620717411303424",
+            "1.5",
+            "\"x\"",
+        ] {
+            let identity = format!(
+                r#""topic":"{}","group_id":"{group}","consumer_id":"c""#,
+                topic.name
+            );
             let body = Content::json(format!(r#"{{{identity},"offset":{offset}}}"#));
-            let answer = http.send("POST", &format!("{}/commit", cluster.url(id)), body).await.unwrap();
-            assert!([400, 422].contains(&answer.status), "offset {offset}: {answer}");
+            let answer = http
+                .send("POST", &format!("{}/commit", cluster.url(id)), body)
+                .await
+                .unwrap();
+            assert!(
+                [400, 422].contains(&answer.status),
+                "offset {offset}: {answer}"
+            );
             answer.problem();
         }
         let query = format!("group_id={group}&consumer_id=c&timeout_ms=3000");
         let body = topic.poll(id, &query).await.unwrap().expect(200);
-        assert_eq!((&body["committed"], &body["records"][0]["offset"]), (&json!(2), &json!(3)), "{body}");
+        assert_eq!(
+            (&body["committed"], &body["records"][0]["offset"]),
+            (&json!(2), &json!(3)),
+            "{body}"
+        );
     }
 }
 
@@ -172,20 +239,37 @@ async fn seed_bug_17_positions_of_similar_names_do_not_mix() {
     let cluster = CLUSTER.get().await;
     let http = Http::new();
     let suffix = unique("x").replace('-', "");
-    let names: Vec<String> =
-        ["a_b", "axb", "A_B", "a-b", "a.b"].iter().map(|name| format!("{name}{suffix}")).collect();
+    let names: Vec<String> = ["a_b", "axb", "A_B", "a-b", "a.b"]
+        .iter()
+        .map(|name| format!("{name}{suffix}"))
+        .collect();
     let group = unique("gr_up");
     for (n, name) in names.iter().enumerate() {
-        http.post(&format!("{}/admin/topics?name={name}&rf=3", cluster.url(1))).await.unwrap().expect(200);
+        http.post(&format!("{}/admin/topics?name={name}&rf=3", cluster.url(1)))
+            .await
+            .unwrap()
+            .expect(200);
         let topic = Topic::named(&cluster, name);
         topic.publish_many(2, (0..10).map(Value::from)).await;
         topic.subscribe(1, &group, "c").await.unwrap().expect(200);
-        topic.commit(2, &group, "c", i64::try_from(n).unwrap() + 1).await.unwrap().expect(200);
+        topic
+            .commit(2, &group, "c", i64::try_from(n).unwrap() + 1)
+            .await
+            .unwrap()
+            .expect(200);
     }
     for (n, name) in names.iter().enumerate() {
         for id in cluster.ids() {
-            let answer = Topic::named(&cluster, name).subscribe(id, &group, "c").await.unwrap().expect(200);
-            assert_eq!(answer["committed"], n + 1, "{name} through broker {id}: {answer}");
+            let answer = Topic::named(&cluster, name)
+                .subscribe(id, &group, "c")
+                .await
+                .unwrap()
+                .expect(200);
+            assert_eq!(
+                answer["committed"],
+                n + 1,
+                "{name} through broker {id}: {answer}"
+            );
         }
     }
 }
@@ -199,13 +283,24 @@ async fn seed_bug_18_a_broker_started_while_discovery_is_down_joins_when_it_is_b
     cluster.add_broker(4);
     let http = Http::new();
     let url = cluster.url(4);
-    eventually("the new broker answers", Duration::from_secs(15), async || {
-        let answer = http.get(&format!("{url}/livez")).await?;
-        if answer.status == 200 { Ok(()) } else { bail!("{answer}") }
-    })
+    eventually(
+        "the new broker answers",
+        Duration::from_secs(15),
+        async || {
+            let answer = http.get(&format!("{url}/livez")).await?;
+            if answer.status == 200 {
+                Ok(())
+            } else {
+                bail!("{answer}")
+            }
+        },
+    )
     .await;
     let (_, _, alone_leader) = leader_answer(&http, &url).await.unwrap();
-    assert!(!alone_leader, "a broker that knows nobody must not lead a cluster of its own");
+    assert!(
+        !alone_leader,
+        "a broker that knows nobody must not lead a cluster of its own"
+    );
     cluster.start_discovery();
     cluster.wait_broker_ready(4).await;
     assert_eq!(cluster.controller().await, before);
@@ -221,14 +316,19 @@ async fn seed_bug_19_two_processes_same_id_never_both_serve() {
     topic.publish_many(1, (0..20).map(Value::from)).await;
     let mut twin = cluster.place(2);
     (twin.http, twin.peer) = (ports::free(), ports::free());
-    (twin.api_base, twin.peer_base) = (format!("http://{}", twin.http), format!("http://{}", twin.peer));
+    (twin.api_base, twin.peer_base) = (
+        format!("http://{}", twin.http),
+        format!("http://{}", twin.peer),
+    );
     twin.data = cluster.dir().join("twin");
     twin.log = cluster.dir().join("twin.log");
     let process = cluster.start_process(&twin, &cluster.broker_environment(&twin));
     let http = Http::new();
     let ready = async |base: &str| {
         let url = format!("{base}/readyz");
-        let answer = http.try_send("GET", &url, Content::default(), Duration::from_secs(2)).await;
+        let answer = http
+            .try_send("GET", &url, Content::default(), Duration::from_secs(2))
+            .await;
         answer.is_ok_and(|answer| answer.status == 200)
     };
     let (old, new) = (cluster.url(2), twin.api_base.clone());
@@ -246,7 +346,13 @@ async fn seed_bug_19_two_processes_same_id_never_both_serve() {
                 "two brokers 2 serve at the same time for {long:?}"
             );
         }
-        let outcome = topic.post(1, "?timeout_ms=1000", Content::json(r#"{"value":"meanwhile"}"#)).await;
+        let outcome = topic
+            .post(
+                1,
+                "?timeout_ms=1000",
+                Content::json(r#"{"value":"meanwhile"}"#),
+            )
+            .await;
         drop(outcome);
     }
     eprintln!("the end of the twin's log:\n{}", log_tail(&twin.log, 0, 5));
@@ -254,32 +360,57 @@ async fn seed_bug_19_two_processes_same_id_never_both_serve() {
     cluster.restart(2);
     cluster.wait_ready().await;
     let log = topic.equal_log(&cluster.ids()).await;
-    assert!(log.iter().zip(0..20).all(|(record, n)| record.value == n), "the first records changed");
+    assert!(
+        log.iter().zip(0..20).all(|(record, n)| record.value == n),
+        "the first records changed"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn seed_bug_20_a_changed_key_is_noticed_at_the_start_and_the_old_one_still_reads_everything() {
+async fn seed_bug_20_a_changed_key_is_noticed_at_the_start_and_the_old_one_still_reads_everything()
+{
     let _alone = alone().await;
-    let environment =
-        vec![("PUBSUB_STORAGE_KEY".to_owned(), "BwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwc=".to_owned())];
-    let settings =
-        Settings { brokers: 1, voters: vec![1], discovery: false, environment, ..Settings::default() };
+    let environment = vec![(
+        "PUBSUB_STORAGE_KEY".to_owned(),
+        "BwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwc=".to_owned(),
+    )];
+    let settings = Settings {
+        brokers: 1,
+        voters: vec![1],
+        discovery: false,
+        environment,
+        ..Settings::default()
+    };
     let cluster = Arc::new(Cluster::ready(settings).await);
     let topic = Topic::create(&cluster, 1, "keyed", "rf=1").await;
     topic.publish_many(1, (0..10).map(Value::from)).await;
     cluster.kill9(1);
-    for wrong in ["CQkJCQkJCQkJCQkJCQkJCQkJCQkJCQkJCQkJCQkJCQk=", "", "no key at all"] {
+    for wrong in [
+        "CQkJCQkJCQkJCQkJCQkJCQkJCQkJCQkJCQkJCQkJCQk=",
+        "",
+        "no key at all",
+    ] {
         cluster.set_environment(1, &[("PUBSUB_STORAGE_KEY", wrong)]);
         cluster.start_broker(1);
         let ended = cluster.wait_ended(1).await;
         let log = cluster.log(1);
-        assert!(ended.is_ok_and(|status| !status.success()), "it runs with the key {wrong:?}:\n{log}");
+        assert!(
+            ended.is_ok_and(|status| !status.success()),
+            "it runs with the key {wrong:?}:\n{log}"
+        );
     }
     cluster.set_environment(1, &[]);
     cluster.start_broker(1);
     cluster.wait_ready().await;
     assert_eq!(topic.publish(1, 10).await, 10);
-    assert!(topic.equal_log(&[1]).await.iter().enumerate().all(|(n, record)| record.value == n));
+    assert!(
+        topic
+            .equal_log(&[1])
+            .await
+            .iter()
+            .enumerate()
+            .all(|(n, record)| record.value == n)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -291,27 +422,39 @@ async fn seed_bug_21_a_killed_broker_is_shown_as_dead_by_all_and_nothing_is_plac
     let http = Http::new();
     for id in [1, 3] {
         let base = cluster.url(id);
-        eventually(&format!("broker {id} knows broker 2 by gossip"), Duration::from_secs(15), async || {
-            let stats = http.get(&format!("{base}/stats")).await?.expect(200);
-            let status = &stats["gossip"]["members"]["2"]["status"];
-            if status == "alive" { Ok(()) } else { bail!("gossip: {status}") }
-        })
+        eventually(
+            &format!("broker {id} knows broker 2 by gossip"),
+            Duration::from_secs(15),
+            async || {
+                let stats = http.get(&format!("{base}/stats")).await?.expect(200);
+                let status = &stats["gossip"]["members"]["2"]["status"];
+                if status == "alive" {
+                    Ok(())
+                } else {
+                    bail!("gossip: {status}")
+                }
+            },
+        )
         .await;
     }
     cluster.kill9(2);
     for id in [1, 3] {
         let base = cluster.url(id);
-        eventually(&format!("broker {id} shows broker 2 as gone"), Duration::from_secs(40), async || {
-            let isr = http.get(&format!("{base}/admin/isr")).await?.expect(200);
-            let stats = http.get(&format!("{base}/stats")).await?.expect(200);
-            let alive = &isr["topics"][&topic.name]["alive"]["2"];
-            let status = &stats["gossip"]["members"]["2"]["status"];
-            if *alive == false && status == "dead" {
-                Ok(())
-            } else {
-                bail!("alive: {alive}, gossip: {status}")
-            }
-        })
+        eventually(
+            &format!("broker {id} shows broker 2 as gone"),
+            Duration::from_secs(40),
+            async || {
+                let isr = http.get(&format!("{base}/admin/isr")).await?.expect(200);
+                let stats = http.get(&format!("{base}/stats")).await?.expect(200);
+                let alive = &isr["topics"][&topic.name]["alive"]["2"];
+                let status = &stats["gossip"]["members"]["2"]["status"];
+                if *alive == false && status == "dead" {
+                    Ok(())
+                } else {
+                    bail!("alive: {alive}, gossip: {status}")
+                }
+            },
+        )
         .await;
     }
     for _ in 0..4 {
@@ -325,7 +468,11 @@ async fn seed_bug_21_a_killed_broker_is_shown_as_dead_by_all_and_nothing_is_plac
     eventually("it is alive again", Duration::from_secs(15), async || {
         let stats = http.get(&format!("{base}/stats")).await?.expect(200);
         let status = &stats["gossip"]["members"]["2"]["status"];
-        if status == "alive" { Ok(()) } else { bail!("gossip: {status}") }
+        if status == "alive" {
+            Ok(())
+        } else {
+            bail!("gossip: {status}")
+        }
     })
     .await;
 }
@@ -350,7 +497,13 @@ async fn seed_bug_22_nobody_becomes_controller_by_a_line_to_a_port() {
         let url = format!("http://{}/internal/messages", cluster.place(id).peer);
         assert_eq!(http.post_json(&url, &message).await.unwrap().status, 401);
         let url = format!("{}/internal/discovery/update", cluster.url(id));
-        assert_eq!(http.post_json(&url, &json!({"brokers": []})).await.unwrap().status, 404);
+        assert_eq!(
+            http.post_json(&url, &json!({"brokers": []}))
+                .await
+                .unwrap()
+                .status,
+            404
+        );
     }
     assert_eq!(cluster.controller().await, before);
     topic.publish(2, "as before").await;
@@ -366,8 +519,16 @@ async fn seed_bug_23_every_broker_shows_the_same_isr_with_the_leader_in_it() {
         for replica in replicas["replicas"].as_array().unwrap() {
             assert_eq!(replica["in_isr"], true, "broker {id}: {replicas}");
         }
-        let isr = Http::new().get(&format!("{}/admin/isr", cluster.url(id))).await.unwrap().expect(200);
-        assert_eq!(ids_of(&isr["topics"][&topic.name]["isr"]), [1, 2, 3], "broker {id}: {isr}");
+        let isr = Http::new()
+            .get(&format!("{}/admin/isr", cluster.url(id)))
+            .await
+            .unwrap()
+            .expect(200);
+        assert_eq!(
+            ids_of(&isr["topics"][&topic.name]["isr"]),
+            [1, 2, 3],
+            "broker {id}: {isr}"
+        );
     }
 }
 
@@ -388,8 +549,15 @@ async fn seed_bug_24_next_offset_is_one_past_the_last_record_wherever_a_poll_sta
                 u64::try_from(records.len()).unwrap(),
                 expected.max(u64::from(from < 61)).min(expected)
             );
-            assert!(records.first().is_none_or(|record| record.offset == from), "{body}");
-            assert_eq!(body["next_offset"], from + expected, "broker {id} from {from}: {body}");
+            assert!(
+                records.first().is_none_or(|record| record.offset == from),
+                "{body}"
+            );
+            assert_eq!(
+                body["next_offset"],
+                from + expected,
+                "broker {id} from {from}: {body}"
+            );
         }
     }
 }
@@ -401,8 +569,14 @@ async fn seed_bug_25_a_record_has_one_timestamp_on_all_replicas() {
         topic.publish(id, id).await;
     }
     let log = topic.equal_log(&cluster.ids()).await;
-    assert!(log.iter().all(|record| record.ts_ms > 1_600_000_000_000), "{log:?}");
-    assert!(log.windows(2).all(|pair| pair[0].ts_ms <= pair[1].ts_ms), "{log:?}");
+    assert!(
+        log.iter().all(|record| record.ts_ms > 1_600_000_000_000),
+        "{log:?}"
+    );
+    assert!(
+        log.windows(2).all(|pair| pair[0].ts_ms <= pair[1].ts_ms),
+        "{log:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -410,7 +584,19 @@ async fn seed_bug_26_a_name_that_no_route_can_reach_is_refused() {
     let cluster = CLUSTER.get().await;
     let http = Http::new();
     let long = "n".repeat(250);
-    for name in ["", "a%2Fb", "..", ".", "a%20b", "%00", "a%0Ab", "%C3%BC", "a%5Cb", "*", long.as_str()] {
+    for name in [
+        "",
+        "a%2Fb",
+        "..",
+        ".",
+        "a%20b",
+        "%00",
+        "a%0Ab",
+        "%C3%BC",
+        "a%5Cb",
+        "*",
+        long.as_str(),
+    ] {
         let url = format!("{}/admin/topics?name={name}&rf=3", cluster.url(2));
         let answer = http.post(&url).await.unwrap();
         assert_eq!(answer.status, 422, "name {name:?}: {answer}");
@@ -419,7 +605,12 @@ async fn seed_bug_26_a_name_that_no_route_can_reach_is_refused() {
     let longest = format!("{}{}", unique("n"), "n".repeat(249 - 10));
     let url = format!("{}/admin/topics?name={longest}&rf=3", cluster.url(2));
     http.post(&url).await.unwrap().expect(200);
-    assert_eq!(Topic::named(&cluster, &longest).publish(1, "reachable").await, 0);
+    assert_eq!(
+        Topic::named(&cluster, &longest)
+            .publish(1, "reachable")
+            .await,
+        0
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -441,10 +632,19 @@ async fn seed_bug_28_an_error_reads_the_same_through_every_broker() {
     let mut problems = Vec::new();
     for id in [leader, outside] {
         let expected = Content::json(r#"{"value":1}"#).with("Pubsub-Expected-Offset", "77");
-        problems.push(topic.post(id, "", expected).await.unwrap().expect_problem(412, ""));
+        problems.push(
+            topic
+                .post(id, "", expected)
+                .await
+                .unwrap()
+                .expect_problem(412, ""),
+        );
     }
     for member in ["type", "title", "status", "detail", "code"] {
-        assert_eq!(problems[0][member], problems[1][member], "{member} differs: {problems:?}");
+        assert_eq!(
+            problems[0][member], problems[1][member],
+            "{member} differs: {problems:?}"
+        );
     }
 }
 
@@ -459,8 +659,14 @@ async fn seed_bug_28_a_long_poll_on_a_follower_is_woken_by_a_replicated_record()
     let start = Instant::now();
     topic.publish(leader, "wake up").await;
     let body = poll.await.unwrap().unwrap().expect(200);
-    assert_eq!((&body["records"][0]["value"], &body["replica_id"]), (&json!("wake up"), &json!(follower)));
-    assert!(start.elapsed() < Duration::from_secs(15), "the poll waited for its timeout");
+    assert_eq!(
+        (&body["records"][0]["value"], &body["replica_id"]),
+        (&json!("wake up"), &json!(follower))
+    );
+    assert!(
+        start.elapsed() < Duration::from_secs(15),
+        "the poll waited for its timeout"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -480,8 +686,14 @@ async fn seed_bug_29_a_broker_whose_election_port_is_taken_does_not_start() {
         let mut process = cluster.start_process(&place, &variables);
         let status = process.wait_ended(scaled(Duration::from_secs(10))).await;
         let log = log_tail(&place.log, 0, 50);
-        assert!(status.is_ok_and(|status| !status.success()), "it runs without its port {taken}:\n{log}");
-        assert!(log.contains(&port), "the log does not name port {port}:\n{log}");
+        assert!(
+            status.is_ok_and(|status| !status.success()),
+            "it runs without its port {taken}:\n{log}"
+        );
+        assert!(
+            log.contains(&port),
+            "the log does not name port {port}:\n{log}"
+        );
     }
 }
 
@@ -506,7 +718,10 @@ async fn seed_bug_29_a_commit_without_a_consumer_changes_no_group_that_has_membe
     topic.subscribe(1, &group, "c").await.unwrap().expect(200);
     let body = json!({"topic": topic.name, "group_id": group, "offset": 5});
     for id in cluster.ids() {
-        let answer = http.post_json(&format!("{}/commit", cluster.url(id)), &body).await.unwrap();
+        let answer = http
+            .post_json(&format!("{}/commit", cluster.url(id)), &body)
+            .await
+            .unwrap();
         assert!([400, 409].contains(&answer.status), "{answer}");
         answer.problem();
     }
@@ -521,8 +736,14 @@ async fn a_topic_has_as_many_replicas_as_were_asked_for_or_is_not_created() {
     assert_eq!(one["replicas"].as_array().unwrap().len(), 1, "{one}");
     let http = Http::new();
     let name = unique("too-many");
-    let answer = http.post(&format!("{}/admin/topics?name={name}&rf=4", cluster.url(1))).await.unwrap();
+    let answer = http
+        .post(&format!("{}/admin/topics?name={name}&rf=4", cluster.url(1)))
+        .await
+        .unwrap();
     assert!([409, 422, 503].contains(&answer.status), "{answer}");
     answer.problem();
-    http.get(&format!("{}/admin/topics/{name}", cluster.url(1))).await.unwrap().expect_problem(404, "");
+    http.get(&format!("{}/admin/topics/{name}", cluster.url(1)))
+        .await
+        .unwrap()
+        .expect_problem(404, "");
 }

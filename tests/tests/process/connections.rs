@@ -21,7 +21,14 @@ const CONNECTIONS: usize = 1_100;
 /// Opens connections that begin a request, so that the broker's timeout for silent ones does not close them.
 async fn idle_connections(address: SocketAddr) -> Vec<TcpStream> {
     let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
+    setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: maximum,
+            maximum,
+        },
+    )
+    .unwrap();
 
     let mut connections = Vec::new();
     for _ in 0..CONNECTIONS {
@@ -36,8 +43,12 @@ async fn idle_connections(address: SocketAddr) -> Vec<TcpStream> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broker_raises_its_soft_limit_on_open_files() {
     let _alone = alone().await;
-    let settings =
-        Settings { brokers: 1, voters: vec![1], open_files: Some((1_024, 4_096)), ..Settings::default() };
+    let settings = Settings {
+        brokers: 1,
+        voters: vec![1],
+        open_files: Some((1_024, 4_096)),
+        ..Settings::default()
+    };
     let cluster = Arc::new(Cluster::ready(settings).await);
 
     let _idle = idle_connections(cluster.place(1).http).await;
@@ -49,10 +60,20 @@ async fn a_broker_raises_its_soft_limit_on_open_files() {
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_connections_on_every_port_leave_descriptors_for_storage_peers_and_probes() {
     let _alone = alone().await;
-    let settings = Settings { kafka: true, open_files: Some((1_024, 1_024)), ..Settings::default() };
+    let settings = Settings {
+        kafka: true,
+        open_files: Some((1_024, 1_024)),
+        ..Settings::default()
+    };
     let cluster = Arc::new(Cluster::ready(settings).await);
     let (place, probes) = (cluster.place(1), ports::free());
-    cluster.set_environment(1, &[SMALL_SEGMENTS, ("PUBSUB_PROBE_PORT", &probes.port().to_string())]);
+    cluster.set_environment(
+        1,
+        &[
+            SMALL_SEGMENTS,
+            ("PUBSUB_PROBE_PORT", &probes.port().to_string()),
+        ],
+    );
     cluster.restart(1);
     cluster.wait_ready().await;
     let topic = Topic::create(&cluster, 2, "crowded", "rf=3&min_isr=3&owner_id=1").await;
@@ -62,10 +83,23 @@ async fn idle_connections_on_every_port_leave_descriptors_for_storage_peers_and_
         idle.push(idle_connections(address).await);
     }
 
-    let refused = topic.post(1, "", Content::json(r#"{"value": 0}"#)).await.unwrap();
+    let refused = topic
+        .post(1, "", Content::json(r#"{"value": 0}"#))
+        .await
+        .unwrap();
     assert_eq!(refused.header("connection"), "close");
-    assert_eq!(refused.expect_problem(503, "OVERLOADED")["ambiguous"], false);
-    assert!(Connection::open(place.kafka).await.unwrap().fetch(&topic.name, 0, 0).await.is_err());
+    assert_eq!(
+        refused.expect_problem(503, "OVERLOADED")["ambiguous"],
+        false
+    );
+    assert!(
+        Connection::open(place.kafka)
+            .await
+            .unwrap()
+            .fetch(&topic.name, 0, 0)
+            .await
+            .is_err()
+    );
 
     // A restarted peer needs new connections, and these records need new segments.
     cluster.restart(2);
@@ -76,22 +110,39 @@ async fn idle_connections_on_every_port_leave_descriptors_for_storage_peers_and_
     }
 
     let http = Http::new();
-    let health = http.get(&format!("{}/healthz/cluster", cluster.url(1))).await.unwrap().expect(200);
+    let health = http
+        .get(&format!("{}/healthz/cluster", cluster.url(1)))
+        .await
+        .unwrap()
+        .expect(200);
     assert_eq!(health["brokers_with_full_disk"], json!([]));
     eventually(
         "health names the limit, and a broker that Kafka clients can reach leads",
         DEADLINE,
         async || {
-            let health = http.get(&format!("{}/healthz/cluster", cluster.url(3))).await?.json();
-            ensure!(health["faults"] == json!([{"broker": 1, "cause": "connection_limit"}]), "{health}");
+            let health = http
+                .get(&format!("{}/healthz/cluster", cluster.url(3)))
+                .await?
+                .json();
+            ensure!(
+                health["faults"] == json!([{"broker": 1, "cause": "connection_limit"}]),
+                "{health}"
+            );
             let leader = topic.replicas(3).await?["partitions"][0]["leader"].take();
             ensure!(leader == 2 || leader == 3, "{leader} leads");
             Ok(())
         },
     )
     .await;
-    let metrics = http.get(&format!("http://{probes}/metrics")).await.unwrap().text();
-    assert!(metrics.contains("pubsub_client_connections 512\n"), "{metrics}");
+    let metrics = http
+        .get(&format!("http://{probes}/metrics"))
+        .await
+        .unwrap()
+        .text();
+    assert!(
+        metrics.contains("pubsub_client_connections 512\n"),
+        "{metrics}"
+    );
 
     drop(idle);
     eventually("clients are served again", DEADLINE, async || {

@@ -25,20 +25,32 @@ const SEGMENT_PAGE_BYTES: usize = 16 << 10;
 
 async fn start(brokers: u32, more: &[(&str, &str)]) -> Arc<Cluster> {
     let variables = more.iter().copied().chain([SMALL_SEGMENTS]);
-    let environment = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+    let environment = variables
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .collect();
     let voters = (1..=brokers.min(3)).collect();
     Arc::new(
-        Cluster::ready(Settings { brokers, voters, kafka: true, environment, ..Settings::default() }).await,
+        Cluster::ready(Settings {
+            brokers,
+            voters,
+            kafka: true,
+            environment,
+            ..Settings::default()
+        })
+        .await,
     )
 }
 
 /// Creates a topic with size retention and 300 records in segments, replicated to every broker.
 async fn orders(cluster: &Arc<Cluster>) -> (Topic, Vec<Stored>) {
-    let query = format!("rf={}&retention_bytes=10000000&wait=ready", cluster.ids().len());
+    let query = format!(
+        "rf={}&retention_bytes=10000000&wait=ready",
+        cluster.ids().len()
+    );
     let topic = Topic::create(cluster, 1, "orders", &query).await;
     for first in (0..300).step_by(20) {
-        let values =
-            (first..first + 20).map(|number| json!(format!("order-{number:03} {}", "x".repeat(500))));
+        let values = (first..first + 20)
+            .map(|number| json!(format!("order-{number:03} {}", "x".repeat(500))));
         topic.publish_many(1, values).await;
     }
     let records = topic.equal_log(&cluster.ids()).await;
@@ -54,23 +66,39 @@ fn supervise(cluster: &Cluster, id: u32) {
 
 /// Makes a broker the leader of all partitions of a topic, once it is in sync.
 async fn elect(cluster: &Cluster, topic: &str, id: u32) {
-    let url = format!("{}/admin/topics/{topic}/elect?broker_id={id}", cluster.url(id));
+    let url = format!(
+        "{}/admin/topics/{topic}/elect?broker_id={id}",
+        cluster.url(id)
+    );
     eventually("the broker leads", TIMEOUT, async || {
         supervise(cluster, id);
         let response = Http::new().post(&url).await?;
         ensure!(response.status == 200, "{response}");
-        let replicas = Http::new().get(&format!("{}/replicas/{topic}", cluster.url(id))).await?.json();
+        let replicas = Http::new()
+            .get(&format!("{}/replicas/{topic}", cluster.url(id)))
+            .await?
+            .json();
         let partitions = replicas["partitions"].as_array().context("no partitions")?;
-        ensure!(partitions.iter().all(|partition| partition["leader"] == id), "{replicas}");
+        ensure!(
+            partitions.iter().all(|partition| partition["leader"] == id),
+            "{replicas}"
+        );
         Ok(())
     })
     .await;
 }
 
 async fn metric(cluster: &Cluster, id: u32, name: &str) -> anyhow::Result<u64> {
-    let text = Http::new().get(&format!("{}/metrics", cluster.url(id))).await?.text();
-    let value = text.lines().find_map(|line| line.strip_prefix(&format!("pubsub_{name} ")));
-    Ok(value.with_context(|| format!("no metric {name}"))?.parse()?)
+    let text = Http::new()
+        .get(&format!("{}/metrics", cluster.url(id)))
+        .await?
+        .text();
+    let value = text
+        .lines()
+        .find_map(|line| line.strip_prefix(&format!("pubsub_{name} ")));
+    Ok(value
+        .with_context(|| format!("no metric {name}"))?
+        .parse()?)
 }
 
 async fn await_metric(cluster: &Cluster, id: u32, name: &str, is_expected: impl Fn(u64) -> bool) {
@@ -85,25 +113,47 @@ async fn await_metric(cluster: &Cluster, id: u32, name: &str, is_expected: impl 
 
 async fn verify(data: &Path, key: &str) -> anyhow::Result<()> {
     let mut command = tokio::process::Command::new(binary("pubsub"));
-    command.args(["inspect", "--verify", "--data"]).arg(data).env("PUBSUB_STORAGE_KEY", key);
+    command
+        .args(["inspect", "--verify", "--data"])
+        .arg(data)
+        .env("PUBSUB_STORAGE_KEY", key);
     let output = command.kill_on_drop(true).output().await?;
-    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
+    ensure!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
+    );
     Ok(())
 }
 
 fn flip_size(data: &Path) {
     let flip = "UPDATE part SET bytes = bytes | (1 << 30) WHERE bytes > 100000";
-    assert_eq!(inflict::connect(&data.join("pubsub.sqlite")).execute(flip, []), Ok(1));
+    assert_eq!(
+        inflict::connect(&data.join("pubsub.sqlite")).execute(flip, []),
+        Ok(1)
+    );
 }
 
 /// Zeroes the page of a segment that has this text.
 fn zero_page(data: &Path, text: &str) {
-    for name in inflict::files(data).iter().filter(|name| name.starts_with("segments")) {
+    for name in inflict::files(data)
+        .iter()
+        .filter(|name| name.starts_with("segments"))
+    {
         let bytes = std::fs::read(data.join(name)).unwrap();
-        if let Some(at) = bytes.windows(text.len()).position(|window| window == text.as_bytes()) {
-            let file = std::fs::File::options().write(true).open(data.join(name)).unwrap();
+        if let Some(at) = bytes
+            .windows(text.len())
+            .position(|window| window == text.as_bytes())
+        {
+            let file = std::fs::File::options()
+                .write(true)
+                .open(data.join(name))
+                .unwrap();
             return file
-                .write_all_at(&[0; SEGMENT_PAGE_BYTES], (at - at % SEGMENT_PAGE_BYTES) as u64)
+                .write_all_at(
+                    &[0; SEGMENT_PAGE_BYTES],
+                    (at - at % SEGMENT_PAGE_BYTES) as u64,
+                )
                 .unwrap();
         }
     }
@@ -123,13 +173,25 @@ async fn a_flipped_bit_in_a_size_deletes_no_record_and_the_broker_rejoins() {
         if is_stopped {
             cluster.kill9(victim);
             flip_size(&data);
-            assert!(verify(&data, "").await.unwrap_err().to_string().contains("table part"));
+            assert!(
+                verify(&data, "")
+                    .await
+                    .unwrap_err()
+                    .to_string()
+                    .contains("table part")
+            );
         } else {
             flip_size(&data);
             // Retention reads the row when its limit changes.
             let url = format!("{}/admin/topics/{}", cluster.url(2), topic.name);
-            let limit = pubsub_tests::http::Content::json(json!({"retention_bytes": 9_000_000}).to_string());
-            Http::new().send("PATCH", &url, limit).await.unwrap().expect(200);
+            let limit = pubsub_tests::http::Content::json(
+                json!({"retention_bytes": 9_000_000}).to_string(),
+            );
+            Http::new()
+                .send("PATCH", &url, limit)
+                .await
+                .unwrap()
+                .expect(200);
         }
 
         await_metric(&cluster, victim, "quarantined_volumes", |count| count == 1).await;
@@ -150,8 +212,10 @@ async fn a_zeroed_page_of_the_leader_stops_neither_a_kafka_consumer_nor_a_new_re
     };
 
     damage_leader("order-050").await;
-    let (fetched, _) =
-        Client::new(cluster.place(1).kafka, None).read_committed(&topic.name, 0, 0).await.unwrap();
+    let (fetched, _) = Client::new(cluster.place(1).kafka, None)
+        .read_committed(&topic.name, 0, 0)
+        .await
+        .unwrap();
     assert_eq!(fetched.len(), 300);
     await_metric(&cluster, 1, "batches_repaired_total", |count| count > 0).await;
 
@@ -188,25 +252,40 @@ async fn a_single_replica_names_its_corruption() {
 
     zero_page(&data, "order-150");
     await_metric(&cluster, 1, "corrupt_replicas", |count| count == 1).await;
-    Http::new().get(&topic.url(1, "records?from=150")).await.unwrap().expect_problem(500, "CORRUPT_RECORD");
+    Http::new()
+        .get(&topic.url(1, "records?from=150"))
+        .await
+        .unwrap()
+        .expect_problem(500, "CORRUPT_RECORD");
     assert_eq!(topic.local(1, 200).await.unwrap().0.len(), 100);
 
     let mut dump = tokio::process::Command::new(binary("pubsub"));
-    let dump =
-        dump.args(["inspect", "--dump", "--topic", &topic.name, "--data"]).arg(&data).output().await.unwrap();
+    let dump = dump
+        .args(["inspect", "--dump", "--topic", &topic.name, "--data"])
+        .arg(&data)
+        .output()
+        .await
+        .unwrap();
     let [saved, errors] = [&dump.stdout, &dump.stderr].map(|bytes| String::from_utf8_lossy(bytes));
     assert_eq!(
         ["order-000", "order-150", "order-299"].map(|value| saved.contains(value)),
         [true, false, true]
     );
-    assert!(!dump.status.success() && errors.contains(&format!("{}/0, offsets", topic.name)), "{errors}");
+    assert!(
+        !dump.status.success() && errors.contains(&format!("{}/0, offsets", topic.name)),
+        "{errors}"
+    );
 
     flip_size(&data);
     assert!(!cluster.wait_ended(1).await.unwrap().success());
     assert!(cluster.log(1).contains("pubsub.sqlite is corrupt"));
     cluster.start_broker(1);
     assert!(!cluster.wait_ended(1).await.unwrap().success());
-    assert!(cluster.log(1).contains("was kept because this broker is the only voter"));
+    assert!(
+        cluster
+            .log(1)
+            .contains("was kept because this broker is the only voter")
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -218,7 +297,16 @@ async fn purging_a_batch_without_an_intact_copy_ends_the_fault() {
     await_metric(&cluster, 1, "corrupt_replicas", |count| count == 1).await;
 
     let mut purge = tokio::process::Command::new(binary("pubsub"));
-    purge.args(["topic", "purge", &topic.name, "--before", "200", "--yes", "--broker", &cluster.url(1)]);
+    purge.args([
+        "topic",
+        "purge",
+        &topic.name,
+        "--before",
+        "200",
+        "--yes",
+        "--broker",
+        &cluster.url(1),
+    ]);
     assert!(purge.output().await.unwrap().status.success());
 
     await_metric(&cluster, 1, "corrupt_replicas", |count| count == 0).await;
@@ -241,6 +329,10 @@ async fn a_corrupt_volume_with_the_only_replica_of_a_partition_is_kept() {
     cluster.start_broker(victim);
 
     assert!(!cluster.wait_ended(victim).await.unwrap().success());
-    assert!(cluster.log(victim).contains(&format!("intact in-sync replica of {}/0", single.name)));
+    assert!(
+        cluster
+            .log(victim)
+            .contains(&format!("intact in-sync replica of {}/0", single.name))
+    );
     assert_eq!(inflict::files(&data), files);
 }

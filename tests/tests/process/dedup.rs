@@ -39,14 +39,23 @@ fn batch(producer: Option<Producer>) -> Content {
     if let Some(producer) = producer {
         builder.producer(producer);
     }
-    builder.push(None, b"", ValueKind::Bytes, &[7; 1_000]).push(None, b"", ValueKind::Json, b"2");
-    let batch = builder.build(0, Default::default(), 0).unwrap().compressed(Compression::Lz4).unwrap();
+    builder
+        .push(None, b"", ValueKind::Bytes, &[7; 1_000])
+        .push(None, b"", ValueKind::Json, b"2");
+    let batch = builder
+        .build(0, Default::default(), 0)
+        .unwrap()
+        .compressed(Compression::Lz4)
+        .unwrap();
     Content::of(BATCH_MEDIA_TYPE, batch.bytes().to_vec())
 }
 
 async fn send(topic: &Topic, via: u32, query: &str, key: &str, content: &Content) -> Answer {
     let content = content.clone().with("Idempotency-Key", key);
-    topic.post(via, &format!("?dedup=true&{query}"), content).await.unwrap()
+    topic
+        .post(via, &format!("?dedup=true&{query}"), content)
+        .await
+        .unwrap()
 }
 
 /// Separates whether a response is that of a duplicate from what must be the same as in the first one.
@@ -59,15 +68,26 @@ fn result(mut response: Value) -> (Value, bool) {
 
 async fn patch(topic: &Topic, settings: Value) -> Answer {
     let url = format!("{}/admin/topics/{}", topic.cluster.url(1), topic.name);
-    Http::new().send("PATCH", &url, body(&settings)).await.unwrap()
+    Http::new()
+        .send("PATCH", &url, body(&settings))
+        .await
+        .unwrap()
 }
 
 /// Returns the committed records of the first `partitions` partitions.
 async fn records(topic: &Topic, partitions: u32) -> Vec<Value> {
     let mut all = Vec::new();
     for partition in 0..partitions {
-        let url = topic.url(1, &format!("records?partition={partition}&from=earliest&max_records=1000"));
-        all.extend(Http::new().get(&url).await.unwrap().expect(200)["records"].as_array().unwrap().clone());
+        let url = topic.url(
+            1,
+            &format!("records?partition={partition}&from=earliest&max_records=1000"),
+        );
+        all.extend(
+            Http::new().get(&url).await.unwrap().expect(200)["records"]
+                .as_array()
+                .unwrap()
+                .clone(),
+        );
     }
     all
 }
@@ -84,13 +104,24 @@ async fn await_records(topic: &Topic, partitions: u32, count: usize) -> Vec<Valu
 
 async fn pubsub(cluster: &Cluster, arguments: &[&str]) -> Output {
     let mut command = tokio::process::Command::new(binary("pubsub"));
-    command.args(arguments).env("PUBSUB_BROKERS", cluster.url(1)).output().await.unwrap()
+    command
+        .args(arguments)
+        .env("PUBSUB_BROKERS", cluster.url(1))
+        .output()
+        .await
+        .unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_form_of_body_is_stored_once_through_any_broker() {
     let cluster = CLUSTER.get().await;
-    let topic = Topic::create(&cluster, 1, "once", "rf=2&partitions=4&compression=zstd&wait=ready").await;
+    let topic = Topic::create(
+        &cluster,
+        1,
+        "once",
+        "rf=2&partitions=4&compression=zstd&wait=ready",
+    )
+    .await;
     let contents = [
         body(&json!({"value": "without a key"})),
         body(&json!({"key": "k", "value": "x".repeat(100_000)})),
@@ -102,27 +133,52 @@ async fn every_form_of_body_is_stored_once_through_any_broker() {
     for (index, content) in contents.iter().enumerate() {
         let key = index.to_string();
         let together = join_all([1, 2, 3, 1].map(|via| send(&topic, via, "", &key, content))).await;
-        let results: Vec<_> = together.into_iter().map(|answer| result(answer.expect(200))).collect();
-        assert!(results.iter().all(|(found, _)| *found == results[0].0), "{results:?}");
-        assert!(results.iter().any(|(_, is_duplicate)| !is_duplicate), "{results:?}");
-        let repeat = result(send(&topic, 2, "acks=leader", &key, content).await.expect(200));
+        let results: Vec<_> = together
+            .into_iter()
+            .map(|answer| result(answer.expect(200)))
+            .collect();
+        assert!(
+            results.iter().all(|(found, _)| *found == results[0].0),
+            "{results:?}"
+        );
+        assert!(
+            results.iter().any(|(_, is_duplicate)| !is_duplicate),
+            "{results:?}"
+        );
+        let repeat = result(
+            send(&topic, 2, "acks=leader", &key, content)
+                .await
+                .expect(200),
+        );
         assert_eq!(repeat, (results[0].0.clone(), true));
     }
     let stored = await_records(&topic, 4, 27).await;
-    assert!(stored.iter().all(|record| record["headers"].as_object().is_none_or(|it| it.is_empty())));
+    assert!(
+        stored
+            .iter()
+            .all(|record| record["headers"].as_object().is_none_or(|it| it.is_empty()))
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn binary_readers_get_ordinary_batches() {
     let cluster = CLUSTER.get().await;
     let topic = Topic::create(&cluster, 1, "binary", "rf=3&wait=ready").await;
-    send(&topic, 1, "", "a", &body(&json!({"value": 1}))).await.expect(200);
+    send(&topic, 1, "", "a", &body(&json!({"value": 1})))
+        .await
+        .expect(200);
     topic.settle().await;
     for via in cluster.ids() {
         let accept = Content::default().with("accept", BATCH_MEDIA_TYPE);
-        let read = Http::new().send("GET", &topic.url(via, "records?from=0"), accept).await.unwrap();
+        let read = Http::new()
+            .send("GET", &topic.url(via, "records?from=0"), accept)
+            .await
+            .unwrap();
         let batch = Batch::decode(read.body.clone()).unwrap();
-        assert_eq!((batch.bytes().len(), batch.flags(), batch.producer()), (read.body.len(), 0, None));
+        assert_eq!(
+            (batch.bytes().len(), batch.flags(), batch.producer()),
+            (read.body.len(), 0, None)
+        );
     }
 }
 
@@ -132,22 +188,45 @@ async fn another_request_is_refused_wherever_it_would_go() {
     // No broker has a replica of another one's partitions.
     let topic = Topic::create(&cluster, 1, "reused", "rf=1&partitions=6&wait=ready").await;
     let first = body(&json!({"value": 1}));
-    send(&topic, 1, "partition=0", "a", &first).await.expect(200);
+    send(&topic, 1, "partition=0", "a", &first)
+        .await
+        .expect(200);
     for via in cluster.ids() {
-        for query in ["", "partition=1", "partition=2", "partition=0&delay_ms=60000"] {
-            let problem = send(&topic, via, query, "a", &first).await.expect_problem(422, REUSED);
+        for query in [
+            "",
+            "partition=1",
+            "partition=2",
+            "partition=0&delay_ms=60000",
+        ] {
+            let problem = send(&topic, via, query, "a", &first)
+                .await
+                .expect_problem(422, REUSED);
             assert_eq!(problem["ambiguous"], false);
         }
-        for other in [json!({"value": 2}), json!({"value": 1, "headers": {"h": 1}})] {
-            send(&topic, via, "partition=0", "a", &body(&other)).await.expect_problem(422, REUSED);
+        for other in [
+            json!({"value": 2}),
+            json!({"value": 1, "headers": {"h": 1}}),
+        ] {
+            send(&topic, via, "partition=0", "a", &body(&other))
+                .await
+                .expect_problem(422, REUSED);
         }
-        send(&topic, via, "", "a", &body(&json!({"records": numbered(20)})))
-            .await
-            .expect_problem(422, REUSED);
+        send(
+            &topic,
+            via,
+            "",
+            "a",
+            &body(&json!({"records": numbered(20)})),
+        )
+        .await
+        .expect_problem(422, REUSED);
     }
     await_records(&topic, 6, 1).await;
     let other = Topic::create(&cluster, 1, "other", "rf=1").await;
-    assert!(!result(send(&other, 1, "", "a", &first).await.expect(200)).1, "each topic has its own keys");
+    assert!(
+        !result(send(&other, 1, "", "a", &first).await.expect(200)).1,
+        "each topic has its own keys"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -158,12 +237,23 @@ async fn a_repeat_is_recognized_after_the_partitions_changed() {
     contents.push(body(&json!({"records": numbered(20)})));
     let mut results = Vec::new();
     for (key, content) in contents.iter().enumerate() {
-        results.push(result(send(&topic, 1, "", &key.to_string(), content).await.expect(200)).0);
+        results.push(
+            result(
+                send(&topic, 1, "", &key.to_string(), content)
+                    .await
+                    .expect(200),
+            )
+            .0,
+        );
     }
-    patch(&topic, json!({"partitions": 7, "partitioner": "murmur2"})).await.expect(200);
+    patch(&topic, json!({"partitions": 7, "partitioner": "murmur2"}))
+        .await
+        .expect(200);
     for (key, (content, first)) in contents.iter().zip(results).enumerate() {
         for via in cluster.ids() {
-            let repeat = send(&topic, via, "", &key.to_string(), content).await.expect(200);
+            let repeat = send(&topic, via, "", &key.to_string(), content)
+                .await
+                .expect(200);
             assert_eq!(result(repeat), (first.clone(), true));
         }
     }
@@ -189,7 +279,11 @@ async fn a_delayed_publish_is_stored_once_and_its_repeat_has_the_first_id_and_ti
     let cases = [
         ("pending", "delay_ms=600000", many.clone()),
         ("binary", "delay_ms=600000", batch(None)),
-        ("lines", "delay_ms=600000", Content::of(NDJSON, "{\"value\":1}\n".repeat(10_001))),
+        (
+            "lines",
+            "delay_ms=600000",
+            Content::of(NDJSON, "{\"value\":1}\n".repeat(10_001)),
+        ),
         ("due", "deliver_at_ms=1700000000000", many.clone()),
     ];
     let mut results = Vec::new();
@@ -198,16 +292,41 @@ async fn a_delayed_publish_is_stored_once_and_its_repeat_has_the_first_id_and_ti
     }
     await_records(&topic, 3, 10).await;
     patch(&topic, json!({"partitions": 5})).await.expect(200);
-    for (via, ((key, query, content), first)) in [2, 3, 2, 3].into_iter().zip(cases.iter().zip(&results)) {
-        assert_eq!(result(send(&topic, via, query, key, content).await.expect(202)), (first.clone(), true));
+    for (via, ((key, query, content), first)) in
+        [2, 3, 2, 3].into_iter().zip(cases.iter().zip(&results))
+    {
+        assert_eq!(
+            result(send(&topic, via, query, key, content).await.expect(202)),
+            (first.clone(), true)
+        );
     }
     for other in ["", "delay_ms=600001"] {
-        send(&topic, 2, other, "pending", &many).await.expect_problem(422, REUSED);
+        send(&topic, 2, other, "pending", &many)
+            .await
+            .expect_problem(422, REUSED);
     }
-    let cancel = topic.url(3, &format!("delayed/{}", results[0]["id"].as_str().unwrap()));
-    assert_eq!(Http::new().delete(&cancel).await.unwrap().expect(200)["cancelled"], 10);
-    assert_eq!(send(&topic, 1, cases[0].1, "pending", &many).await.expect(202)["duplicate"], true);
-    assert_eq!(Http::new().get(&topic.url(1, "delayed?limit=0")).await.unwrap().expect(200)["count"], 10_003);
+    let cancel = topic.url(
+        3,
+        &format!("delayed/{}", results[0]["id"].as_str().unwrap()),
+    );
+    assert_eq!(
+        Http::new().delete(&cancel).await.unwrap().expect(200)["cancelled"],
+        10
+    );
+    assert_eq!(
+        send(&topic, 1, cases[0].1, "pending", &many)
+            .await
+            .expect(202)["duplicate"],
+        true
+    );
+    assert_eq!(
+        Http::new()
+            .get(&topic.url(1, "delayed?limit=0"))
+            .await
+            .unwrap()
+            .expect(200)["count"],
+        10_003
+    );
     await_records(&topic, 5, 10).await;
 }
 
@@ -215,15 +334,28 @@ async fn a_delayed_publish_is_stored_once_and_its_repeat_has_the_first_id_and_ti
 async fn the_rust_client_gets_the_id_of_a_delayed_publish_with_its_own_or_a_generated_key() {
     let cluster = CLUSTER.get().await;
     let topic = Topic::create(&cluster, 1, "client", "rf=1").await;
-    let (due, records) = (Due::After(Duration::from_secs(600)), [NewRecord::text("a reminder")]);
-    let producer = Client::new(&cluster.urls()).unwrap().producer(&topic.name).with_due(due);
+    let (due, records) = (
+        Due::After(Duration::from_secs(600)),
+        [NewRecord::text("a reminder")],
+    );
+    let producer = Client::new(&cluster.urls())
+        .unwrap()
+        .producer(&topic.name)
+        .with_due(due);
     let key = "a".parse().unwrap();
     let first = producer.publish_once(&key, &records).await.unwrap();
     let repeat = producer.publish_once(&key, &records).await.unwrap();
     assert!(first.delay_id.is_some() && repeat.duplicate);
-    assert_eq!((repeat.delay_id, repeat.deliveries[0].due_ms), (first.delay_id, first.deliveries[0].due_ms));
+    assert_eq!(
+        (repeat.delay_id, repeat.deliveries[0].due_ms),
+        (first.delay_id, first.deliveries[0].due_ms)
+    );
     let one = producer.schedule(&records, due).await.unwrap();
-    assert_ne!(producer.schedule(&records, due).await.unwrap().id, one.id, "each call has its own key");
+    assert_ne!(
+        producer.schedule(&records, due).await.unwrap().id,
+        one.id,
+        "each call has its own key"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -237,7 +369,11 @@ async fn invalid_keys_and_producer_ids_are_refused() {
         .with("Producer-Id", &id.to_string())
         .with("Producer-Epoch", "0")
         .with("Producer-Seq", "0");
-    let signed = batch(Some(Producer { id, epoch: 0, first_sequence: 0 }));
+    let signed = batch(Some(Producer {
+        id,
+        epoch: 0,
+        first_sequence: 0,
+    }));
     let (long, twice) = ("x".repeat(256), value.clone().with("Idempotency-Key", "b"));
     let cases = [
         ("", &value),
@@ -248,29 +384,53 @@ async fn invalid_keys_and_producer_ids_are_refused() {
         ("a", &signed),
     ];
     for (key, content) in cases {
-        let problem = send(&topic, 1, "", key, content).await.expect_problem(422, "VALIDATION_FAILED");
-        assert_eq!(problem["detail"][0]["loc"], json!(["header", "idempotency-key"]));
+        let problem = send(&topic, 1, "", key, content)
+            .await
+            .expect_problem(422, "VALIDATION_FAILED");
+        assert_eq!(
+            problem["detail"][0]["loc"],
+            json!(["header", "idempotency-key"])
+        );
     }
-    topic.post(1, "?dedup=true", value.clone()).await.unwrap().expect_problem(422, "VALIDATION_FAILED");
-    assert_eq!(send(&topic, 1, "", &long[1..], &value).await.expect(200)["offset"], 0);
+    topic
+        .post(1, "?dedup=true", value.clone())
+        .await
+        .unwrap()
+        .expect_problem(422, "VALIDATION_FAILED");
+    assert_eq!(
+        send(&topic, 1, "", &long[1..], &value).await.expect(200)["offset"],
+        0
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_can_be_used_again_after_the_topics_window() {
     let cluster = CLUSTER.get().await;
     let topic = Topic::create(&cluster, 1, "window", "rf=3&dedup_window_ms=50").await;
-    send(&topic, 1, "", "a", &body(&json!({"value": 1}))).await.expect(200);
+    send(&topic, 1, "", "a", &body(&json!({"value": 1})))
+        .await
+        .expect(200);
     eventually("the window has ended", WAIT_MAX, async || {
         let answer = send(&topic, 2, "", "a", &body(&json!({"value": 2}))).await;
-        ensure!(answer.status == 200 && answer.json()["offset"] == 1, "{answer}");
+        ensure!(
+            answer.status == 200 && answer.json()["offset"] == 1,
+            "{answer}"
+        );
         Ok(())
     })
     .await;
     for wrong in [0, 604_800_001] {
-        patch(&topic, json!({"dedup_window_ms": wrong})).await.expect_problem(422, "VALIDATION_FAILED");
+        patch(&topic, json!({"dedup_window_ms": wrong}))
+            .await
+            .expect_problem(422, "VALIDATION_FAILED");
     }
-    assert_eq!(patch(&topic, json!({"compact": true})).await.expect(200)["config"]["dedup_window_ms"], 50);
-    let reset = patch(&topic, json!({"dedup_window_ms": null})).await.expect(200);
+    assert_eq!(
+        patch(&topic, json!({"compact": true})).await.expect(200)["config"]["dedup_window_ms"],
+        50
+    );
+    let reset = patch(&topic, json!({"dedup_window_ms": null}))
+        .await
+        .expect(200);
     assert!(reset["config"].get("dedup_window_ms").is_none(), "{reset}");
 }
 
@@ -282,14 +442,30 @@ async fn the_command_line_publishes_once_and_a_backup_keeps_the_window() {
         assert!(done.status.success(), "{arguments:?}: {done:?}");
         String::from_utf8([done.stdout, done.stderr].concat()).unwrap()
     };
-    succeeds(&["topic", "create", &name, "--partitions", "3", "--dedup-window", "1h"]).await;
+    succeeds(&[
+        "topic",
+        "create",
+        &name,
+        "--partitions",
+        "3",
+        "--dedup-window",
+        "1h",
+    ])
+    .await;
     for is_duplicate in [false, true] {
         let said = succeeds(&["publish", &name, "one", "two", "--idempotency-key", "a"]).await;
         assert_eq!(said.contains("duplicate"), is_duplicate, "{said}");
     }
-    let refused = pubsub(&cluster, &["publish", &name, "three", "--idempotency-key", "a"]).await;
+    let refused = pubsub(
+        &cluster,
+        &["publish", &name, "three", "--idempotency-key", "a"],
+    )
+    .await;
     assert_eq!(refused.status.code(), Some(4));
-    assert!(String::from_utf8_lossy(&refused.stderr).contains(REUSED), "{refused:?}");
+    assert!(
+        String::from_utf8_lossy(&refused.stderr).contains(REUSED),
+        "{refused:?}"
+    );
 
     let dir = tempfile::TempDir::new().unwrap();
     let saved = dir.path().join("saved");
@@ -297,7 +473,15 @@ async fn the_command_line_publishes_once_and_a_backup_keeps_the_window() {
     succeeds(&["topic", "delete", &name, "--yes"]).await;
     succeeds(&["restore", saved.to_str().unwrap()]).await;
     await_records(&Topic::named(&cluster, &name), 3, 2).await;
-    assert!(succeeds(&["topic", "describe", &name]).await.contains("dedup window     3600000 ms"));
+    assert!(
+        succeeds(&["topic", "describe", &name])
+            .await
+            .contains("dedup window     3600000 ms")
+    );
     succeeds(&["topic", "alter", &name, "--dedup-window", "default"]).await;
-    assert!(!succeeds(&["topic", "describe", &name]).await.contains("dedup window"));
+    assert!(
+        !succeeds(&["topic", "describe", &name])
+            .await
+            .contains("dedup window")
+    );
 }

@@ -20,11 +20,18 @@ static CLUSTER: Shared = Shared::new(Settings::with_proxies);
 const PAUSE_MAX: Duration = Duration::from_secs(8);
 
 fn assert_pause(fault: &str, pause: Duration) {
-    assert!(pause < scaled(PAUSE_MAX), "{fault}: nothing was acknowledged for {pause:?}");
+    assert!(
+        pause < scaled(PAUSE_MAX),
+        "{fault}: nothing was acknowledged for {pause:?}"
+    );
 }
 
 /// Runs eight publishers and two readers through a kill and a restart of one broker.
-async fn kill_under_load(cluster: &Arc<Cluster>, fault: &str, victim: impl AsyncFnOnce(&Topic) -> u32) {
+async fn kill_under_load(
+    cluster: &Arc<Cluster>,
+    fault: &str,
+    victim: impl AsyncFnOnce(&Topic) -> u32,
+) {
     let topic = Topic::create(cluster, 1, "killed", "rf=3").await;
     topic.wait_isr(1, &cluster.ids()).await;
     let victim = victim(&topic).await;
@@ -45,14 +52,20 @@ async fn kill_under_load(cluster: &Arc<Cluster>, fault: &str, victim: impl Async
 async fn nothing_acknowledged_is_lost_when_the_partition_leader_is_killed() {
     let _alone = alone().await;
     let cluster = CLUSTER.exclusive().await;
-    kill_under_load(&cluster, "kill -9 of the leader", async |topic| topic.leader().await).await;
+    kill_under_load(&cluster, "kill -9 of the leader", async |topic| {
+        topic.leader().await
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_acknowledged_is_lost_when_the_controller_is_killed() {
     let _alone = alone().await;
     let cluster = CLUSTER.exclusive().await;
-    kill_under_load(&cluster, "kill -9 of the controller", async |_| cluster.controller().await.0).await;
+    kill_under_load(&cluster, "kill -9 of the controller", async |_| {
+        cluster.controller().await.0
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -62,7 +75,11 @@ async fn nothing_acknowledged_is_lost_when_a_follower_is_killed() {
     let follower = async |topic: &Topic| {
         let (leader, controller) = (topic.leader().await, cluster.controller().await.0);
         let others = cluster.others(leader);
-        others.iter().copied().find(|id| *id != controller).unwrap_or(others[0])
+        others
+            .iter()
+            .copied()
+            .find(|id| *id != controller)
+            .unwrap_or(others[0])
     };
     kill_under_load(&cluster, "kill -9 of a follower", follower).await;
 }
@@ -90,19 +107,30 @@ async fn nothing_acknowledged_is_lost_when_all_brokers_are_killed_at_once() {
 /// Creates topics through the given brokers until one is acknowledged, and returns all names that were.
 async fn create_somehow(cluster: &Cluster, through: &[u32], name: &str) -> BTreeSet<String> {
     let http = Http::new();
-    eventually("a topic can be created", Duration::from_secs(20), async || {
-        let (mut created, mut refused) = (BTreeSet::new(), Vec::new());
-        for id in through {
-            let name = unique(name);
-            let url = format!("{}/admin/topics?name={name}&rf=2", cluster.url(*id));
-            match http.try_send("POST", &url, Content::default(), Duration::from_secs(3)).await {
-                Ok(answer) if answer.status == 200 => drop(created.insert(name)),
-                Ok(answer) => refused.push(format!("broker {id}: {answer}")),
-                Err(error) => refused.push(format!("broker {id}: {error:#}")),
+    eventually(
+        "a topic can be created",
+        Duration::from_secs(20),
+        async || {
+            let (mut created, mut refused) = (BTreeSet::new(), Vec::new());
+            for id in through {
+                let name = unique(name);
+                let url = format!("{}/admin/topics?name={name}&rf=2", cluster.url(*id));
+                match http
+                    .try_send("POST", &url, Content::default(), Duration::from_secs(3))
+                    .await
+                {
+                    Ok(answer) if answer.status == 200 => drop(created.insert(name)),
+                    Ok(answer) => refused.push(format!("broker {id}: {answer}")),
+                    Err(error) => refused.push(format!("broker {id}: {error:#}")),
+                }
             }
-        }
-        if created.is_empty() { bail!("{refused:?}") } else { Ok(created) }
-    })
+            if created.is_empty() {
+                bail!("{refused:?}")
+            } else {
+                Ok(created)
+            }
+        },
+    )
     .await
 }
 
@@ -115,11 +143,20 @@ async fn wait_listed_everywhere(cluster: &Cluster, names: &BTreeSet<String>) {
         async || {
             let mut lists = Vec::new();
             for id in cluster.ids() {
-                let metadata = http.get(&format!("{}/metadata", cluster.url(id))).await?.expect(200);
+                let metadata = http
+                    .get(&format!("{}/metadata", cluster.url(id)))
+                    .await?
+                    .expect(200);
                 let topics = metadata["topics"].as_object().cloned().unwrap_or_default();
-                lists.push((topics.keys().cloned().collect::<BTreeSet<_>>(), metadata["version"].clone()));
+                lists.push((
+                    topics.keys().cloned().collect::<BTreeSet<_>>(),
+                    metadata["version"].clone(),
+                ));
             }
-            match lists.iter().find(|list| **list != lists[0] || !list.0.is_superset(names)) {
+            match lists
+                .iter()
+                .find(|list| **list != lists[0] || !list.0.is_superset(names))
+            {
                 None => Ok(()),
                 Some(list) => bail!("{:?} lacks some, or differs from {:?}", list, lists[0]),
             }
@@ -156,7 +193,12 @@ async fn a_frozen_controller_is_replaced_and_commands_nobody_when_it_wakes_up() 
 }
 
 /// Cuts links for 5 s under load; topics are created through the brokers of the majority meanwhile, and tried on `cut`.
-async fn cut_under_load(fault: &str, cluster: &Arc<Cluster>, cut: u32, make: impl FnOnce(&Cluster)) {
+async fn cut_under_load(
+    fault: &str,
+    cluster: &Arc<Cluster>,
+    cut: u32,
+    make: impl FnOnce(&Cluster),
+) {
     let topic = Topic::create(cluster, 1, "cut", "rf=3").await;
     let mut names = BTreeSet::from([topic.name.clone()]);
     let rest = cluster.others(cut);
@@ -168,7 +210,9 @@ async fn cut_under_load(fault: &str, cluster: &Arc<Cluster>, cut: u32, make: imp
     // The cut-off broker may or may not take it; what it acknowledges must stay.
     let doubtful = unique("on-the-cut-off-side");
     let url = format!("{}/admin/topics?name={doubtful}&rf=1", cluster.url(cut));
-    let answer = Http::new().try_send("POST", &url, Content::default(), Duration::from_secs(2)).await;
+    let answer = Http::new()
+        .try_send("POST", &url, Content::default(), Duration::from_secs(2))
+        .await;
     if answer.is_ok_and(|answer| answer.status == 200) {
         names.insert(doubtful);
     }
@@ -177,7 +221,10 @@ async fn cut_under_load(fault: &str, cluster: &Arc<Cluster>, cut: u32, make: imp
     let healed = Instant::now();
     cluster.wait_ready().await;
     let (controller, epoch) = cluster.controller().await;
-    eprintln!("{fault}: healed to controller {controller} of epoch {epoch} in {:?}", healed.elapsed());
+    eprintln!(
+        "{fault}: healed to controller {controller} of epoch {epoch} in {:?}",
+        healed.elapsed()
+    );
     load.progress(100).await;
     let history = load.stop().await;
     history.report(fault);
@@ -200,7 +247,12 @@ async fn a_controller_that_sends_but_hears_nothing_is_replaced_without_loss() {
     let cluster = CLUSTER.exclusive().await;
     let controller = cluster.controller().await.0;
     let deafen = |cluster: &Cluster| {
-        cluster.proxies().cut(cluster.others(controller).into_iter().map(|other| (other, controller)));
+        cluster.proxies().cut(
+            cluster
+                .others(controller)
+                .into_iter()
+                .map(|other| (other, controller)),
+        );
     };
     cut_under_load("controller deaf for 5 s", &cluster, controller, deafen).await;
 }
@@ -211,7 +263,12 @@ async fn a_controller_that_hears_but_sends_nothing_is_replaced_without_loss() {
     let cluster = CLUSTER.exclusive().await;
     let controller = cluster.controller().await.0;
     let mute = |cluster: &Cluster| {
-        cluster.proxies().cut(cluster.others(controller).into_iter().map(|other| (controller, other)));
+        cluster.proxies().cut(
+            cluster
+                .others(controller)
+                .into_iter()
+                .map(|other| (controller, other)),
+        );
     };
     cut_under_load("controller mute for 5 s", &cluster, controller, mute).await;
 }
@@ -221,21 +278,29 @@ async fn made_anew_unnoticed(cluster: &Cluster, name: &str, via: u32, leader: u3
     let http = Http::new();
     let controller = cluster.controller().await.0;
     let url = format!("{}/admin/topics", cluster.url(via));
-    eventually("the topic is made anew in time", Duration::from_secs(60), async || {
-        cluster.proxies().heal();
-        cluster.wait_ready().await;
-        cluster.proxies().cut([(controller, leader)]);
-        http.delete(&format!("{url}/{name}")).await?.expect(200);
-        let made = http.post(&format!("{url}?name={name}&rf=1&owner_id={leader}")).await?;
-        if made.status == 200 {
-            return Ok(());
-        }
-        // The leader was missed meanwhile: once more from the start.
-        cluster.proxies().heal();
-        cluster.wait_ready().await;
-        http.post(&format!("{url}?name={name}&rf=1&owner_id={leader}")).await?.expect(200);
-        bail!("{made}")
-    })
+    eventually(
+        "the topic is made anew in time",
+        Duration::from_secs(60),
+        async || {
+            cluster.proxies().heal();
+            cluster.wait_ready().await;
+            cluster.proxies().cut([(controller, leader)]);
+            http.delete(&format!("{url}/{name}")).await?.expect(200);
+            let made = http
+                .post(&format!("{url}?name={name}&rf=1&owner_id={leader}"))
+                .await?;
+            if made.status == 200 {
+                return Ok(());
+            }
+            // The leader was missed meanwhile: once more from the start.
+            cluster.proxies().heal();
+            cluster.wait_ready().await;
+            http.post(&format!("{url}?name={name}&rf=1&owner_id={leader}"))
+                .await?
+                .expect(200);
+            bail!("{made}")
+        },
+    )
     .await;
 }
 
@@ -261,8 +326,13 @@ async fn a_record_for_a_topic_that_was_made_anew_never_goes_into_the_deleted_one
     let log = topic.equal_log(&[leader]).await;
     let values: Vec<&Value> = log.iter().map(|record| &record.value).collect();
     match outcome {
-        Outcome::Acked(offset) => assert_eq!((offset, values), (0, vec![&json!("of the new topic")])),
-        other => assert!(!values.contains(&&json!("of the deleted topic")), "{other:?} {values:?}"),
+        Outcome::Acked(offset) => {
+            assert_eq!((offset, values), (0, vec![&json!("of the new topic")]))
+        }
+        other => assert!(
+            !values.contains(&&json!("of the deleted topic")),
+            "{other:?} {values:?}"
+        ),
     }
 }
 
@@ -304,26 +374,44 @@ async fn seed_bug_02_a_replica_added_under_load_joins_the_isr_only_when_it_holds
     let leader = topic.leader().await;
     let first = topic.replicas(leader).await.unwrap();
     let two = ids_of(&Value::from_iter(
-        first["replicas"].as_array().unwrap().iter().map(|replica| replica["broker_id"].clone()),
+        first["replicas"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|replica| replica["broker_id"].clone()),
     ));
-    let added = cluster.ids().into_iter().find(|id| !two.contains(id)).unwrap();
+    let added = cluster
+        .ids()
+        .into_iter()
+        .find(|id| !two.contains(id))
+        .unwrap();
     let load = Load::start(&cluster, &topic, 4, 1);
     load.progress(300).await;
     let base = format!("{}/admin/topics/{}", cluster.url(added), topic.name);
     let url = format!("{base}/replicas?broker_id_to_add={added}");
     Http::new().post(&url).await.unwrap().expect(200);
-    let joined = eventually("the added replica joins the ISR", Duration::from_secs(30), async || {
-        let seen = topic.replicas(leader).await?;
-        if !ids_of(&seen["isr"]).contains(&added) {
-            bail!("{seen}");
-        }
-        Ok(seen["partitions"][0]["high_watermark"].as_u64().unwrap_or_default())
-    })
+    let joined = eventually(
+        "the added replica joins the ISR",
+        Duration::from_secs(30),
+        async || {
+            let seen = topic.replicas(leader).await?;
+            if !ids_of(&seen["isr"]).contains(&added) {
+                bail!("{seen}");
+            }
+            Ok(seen["partitions"][0]["high_watermark"]
+                .as_u64()
+                .unwrap_or_default())
+        },
+    )
     .await;
     let what = "a replica in the ISR holds all that was committed when it joined";
     eventually(what, Duration::from_secs(10), async || {
         let (log, _) = topic.local(added, 0).await?;
-        if u64::try_from(log.len())? >= joined { Ok(()) } else { bail!("{} of {joined}", log.len()) }
+        if u64::try_from(log.len())? >= joined {
+            Ok(())
+        } else {
+            bail!("{} of {joined}", log.len())
+        }
     })
     .await;
     load.progress(100).await;
@@ -339,7 +427,11 @@ async fn seed_bug_03_a_leader_cut_off_from_the_others_acknowledges_nothing_that_
     let (controller, _) = cluster.controller().await;
     let leader = cluster.others(controller)[0];
     let topic = Topic::create(&cluster, 1, "zombie", &format!("rf=3&owner_id={leader}")).await;
-    assert_eq!(topic.leader().await, leader, "owner_id names the first leader");
+    assert_eq!(
+        topic.leader().await,
+        leader,
+        "owner_id names the first leader"
+    );
     let load = Load::start(&cluster, &topic, 4, 2);
     load.progress(100).await;
     cluster.proxies().isolate(leader, cluster.ids());
@@ -348,10 +440,28 @@ async fn seed_bug_03_a_leader_cut_off_from_the_others_acknowledges_nothing_that_
     assert_ne!(successor, leader);
     // Straight to the old leader, which can't know better: it may not acknowledge.
     let http = Http::new();
-    let outcome = publish_once(&http, &cluster.url(leader), &topic.name, "to the old leader").await;
-    assert!(!matches!(outcome, Outcome::Acked(_)), "the cut-off leader acknowledged: {outcome:?}");
-    let outcome = publish_once(&http, &cluster.url(successor), &topic.name, "to the new leader").await;
-    assert!(matches!(outcome, Outcome::Acked(_)), "the new leader does not acknowledge: {outcome:?}");
+    let outcome = publish_once(
+        &http,
+        &cluster.url(leader),
+        &topic.name,
+        "to the old leader",
+    )
+    .await;
+    assert!(
+        !matches!(outcome, Outcome::Acked(_)),
+        "the cut-off leader acknowledged: {outcome:?}"
+    );
+    let outcome = publish_once(
+        &http,
+        &cluster.url(successor),
+        &topic.name,
+        "to the new leader",
+    )
+    .await;
+    assert!(
+        matches!(outcome, Outcome::Acked(_)),
+        "the new leader does not acknowledge: {outcome:?}"
+    );
     cluster.proxies().heal();
     load.progress(100).await;
     let mut history = load.stop().await;
@@ -389,14 +499,30 @@ async fn seed_bug_06_a_commit_outlives_the_leader_that_acknowledged_it() {
     let group = unique("group");
     for committed in [9, 19, 29] {
         let leader = topic.leader().await;
-        topic.subscribe(leader, &group, "c").await.unwrap().expect(200);
-        topic.commit(leader, &group, "c", committed).await.unwrap().expect(200);
+        topic
+            .subscribe(leader, &group, "c")
+            .await
+            .unwrap()
+            .expect(200);
+        topic
+            .commit(leader, &group, "c", committed)
+            .await
+            .unwrap()
+            .expect(200);
         cluster.kill9(leader);
         let other = cluster.others(leader)[0];
-        let answer = eventually("the group can be joined again", Duration::from_secs(20), async || {
-            let answer = topic.subscribe(other, &group, "c").await?;
-            if answer.status == 200 { Ok(answer.json()) } else { bail!("{answer}") }
-        })
+        let answer = eventually(
+            "the group can be joined again",
+            Duration::from_secs(20),
+            async || {
+                let answer = topic.subscribe(other, &group, "c").await?;
+                if answer.status == 200 {
+                    Ok(answer.json())
+                } else {
+                    bail!("{answer}")
+                }
+            },
+        )
         .await;
         assert_eq!(answer["committed"], committed, "{answer}");
         cluster.start_broker(leader);
@@ -418,13 +544,24 @@ async fn seed_bug_09_a_publish_of_unknown_outcome_says_so_and_is_stored_at_most_
     let follower = isr.iter().copied().find(|id| *id != leader).unwrap();
     assert_eq!(topic.publish(leader, "first").await, 0);
     cluster.sigstop(follower);
-    let answer = topic.post(leader, "?timeout_ms=300", value("second")).await.unwrap();
+    let answer = topic
+        .post(leader, "?timeout_ms=300", value("second"))
+        .await
+        .unwrap();
     let problem = answer.expect_problem(504, "COMMIT_TIMEOUT");
     assert_eq!(problem["ambiguous"], true, "{problem}");
-    eventually("the next publish is acknowledged", Duration::from_secs(15), async || {
-        let seen = topic.replicas(leader).await?;
-        if ids_of(&seen["isr"]) == isr { bail!("the hung follower is in sync: {seen}") } else { Ok(()) }
-    })
+    eventually(
+        "the next publish is acknowledged",
+        Duration::from_secs(15),
+        async || {
+            let seen = topic.replicas(leader).await?;
+            if ids_of(&seen["isr"]) == isr {
+                bail!("the hung follower is in sync: {seen}")
+            } else {
+                Ok(())
+            }
+        },
+    )
     .await;
     let offset = topic.publish(leader, "third").await;
     assert_eq!(offset, 2, "what was appended before is before it");
@@ -443,11 +580,18 @@ async fn read_while_a_follower_hangs(cluster: &Arc<Cluster>) -> bool {
     assert_eq!(topic.publish(leader, "committed").await, 0);
     let controller = cluster.controller().await.0;
     let others = cluster.others(leader);
-    let frozen = others.iter().copied().find(|id| *id != controller).unwrap_or(others[0]);
+    let frozen = others
+        .iter()
+        .copied()
+        .find(|id| *id != controller)
+        .unwrap_or(others[0]);
     topic.equal_log(&cluster.ids()).await;
     cluster.sigstop(frozen);
     let start = Instant::now();
-    let answer = topic.post(leader, "?timeout_ms=200", value("not committed")).await.unwrap();
+    let answer = topic
+        .post(leader, "?timeout_ms=200", value("not committed"))
+        .await
+        .unwrap();
     eprintln!("published {:?} after the freeze: {answer}", start.elapsed());
     let mut reads = Vec::new();
     for id in cluster.others(frozen) {
@@ -460,7 +604,11 @@ async fn read_while_a_follower_hangs(cluster: &Arc<Cluster>) -> bool {
     if still_in_sync {
         answer.expect_problem(504, "COMMIT_TIMEOUT");
         for (id, read) in reads {
-            assert_eq!(read["records"].as_array().unwrap().len(), 1, "broker {id} shows {read}");
+            assert_eq!(
+                read["records"].as_array().unwrap().len(),
+                1,
+                "broker {id} shows {read}"
+            );
             let ends = (&read["high_watermark"], &read["next_offset"]);
             assert_eq!(ends, (&json!(1), &json!(1)), "broker {id}: {read}");
         }
@@ -492,7 +640,8 @@ async fn timed_publish(topic: &Topic, via: u32, value: &str) -> Duration {
 fn assert_quick(mut taken: Vec<Duration>) {
     taken.sort();
     let (median, most) = (taken[taken.len() / 2], taken[taken.len() - 1]);
-    let quick = median < scaled(Duration::from_millis(500)) && most < scaled(Duration::from_secs(2));
+    let quick =
+        median < scaled(Duration::from_millis(500)) && most < scaled(Duration::from_secs(2));
     assert!(quick, "publishes took {median:?}, up to {most:?}");
 }
 
@@ -503,16 +652,30 @@ async fn seed_bug_10_one_hung_follower_does_not_slow_publishes_for_as_long_as_it
     let topic = Topic::create(&cluster, 1, "hung-follower", "rf=3").await;
     let (leader, controller) = (topic.leader().await, cluster.controller().await.0);
     let others = cluster.others(leader);
-    let hung = others.iter().copied().find(|id| *id != controller).unwrap_or(others[0]);
+    let hung = others
+        .iter()
+        .copied()
+        .find(|id| *id != controller)
+        .unwrap_or(others[0]);
     cluster.sigstop(hung);
     let start = Instant::now();
-    eventually("publishes are quick again", Duration::from_secs(10), async || {
-        let start = Instant::now();
-        let outcome = publish_once(&Http::new(), &cluster.url(leader), &topic.name, "probe").await;
-        let took = start.elapsed();
-        let quick = matches!(outcome, Outcome::Acked(_)) && took < scaled(Duration::from_millis(500));
-        if quick { Ok(()) } else { bail!("{outcome:?} after {took:?}") }
-    })
+    eventually(
+        "publishes are quick again",
+        Duration::from_secs(10),
+        async || {
+            let start = Instant::now();
+            let outcome =
+                publish_once(&Http::new(), &cluster.url(leader), &topic.name, "probe").await;
+            let took = start.elapsed();
+            let quick =
+                matches!(outcome, Outcome::Acked(_)) && took < scaled(Duration::from_millis(500));
+            if quick {
+                Ok(())
+            } else {
+                bail!("{outcome:?} after {took:?}")
+            }
+        },
+    )
     .await;
     eprintln!("quick again {:?} after the follower hung", start.elapsed());
     let mut taken = Vec::new();
@@ -533,7 +696,13 @@ async fn seed_bug_11_publishing_elsewhere_does_not_feel_a_hung_controller() {
     // Brokers spread replicas; one of a few topics of two lies on the other two brokers.
     let mut found = None;
     for _ in 0..12 {
-        let topic = Topic::create(&cluster, 1, "elsewhere", &format!("rf=2&owner_id={}", rest[0])).await;
+        let topic = Topic::create(
+            &cluster,
+            1,
+            "elsewhere",
+            &format!("rf=2&owner_id={}", rest[0]),
+        )
+        .await;
         topic.leader().await;
         if ids_of(&topic.replicas(rest[0]).await.unwrap()["isr"]) == rest {
             found = Some(topic);
@@ -559,30 +728,54 @@ async fn seed_bug_12_a_hung_leader_is_replaced_and_a_publish_given_up_on_is_not_
     let cluster = CLUSTER.exclusive().await;
     let controller = cluster.controller().await.0;
     let leader = cluster.others(controller)[0];
-    let topic = Topic::create(&cluster, 1, "hung-leader", &format!("rf=3&owner_id={leader}")).await;
+    let topic = Topic::create(
+        &cluster,
+        1,
+        "hung-leader",
+        &format!("rf=3&owner_id={leader}"),
+    )
+    .await;
     assert_eq!(topic.leader().await, leader);
     assert_eq!(topic.publish(leader, "first").await, 0);
     cluster.sigstop(leader);
     let start = Instant::now();
     let (direct, http) = (topic.url(leader, "publish"), Http::new());
-    let given_up = http.try_send("POST", &direct, value("given up"), scaled(Duration::from_secs(1))).await;
+    let given_up = http
+        .try_send(
+            "POST",
+            &direct,
+            value("given up"),
+            scaled(Duration::from_secs(1)),
+        )
+        .await;
     given_up.expect_err("a frozen broker answers nothing");
     let other = cluster.others(leader)[0];
-    let offset = eventually("another broker acknowledges", Duration::from_secs(10), async || {
-        match publish_once(&http, &cluster.url(other), &topic.name, "elsewhere").await {
+    let offset = eventually(
+        "another broker acknowledges",
+        Duration::from_secs(10),
+        async || match publish_once(&http, &cluster.url(other), &topic.name, "elsewhere").await {
             Outcome::Acked(offset) => Ok(offset),
             outcome => bail!("{outcome:?}"),
-        }
-    })
+        },
+    )
     .await;
-    eprintln!("acknowledged elsewhere {:?} after the leader hung", start.elapsed());
+    eprintln!(
+        "acknowledged elsewhere {:?} after the leader hung",
+        start.elapsed()
+    );
     cluster.sigcont(leader);
     cluster.wait_ready().await;
     let last = topic.publish(other, "last").await;
     let log = topic.equal_log(&cluster.ids()).await;
     let at = |offset: u64| &log[usize::try_from(offset).unwrap()].value;
-    assert_eq!((at(0), at(offset), at(last)), (&json!("first"), &json!("elsewhere"), &json!("last")));
-    let given_up = log.iter().filter(|record| record.value == "given up").count();
+    assert_eq!(
+        (at(0), at(offset), at(last)),
+        (&json!("first"), &json!("elsewhere"), &json!("last"))
+    );
+    let given_up = log
+        .iter()
+        .filter(|record| record.value == "given up")
+        .count();
     assert!(given_up <= 1, "it was stored {given_up} times: {log:?}");
 }
 
@@ -602,11 +795,20 @@ async fn a_leader_that_wakes_up_replaced_denies_no_record_that_its_successor_has
             .with("producer-seq", &sequence.to_string())
             .with("pubsub-expected-offset", &end.to_string())
     };
-    topic.post(leader, "", sent(0, 0)).await.unwrap().expect(200);
+    topic
+        .post(leader, "", sent(0, 0))
+        .await
+        .unwrap()
+        .expect(200);
     cluster.sigstop(leader);
     let next = topic.leader_among(&cluster.others(leader)).await;
-    topic.publish_many(next, [json!("of another"), json!("of another")]).await;
-    assert_eq!(topic.post(next, "", sent(1, 3)).await.unwrap().expect(200)["offset"], 3);
+    topic
+        .publish_many(next, [json!("of another"), json!("of another")])
+        .await;
+    assert_eq!(
+        topic.post(next, "", sent(1, 3)).await.unwrap().expect(200)["offset"],
+        3
+    );
     // It has the request before it hears of anything else.
     let asked = tokio::spawn({
         let (topic, content) = (topic.clone(), sent(1, 3));
@@ -615,5 +817,9 @@ async fn a_leader_that_wakes_up_replaced_denies_no_record_that_its_successor_has
     fault_lasts(Duration::from_millis(300)).await;
     cluster.sigcont(leader);
     let answer = asked.await.unwrap().unwrap().expect(200);
-    assert_eq!((&answer["offset"], &answer["duplicate"]), (&json!(3), &json!(true)), "{answer}");
+    assert_eq!(
+        (&answer["offset"], &answer["duplicate"]),
+        (&json!(3), &json!(true)),
+        "{answer}"
+    );
 }

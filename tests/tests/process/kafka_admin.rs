@@ -24,7 +24,10 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const UNKNOWN_TOPIC_OR_PARTITION: i16 = 3;
 
 fn settings() -> Settings {
-    Settings { kafka: true, ..Settings::default() }
+    Settings {
+        kafka: true,
+        ..Settings::default()
+    }
 }
 
 async fn connect(cluster: &Cluster, via: u32) -> Connection {
@@ -34,7 +37,10 @@ async fn connect(cluster: &Cluster, via: u32) -> Connection {
 /// Restarts a broker with an outside port, and returns its address.
 async fn open_outside_port(cluster: &Cluster, id: u32) -> SocketAddr {
     let address = ports::free();
-    cluster.set_environment(id, &[("PUBSUB_KAFKA_OUTSIDE_PORT", &address.port().to_string())]);
+    cluster.set_environment(
+        id,
+        &[("PUBSUB_KAFKA_OUTSIDE_PORT", &address.port().to_string())],
+    );
     cluster.restart(id);
     cluster.wait_ready().await;
     address
@@ -42,26 +48,46 @@ async fn open_outside_port(cluster: &Cluster, id: u32) -> SocketAddr {
 
 /// Creates a topic, and waits until these brokers know it.
 async fn create(cluster: &Arc<Cluster>, brokers: &[u32], settings: &str) -> Topic {
-    let topic = Topic::create(cluster, brokers[0], "administered", &format!("{settings}&wait=ready")).await;
+    let topic = Topic::create(
+        cluster,
+        brokers[0],
+        "administered",
+        &format!("{settings}&wait=ready"),
+    )
+    .await;
     topic.leader_among(brokers).await;
     topic
 }
 
 /// Returns the partitions of a topic as a broker describes them.
 async fn described(topic: &Topic, via: u32) -> anyhow::Result<Value> {
-    let response =
-        Http::new().get(&format!("{}/admin/topics/{}", topic.cluster.url(via), topic.name)).await?;
+    let response = Http::new()
+        .get(&format!(
+            "{}/admin/topics/{}",
+            topic.cluster.url(via),
+            topic.name
+        ))
+        .await?;
     ensure!(response.status == 200, "{response}");
     Ok(response.json()["partitions"].clone())
 }
 
 /// Waits until a field of a partition has a value.
-async fn await_partition(topic: &Topic, via: u32, (partition, field): (usize, &str), expected: Value) {
-    eventually(&format!("partition {partition} has {field} {expected}"), TIMEOUT, async || {
-        let partitions = described(topic, via).await?;
-        ensure!(partitions[partition][field] == expected, "{partitions}");
-        Ok(())
-    })
+async fn await_partition(
+    topic: &Topic,
+    via: u32,
+    (partition, field): (usize, &str),
+    expected: Value,
+) {
+    eventually(
+        &format!("partition {partition} has {field} {expected}"),
+        TIMEOUT,
+        async || {
+            let partitions = described(topic, via).await?;
+            ensure!(partitions[partition][field] == expected, "{partitions}");
+            Ok(())
+        },
+    )
     .await;
 }
 
@@ -72,10 +98,17 @@ async fn call<T>(
     write: impl FnOnce(&mut Writer) -> &mut Writer,
     read: impl FnOnce(&mut Reader<'_>) -> Result<T, Malformed>,
 ) -> T {
-    let response = connection.call_any(api, version, |to| write(to).tags()).await.unwrap();
+    let response = connection
+        .call_any(api, version, |to| write(to).tags())
+        .await
+        .unwrap();
     let mut from = Reader::new(&response, true);
     let (_throttle_ms, result) = (from.i32().unwrap(), read(&mut from).unwrap());
-    assert_eq!((from.tags(), from.i8()), (Ok(()), Err(Malformed)), "the response ends here");
+    assert_eq!(
+        (from.tags(), from.i8()),
+        (Ok(()), Err(Malformed)),
+        "the response ends here"
+    );
     result
 }
 
@@ -86,7 +119,9 @@ fn one_topic<'a, T>(
     partitions: &[T],
     write: impl Fn(&mut Writer, &T),
 ) -> &'a mut Writer {
-    to.list(&[name], |to, name| _ = to.string(name).list(partitions, &write).tags())
+    to.list(&[name], |to, name| {
+        _ = to.string(name).list(partitions, &write).tags()
+    })
 }
 
 /// Reads a list of topics, and returns the results of all their partitions.

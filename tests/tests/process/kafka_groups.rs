@@ -24,7 +24,10 @@ const UNKNOWN_MEMBER_ID: i16 = 25;
 const REBALANCE_IN_PROGRESS: i16 = 27;
 
 fn settings() -> Settings {
-    Settings { kafka: true, ..Settings::default() }
+    Settings {
+        kafka: true,
+        ..Settings::default()
+    }
 }
 
 async fn connect(cluster: &Cluster, via: u32) -> Connection {
@@ -34,15 +37,25 @@ async fn connect(cluster: &Cluster, via: u32) -> Connection {
 /// Creates a topic with ten records in partition 0, and waits for the groups' coordinators.
 async fn topic(cluster: &Arc<Cluster>) -> Topic {
     let topic = Topic::create(cluster, 1, "grouped", "partitions=2&wait=ready").await;
-    let records = json!({"records": (0..10).map(|value| json!({"value": value})).collect::<Vec<_>>()});
-    Http::new().post_json(&topic.url(1, "publish?partition=0"), &records).await.unwrap().expect(200);
+    let records =
+        json!({"records": (0..10).map(|value| json!({"value": value})).collect::<Vec<_>>()});
+    Http::new()
+        .post_json(&topic.url(1, "publish?partition=0"), &records)
+        .await
+        .unwrap()
+        .expect(200);
     topic.leader().await;
-    eventually("groups can be listed", TIMEOUT, async || get(cluster, 1, "groups").await).await;
+    eventually("groups can be listed", TIMEOUT, async || {
+        get(cluster, 1, "groups").await
+    })
+    .await;
     topic
 }
 
 async fn get(cluster: &Cluster, via: u32, path: &str) -> anyhow::Result<Value> {
-    let response = Http::new().get(&format!("{}/{path}", cluster.url(via))).await?;
+    let response = Http::new()
+        .get(&format!("{}/{path}", cluster.url(via)))
+        .await?;
     ensure!(response.status == 200, "{response}");
     Ok(response.json())
 }
@@ -70,7 +83,10 @@ impl Member {
         let mut input = Writer::bare();
         input.i16(0).i32(1).string(topic).i32(-1);
         let response = self.kafka.call(Api::JoinGroup, 0, |to| {
-            to.string(&self.group).i32(SESSION_MS).string(&self.id).string("consumer");
+            to.string(&self.group)
+                .i32(SESSION_MS)
+                .string(&self.id)
+                .string("consumer");
             to.i32(1).string(assignor).bytes(&[input.into_bytes()])
         });
         let response = response.await.unwrap();
@@ -80,40 +96,70 @@ impl Member {
         let (protocol, _leader) = (from.string().unwrap(), from.string());
         assert_eq!(protocol, assignor);
         self.id = from.string().unwrap().to_owned();
-        from.list(|from| Ok((from.string()?.to_owned(), from.bytes()?).0)).unwrap().unwrap()
+        from.list(|from| Ok((from.string()?.to_owned(), from.bytes()?).0))
+            .unwrap()
+            .unwrap()
     }
 
     /// Gives partition `n` to the `n`th of `members`, and returns its own partitions.
     async fn sync(&mut self, topic: &str, members: &[String]) -> Vec<i32> {
-        let shares: Vec<(&String, Bytes)> =
-            members.iter().zip(0..).map(|(id, n)| (id, assignment(&[(topic.to_owned(), vec![n])]))).collect();
+        let shares: Vec<(&String, Bytes)> = members
+            .iter()
+            .zip(0..)
+            .map(|(id, n)| (id, assignment(&[(topic.to_owned(), vec![n])])))
+            .collect();
         let response = self.kafka.call(Api::SyncGroup, 0, |to| {
             to.string(&self.group).i32(self.generation).string(&self.id);
-            to.list(&shares, |to, (id, share)| _ = to.string(id).bytes(std::slice::from_ref(share)))
+            to.list(&shares, |to, (id, share)| {
+                _ = to.string(id).bytes(std::slice::from_ref(share))
+            })
         });
         let response = response.await.unwrap();
         let mut from = Reader::new(&response, false);
         assert_eq!(from.i16(), Ok(0));
         let topics = assigned_topics(from.bytes().unwrap().unwrap()).unwrap();
-        topics.into_iter().flat_map(|(_, partitions)| partitions).collect()
+        topics
+            .into_iter()
+            .flat_map(|(_, partitions)| partitions)
+            .collect()
     }
 
     async fn await_heartbeat(&mut self, expected: i16) {
-        let Self { kafka, group, id, generation } = self;
-        eventually("the heartbeat has the expected result", TIMEOUT, async || {
-            let response =
-                kafka.call(Api::Heartbeat, 0, |to| to.string(group).i32(*generation).string(id)).await?;
-            let code = Reader::new(&response, false).i16()?;
-            ensure!(code == expected, "{code}");
-            Ok(())
-        })
+        let Self {
+            kafka,
+            group,
+            id,
+            generation,
+        } = self;
+        eventually(
+            "the heartbeat has the expected result",
+            TIMEOUT,
+            async || {
+                let response = kafka
+                    .call(Api::Heartbeat, 0, |to| {
+                        to.string(group).i32(*generation).string(id)
+                    })
+                    .await?;
+                let code = Reader::new(&response, false).i16()?;
+                ensure!(code == expected, "{code}");
+                Ok(())
+            },
+        )
         .await;
     }
 
     async fn commit(&mut self, topic: &str, next: i64, metadata: &str) -> i16 {
         let response = self.kafka.call(Api::OffsetCommit, 2, |to| {
-            to.string(&self.group).i32(self.generation).string(&self.id).i64(-1);
-            to.i32(1).string(topic).i32(1).i32(0).i64(next).string(metadata)
+            to.string(&self.group)
+                .i32(self.generation)
+                .string(&self.id)
+                .i64(-1);
+            to.i32(1)
+                .string(topic)
+                .i32(1)
+                .i32(0)
+                .i64(next)
+                .string(metadata)
         });
         let response = response.await.unwrap();
         let mut from = Reader::new(&response, false);
@@ -122,13 +168,17 @@ impl Member {
     }
 
     async fn committed(&mut self, topic: &str) -> (i64, String, i16) {
-        let response = self
-            .kafka
-            .call(Api::OffsetFetch, 1, |to| to.string(&self.group).i32(1).string(topic).i32(1).i32(0));
+        let response = self.kafka.call(Api::OffsetFetch, 1, |to| {
+            to.string(&self.group).i32(1).string(topic).i32(1).i32(0)
+        });
         let response = response.await.unwrap();
         let mut from = Reader::new(&response, false);
         skip_to_first_partition(&mut from).unwrap();
-        (from.i64().unwrap(), from.string().unwrap().to_owned(), from.i16().unwrap())
+        (
+            from.i64().unwrap(),
+            from.string().unwrap().to_owned(),
+            from.i16().unwrap(),
+        )
     }
 }
 
@@ -137,14 +187,18 @@ async fn members_that_assign_keep_their_generation_and_metadata_when_the_coordin
     let _alone = alone().await;
     let cluster = Arc::new(Cluster::ready(settings()).await);
     let (topic, group) = (topic(&cluster).await, "assigning");
-    let partition = partition_of(&pubsub_core::ids::Reader::Group(group.try_into().unwrap())) as usize;
+    let partition =
+        partition_of(&pubsub_core::ids::Reader::Group(group.try_into().unwrap())) as usize;
     let groups = Topic::named(&cluster, "__groups");
     groups.wait_isr(1, &[1, 2, 3]).await;
-    let leader = &get(&cluster, 1, "admin/topics/__groups").await.unwrap()["partitions"][partition]["leader"];
+    let leader = &get(&cluster, 1, "admin/topics/__groups").await.unwrap()["partitions"][partition]
+        ["leader"];
     let coordinator = u32::try_from(leader.as_u64().unwrap()).unwrap();
     let (name, others) = (topic.name.as_str(), cluster.others(coordinator));
-    let (mut first, mut second) =
-        (Member::at(&cluster, others[0], group).await, Member::at(&cluster, others[1], group).await);
+    let (mut first, mut second) = (
+        Member::at(&cluster, others[0], group).await,
+        Member::at(&cluster, others[1], group).await,
+    );
 
     let members = first.join("stream", name).await;
     assert_eq!(first.sync(name, &members).await, [0]);
@@ -160,26 +214,45 @@ async fn members_that_assign_keep_their_generation_and_metadata_when_the_coordin
     };
     assert_eq!(tokio::join!(leads, follows), (vec![0], vec![1]));
     assert_eq!(first.commit(name, 4, "stream time").await, 0);
-    topic.subscribe(others[0], group, "http").await.unwrap().expect_problem(409, "CONFLICT");
+    topic
+        .subscribe(others[0], group, "http")
+        .await
+        .unwrap()
+        .expect_problem(409, "CONFLICT");
 
     cluster.kill9(coordinator);
     first.await_heartbeat(0).await;
     second.await_heartbeat(0).await;
-    assert_eq!(second.committed(name).await, (4, "stream time".to_owned(), 0));
-    eventually("the group shows its members and its lag", TIMEOUT, async || {
-        let shown = &get(&cluster, others[0], &format!("groups/{group}")).await?["partitions"];
-        ensure!(
-            shown[0]["lag"] == 6
-                && shown[0]["consumer_id"] == first.id
-                && shown[1]["consumer_id"] == second.id,
-            "{shown}"
-        );
-        Ok(())
-    })
+    assert_eq!(
+        second.committed(name).await,
+        (4, "stream time".to_owned(), 0)
+    );
+    eventually(
+        "the group shows its members and its lag",
+        TIMEOUT,
+        async || {
+            let shown = &get(&cluster, others[0], &format!("groups/{group}")).await?["partitions"];
+            ensure!(
+                shown[0]["lag"] == 6
+                    && shown[0]["consumer_id"] == first.id
+                    && shown[1]["consumer_id"] == second.id,
+                "{shown}"
+            );
+            Ok(())
+        },
+    )
     .await;
-    let progress =
-        get(&cluster, others[0], &format!("export/progress?cursor={}", partition << 48)).await.unwrap();
-    assert!(progress.to_string().contains(r#""metadata":"stream time""#), "{progress}");
+    let progress = get(
+        &cluster,
+        others[0],
+        &format!("export/progress?cursor={}", partition << 48),
+    )
+    .await
+    .unwrap();
+    assert!(
+        progress.to_string().contains(r#""metadata":"stream time""#),
+        "{progress}"
+    );
     second.id = "stranger".to_owned();
     second.await_heartbeat(UNKNOWN_MEMBER_ID).await;
     assert_eq!(second.commit(name, 9, "").await, UNKNOWN_MEMBER_ID);
@@ -189,7 +262,10 @@ async fn members_that_assign_keep_their_generation_and_metadata_when_the_coordin
 async fn a_member_that_joined_before_its_topic_existed_is_told_to_join_again() {
     let cluster = CLUSTER.get().await;
     topic(&cluster).await;
-    let (name, mut member) = (unique("later"), Member::at(&cluster, 2, &unique("early")).await);
+    let (name, mut member) = (
+        unique("later"),
+        Member::at(&cluster, 2, &unique("early")).await,
+    );
     member.join("range", &name).await;
     assert!(member.sync(&name, &[]).await.is_empty());
     member.await_heartbeat(0).await;
@@ -215,14 +291,20 @@ async fn heartbeat(
             .nullable_string(None)
             .i32(SESSION_MS);
         to.no_list().nullable_string(pattern).nullable_string(None);
-        to.list(owned, |to, (id, all)| _ = to.uuid(*id).list(all, |to, index| _ = to.i32(*index)).tags())
-            .tags()
+        to.list(owned, |to, (id, all)| {
+            _ = to
+                .uuid(*id)
+                .list(all, |to, index| _ = to.i32(*index))
+                .tags()
+        })
+        .tags()
     });
     let response = response.await.unwrap();
     let mut from = Reader::new(&response, true);
     let (_throttle, code, message) = (from.i32(), from.i16().unwrap(), from.nullable_string());
     assert_eq!(code, 0, "{message:?}");
-    let (_member, epoch, _interval, _present) = (from.string(), from.i32().unwrap(), from.i32(), from.i8());
+    let (_member, epoch, _interval, _present) =
+        (from.string(), from.i32().unwrap(), from.i32(), from.i8());
     let topics = from.list(|from| {
         let topic = (from.uuid()?, from.list(Reader::i32)?.unwrap());
         from.tags().map(|()| topic)
@@ -235,18 +317,42 @@ async fn a_subscriber_shares_a_group_with_http_and_may_change_brokers() {
     let cluster = CLUSTER.get().await;
     let (topic, group) = (topic(&cluster).await, unique("mixed"));
     let pattern = format!("{}|other", topic.name);
-    let (epoch, all) = heartbeat(&mut connect(&cluster, 1).await, (&group, 0), Some(&pattern), &[]).await;
+    let (epoch, all) = heartbeat(
+        &mut connect(&cluster, 1).await,
+        (&group, 0),
+        Some(&pattern),
+        &[],
+    )
+    .await;
     assert_eq!((all.len(), &all[0].1), (1, &vec![0, 1]));
-    let subscribe =
-        async || topic.subscribe(3, &group, "http").await.unwrap().expect(200)["partitions"].clone();
+    let subscribe = async || {
+        topic
+            .subscribe(3, &group, "http")
+            .await
+            .unwrap()
+            .expect(200)["partitions"]
+            .clone()
+    };
     assert_eq!(subscribe().await, json!([]));
 
     let mut elsewhere = connect(&cluster, 2).await;
     let (epoch, kept) = heartbeat(&mut elsewhere, (&group, epoch), None, &all).await;
     assert_eq!(kept[0].1, [0]);
-    assert_eq!(subscribe().await, json!([]), "the partition has not been given up yet");
-    assert_eq!(heartbeat(&mut elsewhere, (&group, epoch), None, &kept).await.1, kept);
+    assert_eq!(
+        subscribe().await,
+        json!([]),
+        "the partition has not been given up yet"
+    );
+    assert_eq!(
+        heartbeat(&mut elsewhere, (&group, epoch), None, &kept)
+            .await
+            .1,
+        kept
+    );
     assert_eq!(subscribe().await[0]["partition"], 1);
     let shown = &get(&cluster, 1, &format!("groups/{group}")).await.unwrap()["partitions"][0];
-    assert_eq!((&shown["consumer_id"], &shown["lag"]), (&json!("member"), &json!(10)));
+    assert_eq!(
+        (&shown["consumer_id"], &shown["lag"]),
+        (&json!("member"), &json!(10))
+    );
 }

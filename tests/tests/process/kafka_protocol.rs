@@ -24,12 +24,18 @@ static CLUSTER: Shared = Shared::new(settings);
 const WAIT_MAX: Duration = Duration::from_secs(90);
 
 fn settings() -> Settings {
-    Settings { kafka: true, ..Settings::default() }
+    Settings {
+        kafka: true,
+        ..Settings::default()
+    }
 }
 
 /// Returns the advertised versions of an API.
 fn versions(api: Api) -> RangeInclusive<i16> {
-    let (_, oldest, newest, _) = Api::ALL.into_iter().find(|(known, ..)| *known == api).unwrap();
+    let (_, oldest, newest, _) = Api::ALL
+        .into_iter()
+        .find(|(known, ..)| *known == api)
+        .unwrap();
     oldest..=newest
 }
 
@@ -43,12 +49,20 @@ async fn exchange<T>(
     let response = kafka.call_any(api, v, |to| write(to).tags()).await?;
     let mut from = Reader::new(&response, is_flexible(api, v));
     let decoded = read(&mut from).unwrap();
-    assert_eq!((from.tags(), from.i8()), (Ok(()), Err(Malformed)), "the end of {api:?} {v}");
+    assert_eq!(
+        (from.tags(), from.i8()),
+        (Ok(()), Err(Malformed)),
+        "the end of {api:?} {v}"
+    );
     Ok(decoded)
 }
 
 /// Writes a list of one topic with its partition 0.
-fn write_partition<'a>(to: &'a mut Writer, topic: &str, fields: impl Fn(&mut Writer)) -> &'a mut Writer {
+fn write_partition<'a>(
+    to: &'a mut Writer,
+    topic: &str,
+    fields: impl Fn(&mut Writer),
+) -> &'a mut Writer {
     to.list(&[topic], |to, topic| {
         to.string(topic).list(&[0], |to, index| {
             fields(to.i32(*index));
@@ -63,7 +77,8 @@ fn read_list<'a, T>(
     from: &mut Reader<'a>,
     mut fields: impl FnMut(&mut Reader<'a>) -> Result<T, Malformed>,
 ) -> Result<Vec<T>, Malformed> {
-    from.list(|from| fields(from).and_then(|read| from.tags().map(|()| read)))?.ok_or(Malformed)
+    from.list(|from| fields(from).and_then(|read| from.tags().map(|()| read)))?
+        .ok_or(Malformed)
 }
 
 /// Reads a list of one topic with one partition.
@@ -71,7 +86,9 @@ fn read_partition<'a, T>(
     from: &mut Reader<'a>,
     mut fields: impl FnMut(&mut Reader<'a>) -> Result<T, Malformed>,
 ) -> Result<T, Malformed> {
-    let topics = read_list(from, |from| from.string().and_then(|_name| read_list(from, &mut fields)))?;
+    let topics = read_list(from, |from| {
+        from.string().and_then(|_name| read_list(from, &mut fields))
+    })?;
     topics.into_iter().flatten().next().ok_or(Malformed)
 }
 
@@ -88,9 +105,21 @@ async fn to_leader(cluster: &Cluster, topic: &Topic) -> Connection {
 
 /// Publishes one batch of records with these timestamps.
 async fn produce_at(kafka: &mut Connection, topic: &Topic, timestamps: &[i64]) {
-    let records: Vec<_> =
-        timestamps.iter().map(|ms| Record { timestamp_ms: *ms, ..Record::of("1") }).collect();
-    assert_eq!(kafka.produce(&topic.name, 0, &encode(&records, None)).await.unwrap().0, 0);
+    let records: Vec<_> = timestamps
+        .iter()
+        .map(|ms| Record {
+            timestamp_ms: *ms,
+            ..Record::of("1")
+        })
+        .collect();
+    assert_eq!(
+        kafka
+            .produce(&topic.name, 0, &encode(&records, None))
+            .await
+            .unwrap()
+            .0,
+        0
+    );
 }
 
 /// Starts a cluster, and returns it with a topic and the external port of a broker that has no replica of that topic.
@@ -98,12 +127,18 @@ async fn with_external_port() -> (Arc<Cluster>, Topic, SocketAddr) {
     let cluster = Arc::new(Cluster::ready(settings()).await);
     let topic = Topic::create(&cluster, 1, "external", "rf=1").await;
     let (other, address) = (cluster.others(topic.leader().await)[0], ports::free());
-    cluster.set_environment(other, &[("PUBSUB_KAFKA_OUTSIDE_PORT", &address.port().to_string())]);
+    cluster.set_environment(
+        other,
+        &[("PUBSUB_KAFKA_OUTSIDE_PORT", &address.port().to_string())],
+    );
     assert!(cluster.sigterm(other).await.unwrap().success());
     cluster.start_broker(other);
     cluster.wait_ready().await;
     eventually("the external port serves the topic", WAIT_MAX, async || {
-        let (code, ..) = Connection::open(address).await?.fetch(&topic.name, 0, 0).await?;
+        let (code, ..) = Connection::open(address)
+            .await?
+            .fetch(&topic.name, 0, 0)
+            .await?;
         ensure!(code == 0, "error code {code}");
         Ok(())
     })
@@ -119,9 +154,18 @@ async fn every_version_of_api_versions_lists_the_same_apis() {
         let listed = exchange(
             &mut kafka,
             (Api::ApiVersions, v),
-            |to| if v >= 3 { to.string("test").string("1") } else { to },
+            |to| {
+                if v >= 3 {
+                    to.string("test").string("1")
+                } else {
+                    to
+                }
+            },
             |from| {
-                let (code, apis) = (from.i16()?, read_list(from, |from| Ok((from.i16()?, from.i32()?)))?);
+                let (code, apis) = (
+                    from.i16()?,
+                    read_list(from, |from| Ok((from.i16()?, from.i32()?)))?,
+                );
                 let _throttle_ms = (v >= 1).then(|| from.i32());
                 Ok((code, apis.len()))
             },

@@ -20,7 +20,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use uuid::Uuid;
 
-static CLUSTER: Shared = Shared::new(|| Settings { kafka: true, ..Settings::default() });
+static CLUSTER: Shared = Shared::new(|| Settings {
+    kafka: true,
+    ..Settings::default()
+});
 
 const WAIT_MAX: Duration = Duration::from_secs(90);
 
@@ -72,7 +75,8 @@ struct Configs(BTreeMap<String, (String, i8)>);
 impl Configs {
     /// Reads the fields that CreateTopics and DescribeConfigs have in common.
     fn read_one(&mut self, from: &mut Reader<'_>) -> Result<(), Malformed> {
-        let (name, value, _read_only, source) = (from.string()?, from.string()?, from.i8()?, from.i8()?);
+        let (name, value, _read_only, source) =
+            (from.string()?, from.string()?, from.i8()?, from.i8()?);
         self.0.insert(name.to_owned(), (value.to_owned(), source));
         from.i8().map(drop)
     }
@@ -80,7 +84,8 @@ impl Configs {
     /// Returns those that are set for the topic.
     fn set(&self) -> Vec<(&str, &str)> {
         let set = self.0.iter().filter(|(_, (_, source))| *source == 1);
-        set.map(|(name, (value, _))| (name.as_str(), value.as_str())).collect()
+        set.map(|(name, (value, _))| (name.as_str(), value.as_str()))
+            .collect()
     }
 }
 
@@ -95,9 +100,13 @@ impl Admin {
     async fn create(&mut self, topic: NewTopic<'_>) -> Created {
         let response = self.0.call_any(Api::CreateTopics, 7, |to| {
             to.list(&[topic], |to, topic| {
-                to.string(topic.name).i32(topic.partitions).i16(topic.replication_factor);
+                to.string(topic.name)
+                    .i32(topic.partitions)
+                    .i16(topic.replication_factor);
                 to.list(topic.assignments, |to, (index, brokers)| {
-                    to.i32(*index).list(brokers, |to, id| _ = to.i32(*id)).tags();
+                    to.i32(*index)
+                        .list(brokers, |to, id| _ = to.i32(*id))
+                        .tags();
                 });
                 write_pairs(to, topic.settings).tags();
             });
@@ -108,7 +117,13 @@ impl Admin {
             let message = from.nullable_string()?.unwrap_or_default().to_owned();
             let (shape, mut configs) = ((from.i32()?, from.i16()?), Configs::default());
             from.list(|from| configs.read_one(from).and_then(|()| from.tags()))?;
-            Ok(Created { id, code, message, shape, configs })
+            Ok(Created {
+                id,
+                code,
+                message,
+                shape,
+                configs,
+            })
         })
     }
 
@@ -116,7 +131,11 @@ impl Admin {
     async fn describe(&mut self, kind: i8, name: &str, wanted: &[&str]) -> (i16, Configs, Vec<i8>) {
         let response = self.0.call_any(Api::DescribeConfigs, 4, |to| {
             to.list(&[name], |to, name| {
-                _ = to.i8(kind).string(name).list(wanted, |to, key| _ = to.string(key)).tags()
+                _ = to
+                    .i8(kind)
+                    .string(name)
+                    .list(wanted, |to, key| _ = to.string(key))
+                    .tags()
             });
             to.i8(1).i8(0).tags()
         });
@@ -145,12 +164,14 @@ impl Admin {
     ) -> i16 {
         let response = self.0.call_any(Api::IncrementalAlterConfigs, 1, |to| {
             to.list(&[name], |to, name| {
-                to.i8(kind).string(name).list(edits, |to, (operation, name, value)| {
-                    to.string(name)
-                        .i8(*operation)
-                        .nullable_string((*operation != DELETE).then_some(value))
-                        .tags();
-                });
+                to.i8(kind)
+                    .string(name)
+                    .list(edits, |to, (operation, name, value)| {
+                        to.string(name)
+                            .i8(*operation)
+                            .nullable_string((*operation != DELETE).then_some(value))
+                            .tags();
+                    });
                 to.tags();
             });
             to.i8(validate_only.into()).tags()
@@ -160,36 +181,59 @@ impl Admin {
 
     async fn replace(&mut self, topic: &str, settings: Pairs<'_>) -> i16 {
         let response = self.0.call_any(Api::AlterConfigs, 2, |to| {
-            to.list(&[topic], |to, topic| _ = write_pairs(to.i8(2).string(topic), settings).tags())
-                .i8(0)
-                .tags()
+            to.list(&[topic], |to, topic| {
+                _ = write_pairs(to.i8(2).string(topic), settings).tags()
+            })
+            .i8(0)
+            .tags()
         });
         only(&response.await.unwrap(), read_result)
     }
 
     async fn delete_by_id(&mut self, id: Uuid) -> i16 {
         let response = self.0.call_any(Api::DeleteTopics, 6, |to| {
-            to.list(&[id], |to, id| _ = to.nullable_string(None).uuid(*id).tags()).i32(30_000).tags()
+            to.list(&[id], |to, id| {
+                _ = to.nullable_string(None).uuid(*id).tags()
+            })
+            .i32(30_000)
+            .tags()
         });
         only(&response.await.unwrap(), |from| {
-            Ok((from.nullable_string()?, from.uuid()?, from.i16()?, from.nullable_string()?).2)
+            Ok((
+                from.nullable_string()?,
+                from.uuid()?,
+                from.i16()?,
+                from.nullable_string()?,
+            )
+                .2)
         })
     }
 }
 
 fn write_pairs<'a>(to: &'a mut Writer, pairs: Pairs<'_>) -> &'a mut Writer {
-    to.list(pairs, |to, (name, value)| _ = to.string(name).string(value).tags())
+    to.list(pairs, |to, (name, value)| {
+        _ = to.string(name).string(value).tags()
+    })
 }
 
 fn read_result(from: &mut Reader<'_>) -> Result<i16, Malformed> {
-    Ok((from.i16()?, from.nullable_string()?, from.i8()?, from.string()?).0)
+    Ok((
+        from.i16()?,
+        from.nullable_string()?,
+        from.i8()?,
+        from.string()?,
+    )
+        .0)
 }
 
 /// Reads a flexible response with one result, to its last byte.
 fn only<T>(response: &[u8], mut read: impl FnMut(&mut Reader<'_>) -> Result<T, Malformed>) -> T {
     let mut from = Reader::new(response, true);
     let _throttle_ms = from.i32().unwrap();
-    let mut results = from.list(|from| Ok((read(from)?, from.tags()?).0)).unwrap().unwrap();
+    let mut results = from
+        .list(|from| Ok((read(from)?, from.tags()?).0))
+        .unwrap()
+        .unwrap();
     from.tags().unwrap();
     assert_eq!((results.len(), from.i8()), (1, Err(Malformed)));
     results.remove(0)
@@ -198,7 +242,10 @@ fn only<T>(response: &[u8], mut read: impl FnMut(&mut Reader<'_>) -> Result<T, M
 /// Creates a topic of one partition, and connects to its leader once that serves it.
 async fn led_topic(cluster: &Arc<Cluster>, settings: Pairs<'_>) -> (Topic, Admin) {
     let name = unique("settings");
-    let created = Admin::at(cluster, 1).await.create(NewTopic::new(&name, settings)).await;
+    let created = Admin::at(cluster, 1)
+        .await
+        .create(NewTopic::new(&name, settings))
+        .await;
     assert_eq!(created.code, 0, "{}", created.message);
     let topic = Topic::named(cluster, &name);
     let leader = eventually("the leader serves its partition", WAIT_MAX, async || {
@@ -211,17 +258,29 @@ async fn led_topic(cluster: &Arc<Cluster>, settings: Pairs<'_>) -> (Topic, Admin
 }
 
 async fn described(cluster: &Cluster, topic: &str) -> Value {
-    Http::new().get(&format!("{}/admin/topics/{topic}", cluster.url(1))).await.unwrap().expect(200)
+    Http::new()
+        .get(&format!("{}/admin/topics/{topic}", cluster.url(1)))
+        .await
+        .unwrap()
+        .expect(200)
 }
 
 async fn patch(cluster: &Cluster, topic: &str, body: &Value) -> Answer {
     let url = format!("{}/admin/topics/{topic}", cluster.url(1));
-    Http::new().send("PATCH", &url, Content::json(body.to_string())).await.unwrap()
+    Http::new()
+        .send("PATCH", &url, Content::json(body.to_string()))
+        .await
+        .unwrap()
 }
 
 async fn pubsub(cluster: &Cluster, arguments: &[&str]) -> String {
     let mut command = tokio::process::Command::new(binary("pubsub"));
-    let done = command.args(arguments).env("PUBSUB_BROKERS", cluster.url(1)).output().await.unwrap();
+    let done = command
+        .args(arguments)
+        .env("PUBSUB_BROKERS", cluster.url(1))
+        .output()
+        .await
+        .unwrap();
     assert!(done.status.success(), "{arguments:?}: {done:?}");
     String::from_utf8(done.stdout).unwrap()
 }

@@ -23,7 +23,13 @@ const DEADLINE: Duration = Duration::from_secs(240);
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leaders_return_after_a_restart_and_no_publish_fails() {
     let _alone = alone().await;
-    let cluster = Arc::new(Cluster::ready(Settings { kafka: true, ..Settings::default() }).await);
+    let cluster = Arc::new(
+        Cluster::ready(Settings {
+            kafka: true,
+            ..Settings::default()
+        })
+        .await,
+    );
     let query = format!("partitions={PARTITIONS}&replication_factor=3");
     let topic = Topic::create(&cluster, 3, "leaders", &query).await;
     await_balance(&cluster, &topic).await;
@@ -32,10 +38,18 @@ async fn leaders_return_after_a_restart_and_no_publish_fails() {
     let changes = async {
         assert!(cluster.sigterm(1).await.unwrap().success());
         let without = partitions(&cluster, &topic, 3).await.unwrap();
-        assert!(without.iter().all(|partition| partition.leader.is_some_and(|leader| leader.0 != 1)));
+        assert!(
+            without
+                .iter()
+                .all(|partition| partition.leader.is_some_and(|leader| leader.0 != 1))
+        );
         cluster.start_broker(1);
         await_balance(&cluster, &topic).await;
-        let elect = format!("{}/admin/topics/{}/elect?broker_id=1", cluster.url(3), topic.name);
+        let elect = format!(
+            "{}/admin/topics/{}/elect?broker_id=1",
+            cluster.url(3),
+            topic.name
+        );
         Http::new().post(&elect).await.unwrap().expect(200);
         stop.stop();
     };
@@ -48,18 +62,37 @@ async fn leaders_return_after_a_restart_and_no_publish_fails() {
     );
 
     let acknowledged = [http_2, http_3, kafka_2, kafka_3];
-    assert!(acknowledged.iter().all(|count| *count > 0), "{acknowledged:?}");
-    eventually("exactly the acknowledged records are stored", DEADLINE, async || {
-        let found = partitions(&cluster, &topic, 1).await?;
-        let stored: u64 = found.iter().filter_map(|partition| partition.high_watermark).sum();
-        ensure!(stored == acknowledged.iter().sum::<u64>(), "{stored} of {acknowledged:?}");
-        Ok(())
-    })
+    assert!(
+        acknowledged.iter().all(|count| *count > 0),
+        "{acknowledged:?}"
+    );
+    eventually(
+        "exactly the acknowledged records are stored",
+        DEADLINE,
+        async || {
+            let found = partitions(&cluster, &topic, 1).await?;
+            let stored: u64 = found
+                .iter()
+                .filter_map(|partition| partition.high_watermark)
+                .sum();
+            ensure!(
+                stored == acknowledged.iter().sum::<u64>(),
+                "{stored} of {acknowledged:?}"
+            );
+            Ok(())
+        },
+    )
     .await;
 }
 
-async fn partitions(cluster: &Cluster, topic: &Topic, via: u32) -> anyhow::Result<Vec<PartitionDescription>> {
-    let answer = Http::new().get(&format!("{}/admin/topics/{}", cluster.url(via), topic.name)).await?;
+async fn partitions(
+    cluster: &Cluster,
+    topic: &Topic,
+    via: u32,
+) -> anyhow::Result<Vec<PartitionDescription>> {
+    let answer = Http::new()
+        .get(&format!("{}/admin/topics/{}", cluster.url(via), topic.name))
+        .await?;
     ensure!(answer.status == 200, "{answer}");
     Ok(serde_json::from_value::<TopicDescription>(answer.json())?.partitions)
 }
@@ -67,7 +100,10 @@ async fn partitions(cluster: &Cluster, topic: &Topic, via: u32) -> anyhow::Resul
 async fn await_balance(cluster: &Cluster, topic: &Topic) {
     eventually("the preferred replicas lead", DEADLINE, async || {
         let found = partitions(cluster, topic, 3).await?;
-        let away = found.iter().filter(|partition| partition.leader != Some(partition.replicas[0])).count();
+        let away = found
+            .iter()
+            .filter(|partition| partition.leader != Some(partition.replicas[0]))
+            .count();
         ensure!(away == 0, "{away} partitions have another leader");
         Ok(())
     })
@@ -79,7 +115,9 @@ async fn publish_http(topic: &Topic, via: u32, stop: &Stop) -> u64 {
     let mut published = 0;
     while !stop.stopped() {
         let keys = published..published + RECORDS_PER_REQUEST;
-        let records: Vec<_> = keys.map(|key| json!({"key": key.to_string(), "value": key})).collect();
+        let records: Vec<_> = keys
+            .map(|key| json!({"key": key.to_string(), "value": key}))
+            .collect();
         let body = Content::json(json!({"records": records}).to_string());
         topic.post(via, "", body).await.unwrap().expect(200);
         published += RECORDS_PER_REQUEST;
@@ -95,11 +133,17 @@ async fn publish_kafka(cluster: &Cluster, topic: &Topic, via: u32, stop: &Stop) 
     let (mut partitions, mut published) = ((0..PARTITIONS).cycle(), 0);
     while !stop.stopped() {
         for _ in 0..RECORDS_PER_REQUEST {
-            connection.send_produce(&topic.name, partitions.next().unwrap(), -1, &batch).await.unwrap();
+            connection
+                .send_produce(&topic.name, partitions.next().unwrap(), -1, &batch)
+                .await
+                .unwrap();
         }
         for _ in 0..RECORDS_PER_REQUEST {
             let (code, _) = connection.produced().await.unwrap();
-            assert!(code == 0 || code == Code::NotLeaderOrFollower as i16, "Kafka error {code}");
+            assert!(
+                code == 0 || code == Code::NotLeaderOrFollower as i16,
+                "Kafka error {code}"
+            );
             published += u64::from(code == 0);
         }
     }
@@ -110,17 +154,33 @@ async fn publish_kafka(cluster: &Cluster, topic: &Topic, via: u32, stop: &Stop) 
 async fn a_planned_change_of_coordinator_reserves_no_job_that_no_worker_receives() {
     let _alone = alone().await;
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);
-    let (topic, http, stop) =
-        (Topic::create(&cluster, 1, "jobs", "rf=3").await, Http::new(), Stop::default());
+    let (topic, http, stop) = (
+        Topic::create(&cluster, 1, "jobs", "rf=3").await,
+        Http::new(),
+        Stop::default(),
+    );
     let (url, group) = (cluster.url(1), "workers");
     topic.publish_many(1, (0..900).map(Into::into)).await;
-    let settings = Content::json(json!({"topic": topic.name, "ack_wait_ms": 3_600_000}).to_string());
-    http.send("PATCH", &format!("{url}/groups/{group}"), settings).await.unwrap().expect(200);
-    Topic::named(&cluster, "__groups").wait_isr(1, &[1, 2, 3]).await;
+    let settings =
+        Content::json(json!({"topic": topic.name, "ack_wait_ms": 3_600_000}).to_string());
+    http.send("PATCH", &format!("{url}/groups/{group}"), settings)
+        .await
+        .unwrap()
+        .expect(200);
+    Topic::named(&cluster, "__groups")
+        .wait_isr(1, &[1, 2, 3])
+        .await;
     let take = async {
-        let (request, mut received) = (json!({"topic": topic.name, "group_id": group, "max_records": 1}), 0);
+        let (request, mut received) = (
+            json!({"topic": topic.name, "group_id": group, "max_records": 1}),
+            0,
+        );
         while !stop.stopped() {
-            let taken = http.post_json(&format!("{url}/take"), &request).await.unwrap().expect(200);
+            let taken = http
+                .post_json(&format!("{url}/take"), &request)
+                .await
+                .unwrap()
+                .expect(200);
             received += taken["records"].as_array().unwrap().len();
         }
         received
@@ -131,18 +191,27 @@ async fn a_planned_change_of_coordinator_reserves_no_job_that_no_worker_receives
             pubsub_core::limits::GROUP_PARTITIONS,
         );
         for broker in [1, 2, 3].repeat(5) {
-            let elect = format!("{url}/admin/topics/__groups/elect?partition={partition}&broker_id={broker}");
+            let elect = format!(
+                "{url}/admin/topics/__groups/elect?partition={partition}&broker_id={broker}"
+            );
             eventually("the coordinator moves", DEADLINE, async || {
                 let response = http.post(&elect).await?;
                 ensure!(response.status == 200, "{}", response.text());
                 Ok(())
             })
             .await;
-            http.get(&format!("{url}/groups/{group}")).await.unwrap().expect(200);
+            http.get(&format!("{url}/groups/{group}"))
+                .await
+                .unwrap()
+                .expect(200);
         }
         stop.stop();
     };
     let (received, ()) = tokio::join!(take, elect);
-    let described = http.get(&format!("{url}/groups/{group}")).await.unwrap().expect(200);
+    let described = http
+        .get(&format!("{url}/groups/{group}"))
+        .await
+        .unwrap()
+        .expect(200);
     assert_eq!(described["work"][0]["out"], received);
 }

@@ -21,28 +21,50 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-static CLUSTER: Shared = Shared::new(|| Settings { kafka: true, ..Settings::default() });
+static CLUSTER: Shared = Shared::new(|| Settings {
+    kafka: true,
+    ..Settings::default()
+});
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn compacted(cluster: &Arc<Cluster>, query: &str) -> Topic {
-    Topic::create(cluster, 1, "lookup", &format!("compact=true&wait=ready&{query}")).await
+    Topic::create(
+        cluster,
+        1,
+        "lookup",
+        &format!("compact=true&wait=ready&{query}"),
+    )
+    .await
 }
 
 async fn publish(topic: &Topic, via: u32, query: &str, body: Value) -> Value {
-    topic.post(via, query, Content::json(body.to_string())).await.unwrap().expect(200)
+    topic
+        .post(via, query, Content::json(body.to_string()))
+        .await
+        .unwrap()
+        .expect(200)
 }
 
 async fn alter(topic: &Topic, settings: Value) {
     let url = format!("{}/admin/topics/{}", topic.cluster.url(1), topic.name);
-    Http::new().send("PATCH", &url, Content::json(settings.to_string())).await.unwrap().expect(200);
+    Http::new()
+        .send("PATCH", &url, Content::json(settings.to_string()))
+        .await
+        .unwrap()
+        .expect(200);
 }
 
 /// Returns the first response that is not temporary. `rest` follows `/keys/`.
 async fn get(topic: &Topic, via: u32, rest: &str) -> Answer {
     eventually("the lookup is served", TIMEOUT, async || {
-        let answer = Http::new().get(&topic.url(via, &format!("keys/{rest}"))).await?;
-        ensure!(answer.status != 503 && !answer.text().contains("UNSUPPORTED"), "{answer}");
+        let answer = Http::new()
+            .get(&topic.url(via, &format!("keys/{rest}")))
+            .await?;
+        ensure!(
+            answer.status != 503 && !answer.text().contains("UNSUPPORTED"),
+            "{answer}"
+        );
         Ok(answer)
     })
     .await
@@ -75,11 +97,25 @@ async fn every_broker_sees_each_acknowledged_record_and_tombstone_in_any_partiti
     let topic = compacted(&*CLUSTER.get().await, "rf=2&partitions=3").await;
     assert_eq!(value(&topic, 1, "k").await, Value::Null);
     for round in 0..12_u32 {
-        let expected = if round % 4 == 3 { Value::Null } else { json!({"round": round}) };
+        let expected = if round % 4 == 3 {
+            Value::Null
+        } else {
+            json!({"round": round})
+        };
         let (record, partition) = (json!({"key": "k", "value": expected}), 2 - round % 3);
-        publish(&topic, 1 + round % 2, &format!("?partition={partition}"), record).await;
+        publish(
+            &topic,
+            1 + round % 2,
+            &format!("?partition={partition}"),
+            record,
+        )
+        .await;
         for via in 1..=3 {
-            assert_eq!(value(&topic, via, "k").await, expected, "round {round} via {via}");
+            assert_eq!(
+                value(&topic, via, "k").await,
+                expected,
+                "round {round} via {via}"
+            );
         }
         await_later_time().await;
     }
@@ -87,7 +123,11 @@ async fn every_broker_sees_each_acknowledged_record_and_tombstone_in_any_partiti
     alter(&topic, json!({"partitions": 4})).await;
     let record = json!({"key": "k", "value": 7, "headers": {"h": "1"}});
     publish(&topic, 1, "?partition=3", record).await;
-    let read = Http::new().get(&topic.url(1, "records?partition=3&wait_ms=10000")).await.unwrap().expect(200);
+    let read = Http::new()
+        .get(&topic.url(1, "records?partition=3&wait_ms=10000"))
+        .await
+        .unwrap()
+        .expect(200);
     let expected = json!({
         "topic": topic.name, "partition": 3, "offset": 0, "ts_ms": read["records"][0]["ts_ms"],
         "key": "k", "value": 7, "headers": {"h": "1"},
@@ -100,40 +140,85 @@ async fn any_key_is_found_by_its_url_by_the_client_and_by_the_command() {
     let cluster = CLUSTER.get().await;
     let topic = compacted(&cluster, "rf=1").await;
     let long = vec![0xfb; LOOKUP_KEY_BYTES_MAX];
-    let texts = ["", "a/b", "a+b", "a b", "100%", "%41", "A", ".", "..", "ü?#", "publish"];
-    let keys: Vec<&[u8]> =
-        texts.iter().map(|text| text.as_bytes()).chain([&[0xff, 0][..], &long[..]]).collect();
+    let texts = [
+        "", "a/b", "a+b", "a b", "100%", "%41", "A", ".", "..", "ü?#", "publish",
+    ];
+    let keys: Vec<&[u8]> = texts
+        .iter()
+        .map(|text| text.as_bytes())
+        .chain([&[0xff, 0][..], &long[..]])
+        .collect();
     let record = |(number, key): (usize, &&[u8])| json!({"key": BASE64_STANDARD.encode(key), "key_encoding": "base64", "value": number});
-    publish(&topic, 1, "", json!({"records": keys.iter().enumerate().map(record).collect::<Vec<_>>()})).await;
+    publish(
+        &topic,
+        1,
+        "",
+        json!({"records": keys.iter().enumerate().map(record).collect::<Vec<_>>()}),
+    )
+    .await;
     publish(&topic, 1, "", json!({"value": "without a key"})).await;
 
     for (number, text) in texts.iter().enumerate() {
         assert_eq!(value(&topic, 2, &segment(text)).await, number, "{text}");
     }
-    assert_eq!(value(&topic, 2, "a+b").await, 2, "a plus sign is not a space");
-    assert_eq!(get(&topic, 3, "%FF%00").await.expect(200)["key_encoding"], "base64");
+    assert_eq!(
+        value(&topic, 2, "a+b").await,
+        2,
+        "a plus sign is not a space"
+    );
+    assert_eq!(
+        get(&topic, 3, "%FF%00").await.expect(200)["key_encoding"],
+        "base64"
+    );
     let client = Client::new(&cluster.urls()).unwrap();
     for (number, key) in keys.iter().enumerate() {
-        assert_eq!(client.get(&topic.name, key).await.unwrap().unwrap().value.get(), number.to_string());
+        assert_eq!(
+            client
+                .get(&topic.name, key)
+                .await
+                .unwrap()
+                .unwrap()
+                .value
+                .get(),
+            number.to_string()
+        );
     }
     assert!(client.get(&topic.name, "absent").await.unwrap().is_none());
-    assert_eq!(client.get("no-such-topic", "a").await.unwrap_err().code(), Some(ErrorCode::TopicNotFound));
+    assert_eq!(
+        client.get("no-such-topic", "a").await.unwrap_err().code(),
+        Some(ErrorCode::TopicNotFound)
+    );
     let too_long = BASE64_URL_SAFE_NO_PAD.encode([0; LOOKUP_KEY_BYTES_MAX + 1]);
-    for rest in [&format!("{too_long}?key_encoding=base64"), "a+b?key_encoding=base64", "a?key_encoding=hex"]
-    {
-        get(&topic, 1, rest).await.expect_problem(422, "VALIDATION_FAILED");
+    for rest in [
+        &format!("{too_long}?key_encoding=base64"),
+        "a+b?key_encoding=base64",
+        "a?key_encoding=hex",
+    ] {
+        get(&topic, 1, rest)
+            .await
+            .expect_problem(422, "VALIDATION_FAILED");
     }
 
     let run = async |arguments: &[&str]| {
         let mut command = tokio::process::Command::new(binary("pubsub"));
-        command.args(["get", &topic.name]).args(arguments).env("PUBSUB_BROKERS", cluster.url(1));
+        command
+            .args(["get", &topic.name])
+            .args(arguments)
+            .env("PUBSUB_BROKERS", cluster.url(1));
         let output = command.output().await.unwrap();
-        (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
+        (
+            output.status.code().unwrap(),
+            String::from_utf8(output.stdout).unwrap(),
+        )
     };
     assert_eq!(run(&["a/b"]).await, (0, "1\n".to_owned()));
     assert_eq!(run(&["absent"]).await, (1, String::new()));
-    let printed: Value = serde_json::from_str(&run(&["/wA=", "--base64", "-o", "json"]).await.1).unwrap();
-    assert_eq!((&printed["key"], &printed["offset"]), (&json!("/wA="), &json!(texts.len())));
+    let printed: Value =
+        serde_json::from_str(&run(&["/wA=", "--base64", "-o", "json"]).await.1).unwrap();
+    assert_eq!(
+        (&printed["key"], &printed["offset"]),
+        (&json!("/wA="), &json!(texts.len()))
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -142,7 +227,9 @@ async fn the_largest_record_is_returned_through_a_broker_without_a_replica() {
     eventually("the cluster allows large records", TIMEOUT, async || {
         let url = format!("{}/admin/topics/{}", topic.cluster.url(1), topic.name);
         let settings = json!({"max_record_bytes": LARGE_RECORD_BYTES_MAX}).to_string();
-        let answer = Http::new().send("PATCH", &url, Content::json(settings)).await?;
+        let answer = Http::new()
+            .send("PATCH", &url, Content::json(settings))
+            .await?;
         ensure!(answer.status == 200, "{answer}");
         Ok(())
     })
@@ -156,11 +243,19 @@ async fn the_largest_record_is_returned_through_a_broker_without_a_replica() {
 async fn only_committed_kafka_records_count_and_an_open_transaction_hides_no_publish() {
     let cluster = CLUSTER.get().await;
     let topic = compacted(&cluster, "rf=3").await;
-    let mut producer =
-        Transactor::init(cluster.place(1).kafka, &unique("producer"), Version::One).await.unwrap();
+    let mut producer = Transactor::init(cluster.place(1).kafka, &unique("producer"), Version::One)
+        .await
+        .unwrap();
     let write = async |producer: &mut Transactor, key: &str, value: Option<&str>| {
-        let record = Record { key: Some(key.into()), value: value.map(Into::into), ..Record::of("") };
-        assert_eq!(producer.produce(&topic.name, 0, &[record]).await.unwrap().0, 0);
+        let record = Record {
+            key: Some(key.into()),
+            value: value.map(Into::into),
+            ..Record::of("")
+        };
+        assert_eq!(
+            producer.produce(&topic.name, 0, &[record]).await.unwrap().0,
+            0
+        );
     };
     let await_value = async |key: &str, expected: Value| {
         eventually("the marker is written", TIMEOUT, async || {
@@ -173,7 +268,10 @@ async fn only_committed_kafka_records_count_and_an_open_transaction_hides_no_pub
     write(&mut producer, "a", Some("2")).await;
     write(&mut producer, "b", Some("3")).await;
     publish(&topic, 1, "", json!({"key": "b", "value": 4})).await;
-    assert_eq!([value(&topic, 1, "a").await, value(&topic, 1, "b").await], [1, 4]);
+    assert_eq!(
+        [value(&topic, 1, "a").await, value(&topic, 1, "b").await],
+        [1, 4]
+    );
     producer.commit().await.unwrap();
     await_value("a", json!(2)).await;
     assert_eq!(value(&topic, 3, "b").await, 4, "the later offset counts");
@@ -184,7 +282,10 @@ async fn only_committed_kafka_records_count_and_an_open_transaction_hides_no_pub
     write(&mut producer, "b", None).await;
     producer.commit().await.unwrap();
     await_value("b", Value::Null).await;
-    assert_eq!([value(&topic, 1, "a").await, value(&topic, 1, "c").await], [json!(2), Value::Null]);
+    assert_eq!(
+        [value(&topic, 1, "a").await, value(&topic, 1, "c").await],
+        [json!(2), Value::Null]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -203,5 +304,9 @@ async fn a_new_leader_answers_and_a_partition_without_a_leader_fails_the_lookup(
         assert_eq!(value(&replicated, via, "a").await, "new");
     }
     // Its partition has a leader, but another one could hold a newer record.
-    Http::new().get(&spread.url(2, "keys/a")).await.unwrap().expect_problem(503, "UNAVAILABLE");
+    Http::new()
+        .get(&spread.url(2, "keys/a"))
+        .await
+        .unwrap()
+        .expect_problem(503, "UNAVAILABLE");
 }

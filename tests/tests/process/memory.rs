@@ -31,7 +31,12 @@ impl Setup {
     /// Fills each partition with batches of `records` JSON strings of `value_bytes`.
     async fn new(partitions: u32, batches: usize, records: usize, value_bytes: usize) -> Self {
         let outside = [ports::free(), ports::free()];
-        let settings = Settings { brokers: 1, voters: vec![HOLDER], kafka: true, ..Settings::default() };
+        let settings = Settings {
+            brokers: 1,
+            voters: vec![HOLDER],
+            kafka: true,
+            ..Settings::default()
+        };
         let cluster = Arc::new(Cluster::start(settings));
         let open_outside_port = async |id: u32| {
             let port = outside[id as usize - 1].port().to_string();
@@ -40,22 +45,43 @@ impl Setup {
             cluster.wait_ready().await;
         };
         open_outside_port(HOLDER).await;
-        let topic = Topic::create(&cluster, HOLDER, "memory", &format!("rf=1&partitions={partitions}")).await;
-        let body = json!({"records": vec![json!({"value": "x".repeat(value_bytes)}); records]}).to_string();
-        for partition in (0..partitions).flat_map(|partition| std::iter::repeat_n(partition, batches)) {
+        let topic = Topic::create(
+            &cluster,
+            HOLDER,
+            "memory",
+            &format!("rf=1&partitions={partitions}"),
+        )
+        .await;
+        let body = json!({"records": vec![json!({"value": "x".repeat(value_bytes)}); records]})
+            .to_string();
+        for partition in
+            (0..partitions).flat_map(|partition| std::iter::repeat_n(partition, batches))
+        {
             let query = format!("?partition={partition}");
-            topic.post(HOLDER, &query, Content::json(body.clone())).await.unwrap().expect(200);
+            topic
+                .post(HOLDER, &query, Content::json(body.clone()))
+                .await
+                .unwrap()
+                .expect(200);
         }
         cluster.add_broker(RELAY);
         open_outside_port(RELAY).await;
-        Self { cluster, topic, outside }
+        Self {
+            cluster,
+            topic,
+            outside,
+        }
     }
 
     /// Returns a number from `/proc/<pid>/<file>` of a broker.
     fn statistic(&self, id: u32, file: &str, name: &str) -> u64 {
         let text =
-            std::fs::read_to_string(format!("/proc/{}/{file}", self.cluster.pid(id).unwrap())).unwrap();
-        let line = text.lines().find_map(|line| line.strip_prefix(name)).unwrap();
+            std::fs::read_to_string(format!("/proc/{}/{file}", self.cluster.pid(id).unwrap()))
+                .unwrap();
+        let line = text
+            .lines()
+            .find_map(|line| line.strip_prefix(name))
+            .unwrap();
         line.trim().trim_end_matches(" kB").parse().unwrap()
     }
 }
@@ -64,7 +90,9 @@ impl Setup {
 async fn send_fetch(kafka: &mut Connection, topic: &str, offsets: &[i64], bytes_max: i32) {
     let sent = kafka.send(Api::Fetch, 4, |to| {
         to.i32(-1).i32(500).i32(1).i32(bytes_max).i8(0);
-        to.i32(1).string(topic).i32(offsets.len().try_into().unwrap());
+        to.i32(1)
+            .string(topic)
+            .i32(offsets.len().try_into().unwrap());
         for (partition, offset) in (0..).zip(offsets) {
             to.i32(partition).i64(*offset).i32(bytes_max);
         }

@@ -15,8 +15,11 @@ async fn missed(cluster: &Cluster, topic: &Topic, rounds: u32) -> Vec<String> {
         let via = round % 3 + 1;
         let offset = topic.publish(via, round).await;
         for other in cluster.others(via) {
-            let poll =
-                format!("{}/poll?topic={}&from_offset={offset}&timeout_ms=0", cluster.url(other), topic.name);
+            let poll = format!(
+                "{}/poll?topic={}&from_offset={offset}&timeout_ms=0",
+                cluster.url(other),
+                topic.name
+            );
             for url in [poll, topic.url(other, &format!("records?from={offset}"))] {
                 let seen = Http::new().get(&url).await.unwrap().expect(200);
                 if seen["records"][0]["offset"] != offset {
@@ -33,8 +36,15 @@ async fn missed(cluster: &Cluster, topic: &Topic, rounds: u32) -> Vec<String> {
 async fn an_acknowledged_record_is_in_the_next_read_through_any_broker() {
     let cluster = CLUSTER.get().await;
     let topics = join_all((0..4).map(|_| Topic::create(&cluster, 1, "newest", "rf=3"))).await;
-    let missed = join_all(topics.iter().map(|topic| missed(&cluster, topic, 100))).await.concat();
-    assert!(missed.is_empty(), "{} were missed: {}", missed.len(), missed[0]);
+    let missed = join_all(topics.iter().map(|topic| missed(&cluster, topic, 100)))
+        .await
+        .concat();
+    assert!(
+        missed.is_empty(),
+        "{} were missed: {}",
+        missed.len(),
+        missed[0]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -46,8 +56,14 @@ async fn a_follower_serves_a_read_while_its_leader_is_silent() {
     let leader = topic.leader().await;
     let follower = cluster.others(leader)[0];
     // Without a majority, no new leader can end the wait.
-    cluster.others(follower).into_iter().for_each(|id| cluster.sigstop(id));
+    cluster
+        .others(follower)
+        .into_iter()
+        .for_each(|id| cluster.sigstop(id));
     let seen = Http::new().get(&topic.url(follower, "records")).await;
-    cluster.others(follower).into_iter().for_each(|id| cluster.sigcont(id));
+    cluster
+        .others(follower)
+        .into_iter()
+        .for_each(|id| cluster.sigcont(id));
     assert_eq!(seen.unwrap().expect(200)["records"][0]["value"], "there");
 }

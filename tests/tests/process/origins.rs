@@ -10,14 +10,20 @@ const NAMED: &str = "https://named.example";
 async fn create(cluster: &Cluster, id: u32, name: &str, headers: &[(&str, &str)]) -> Answer {
     let url = format!("{}/admin/topics?name={name}", cluster.url(id));
     let form = Content::of("text/plain", "");
-    let content = headers.iter().fold(form, |content, (name, value)| content.with(name, value));
+    let content = headers
+        .iter()
+        .fold(form, |content, (name, value)| content.with(name, value));
     Http::new().send("POST", &url, content).await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_page_from_elsewhere_changes_nothing() {
     let environment = vec![("PUBSUB_CORS_ORIGINS".to_owned(), NAMED.to_owned())];
-    let cluster = Cluster::ready(Settings { environment, ..Settings::default() }).await;
+    let cluster = Cluster::ready(Settings {
+        environment,
+        ..Settings::default()
+    })
+    .await;
     // All but one of them pass the request on to the controller.
     for id in cluster.ids() {
         let (name, own) = (unique("page"), cluster.url(id));
@@ -27,29 +33,59 @@ async fn a_page_from_elsewhere_changes_nothing() {
             &[("origin", evil), ("x-pubsub-forwarded", "2")],
             &[("origin", own.as_str()), ("sec-fetch-site", "cross-site")],
             // A name of theirs that leads to this machine.
-            &[("origin", evil), ("host", "evil.example:8081"), ("sec-fetch-site", "same-origin")],
+            &[
+                ("origin", evil),
+                ("host", "evil.example:8081"),
+                ("sec-fetch-site", "same-origin"),
+            ],
         ] {
-            let problem = create(&cluster, id, &name, headers).await.expect_problem(403, "FOREIGN_ORIGIN");
-            assert!(problem["detail"].to_string().contains("PUBSUB_CORS_ORIGINS"), "{problem}");
+            let problem = create(&cluster, id, &name, headers)
+                .await
+                .expect_problem(403, "FOREIGN_ORIGIN");
+            assert!(
+                problem["detail"]
+                    .to_string()
+                    .contains("PUBSUB_CORS_ORIGINS"),
+                "{problem}"
+            );
         }
         let url = format!("{own}/admin/topics/{name}");
-        Http::new().get(&url).await.unwrap().expect_problem(404, "TOPIC_NOT_FOUND");
-        for headers in
-            [&[][..], &[("origin", own.as_str())], &[("origin", NAMED), ("sec-fetch-site", "cross-site")]]
-        {
-            create(&cluster, id, &unique("page"), headers).await.expect(200);
+        Http::new()
+            .get(&url)
+            .await
+            .unwrap()
+            .expect_problem(404, "TOPIC_NOT_FOUND");
+        for headers in [
+            &[][..],
+            &[("origin", own.as_str())],
+            &[("origin", NAMED), ("sec-fetch-site", "cross-site")],
+        ] {
+            create(&cluster, id, &unique("page"), headers)
+                .await
+                .expect(200);
         }
     }
     let register = Content::of("text/plain", "{}").with("origin", "http://evil.example");
     let url = format!("{}/register", cluster.discovery_url());
-    Http::new().send("POST", &url, register).await.unwrap().expect_problem(403, "FOREIGN_ORIGIN");
+    Http::new()
+        .send("POST", &url, register)
+        .await
+        .unwrap()
+        .expect_problem(403, "FOREIGN_ORIGIN");
 }
 
 /// Returns whose page the browser would show an answer to.
 async fn shown_to(url: &str, headers: &[(&str, &str)]) -> Option<String> {
-    let content = headers.iter().fold(Content::default(), |content, (name, value)| content.with(name, value));
+    let content = headers
+        .iter()
+        .fold(Content::default(), |content, (name, value)| {
+            content.with(name, value)
+        });
     let answer = Http::new().send("GET", url, content).await.unwrap();
-    answer.headers.get("access-control-allow-origin").map(|origin| origin.to_str().unwrap().to_owned())
+    answer
+        .headers
+        .get("access-control-allow-origin")
+        .map(|origin| origin.to_str().unwrap().to_owned())
 }
 
 /// The console goes on through another broker once its own is gone.
@@ -60,15 +96,22 @@ async fn a_page_of_another_broker_reads_and_changes_and_its_neighbours_do_not() 
     let own = [("origin", page.as_str()), ("sec-fetch-site", "same-site")];
     let leader = format!("{}/admin/leader", cluster.url(2));
     create(&cluster, 2, &unique("page"), &own).await.expect(200);
-    assert_eq!(shown_to(&leader, &own).await.as_deref(), Some(page.as_str()));
+    assert_eq!(
+        shown_to(&leader, &own).await.as_deref(),
+        Some(page.as_str())
+    );
     // Another program of this machine, the same place with another scheme, and a name that leads to the broker.
     let secure = page.replace("http:", "https:");
-    for (origin, host) in
-        [("http://127.0.0.1:9", None), (secure.as_str(), None), (page.as_str(), Some("evil.example"))]
-    {
+    for (origin, host) in [
+        ("http://127.0.0.1:9", None),
+        (secure.as_str(), None),
+        (page.as_str(), Some("evil.example")),
+    ] {
         let mut headers = vec![("origin", origin), ("sec-fetch-site", "same-site")];
         headers.extend(host.map(|host| ("host", host)));
-        create(&cluster, 2, &unique("page"), &headers).await.expect_problem(403, "FOREIGN_ORIGIN");
+        create(&cluster, 2, &unique("page"), &headers)
+            .await
+            .expect_problem(403, "FOREIGN_ORIGIN");
         assert_eq!(shown_to(&leader, &headers).await, None, "{headers:?}");
     }
 }

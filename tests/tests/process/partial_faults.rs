@@ -18,15 +18,27 @@ async fn start(settings: Settings) -> (Arc<Cluster>, Topic, u32, u32) {
     let cluster = Arc::new(Cluster::ready(settings).await);
     let controller = cluster.controller().await.0;
     let leader = cluster.others(controller)[0];
-    let topic = Topic::create(&cluster, leader, "partial", &format!("rf=3&owner_id={leader}")).await;
+    let topic = Topic::create(
+        &cluster,
+        leader,
+        "partial",
+        &format!("rf=3&owner_id={leader}"),
+    )
+    .await;
     topic.publish(leader, "before").await;
     (cluster, topic, leader, controller)
 }
 
 async fn await_faults(cluster: &Cluster, observer: u32, expected: Value) {
     eventually("health names the fault", TIMEOUT, async || {
-        let health = Http::new().get(&format!("{}/healthz/cluster", cluster.url(observer))).await?.json();
-        ensure!(health["faults"] == expected && health["status"] == "degraded", "{health}");
+        let health = Http::new()
+            .get(&format!("{}/healthz/cluster", cluster.url(observer)))
+            .await?
+            .json();
+        ensure!(
+            health["faults"] == expected && health["status"] == "degraded",
+            "{health}"
+        );
         Ok(())
     })
     .await;
@@ -46,19 +58,36 @@ async fn is_left_out_until_it_recovers(cause: &str, inject: impl Fn(&Cluster, u3
     let (cluster, topic, leader, controller) = start(Settings::with_sync_faults()).await;
 
     inject(&cluster, leader);
-    await_faults(&cluster, controller, json!([{"broker": leader, "cause": cause}])).await;
-    await_partition(&topic, controller, |partition| ids_of(&partition["isr"]).len() == 2).await;
+    await_faults(
+        &cluster,
+        controller,
+        json!([{"broker": leader, "cause": cause}]),
+    )
+    .await;
+    await_partition(&topic, controller, |partition| {
+        ids_of(&partition["isr"]).len() == 2
+    })
+    .await;
     topic.wait_isr(controller, &cluster.others(leader)).await;
     assert_eq!(topic.publish(controller, "during").await, 1);
 
-    let metrics = Http::new().get(&format!("{}/metrics", cluster.url(controller))).await.unwrap().text();
+    let metrics = Http::new()
+        .get(&format!("{}/metrics", cluster.url(controller)))
+        .await
+        .unwrap()
+        .text();
     assert!(
-        metrics.contains(&format!(r#"pubsub_broker_fault{{broker="{leader}",cause="{cause}""#)),
+        metrics.contains(&format!(
+            r#"pubsub_broker_fault{{broker="{leader}",cause="{cause}""#
+        )),
         "{metrics}"
     );
 
     cluster.restore_syncs(leader);
-    await_partition(&topic, controller, |partition| ids_of(&partition["isr"]).len() == 3).await;
+    await_partition(&topic, controller, |partition| {
+        ids_of(&partition["isr"]).len() == 3
+    })
+    .await;
     assert_eq!(topic.equal_log(&[1, 2, 3]).await.len(), 2);
 }
 
@@ -85,18 +114,42 @@ async fn a_controller_whose_syncs_hang_stops_claiming_the_role_and_sends_adminis
     // This change blocks its control plane.
     let create = format!("{url}/admin/topics?name=late&rf=2&timeout_ms=1000");
     assert_ne!(http.post(&create).await.unwrap().status / 100, 2);
-    await_faults(&cluster, leader, json!([{"broker": hung, "cause": "disk_stalled"}])).await;
+    await_faults(
+        &cluster,
+        leader,
+        json!([{"broker": hung, "cause": "disk_stalled"}]),
+    )
+    .await;
     eventually("it reports that it is no controller", TIMEOUT, async || {
-        ensure!(http.get(&format!("{url}/metrics")).await?.text().contains("pubsub_is_controller 0"));
+        ensure!(
+            http.get(&format!("{url}/metrics"))
+                .await?
+                .text()
+                .contains("pubsub_is_controller 0")
+        );
         Ok(())
     })
     .await;
 
-    assert_eq!(http.post(&create).await.unwrap().expect_problem(503, "UNAVAILABLE")["ambiguous"], false);
+    assert_eq!(
+        http.post(&create)
+            .await
+            .unwrap()
+            .expect_problem(503, "UNAVAILABLE")["ambiguous"],
+        false
+    );
     let mut status = tokio::process::Command::new(binary("pubsub"));
-    let output = status.args(["cluster", "status", "-o", "json", "--broker", &url]).output().await.unwrap();
+    let output = status
+        .args(["cluster", "status", "-o", "json", "--broker", &url])
+        .output()
+        .await
+        .unwrap();
     let status: Value = serde_json::from_slice(&output.stdout).unwrap();
-    let shown = status["brokers"].as_array().unwrap().iter().find(|broker| broker["controller"] == true);
+    let shown = status["brokers"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|broker| broker["controller"] == true);
     assert_ne!(shown.unwrap()["broker_id"], hung);
 }
 
@@ -125,12 +178,23 @@ async fn commands_succeed_while_the_first_listed_broker_is_frozen() {
     for (arguments, expected) in [
         (&["topic", "create", "created", "--rf", "2"][..], "created"),
         (&["topic", "list"], "created"),
-        (&["subscribe", &topic.name, "--from", "earliest", "--max", "1"], "before"),
+        (
+            &["subscribe", &topic.name, "--from", "earliest", "--max", "1"],
+            "before",
+        ),
     ] {
         let mut command = tokio::process::Command::new(binary("pubsub"));
-        let output = command.args(arguments).args(["--brokers", &brokers]).output().await.unwrap();
+        let output = command
+            .args(arguments)
+            .args(["--brokers", &brokers])
+            .output()
+            .await
+            .unwrap();
         assert!(output.status.success(), "{output:?}");
-        assert!(String::from_utf8_lossy(&output.stdout).contains(expected), "{output:?}");
+        assert!(
+            String::from_utf8_lossy(&output.stdout).contains(expected),
+            "{output:?}"
+        );
     }
 }
 
@@ -140,10 +204,19 @@ async fn leadership_moves_away_from_both_ends_of_a_cut_link() {
     let (cluster, topic, leader, controller) = start(Settings::with_proxies()).await;
     let follower = cluster.others(controller)[1];
 
-    cluster.proxies().cut([(leader, follower), (follower, leader)]);
-    await_faults(&cluster, controller, json!([{"broker": leader, "cause": "link_down", "peer": follower}]))
-        .await;
-    await_partition(&topic, follower, |partition| partition["leader"] == controller).await;
+    cluster
+        .proxies()
+        .cut([(leader, follower), (follower, leader)]);
+    await_faults(
+        &cluster,
+        controller,
+        json!([{"broker": leader, "cause": "link_down", "peer": follower}]),
+    )
+    .await;
+    await_partition(&topic, follower, |partition| {
+        partition["leader"] == controller
+    })
+    .await;
     assert_eq!(topic.publish(follower, "during").await, 1);
 }
 
@@ -152,9 +225,20 @@ async fn a_controller_is_elected_while_every_sync_is_slow() {
     let _alone = alone().await;
     let (cluster, topic, leader, controller) = start(Settings::with_sync_faults()).await;
 
-    cluster.ids().into_iter().for_each(|id| cluster.slow_syncs(id, Duration::from_millis(300)));
+    cluster
+        .ids()
+        .into_iter()
+        .for_each(|id| cluster.slow_syncs(id, Duration::from_millis(300)));
     cluster.kill9(controller);
-    await_partition(&topic, leader, |partition| ids_of(&partition["isr"]).len() == 2).await;
+    await_partition(&topic, leader, |partition| {
+        ids_of(&partition["isr"]).len() == 2
+    })
+    .await;
     assert_eq!(topic.publish(leader, "during").await, 1);
-    await_faults(&cluster, leader, json!([{"broker": controller, "cause": "unreachable"}])).await;
+    await_faults(
+        &cluster,
+        leader,
+        json!([{"broker": controller, "cause": "unreachable"}]),
+    )
+    .await;
 }

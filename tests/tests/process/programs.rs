@@ -19,7 +19,11 @@ const DEADLINE: Duration = Duration::from_secs(90);
 static CLUSTER: Shared = Shared::new(single);
 
 fn single() -> Settings {
-    Settings { brokers: 1, voters: vec![1], ..Settings::default() }
+    Settings {
+        brokers: 1,
+        voters: vec![1],
+        ..Settings::default()
+    }
 }
 
 /// Prepares a bash script that finds `pubsub` in its path, and knows only broker 1.
@@ -28,7 +32,10 @@ fn shell(cluster: &Cluster, script: &str) -> Command {
     let mut command = Command::new("bash");
     command
         .args(["-o", "pipefail", "-c", script])
-        .env("PATH", format!("{programs}:{}", std::env::var("PATH").unwrap()))
+        .env(
+            "PATH",
+            format!("{programs}:{}", std::env::var("PATH").unwrap()),
+        )
         .env("PUBSUB_BROKERS", cluster.url(1))
         .current_dir(cluster.dir())
         .stdin(Stdio::piped())
@@ -39,17 +46,26 @@ fn shell(cluster: &Cluster, script: &str) -> Command {
 }
 
 async fn soon<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(DEADLINE, future).await.expect("it happens before the deadline")
+    tokio::time::timeout(DEADLINE, future)
+        .await
+        .expect("it happens before the deadline")
 }
 
 async fn run(cluster: &Cluster, script: &str) -> Output {
-    soon(shell(cluster, script).stdin(Stdio::null()).output()).await.unwrap()
+    soon(shell(cluster, script).stdin(Stdio::null()).output())
+        .await
+        .unwrap()
 }
 
 /// Runs a script that must succeed, and returns its output.
 async fn succeed(cluster: &Cluster, script: &str) -> String {
     let output = run(cluster, script).await;
-    assert!(output.status.success(), "{script}: {}\n{}", output.status, text(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{script}: {}\n{}",
+        output.status,
+        text(&output.stderr)
+    );
     text(&output.stdout)
 }
 
@@ -58,5 +74,9 @@ fn text(bytes: &[u8]) -> String {
 }
 
 fn terminate(child: &Child) {
-    kill_process(Pid::from_raw(child.id().unwrap().try_into().unwrap()).unwrap(), Signal::TERM).unwrap();
+    kill_process(
+        Pid::from_raw(child.id().unwrap().try_into().unwrap()).unwrap(),
+        Signal::TERM,
+    )
+    .unwrap();
 }

@@ -21,12 +21,22 @@ const LARGE: usize = 500_000;
 /// Checks that a request was refused, with an error that names the tenant and the quota.
 #[track_caller]
 fn assert_refused(answer: Answer, team: &Team, quota: &str) {
-    let (status, code) =
-        if quota == "stored_bytes" { (507, "QUOTA_EXCEEDED") } else { (429, "RATE_LIMITED") };
-    assert_eq!(answer.header("retry-after").parse::<u64>().is_ok(), status == 429, "{answer}");
+    let (status, code) = if quota == "stored_bytes" {
+        (507, "QUOTA_EXCEEDED")
+    } else {
+        (429, "RATE_LIMITED")
+    };
+    assert_eq!(
+        answer.header("retry-after").parse::<u64>().is_ok(),
+        status == 429,
+        "{answer}"
+    );
     let problem = answer.expect_problem(status, code);
     let named = format!("tenant {} has reached its quota {quota}", team.name);
-    assert!(problem["detail"].as_str().unwrap().starts_with(&named), "{problem}");
+    assert!(
+        problem["detail"].as_str().unwrap().starts_with(&named),
+        "{problem}"
+    );
     assert_eq!(problem["ambiguous"], false);
 }
 
@@ -41,7 +51,8 @@ async fn await_status(status: u16, request: impl AsyncFn() -> Answer) -> Answer 
 }
 
 async fn get(team: &Team, via: u32, path: &str) -> Answer {
-    team.send(via, &format!("GET {path}"), Content::default()).await
+    team.send(via, &format!("GET {path}"), Content::default())
+        .await
 }
 
 fn stored_bytes(described: &Value) -> usize {
@@ -50,19 +61,30 @@ fn stored_bytes(described: &Value) -> usize {
 
 /// Returns the value of one of a tenant's metrics on a broker.
 async fn metric(team: &Team, via: u32, name: &str, quota: &str) -> Option<u64> {
-    let series = format!("pubsub_tenant_{name}{{tenant=\"{}\",quota=\"{quota}\"}} ", team.name);
+    let series = format!(
+        "pubsub_tenant_{name}{{tenant=\"{}\",quota=\"{quota}\"}} ",
+        team.name
+    );
     let text = get(&team.administrator(), via, "/metrics").await.text();
-    text.lines().find_map(|line| line.strip_prefix(&series)?.parse().ok())
+    text.lines()
+        .find_map(|line| line.strip_prefix(&series)?.parse().ok())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connections_of_both_protocols_count_in_the_whole_cluster_until_they_close() {
     let cluster = CLUSTER.get().await;
     let team = Team::create(&cluster, 1, json!({"connections": 2})).await;
-    let connect = async |via| Connection::authenticated(cluster.place(via).kafka, &team.token).await;
-    let (kafka, http) = (connect(1).await.unwrap(), team.with_token(team.token.clone()));
+    let connect =
+        async |via| Connection::authenticated(cluster.place(via).kafka, &team.token).await;
+    let (kafka, http) = (
+        connect(1).await.unwrap(),
+        team.with_token(team.token.clone()),
+    );
     http.publish(2, 1).await.expect(200);
-    team.await_description("both are counted", |described| described["usage"]["connections"] == 2).await;
+    team.await_description("both are counted", |described| {
+        described["usage"]["connections"] == 2
+    })
+    .await;
 
     for via in cluster.ids() {
         let refused = team.publish(via, LARGE).await;
@@ -71,11 +93,17 @@ async fn connections_of_both_protocols_count_in_the_whole_cluster_until_they_clo
         assert!(connect(via).await.is_err());
         team.administrator().publish(via, 1).await.expect(200);
     }
-    assert!(cluster.log(3).contains(&format!("tenant {} has reached its quota connections of 2", team.name)));
+    assert!(cluster.log(3).contains(&format!(
+        "tenant {} has reached its quota connections of 2",
+        team.name
+    )));
     http.publish(2, 1).await.expect(200);
 
     drop((kafka, http));
-    team.await_description("both are closed", |described| described["usage"]["connections"] == 0).await;
+    team.await_description("both are closed", |described| {
+        described["usage"]["connections"] == 0
+    })
+    .await;
     team.publish(3, 1).await.expect(200);
     connect(3).await.unwrap();
 }

@@ -20,11 +20,20 @@ const DEADLINE: Duration = Duration::from_secs(180);
 async fn even(admin: &Admin, count: usize) -> RebalancePlan {
     let look = || async {
         let plan = admin.rebalance_plan().await?;
-        let shares: Vec<_> = plan.brokers.iter().filter(|share| share.replicas > 0).collect();
+        let shares: Vec<_> = plan
+            .brokers
+            .iter()
+            .filter(|share| share.replicas > 0)
+            .collect();
         let is_even = shares.iter().all(|one| {
-            shares.iter().all(|other| one.replicas <= other.replicas + 1 && one.leaders <= other.leaders + 1)
+            shares
+                .iter()
+                .all(|other| one.replicas <= other.replicas + 1 && one.leaders <= other.leaders + 1)
         });
-        ensure!(plan.is_idle() && shares.len() == count && is_even, "{plan:?}");
+        ensure!(
+            plan.is_idle() && shares.len() == count && is_even,
+            "{plan:?}"
+        );
         Ok(plan)
     };
     eventually("replicas and leaders are even", DEADLINE, look).await
@@ -34,8 +43,16 @@ async fn even(admin: &Admin, count: usize) -> RebalancePlan {
 async fn assert_unknown(cluster: &Cluster, id: u32) {
     for via in 1..=3 {
         let look = || async {
-            for path in ["/admin/brokers", "/admin/overview", "/stats", "/healthz/cluster"] {
-                let text = Http::new().get(&format!("{}{path}", cluster.url(via))).await?.text();
+            for path in [
+                "/admin/brokers",
+                "/admin/overview",
+                "/stats",
+                "/healthz/cluster",
+            ] {
+                let text = Http::new()
+                    .get(&format!("{}{path}", cluster.url(via)))
+                    .await?
+                    .text();
                 ensure!(!text.contains(&cluster.url(id)), "{path}: {text}");
             }
             Ok(())
@@ -48,7 +65,13 @@ async fn assert_unknown(cluster: &Cluster, id: u32) {
 async fn three_brokers_become_five_and_three_again_without_losing_a_record() {
     let _alone = alone().await;
     let environment = vec![("PUBSUB_BALANCE".to_owned(), "auto".to_owned())];
-    let cluster = Arc::new(Cluster::ready(Settings { environment, ..Settings::default() }).await);
+    let cluster = Arc::new(
+        Cluster::ready(Settings {
+            environment,
+            ..Settings::default()
+        })
+        .await,
+    );
     let admin = Client::new(&cluster.urls()).unwrap().admin();
     Topic::create(&cluster, 1, "wide", "rf=2&partitions=30").await;
     let mut loaded = Vec::new();
@@ -57,12 +80,20 @@ async fn three_brokers_become_five_and_three_again_without_losing_a_record() {
         loaded.push((Load::start(&cluster, &topic, 1, 1), topic));
     }
     let pinned = &loaded[0].1;
-    admin.elect(&pinned.name, Some(0), Some(BrokerId(2)), false).await.unwrap();
+    admin
+        .elect(&pinned.name, Some(0), Some(BrokerId(2)), false)
+        .await
+        .unwrap();
 
     [4, 5].into_iter().for_each(|id| cluster.add_broker(id));
     let moving = || async {
         let plan = admin.rebalance_plan().await?;
-        ensure!(plan.brokers.iter().any(|share| share.broker_id.0 > 3 && share.replicas > 0), "{plan:?}");
+        ensure!(
+            plan.brokers
+                .iter()
+                .any(|share| share.broker_id.0 > 3 && share.replicas > 0),
+            "{plan:?}"
+        );
         Ok(())
     };
     eventually("replicas move to the new brokers", DEADLINE, moving).await;
@@ -71,13 +102,19 @@ async fn three_brokers_become_five_and_three_again_without_losing_a_record() {
     cluster.controller_among(&cluster.others(controller)).await;
     cluster.start_broker(controller);
     let plan = even(&admin, 5).await;
-    assert_eq!((plan.automatic, plan.pinned_topics), (true, vec![pinned.name.clone()]));
+    assert_eq!(
+        (plan.automatic, plan.pinned_topics),
+        (true, vec![pinned.name.clone()])
+    );
     pinned.wait_isr(1, &[1, 2, 3]).await;
     admin.unpin(&pinned.name).await.unwrap();
 
     for id in [4, 5] {
         admin.drain(BrokerId(id)).await.unwrap();
-        assert!(admin.forget_broker(BrokerId(id)).await.is_err(), "broker {id} still runs");
+        assert!(
+            admin.forget_broker(BrokerId(id)).await.is_err(),
+            "broker {id} still runs"
+        );
     }
     assert_eq!(even(&admin, 3).await.pinned, 0);
     for id in [4, 5] {
@@ -95,8 +132,19 @@ async fn three_brokers_become_five_and_three_again_without_losing_a_record() {
     cluster.wipe(5);
     [4, 5].into_iter().for_each(|id| cluster.start_broker(id));
     cluster.wait_ready().await;
-    assert!(admin.brokers().await.unwrap().brokers.iter().all(|broker| !broker.draining));
+    assert!(
+        admin
+            .brokers()
+            .await
+            .unwrap()
+            .brokers
+            .iter()
+            .all(|broker| !broker.draining)
+    );
     let cancelled = admin.cancel_rebalance().await.unwrap();
-    assert!(!cancelled.running && cancelled.brokers.len() == 5, "{cancelled:?}");
+    assert!(
+        !cancelled.running && cancelled.brokers.len() == 5,
+        "{cancelled:?}"
+    );
     assert!(admin.rebalance().await.unwrap().running);
 }

@@ -22,7 +22,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::process::Command;
 
-static CLUSTER: Shared = Shared::new(|| Settings { kafka: true, ..Settings::default() });
+static CLUSTER: Shared = Shared::new(|| Settings {
+    kafka: true,
+    ..Settings::default()
+});
 
 const WAIT_MAX: Duration = Duration::from_secs(90);
 
@@ -44,15 +47,33 @@ impl Queue {
     async fn on(cluster: &Arc<Cluster>, topic: &str, group: &str) -> Self {
         let admin = Client::new(&cluster.urls()).unwrap().admin();
         let (topic, group) = (Topic::named(cluster, topic), group.to_owned());
-        let queue = Self { cluster: Arc::clone(cluster), topic, group, admin };
-        queue.set(json!({"max_attempts": 1, "ack_wait_ms": 600_000})).await;
+        let queue = Self {
+            cluster: Arc::clone(cluster),
+            topic,
+            group,
+            admin,
+        };
+        queue
+            .set(json!({"max_attempts": 1, "ack_wait_ms": 600_000}))
+            .await;
         queue
     }
 
     async fn send(&self, via: u32, operation: &str, body: Value) -> reqwest::Result<Answer> {
         let (method, path) = operation.split_once(' ').unwrap();
-        let content = if body.is_null() { Content::default() } else { Content::json(body.to_string()) };
-        Http::new().try_send(method, &format!("{}{path}", self.cluster.url(via)), content, WAIT_MAX).await
+        let content = if body.is_null() {
+            Content::default()
+        } else {
+            Content::json(body.to_string())
+        };
+        Http::new()
+            .try_send(
+                method,
+                &format!("{}{path}", self.cluster.url(via)),
+                content,
+                WAIT_MAX,
+            )
+            .await
     }
 
     async fn call(&self, operation: &str, body: Value) -> Value {
@@ -61,7 +82,8 @@ impl Queue {
 
     async fn set(&self, mut settings: Value) {
         settings["topic"] = json!(self.topic.name);
-        self.call(&format!("PATCH /groups/{}", self.group), settings).await;
+        self.call(&format!("PATCH /groups/{}", self.group), settings)
+            .await;
     }
 
     /// Takes jobs until it has this many.
@@ -81,8 +103,7 @@ impl Queue {
     /// Reports jobs in one of the lists of an acknowledgement.
     async fn report(&self, list: &str, jobs: &[Value]) {
         let receipts: Vec<&Value> = jobs.iter().map(|job| &job["receipt"]).collect();
-        let ack =
-            json!({"topic": self.topic.name, "group_id": self.group, list: receipts, "reason": "broken"});
+        let ack = json!({"topic": self.topic.name, "group_id": self.group, list: receipts, "reason": "broken"});
         self.call("POST /ack", ack).await;
     }
 
@@ -92,7 +113,11 @@ impl Queue {
         self.report("dead", &self.take(count).await).await;
         eventually("the dead letters are written", WAIT_MAX, async || {
             let letters = self.list(false, 1_000).await;
-            ensure!(letters.len() == before + count, "{} dead letters", letters.len());
+            ensure!(
+                letters.len() == before + count,
+                "{} dead letters",
+                letters.len()
+            );
             Ok(letters)
         })
         .await
@@ -102,7 +127,11 @@ impl Queue {
         let (mut query, mut all) = (DeadLetterQuery::default(), Vec::new());
         (query.include_redriven, query.limit) = (include_redriven, Some(limit));
         loop {
-            let page = self.admin.dead_letters(&self.group, &self.topic.name, &query).await.unwrap();
+            let page = self
+                .admin
+                .dead_letters(&self.group, &self.topic.name, &query)
+                .await
+                .unwrap();
             assert!(page.dead_letters.len() <= limit as usize);
             all.extend(page.dead_letters);
             query.after = page.next;
@@ -113,7 +142,13 @@ impl Queue {
     }
 
     async fn redrive(&self) -> (u64, u64, usize) {
-        counts(&self.admin.redrive(&self.group, &self.topic.name).await.unwrap())
+        counts(
+            &self
+                .admin
+                .redrive(&self.group, &self.topic.name)
+                .await
+                .unwrap(),
+        )
     }
 
     /// Returns what a broker writes for the job at an offset, whose value is that offset.
@@ -128,13 +163,19 @@ impl Queue {
     /// Creates the dead-letter topic with one partition.
     async fn create_dead_letter_topic(&self) -> Topic {
         let name = format!("{}.dead", self.topic.name);
-        self.call("POST /admin/topics?wait=ready", json!({"name": name, "rf": 3})).await;
+        self.call(
+            "POST /admin/topics?wait=ready",
+            json!({"name": name, "rf": 3}),
+        )
+        .await;
         Topic::named(&self.cluster, &name)
     }
 
     /// Writes dead letters directly, which is faster than failing that many jobs.
     async fn write_letters(&self, to: &Topic, offsets: Range<u64>, partitions: u64) {
-        let letters: Vec<Value> = offsets.map(|offset| self.letter(offset % partitions, offset)).collect();
+        let letters: Vec<Value> = offsets
+            .map(|offset| self.letter(offset % partitions, offset))
+            .collect();
         for some in letters.chunks(2_000) {
             publish(to, some).await;
         }
@@ -144,7 +185,9 @@ impl Queue {
     async fn records(&self, partition: u32) -> Vec<Value> {
         let mut all: Vec<Value> = Vec::new();
         loop {
-            let from = all.last().map_or(0, |last| last["offset"].as_u64().unwrap() + 1);
+            let from = all
+                .last()
+                .map_or(0, |last| last["offset"].as_u64().unwrap() + 1);
             let path = format!(
                 "GET /topics/{}/records?partition={partition}&from={from}&max_records=1000",
                 self.topic.name
@@ -160,23 +203,46 @@ impl Queue {
     /// Runs the CLI, and returns its exit code and output.
     async fn cli(&self, line: &str) -> (i32, String) {
         let mut command = Command::new(binary("pubsub"));
-        command.args(line.split(' ')).env("PUBSUB_BROKERS", self.cluster.urls().join(","));
+        command
+            .args(line.split(' '))
+            .env("PUBSUB_BROKERS", self.cluster.urls().join(","));
         let output = command.stdin(Stdio::null()).kill_on_drop(true).output();
-        let output = tokio::time::timeout(WAIT_MAX, output).await.expect("the command ends").unwrap();
-        (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+        let output = tokio::time::timeout(WAIT_MAX, output)
+            .await
+            .expect("the command ends")
+            .unwrap();
+        (
+            output.status.code().unwrap(),
+            String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
+        )
     }
 }
 
 async fn publish(topic: &Topic, records: &[Value]) {
-    topic.post(1, "", Content::json(json!({"records": records}).to_string())).await.unwrap().expect(200);
+    topic
+        .post(
+            1,
+            "",
+            Content::json(json!({"records": records}).to_string()),
+        )
+        .await
+        .unwrap()
+        .expect(200);
 }
 
 fn counts(result: &Redriven) -> (u64, u64, usize) {
-    (result.redriven, result.already_redriven, result.skipped.len())
+    (
+        result.redriven,
+        result.already_redriven,
+        result.skipped.len(),
+    )
 }
 
 fn values(records: &[Value]) -> Vec<u64> {
-    records.iter().map(|record| record["value"].as_u64().unwrap()).collect()
+    records
+        .iter()
+        .map(|record| record["value"].as_u64().unwrap())
+        .collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -184,39 +250,92 @@ async fn dead_letters_return_once_and_only_to_their_group() {
     let cluster = CLUSTER.get().await;
     let queue = Queue::create(&cluster, "rf=3").await;
     let other = Queue::on(&cluster, &queue.topic.name, &unique("other")).await;
-    assert_eq!((queue.list(true, 100).await.len(), queue.redrive().await), (0, (0, 0, 0)));
+    assert_eq!(
+        (queue.list(true, 100).await.len(), queue.redrive().await),
+        (0, (0, 0, 0))
+    );
     queue.topic.publish_many(1, (0..4).map(Value::from)).await;
     let foreign = other.fail(4).await[0].id();
     let letters = queue.fail(4).await;
     assert!(
-        letters.iter().all(|letter| letter.reason == "broken" && letter.attempts == 1 && !letter.redriven)
+        letters
+            .iter()
+            .all(|letter| letter.reason == "broken" && letter.attempts == 1 && !letter.redriven)
     );
 
     let (group, topic) = (&queue.group, &queue.topic.name);
-    let selected = [letters[1].id(), foreign, DeadLetterId::new(0, 99), DeadLetterId::new(7, 0)];
+    let selected = [
+        letters[1].id(),
+        foreign,
+        DeadLetterId::new(0, 99),
+        DeadLetterId::new(7, 0),
+    ];
     for expected in [(1, 0, 3), (0, 1, 3)] {
-        assert_eq!(counts(&queue.admin.redrive_selected(group, topic, &selected).await.unwrap()), expected);
+        assert_eq!(
+            counts(
+                &queue
+                    .admin
+                    .redrive_selected(group, topic, &selected)
+                    .await
+                    .unwrap()
+            ),
+            expected
+        );
     }
     let nothing = json!({"topic": topic, "dead_letters": []});
-    assert_eq!(queue.call(&format!("POST /groups/{group}/redrive"), nothing).await["redriven"], 0);
-    let flags: Vec<bool> = queue.list(true, 1).await.iter().map(|letter| letter.redriven).collect();
-    assert_eq!((flags, queue.list(false, 2).await.len()), (vec![false, true, false, false], 3));
-    let (code, listed) = queue.cli(&format!("group dead-letters {group} --topic {topic}")).await;
+    assert_eq!(
+        queue
+            .call(&format!("POST /groups/{group}/redrive"), nothing)
+            .await["redriven"],
+        0
+    );
+    let flags: Vec<bool> = queue
+        .list(true, 1)
+        .await
+        .iter()
+        .map(|letter| letter.redriven)
+        .collect();
+    assert_eq!(
+        (flags, queue.list(false, 2).await.len()),
+        (vec![false, true, false, false], 3)
+    );
+    let (code, listed) = queue
+        .cli(&format!("group dead-letters {group} --topic {topic}"))
+        .await;
     assert_eq!((code, listed.matches("broken").count()), (0, 3), "{listed}");
-    let (code, report) = queue.cli(&format!("group redrive {group} --topic {topic} --id 0:99")).await;
+    let (code, report) = queue
+        .cli(&format!("group redrive {group} --topic {topic} --id 0:99"))
+        .await;
     assert!(code == 1 && report.contains("no dead letter"), "{report}");
-    let (code, report) = queue.cli(&format!("group redrive {group} --topic {topic}")).await;
-    assert!(code == 0 && report.contains("3 redriven, 1 already redriven, 0 skipped"), "{report}");
-    assert_eq!((queue.redrive().await, queue.list(false, 100).await.len()), ((0, 4, 0), 0));
+    let (code, report) = queue
+        .cli(&format!("group redrive {group} --topic {topic}"))
+        .await;
+    assert!(
+        code == 0 && report.contains("3 redriven, 1 already redriven, 0 skipped"),
+        "{report}"
+    );
+    assert_eq!(
+        (queue.redrive().await, queue.list(false, 100).await.len()),
+        ((0, 4, 0), 0)
+    );
 
     // A job that fails again has a new dead letter.
     assert_eq!(queue.fail(1).await[0].value.get(), letters[1].value.get());
     assert_eq!(queue.redrive().await, (1, 4, 0));
     let mut returned = values(&queue.take(4).await);
     returned.sort_unstable();
-    assert_eq!((returned, queue.records(0).await.len()), (vec![0, 1, 2, 3], 9));
+    assert_eq!(
+        (returned, queue.records(0).await.len()),
+        (vec![0, 1, 2, 3], 9)
+    );
     queue.topic.publish(1, 50).await;
-    assert_eq!((values(&other.take(1).await), other.list(false, 100).await.len()), (vec![50], 4));
+    assert_eq!(
+        (
+            values(&other.take(1).await),
+            other.list(false, 100).await.len()
+        ),
+        (vec![50], 4)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -232,9 +351,17 @@ async fn a_dead_letter_that_was_written_twice_returns_once_but_a_failure_after_a
     publish(&dead, &twin).await;
     assert_eq!(queue.redrive().await, (0, 3, 0));
 
-    queue.call(&format!("POST /groups/{}/reset", queue.group), json!({"to": "earliest"})).await;
+    queue
+        .call(
+            &format!("POST /groups/{}/reset", queue.group),
+            json!({"to": "earliest"}),
+        )
+        .await;
     assert_eq!(queue.fail(1).await[0].value.get(), "7");
-    assert_eq!((queue.redrive().await, values(&queue.records(0).await)), ((1, 3, 0), vec![7, 7, 7]));
+    assert_eq!(
+        (queue.redrive().await, values(&queue.records(0).await)),
+        ((1, 3, 0), vec![7, 7, 7])
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -246,25 +373,51 @@ async fn marks_outlive_the_queues_topic_and_are_restored_from_a_backup() {
     queue.write_letters(&dead, 0..3, 3).await;
     assert_eq!(queue.redrive().await, (3, 0, 0));
     queue.write_letters(&dead, 3..6, 3).await;
-    queue.call(&format!("DELETE /admin/topics/{topic}"), Value::Null).await;
-    queue.call("POST /admin/topics?wait=ready", json!({"name": topic, "rf": 3})).await;
+    queue
+        .call(&format!("DELETE /admin/topics/{topic}"), Value::Null)
+        .await;
+    queue
+        .call(
+            "POST /admin/topics?wait=ready",
+            json!({"name": topic, "rf": 3}),
+        )
+        .await;
     queue.set(json!({})).await;
-    assert_eq!((queue.redrive().await, values(&queue.records(0).await)), ((3, 3, 0), vec![3, 4, 5]));
+    assert_eq!(
+        (queue.redrive().await, values(&queue.records(0).await)),
+        ((3, 3, 0), vec![3, 4, 5])
+    );
 
     queue.write_letters(&dead, 6..7, 1).await;
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("backup").display().to_string();
-    let (code, output) = queue.cli(&format!("backup {path} --topic {topic} --topic {}", dead.name)).await;
+    let (code, output) = queue
+        .cli(&format!(
+            "backup {path} --topic {topic} --topic {}",
+            dead.name
+        ))
+        .await;
     assert_eq!(code, 0, "{output}");
-    queue.call(&format!("DELETE /groups/{group}"), Value::Null).await;
+    queue
+        .call(&format!("DELETE /groups/{group}"), Value::Null)
+        .await;
     queue.set(json!({})).await;
-    assert_eq!(queue.list(false, 100).await.len(), 7, "the marks are deleted with the group");
+    assert_eq!(
+        queue.list(false, 100).await.len(),
+        7,
+        "the marks are deleted with the group"
+    );
     for name in [topic, &dead.name] {
-        queue.call(&format!("DELETE /admin/topics/{name}"), Value::Null).await;
+        queue
+            .call(&format!("DELETE /admin/topics/{name}"), Value::Null)
+            .await;
     }
     let (code, output) = queue.cli(&format!("restore {path}")).await;
     assert_eq!(code, 0, "{output}");
-    assert_eq!((queue.redrive().await, values(&queue.records(0).await)), ((1, 6, 0), vec![3, 4, 5, 6]));
+    assert_eq!(
+        (queue.redrive().await, values(&queue.records(0).await)),
+        ((1, 6, 0), vec![3, 4, 5, 6])
+    );
 }
 
 /// Redrives many dead letters request by request, while new ones arrive.
@@ -278,17 +431,28 @@ async fn redrive_many(count: u64) {
     loop {
         let response = queue.call(&route, request.clone()).await;
         redriven += response["redriven"].as_u64().unwrap();
-        let Some(next) = response.get("next") else { break };
+        let Some(next) = response.get("next") else {
+            break;
+        };
         request["after"] = next.clone();
-        queue.write_letters(&dead, count + late..count + late + 1, 1).await;
+        queue
+            .write_letters(&dead, count + late..count + late + 1, 1)
+            .await;
         late += 1;
     }
-    assert!(redriven == count && late > 0, "{redriven} redriven, {late} written meanwhile");
+    assert!(
+        redriven == count && late > 0,
+        "{redriven} redriven, {late} written meanwhile"
+    );
     assert_eq!(queue.list(false, 1_000).await.len() as u64, late);
     // One request is enough, although it may not read that many records.
     let again = queue.call(&route, json!({"topic": queue.topic.name})).await;
     assert_eq!(
-        (&again["redriven"], &again["already_redriven"], again.get("next")),
+        (
+            &again["redriven"],
+            &again["already_redriven"],
+            again.get("next")
+        ),
         (&json!(late), &json!(count), None)
     );
     assert!(values(&queue.records(0).await) == Vec::from_iter(0..count + late));

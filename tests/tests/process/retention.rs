@@ -25,7 +25,11 @@ fn batch() -> Vec<u8> {
     for _ in 0..100 {
         builder.push(None, b"", ValueKind::Bytes, &[b'x'; 1_000]);
     }
-    builder.build(0, Default::default(), 0).unwrap().bytes().to_vec()
+    builder
+        .build(0, Default::default(), 0)
+        .unwrap()
+        .bytes()
+        .to_vec()
 }
 
 async fn fill(topic: &Topic, via: u32, bytes: u64) {
@@ -41,7 +45,9 @@ async fn bounds(topic: &Topic, id: u32) -> anyhow::Result<(u64, u64)> {
     let seen = topic.replicas(id).await?;
     let of = |name: &str| seen["partitions"][0][name].as_u64();
     let (start, end) = (of("log_start"), of("log_end"));
-    start.zip(end).ok_or_else(|| anyhow::anyhow!("no bounds in {seen}"))
+    start
+        .zip(end)
+        .ok_or_else(|| anyhow::anyhow!("no bounds in {seen}"))
 }
 
 fn file_size(path: &Path) -> u64 {
@@ -50,9 +56,19 @@ fn file_size(path: &Path) -> u64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_topic_bounded_in_bytes_keeps_the_newest_and_files_stay_small() {
-    let bound = MIB * std::env::var("RETENTION_MIB").ok().and_then(|text| text.parse().ok()).unwrap_or(1);
+    let bound = MIB
+        * std::env::var("RETENTION_MIB")
+            .ok()
+            .and_then(|text| text.parse().ok())
+            .unwrap_or(1);
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);
-    let topic = Topic::create(&cluster, 1, "bounded", &format!("rf=3&retention_bytes={bound}")).await;
+    let topic = Topic::create(
+        &cluster,
+        1,
+        "bounded",
+        &format!("rf=3&retention_bytes={bound}"),
+    )
+    .await;
     fill(&topic, 1, 10 * bound + bound / 4).await;
     let size = u64::try_from(batch().len()).unwrap();
     let bytes = |start: u64, end: u64| (end - start) / 100 * size;
@@ -64,22 +80,37 @@ async fn a_topic_bounded_in_bytes_keeps_the_newest_and_files_stay_small() {
         })
         .await;
         // What is kept is the newest, as much as fits up to a batch.
-        assert!(bytes(start, end) + size > bound, "{start}..{end} on broker {id}");
+        assert!(
+            bytes(start, end) + size > bound,
+            "{start}..{end} on broker {id}"
+        );
     }
-    let first = topic.poll(2, "from_offset=0&max_records=1&timeout_ms=2000").await.unwrap().expect(200);
+    let first = topic
+        .poll(2, "from_offset=0&max_records=1&timeout_ms=2000")
+        .await
+        .unwrap()
+        .expect(200);
     let start = first["records"][0]["offset"].as_u64().unwrap();
-    assert!(start > 0, "reading from the beginning begins at the log start: {first}");
+    assert!(
+        start > 0,
+        "reading from the beginning begins at the log start: {first}"
+    );
     for id in [1, 2, 3] {
         let data = cluster.place(id).data;
-        let (file, wal) =
-            (file_size(&data.join("pubsub.sqlite")), file_size(&data.join("pubsub.sqlite-wal")));
+        let (file, wal) = (
+            file_size(&data.join("pubsub.sqlite")),
+            file_size(&data.join("pubsub.sqlite-wal")),
+        );
         eprintln!(
             "broker {id}: {} MiB published, file {} MiB, write-ahead log {} MiB",
             10 * bound / MIB,
             file / MIB,
             wal / MIB
         );
-        assert!(file <= 3 * bound.max(8 * MIB), "{file} bytes on broker {id}");
+        assert!(
+            file <= 3 * bound.max(8 * MIB),
+            "{file} bytes on broker {id}"
+        );
     }
 }
 
@@ -101,7 +132,11 @@ async fn records_go_once_they_are_too_old_and_offsets_go_on() {
     assert_eq!(topic.publish(2, "later").await, 5);
     let url = format!("{}/admin/topics/{}", cluster.url(1), topic.name);
     let kept = Content::json(json!({"retention_ms": null}).to_string());
-    Http::new().send("PATCH", &url, kept).await.unwrap().expect(200);
+    Http::new()
+        .send("PATCH", &url, kept)
+        .await
+        .unwrap()
+        .expect(200);
     let offset = topic.publish(3, "for ever").await;
     assert_eq!(offset, 6);
 }
@@ -109,28 +144,48 @@ async fn records_go_once_they_are_too_old_and_offsets_go_on() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_was_away_for_longer_than_records_are_kept_starts_over() {
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);
-    let topic = Topic::create(&cluster, 1, "away", &format!("rf=3&min_isr=2&retention_bytes={MIB}")).await;
+    let topic = Topic::create(
+        &cluster,
+        1,
+        "away",
+        &format!("rf=3&min_isr=2&retention_bytes={MIB}"),
+    )
+    .await;
     fill(&topic, 1, MIB / 2).await;
     let leader = topic.leader().await;
-    let away = [1, 2, 3].into_iter().find(|id| *id != leader && *id != 3).unwrap_or(1);
+    let away = [1, 2, 3]
+        .into_iter()
+        .find(|id| *id != leader && *id != 3)
+        .unwrap_or(1);
     let others: Vec<u32> = cluster.others(away);
     let (_, before) = bounds(&topic, away).await.unwrap();
     cluster.kill9(away);
     topic.wait_isr(others[0], &others).await;
     fill(&topic, others[0], 4 * MIB).await;
-    eventually("all that the replica had is deleted", WAIT_MAX, async || {
-        let (start, _) = bounds(&topic, topic.leader_among(&others).await).await?;
-        ensure!(start > before, "the log starts at {start}, it had {before}");
-        Ok(())
-    })
+    eventually(
+        "all that the replica had is deleted",
+        WAIT_MAX,
+        async || {
+            let (start, _) = bounds(&topic, topic.leader_among(&others).await).await?;
+            ensure!(start > before, "the log starts at {start}, it had {before}");
+            Ok(())
+        },
+    )
     .await;
     cluster.start_broker(away);
     topic.wait_isr(others[0], &[1, 2, 3]).await;
     eventually("it has what the others have", WAIT_MAX, async || {
-        let (theirs, mine) = (bounds(&topic, others[0]).await?, bounds(&topic, away).await?);
+        let (theirs, mine) = (
+            bounds(&topic, others[0]).await?,
+            bounds(&topic, away).await?,
+        );
         ensure!(theirs == mine, "{mine:?}, the others {theirs:?}");
         let (records, _) = topic.local(away, mine.0).await?;
-        ensure!(u64::try_from(records.len())? == mine.1 - mine.0, "{} records", records.len());
+        ensure!(
+            u64::try_from(records.len())? == mine.1 - mine.0,
+            "{} records",
+            records.len()
+        );
         Ok(())
     })
     .await;

@@ -38,19 +38,36 @@ fn put(directory: &Path, certificate: &str, key: &str) {
 
 fn settings(directory: &Path, more: &[(&str, &str)]) -> Settings {
     let now = directory.join("now").display().to_string();
-    let variables = more.iter().copied().chain([("PUBSUB_TLS_DIR", now.as_str())]);
-    let environment = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-    Settings { environment, ..Settings::default() }
+    let variables = more
+        .iter()
+        .copied()
+        .chain([("PUBSUB_TLS_DIR", now.as_str())]);
+    let environment = variables
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .collect();
+    Settings {
+        environment,
+        ..Settings::default()
+    }
 }
 
 /// Returns the clients' addresses of all brokers, encrypted.
 fn encrypted(cluster: &Cluster) -> Vec<String> {
-    cluster.urls().iter().map(|url| url.replace("http://", "https://")).collect()
+    cluster
+        .urls()
+        .iter()
+        .map(|url| url.replace("http://", "https://"))
+        .collect()
 }
 
 fn client(urls: &[String], authorities: Vec<Vec<u8>>, credentials: Credentials) -> Client {
     let retry = RetryPolicy::default().within(Duration::from_secs(5));
-    let config = TransportConfig { ca_pem: authorities, credentials, retry, ..TransportConfig::default() };
+    let config = TransportConfig {
+        ca_pem: authorities,
+        credentials,
+        retry,
+        ..TransportConfig::default()
+    };
     Client::with_config(urls, config).unwrap()
 }
 
@@ -60,25 +77,54 @@ async fn a_cluster_runs_without_one_plain_connection() {
     let authority = certify(directory.path());
     let cluster = Cluster::start(settings(directory.path(), &[("PUBSUB_TLS_ONLY", "true")]));
     // Whoever has the secret needs no certificate.
-    let insider = client(&cluster.urls(), Vec::new(), Credentials::Secret(PeerSecret::new(SECRET).unwrap()));
+    let insider = client(
+        &cluster.urls(),
+        Vec::new(),
+        Credentials::Secret(PeerSecret::new(SECRET).unwrap()),
+    );
     let topic = json!({"name": "sealed", "partitions": 3, "replication_factor": 3, "min_isr": 3});
     let topic = serde_json::from_value(topic).unwrap();
     eventually("the topic is made", READY_DEADLINE, async || {
-        insider.admin().create_topic(&topic).await.map(|_| ()).map_err(Into::into)
+        insider
+            .admin()
+            .create_topic(&topic)
+            .await
+            .map(|_| ())
+            .map_err(Into::into)
     })
     .await;
     for url in encrypted(&cluster) {
         let client = client(&[url], vec![authority.clone()], Credentials::None);
         for number in 0..6 {
-            client.producer("sealed").publish(&NewRecord::json(&json!(number)).unwrap()).await.unwrap();
+            client
+                .producer("sealed")
+                .publish(&NewRecord::json(&json!(number)).unwrap())
+                .await
+                .unwrap();
         }
         let named = client.admin().brokers().await.unwrap();
-        assert!(named.brokers.iter().all(|broker| broker.api_base.starts_with("https://")), "{named:?}");
+        assert!(
+            named
+                .brokers
+                .iter()
+                .all(|broker| broker.api_base.starts_with("https://")),
+            "{named:?}"
+        );
     }
-    let refused = Http::new().send("GET", &format!("{}/livez", cluster.url(1)), Content::default()).await;
+    let refused = Http::new()
+        .send(
+            "GET",
+            &format!("{}/livez", cluster.url(1)),
+            Content::default(),
+        )
+        .await;
     refused.unwrap().expect_problem(426, "TLS_REQUIRED");
     let peer = format!("http://{}/internal/messages", cluster.place(1).peer);
-    Http::new().send("POST", &peer, Content::default()).await.unwrap().expect_problem(426, "TLS_REQUIRED");
+    Http::new()
+        .send("POST", &peer, Content::default())
+        .await
+        .unwrap()
+        .expect_problem(426, "TLS_REQUIRED");
 }
 
 #[tokio::test]
@@ -91,7 +137,11 @@ async fn a_renewed_certificate_is_picked_up_without_a_restart_or_a_failed_publis
     // It must go on whichever certificate a new connection meets.
     let second_directory = TempDir::new().unwrap();
     let second = certify(second_directory.path());
-    let steady = client(&urls, vec![first.clone(), second.clone()], Credentials::None);
+    let steady = client(
+        &urls,
+        vec![first.clone(), second.clone()],
+        Credentials::None,
+    );
     let topic = serde_json::from_value(json!({"name": "renewed"})).unwrap();
     steady.admin().create_topic(&topic).await.unwrap();
     let done = Arc::new(AtomicBool::new(false));
@@ -100,7 +150,10 @@ async fn a_renewed_certificate_is_picked_up_without_a_restart_or_a_failed_publis
         async move {
             let mut published = 0;
             while !done.load(Ordering::Relaxed) {
-                steady.producer("renewed").publish(&NewRecord::json(&json!(published)).unwrap()).await?;
+                steady
+                    .producer("renewed")
+                    .publish(&NewRecord::json(&json!(published)).unwrap())
+                    .await?;
                 published += 1;
             }
             anyhow::Ok(published)
@@ -110,10 +163,23 @@ async fn a_renewed_certificate_is_picked_up_without_a_restart_or_a_failed_publis
         .map(|name| std::fs::read_to_string(second_directory.path().join(name)).unwrap());
     put(directory.path(), &certificate, &key);
     for url in &urls {
-        eventually("the new certificate is shown", Duration::from_secs(30), async || {
-            let fresh = client(std::slice::from_ref(url), vec![second.clone()], Credentials::None);
-            fresh.admin().brokers().await.map(|_| ()).map_err(Into::into)
-        })
+        eventually(
+            "the new certificate is shown",
+            Duration::from_secs(30),
+            async || {
+                let fresh = client(
+                    std::slice::from_ref(url),
+                    vec![second.clone()],
+                    Credentials::None,
+                );
+                fresh
+                    .admin()
+                    .brokers()
+                    .await
+                    .map(|_| ())
+                    .map_err(Into::into)
+            },
+        )
         .await;
     }
     // What can't be used changes nothing.
@@ -123,7 +189,11 @@ async fn a_renewed_certificate_is_picked_up_without_a_restart_or_a_failed_publis
         Ok(())
     })
     .await;
-    client(&urls[..1], vec![second], Credentials::None).admin().brokers().await.unwrap();
+    client(&urls[..1], vec![second], Credentials::None)
+        .admin()
+        .brokers()
+        .await
+        .unwrap();
     done.store(true, Ordering::Relaxed);
     assert!(publishing.await.unwrap().unwrap() > 100);
 }
@@ -134,9 +204,20 @@ async fn probes_and_metrics_need_neither_a_token_nor_a_certificate() {
     let port = probes.port().to_string();
     let directory = TempDir::new().unwrap();
     certify(directory.path());
-    let closed = [("PUBSUB_PROBE_PORT", port.as_str()), ("PUBSUB_AUTH", "on"), ("PUBSUB_TLS_ONLY", "true")];
-    let alone = Settings { brokers: 1, voters: vec![1], ..settings(directory.path(), &closed) };
-    let _cluster = Cluster::start(Settings { discovery: false, ..alone });
+    let closed = [
+        ("PUBSUB_PROBE_PORT", port.as_str()),
+        ("PUBSUB_AUTH", "on"),
+        ("PUBSUB_TLS_ONLY", "true"),
+    ];
+    let alone = Settings {
+        brokers: 1,
+        voters: vec![1],
+        ..settings(directory.path(), &closed)
+    };
+    let _cluster = Cluster::start(Settings {
+        discovery: false,
+        ..alone
+    });
     eventually("the broker is ready", READY_DEADLINE, async || {
         let answer = Http::new().get(&format!("http://{probes}/readyz")).await?;
         anyhow::ensure!(answer.status == 200, "{}", answer.text());
@@ -144,6 +225,14 @@ async fn probes_and_metrics_need_neither_a_token_nor_a_certificate() {
     })
     .await;
     for path in ["livez", "metrics"] {
-        assert_eq!(Http::new().get(&format!("http://{probes}/{path}")).await.unwrap().status, 200, "{path}");
+        assert_eq!(
+            Http::new()
+                .get(&format!("http://{probes}/{path}"))
+                .await
+                .unwrap()
+                .status,
+            200,
+            "{path}"
+        );
     }
 }

@@ -16,22 +16,45 @@ use tokio::process::Command;
 const DEADLINE: Duration = Duration::from_secs(60);
 
 async fn start() -> Arc<Cluster> {
-    Arc::new(Cluster::ready(Settings { kafka: true, ..Settings::default() }).await)
+    Arc::new(
+        Cluster::ready(Settings {
+            kafka: true,
+            ..Settings::default()
+        })
+        .await,
+    )
 }
 
 /// Opens a transaction with one record in partition 0.
 async fn begin(cluster: &Cluster, id: &str, topic: &Topic, version: Version) -> Transactor {
-    let mut producer = Transactor::init(cluster.place(1).kafka, id, version).await.unwrap();
-    assert_eq!(producer.produce(&topic.name, 0, &[Record::of("1")]).await.unwrap().0, 0);
+    let mut producer = Transactor::init(cluster.place(1).kafka, id, version)
+        .await
+        .unwrap();
+    assert_eq!(
+        producer
+            .produce(&topic.name, 0, &[Record::of("1")])
+            .await
+            .unwrap()
+            .0,
+        0
+    );
     producer
 }
 
 /// Returns the exit code and the output, in which columns are one space apart.
 async fn pubsub(url: &str, arguments: &[&str]) -> (i32, String) {
     let mut command = Command::new(binary("pubsub"));
-    let output = command.args(arguments).env("PUBSUB_BROKERS", url).output().await.unwrap();
+    let output = command
+        .args(arguments)
+        .env("PUBSUB_BROKERS", url)
+        .output()
+        .await
+        .unwrap();
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    (output.status.code().unwrap(), text.split_whitespace().collect::<Vec<_>>().join(" "))
+    (
+        output.status.code().unwrap(),
+        text.split_whitespace().collect::<Vec<_>>().join(" "),
+    )
 }
 
 async fn list(cluster: &Cluster, via: u32, query: &str) -> Value {
@@ -51,7 +74,8 @@ async fn await_metric(cluster: &Cluster, series: &str, expected: &[u64]) {
         for url in cluster.urls() {
             let text = Http::new().get(&format!("{url}/metrics")).await?.text();
             let lines = text.lines().filter(|line| line.starts_with(series));
-            found.extend(lines.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()));
+            found
+                .extend(lines.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()));
         }
         found.sort_unstable();
         ensure!(found == expected, "{found:?}");
@@ -61,25 +85,45 @@ async fn await_metric(cluster: &Cluster, series: &str, expected: &[u64]) {
 }
 
 async fn await_values(topic: &Topic, via: u32, expected: &[&str]) {
-    eventually("a reader gets the committed records", DEADLINE, async || {
-        let response = Http::new().get(&topic.url(via, "records?from=earliest")).await?;
-        let records = response.json()["records"].as_array().with_context(|| response.to_string())?.clone();
-        let values: Vec<_> = records.iter().map(|record| record["value"].clone()).collect();
-        ensure!(values == expected, "{values:?}");
-        Ok(())
-    })
+    eventually(
+        "a reader gets the committed records",
+        DEADLINE,
+        async || {
+            let response = Http::new()
+                .get(&topic.url(via, "records?from=earliest"))
+                .await?;
+            let records = response.json()["records"]
+                .as_array()
+                .with_context(|| response.to_string())?
+                .clone();
+            let values: Vec<_> = records
+                .iter()
+                .map(|record| record["value"].clone())
+                .collect();
+            ensure!(values == expected, "{values:?}");
+            Ok(())
+        },
+    )
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_open_transaction_is_listed_and_measured_and_its_abort_releases_readers() {
     let cluster = start().await;
-    let (topic, other) =
-        (Topic::create(&cluster, 1, "blocked", "").await, Topic::create(&cluster, 1, "other", "").await);
+    let (topic, other) = (
+        Topic::create(&cluster, 1, "blocked", "").await,
+        Topic::create(&cluster, 1, "other", "").await,
+    );
     topic.publish(1, "before").await;
     let id = "shop/billing 1?é%2F";
     let mut producer = begin(&cluster, id, &topic, Version::Two).await;
-    assert_eq!(producer.commit_offset("billing", &topic.name, 0, 1).await.unwrap(), 0);
+    assert_eq!(
+        producer
+            .commit_offset("billing", &topic.name, 0, 1)
+            .await
+            .unwrap(),
+        0
+    );
     topic.publish(1, "after").await;
     let mut newer = begin(&cluster, "newer", &other, Version::One).await;
 
@@ -87,27 +131,63 @@ async fn an_open_transaction_is_listed_and_measured_and_its_abort_releases_reade
         let all = list(&cluster, via, "").await;
         let first = &all["transactions"][0];
         assert_eq!(
-            json!([first["transactional_id"], first["state"], first["topics"], first["groups"]]),
+            json!([
+                first["transactional_id"],
+                first["state"],
+                first["topics"],
+                first["groups"]
+            ]),
             json!([id, "ongoing", [{"topic": topic.name, "partitions": [0]}], ["billing"]])
         );
         assert_eq!(json!([all["total"], all["hanging"]]), json!([2, []]));
     }
-    let (code, listed) = pubsub(&cluster.url(2), &["transaction", "list", "--topic", &topic.name]).await;
+    let (code, listed) = pubsub(
+        &cluster.url(2),
+        &["transaction", "list", "--topic", &topic.name],
+    )
+    .await;
     assert_eq!(code, 0, "{listed}");
-    assert!(listed.contains(&format!("{id} ongoing")) && !listed.contains("newer"), "{listed}");
-    assert!(listed.ends_with(&format!("{}/0 billing", topic.name)), "{listed}");
+    assert!(
+        listed.contains(&format!("{id} ongoing")) && !listed.contains("newer"),
+        "{listed}"
+    );
+    assert!(
+        listed.ends_with(&format!("{}/0 billing", topic.name)),
+        "{listed}"
+    );
     let labels = format!("{{topic=\"{}\",partition=\"0\"}}", topic.name);
-    await_metric(&cluster, &format!("pubsub_last_stable_offset{labels}"), &[1]).await;
-    await_metric(&cluster, &format!("pubsub_last_stable_offset_lag{labels}"), &[2]).await;
+    await_metric(
+        &cluster,
+        &format!("pubsub_last_stable_offset{labels}"),
+        &[1],
+    )
+    .await;
+    await_metric(
+        &cluster,
+        &format!("pubsub_last_stable_offset_lag{labels}"),
+        &[2],
+    )
+    .await;
     await_values(&topic, 3, &["before"]).await;
     let backup = tempfile::tempdir().unwrap();
-    let (code, saved) = pubsub(&cluster.url(1), &["backup", backup.path().to_str().unwrap()]).await;
-    assert!(code == 0 && saved.contains(&format!("{} has an open transaction", topic.name)), "{saved}");
+    let (code, saved) = pubsub(
+        &cluster.url(1),
+        &["backup", backup.path().to_str().unwrap()],
+    )
+    .await;
+    assert!(
+        code == 0 && saved.contains(&format!("{} has an open transaction", topic.name)),
+        "{saved}"
+    );
 
     let aborted = pubsub(&cluster.url(3), &["transaction", "abort", id]).await;
     assert_eq!(aborted, (0, format!("aborted the transaction of {id}")));
     await_values(&topic, 3, &["before", "after"]).await;
-    assert_ne!(producer.end(true).await.unwrap(), 0, "the producer learns of the abort");
+    assert_ne!(
+        producer.end(true).await.unwrap(),
+        0,
+        "the producer learns of the abort"
+    );
     newer.commit().await.unwrap();
     await_metric(&cluster, "pubsub_last_stable_offset", &[]).await;
     for outcome in ["commit", "abort"] {
@@ -121,7 +201,11 @@ async fn an_open_transaction_is_listed_and_measured_and_its_abort_releases_reade
     eventually("nothing is listed", DEADLINE, async || {
         let listed = pubsub(&cluster.url(1), &["transaction", "list"]).await;
         ensure!(
-            listed == (0, "no transactions in progress, among those that you may see".to_owned()),
+            listed
+                == (
+                    0,
+                    "no transactions in progress, among those that you may see".to_owned()
+                ),
             "{listed:?}"
         );
         Ok(())
@@ -132,11 +216,27 @@ async fn an_open_transaction_is_listed_and_measured_and_its_abort_releases_reade
 #[tokio::test(flavor = "multi_thread")]
 async fn an_abort_succeeds_only_if_the_transaction_ends_up_aborted() {
     let cluster = start().await;
-    let (topic, url) = (Topic::create(&cluster, 1, "refusals", "").await, cluster.url(2));
-    begin(&cluster, "done", &topic, Version::Two).await.commit().await.unwrap();
-    Transactor::init(cluster.place(1).kafka, "idle", Version::One).await.unwrap();
+    let (topic, url) = (
+        Topic::create(&cluster, 1, "refusals", "").await,
+        cluster.url(2),
+    );
+    begin(&cluster, "done", &topic, Version::Two)
+        .await
+        .commit()
+        .await
+        .unwrap();
+    Transactor::init(cluster.place(1).kafka, "idle", Version::One)
+        .await
+        .unwrap();
     let _open = begin(&cluster, "..", &topic, Version::One).await;
-    let place = ["--topic", &topic.name, "--partition", "0", "--first-offset", "0"];
+    let place = [
+        "--topic",
+        &topic.name,
+        "--partition",
+        "0",
+        "--first-offset",
+        "0",
+    ];
     for (arguments, code, reason) in [
         (&["unknown"][..], 4, "does not exist"),
         (&["done"], 4, "was committed"),
@@ -149,18 +249,29 @@ async fn an_abort_succeeds_only_if_the_transaction_ends_up_aborted() {
         (&[".."], 0, "aborted the transaction of .."),
     ] {
         let result = pubsub(&url, &[&["transaction", "abort"], arguments].concat()).await;
-        assert!(result.0 == code && result.1.contains(reason), "{arguments:?}: {result:?}");
+        assert!(
+            result.0 == code && result.1.contains(reason),
+            "{arguments:?}: {result:?}"
+        );
     }
-    let misspelled = Http::new().get(&format!("{url}/admin/transactions?topic=missing")).await.unwrap();
+    let misspelled = Http::new()
+        .get(&format!("{url}/admin/transactions?topic=missing"))
+        .await
+        .unwrap();
     misspelled.expect_problem(404, "TOPIC_NOT_FOUND");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transaction_whose_marker_an_unclean_election_lost_is_listed_as_hanging_and_can_be_aborted() {
+async fn a_transaction_whose_marker_an_unclean_election_lost_is_listed_as_hanging_and_can_be_aborted()
+ {
     let cluster = start().await;
-    let topic =
-        Topic::create(&cluster, 1, "hanging", "rf=2&min_isr=1&owner_id=1&unclean_election=true&wait=ready")
-            .await;
+    let topic = Topic::create(
+        &cluster,
+        1,
+        "hanging",
+        "rf=2&min_isr=1&owner_id=1&unclean_election=true&wait=ready",
+    )
+    .await;
     let replicas = ids_of(&topic.replicas(1).await.unwrap()["isr"]);
     let follower = *replicas.iter().find(|id| **id != 1).unwrap();
     let third = 5 - follower;
@@ -171,7 +282,9 @@ async fn a_transaction_whose_marker_an_unclean_election_lost_is_listed_as_hangin
     topic.wait_isr(1, &[1]).await;
     producer.commit().await.unwrap();
     // A new coordinator writes the markers again unless the log shows that they were written.
-    Transactor::init(cluster.place(1).kafka, "lost", Version::Two).await.unwrap();
+    Transactor::init(cluster.place(1).kafka, "lost", Version::Two)
+        .await
+        .unwrap();
     cluster.kill9(1);
     cluster.restart(follower);
 
@@ -187,9 +300,20 @@ async fn a_transaction_whose_marker_an_unclean_election_lost_is_listed_as_hangin
     );
     await_values(&topic, follower, &[]).await;
     let (_, listed) = pubsub(&cluster.url(third), &["transaction", "list"]).await;
-    let command: Vec<_> = listed.split_once("with: pubsub ").expect(&listed).1.split(' ').collect();
+    let command: Vec<_> = listed
+        .split_once("with: pubsub ")
+        .expect(&listed)
+        .1
+        .split(' ')
+        .collect();
     let aborted = pubsub(&cluster.url(third), &command).await;
-    assert_eq!(aborted, (0, format!("aborted the transaction at offset 0 of {}/0", topic.name)));
+    assert_eq!(
+        aborted,
+        (
+            0,
+            format!("aborted the transaction at offset 0 of {}/0", topic.name)
+        )
+    );
     await_values(&topic, third, &["after"]).await;
     assert_eq!(list(&cluster, third, "").await["hanging"], json!([]));
 }

@@ -25,7 +25,10 @@ const WAIT_MAX: Duration = Duration::from_secs(90);
 const MIXED: [u64; 5] = [0, 1, 6, 7, 8];
 
 fn settings() -> Settings {
-    Settings { kafka: true, ..Settings::default() }
+    Settings {
+        kafka: true,
+        ..Settings::default()
+    }
 }
 
 /// A topic with one partition.
@@ -37,7 +40,10 @@ struct Log {
 impl Log {
     async fn create(cluster: &Arc<Cluster>, query: &str) -> Self {
         let topic = Topic::create(cluster, 1, "transactions", &format!("{query}&wait=ready")).await;
-        Self { cluster: Arc::clone(cluster), topic }
+        Self {
+            cluster: Arc::clone(cluster),
+            topic,
+        }
     }
 
     /// Commits 0 and 1, aborts 3 and 4, publishes 6 over HTTP, commits 7 and 8, and aborts 10. The log ends at 12.
@@ -54,26 +60,49 @@ impl Log {
     }
 
     async fn producer(&self) -> Transactor {
-        Transactor::init(self.cluster.place(1).kafka, &unique("producer"), Version::One).await.unwrap()
+        Transactor::init(
+            self.cluster.place(1).kafka,
+            &unique("producer"),
+            Version::One,
+        )
+        .await
+        .unwrap()
     }
 
     async fn leader(&self) -> Connection {
-        Connection::open(self.cluster.place(self.topic.leader().await).kafka).await.unwrap()
+        Connection::open(self.cluster.place(self.topic.leader().await).kafka)
+            .await
+            .unwrap()
     }
 
     /// Adds one batch with these offsets to a producer's transaction.
     async fn write(&self, producer: &mut Transactor, offsets: Range<i64>) {
         let records: Vec<_> = offsets.clone().map(record).collect();
-        assert_eq!(producer.produce(&self.topic.name, 0, &records).await.unwrap(), (0, offsets.start));
+        assert_eq!(
+            producer
+                .produce(&self.topic.name, 0, &records)
+                .await
+                .unwrap(),
+            (0, offsets.start)
+        );
     }
 
     /// Ends a transaction, and waits for its marker at this offset.
     async fn finish(&self, producer: &mut Transactor, commits: bool, marker: i64) {
-        if commits { producer.commit().await } else { producer.abort().await }.unwrap();
+        if commits {
+            producer.commit().await
+        } else {
+            producer.abort().await
+        }
+        .unwrap();
         eventually("the marker is replicated", WAIT_MAX, async || {
-            let end =
-                kafka::list(&mut self.leader().await, &self.topic.name, kafka::UNCOMMITTED, kafka::LATEST)
-                    .await?;
+            let end = kafka::list(
+                &mut self.leader().await,
+                &self.topic.name,
+                kafka::UNCOMMITTED,
+                kafka::LATEST,
+            )
+            .await?;
             ensure!(end == marker + 1, "the high watermark is {end}");
             Ok(())
         })
@@ -86,15 +115,25 @@ impl Log {
     }
 
     async fn page(&self, via: u32, query: &str) -> Value {
-        Http::new().get(&self.topic.url(via, &format!("records?{query}"))).await.unwrap().expect(200)
+        Http::new()
+            .get(&self.topic.url(via, &format!("records?{query}")))
+            .await
+            .unwrap()
+            .expect(200)
     }
 
     /// Waits until every broker reports this high watermark over HTTP.
     async fn await_end(&self, end: u64) {
         for via in self.cluster.ids() {
             eventually("the broker knows the end", WAIT_MAX, async || {
-                let page = Http::new().get(&self.topic.url(via, "records?from=latest")).await?.json();
-                ensure!(page["high_watermark"] == end && page["next_offset"] == end, "{page}");
+                let page = Http::new()
+                    .get(&self.topic.url(via, "records?from=latest"))
+                    .await?
+                    .json();
+                ensure!(
+                    page["high_watermark"] == end && page["next_offset"] == end,
+                    "{page}"
+                );
                 Ok(())
             })
             .await;
@@ -105,7 +144,9 @@ impl Log {
     async fn read(&self, via: u32, records_max: u32) -> Vec<u64> {
         let (mut all, mut next) = (Vec::new(), 0);
         loop {
-            let page = self.page(via, &format!("from={next}&max_records={records_max}")).await;
+            let page = self
+                .page(via, &format!("from={next}&max_records={records_max}"))
+                .await;
             all.extend(offsets(&page));
             next = page["next_offset"].as_u64().unwrap();
             if page["lag"] == 0 {
@@ -118,7 +159,10 @@ impl Log {
 
 /// Returns the record for an offset. Timestamps rise with offsets, and are older than any marker's.
 fn record(offset: i64) -> Record {
-    Record { timestamp_ms: 1_000 + offset, ..Record::of(offset.to_string()) }
+    Record {
+        timestamp_ms: 1_000 + offset,
+        ..Record::of(offset.to_string())
+    }
 }
 
 /// Returns the offsets of the records in a response.

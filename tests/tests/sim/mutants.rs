@@ -9,14 +9,20 @@ use pubsub_tests::sim::search;
 fn found(rule: Weakening, places: &[(&str, u64)]) {
     for (name, seeds) in places {
         let scenario = named(name).unwrap();
-        let Some(violation) = search(1, *seeds, &scenario, &[rule]) else { continue };
+        let Some(violation) = search(1, *seeds, &scenario, &[rule]) else {
+            continue;
+        };
         let seed = violation.seed;
         println!(
             "{rule:?}: {:?} in {name} with seed {seed} at {} ms: {}",
             violation.invariant, violation.at_ms, violation.detail
         );
         let clean = search(seed, 1, &scenario, &[]);
-        assert!(clean.is_none(), "{name} fails with all rules on: {}", clean.unwrap());
+        assert!(
+            clean.is_none(),
+            "{name} fails with all rules on: {}",
+            clean.unwrap()
+        );
         return;
     }
     panic!("without {rule:?} nothing breaks in {places:?}");

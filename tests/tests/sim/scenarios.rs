@@ -121,7 +121,10 @@ scenarios! {
 
 #[test]
 fn every_named_scenario_is_tested() {
-    let missing: Vec<_> =
-        NAMED.iter().map(|scenario| scenario.name).filter(|name| !TESTED.contains(name)).collect();
+    let missing: Vec<_> = NAMED
+        .iter()
+        .map(|scenario| scenario.name)
+        .filter(|name| !TESTED.contains(name))
+        .collect();
     assert!(missing.is_empty(), "{missing:?}");
 }

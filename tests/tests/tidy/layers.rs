@@ -4,8 +4,22 @@ use crate::modules::{Modules, Target};
 use crate::source::segments;
 
 /// The top-level modules, highest layer first.
-const LAYERS: &[&[&str]] = &[WIRING, ENTRY_POINTS, &["service"], &["cluster"], &["peer", "store"], BOTTOM];
-const WIRING: &[&str] = &["main", "lib", "config", "kafka_ports", "listeners", "shutdown"];
+const LAYERS: &[&[&str]] = &[
+    WIRING,
+    ENTRY_POINTS,
+    &["service"],
+    &["cluster"],
+    &["peer", "store"],
+    BOTTOM,
+];
+const WIRING: &[&str] = &[
+    "main",
+    "lib",
+    "config",
+    "kafka_ports",
+    "listeners",
+    "shutdown",
+];
 /// The adapters and the tasks.
 const ENTRY_POINTS: &[&str] = &["http", "kafka", "peer_api", "tasks"];
 const BOTTOM: &[&str] = &["auth", "login", "net", "metrics", "clock"];
@@ -13,8 +27,16 @@ const BOTTOM: &[&str] = &["auth", "login", "net", "metrics", "clock"];
 pub(crate) const EXEMPT: &str = "compat";
 
 /// Where the request types of HTTP and Kafka come from.
-const PROTOCOL_PATHS: &[&str] =
-    &["axum", "http", "http_body_util", "hyper", "hyper_util", "reqwest", "tower_http", "pubsub_core::kafka"];
+const PROTOCOL_PATHS: &[&str] = &[
+    "axum",
+    "http",
+    "http_body_util",
+    "hyper",
+    "hyper_util",
+    "reqwest",
+    "tower_http",
+    "pubsub_core::kafka",
+];
 /// What a check of grants needs.
 const GRANT_PATHS: &[&str] = &[
     "pubsub_core::access::*",
@@ -28,8 +50,14 @@ const GRANT_PATHS: &[&str] = &[
 /// The methods of `Rights` and `Principal` that make a decision. They are matched by name, because types are not known here.
 /// `allow` and `may` are missing because they are common names, and their arguments are already covered. The service's own
 /// checks are private to it.
-const GRANT_METHODS: &[&str] =
-    &["sees", "is_administrator", "may_see", "may_see_group", "monitors_group", "may_reset"];
+const GRANT_METHODS: &[&str] = &[
+    "sees",
+    "is_administrator",
+    "may_see",
+    "may_see_group",
+    "monitors_group",
+    "may_reset",
+];
 /// What lets a caller act without a grant.
 const UNCHECKED_METHODS: &[&str] = &["cluster_layer", "append_internal"];
 
@@ -38,7 +66,11 @@ fn top(module: &[String]) -> &str {
 }
 
 fn file(module: &[String]) -> String {
-    if module.is_empty() { "lib.rs".to_owned() } else { format!("{}.rs", module.join("/")) }
+    if module.is_empty() {
+        "lib.rs".to_owned()
+    } else {
+        format!("{}.rs", module.join("/"))
+    }
 }
 
 fn layer(top: &str) -> Option<usize> {
@@ -73,11 +105,19 @@ fn external_uses(
         let targets = modules.targets(name);
         let is_used = |path: &&&str| {
             let path = segments(path);
-            targets.iter().any(|target| matches!(target, Target::External(used) if used.starts_with(&path)))
+            targets
+                .iter()
+                .any(|target| matches!(target, Target::External(used) if used.starts_with(&path)))
         };
-        let called = methods.iter().filter(|method| source.methods.contains(**method));
+        let called = methods
+            .iter()
+            .filter(|method| source.methods.contains(**method));
         found.extend(
-            paths.iter().filter(is_used).chain(called).map(|used| format!("{} uses {used}", file(name))),
+            paths
+                .iter()
+                .filter(is_used)
+                .chain(called)
+                .map(|used| format!("{} uses {used}", file(name))),
         );
     }
     found
@@ -85,8 +125,13 @@ fn external_uses(
 
 /// Returns the paths that lead to a higher layer, and the files that are in no layer.
 pub(crate) fn upward_paths(modules: &Modules) -> Vec<String> {
-    let mut found = internal_uses(modules, |user, used| layer(used).is_some() && layer(used) < layer(user));
-    let unplaced = modules.0.keys().filter(|name| top(name) != EXEMPT && layer(top(name)).is_none());
+    let mut found = internal_uses(modules, |user, used| {
+        layer(used).is_some() && layer(used) < layer(user)
+    });
+    let unplaced = modules
+        .0
+        .keys()
+        .filter(|name| top(name) != EXEMPT && layer(top(name)).is_none());
     found.extend(unplaced.map(|name| format!("{} is in no layer", file(name))));
     found
 }
@@ -98,23 +143,42 @@ pub(crate) fn paths_around_the_service(modules: &Modules) -> Vec<String> {
         let below_service = layer(used) > layer("service") && !BOTTOM.contains(&used);
         sideways || (["http", "kafka"].contains(&user) && below_service)
     });
-    found.extend(external_uses(modules, |top| ["http", "kafka"].contains(&top), &[], UNCHECKED_METHODS));
+    found.extend(external_uses(
+        modules,
+        |top| ["http", "kafka"].contains(&top),
+        &[],
+        UNCHECKED_METHODS,
+    ));
     found
 }
 
 /// Returns the uses of HTTP and Kafka types in `service` and `tasks`.
 pub(crate) fn protocol_types(modules: &Modules) -> Vec<String> {
-    external_uses(modules, |top| ["service", "tasks"].contains(&top), PROTOCOL_PATHS, &[])
+    external_uses(
+        modules,
+        |top| ["service", "tasks"].contains(&top),
+        PROTOCOL_PATHS,
+        &[],
+    )
 }
 
 /// Returns the checks of grants outside `service` and `auth`.
 pub(crate) fn grant_checks(modules: &Modules) -> Vec<String> {
-    external_uses(modules, |top| !["service", "auth", EXEMPT].contains(&top), GRANT_PATHS, GRANT_METHODS)
+    external_uses(
+        modules,
+        |top| !["service", "auth", EXEMPT].contains(&top),
+        GRANT_PATHS,
+        GRANT_METHODS,
+    )
 }
 
 /// Returns a broker whose modules are empty, except for one file.
 fn fixture(path: &str, text: &str) -> Modules {
-    let tops = LAYERS.concat().into_iter().chain([EXEMPT]).map(|top| (format!("{top}.rs"), String::new()));
+    let tops = LAYERS
+        .concat()
+        .into_iter()
+        .chain([EXEMPT])
+        .map(|top| (format!("{top}.rs"), String::new()));
     Modules::parse(tops.chain([(path.to_owned(), text.to_owned())]))
 }
 
@@ -129,9 +193,17 @@ fn assert_rule(rule: fn(&Modules) -> Vec<String>, cases: &[(&str, &str, Option<&
 #[test]
 fn an_upward_path_is_found() {
     let cases = [
-        ("store/log.rs", "fn f() { crate::cluster::run() }", Some("uses cluster.rs")),
+        (
+            "store/log.rs",
+            "fn f() { crate::cluster::run() }",
+            Some("uses cluster.rs"),
+        ),
         ("service.rs", "use super::http::Api;", Some("uses http.rs")),
-        ("auth.rs", "fn f() { info!(now = crate::now()) }", Some("uses lib.rs")),
+        (
+            "auth.rs",
+            "fn f() { info!(now = crate::now()) }",
+            Some("uses lib.rs"),
+        ),
         ("other.rs", "", Some("is in no layer")),
         ("service.rs", "use crate::{cluster, compat, store};", None),
         ("compat.rs", "use crate::http::Api;", None),
@@ -142,13 +214,37 @@ fn an_upward_path_is_found() {
 #[test]
 fn a_path_around_the_service_is_found() {
     let cases = [
-        ("kafka/admin.rs", "use crate::http::Api;", Some("uses http.rs")),
-        ("tasks/lag.rs", "fn f(_: crate::kafka::Api) {}", Some("uses kafka.rs")),
-        ("http/read.rs", "use crate::store::Store;", Some("uses store.rs")),
-        ("http/read.rs", "use crate::{http::Api, metrics, service};", None),
+        (
+            "kafka/admin.rs",
+            "use crate::http::Api;",
+            Some("uses http.rs"),
+        ),
+        (
+            "tasks/lag.rs",
+            "fn f(_: crate::kafka::Api) {}",
+            Some("uses kafka.rs"),
+        ),
+        (
+            "http/read.rs",
+            "use crate::store::Store;",
+            Some("uses store.rs"),
+        ),
+        (
+            "http/read.rs",
+            "use crate::{http::Api, metrics, service};",
+            None,
+        ),
         ("tasks/lag.rs", "use crate::cluster::Watermarks;", None),
-        ("kafka.rs", "fn f() { service.cluster_layer().read() }", Some("uses cluster_layer")),
-        ("tasks/lag.rs", "fn f() { service.cluster_layer().read() }", None),
+        (
+            "kafka.rs",
+            "fn f() { service.cluster_layer().read() }",
+            Some("uses cluster_layer"),
+        ),
+        (
+            "tasks/lag.rs",
+            "fn f() { service.cluster_layer().read() }",
+            None,
+        ),
     ];
     assert_rule(paths_around_the_service, &cases);
 }
@@ -156,8 +252,16 @@ fn a_path_around_the_service_is_found() {
 #[test]
 fn a_protocol_type_below_the_adapters_is_found() {
     let cases = [
-        ("service/fetch.rs", "fn f(_: http::StatusCode) {}", Some("uses http")),
-        ("tasks/delay.rs", "use pubsub_core::{ids, kafka::Fetch};", Some("uses pubsub_core::kafka")),
+        (
+            "service/fetch.rs",
+            "fn f(_: http::StatusCode) {}",
+            Some("uses http"),
+        ),
+        (
+            "tasks/delay.rs",
+            "use pubsub_core::{ids, kafka::Fetch};",
+            Some("uses pubsub_core::kafka"),
+        ),
         ("service/fetch.rs", "use pubsub_core::record::kafka;", None),
         ("http/read.rs", "use axum::Json;", None),
     ];
@@ -168,10 +272,26 @@ fn a_protocol_type_below_the_adapters_is_found() {
 fn a_grant_check_outside_the_service_is_found() {
     let action = Some("uses pubsub_core::access::Action");
     let cases = [
-        ("http/read.rs", "use pubsub_core::access::Action as A;", action),
-        ("kafka.rs", "use pubsub_core::access; fn f(_: access::Action) {}", action),
-        ("kafka.rs", "fn f() { rights.sees(topic); }", Some("uses sees")),
-        ("tasks.rs", "fn f() { ensure!(rights.is_administrator()); }", Some("uses is_administrator")),
+        (
+            "http/read.rs",
+            "use pubsub_core::access::Action as A;",
+            action,
+        ),
+        (
+            "kafka.rs",
+            "use pubsub_core::access; fn f(_: access::Action) {}",
+            action,
+        ),
+        (
+            "kafka.rs",
+            "fn f() { rights.sees(topic); }",
+            Some("uses sees"),
+        ),
+        (
+            "tasks.rs",
+            "fn f() { ensure!(rights.is_administrator()); }",
+            Some("uses is_administrator"),
+        ),
         ("http/grants.rs", "use pubsub_core::access::Grant;", None),
         ("service/fetch.rs", "use pubsub_core::access::Action;", None),
     ];

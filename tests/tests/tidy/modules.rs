@@ -25,12 +25,25 @@ impl Modules {
         for (path, text) in files {
             let path = path.as_ref();
             let name = path.trim_end_matches(".rs").split('/').map(str::to_owned);
-            let source = Source::parse(text.as_ref()).unwrap_or_else(|error| panic!("{path}: {error}"));
-            modules.insert(if path == "lib.rs" { Vec::new() } else { name.collect() }, source);
+            let source =
+                Source::parse(text.as_ref()).unwrap_or_else(|error| panic!("{path}: {error}"));
+            modules.insert(
+                if path == "lib.rs" {
+                    Vec::new()
+                } else {
+                    name.collect()
+                },
+                source,
+            );
         }
         let mut tests = Vec::new();
         for (name, source) in &modules {
-            tests.extend(source.test_modules.iter().map(|test| [name, std::slice::from_ref(test)].concat()));
+            tests.extend(
+                source
+                    .test_modules
+                    .iter()
+                    .map(|test| [name, std::slice::from_ref(test)].concat()),
+            );
         }
         modules.retain(|name, _| !tests.iter().any(|test| name.starts_with(test)));
         Self(modules)
@@ -39,7 +52,8 @@ impl Modules {
     /// Returns everything that a module refers to.
     pub(crate) fn targets(&self, module: &[String]) -> BTreeSet<Target> {
         let resolve = |path: &Segments| {
-            self.resolve(module, module, path, IMPORTS_MAX).unwrap_or_else(|| Target::External(path.clone()))
+            self.resolve(module, module, path, IMPORTS_MAX)
+                .unwrap_or_else(|| Target::External(path.clone()))
         };
         self.0[module].paths.iter().map(resolve).collect()
     }
@@ -48,10 +62,17 @@ impl Modules {
     ///
     /// Imports are followed in `user` and its ancestors, so `super::Name` cannot hide where `Name` comes from. What another
     /// module re-exports counts as part of that module.
-    fn resolve(&self, user: &[String], scope: &[String], path: &[String], imports: u8) -> Option<Target> {
+    fn resolve(
+        &self,
+        user: &[String],
+        scope: &[String],
+        path: &[String],
+        imports: u8,
+    ) -> Option<Target> {
         let (first, rest) = path.split_first()?;
         let enter = |module: &[String]| {
-            self.resolve(user, module, rest, imports).or_else(|| Some(Target::Module(module.to_vec())))
+            self.resolve(user, module, rest, imports)
+                .or_else(|| Some(Target::Module(module.to_vec())))
         };
         let child = [scope, std::slice::from_ref(first)].concat();
         match first.as_str() {
@@ -65,35 +86,55 @@ impl Modules {
         let imports = imports.checked_sub(1)?;
         if let Some(import) = source.imports.get(first) {
             let path = [import, rest].concat();
-            return self.resolve(user, scope, &path, imports).or(Some(Target::External(path)));
+            return self
+                .resolve(user, scope, &path, imports)
+                .or(Some(Target::External(path)));
         }
-        source.globs.iter().find_map(|glob| match self.resolve(user, scope, glob, 0)? {
-            Target::Module(module) if module != scope => self.resolve(user, &module, path, imports),
-            Target::Module(_) | Target::External(_) => None,
-        })
+        source
+            .globs
+            .iter()
+            .find_map(|glob| match self.resolve(user, scope, glob, 0)? {
+                Target::Module(module) if module != scope => {
+                    self.resolve(user, &module, path, imports)
+                }
+                Target::Module(_) | Target::External(_) => None,
+            })
     }
 
     /// Returns the imports that are part of a cycle. A module and its parts may use each other.
     pub(crate) fn cycles(&self) -> Vec<String> {
         let mut edges = BTreeMap::new();
         for name in self.0.keys() {
-            let used = self.targets(name).into_iter().filter_map(|target| match target {
-                Target::Module(used) if !used.starts_with(name) && !name.starts_with(&used) => Some(used),
-                Target::Module(_) | Target::External(_) => None,
-            });
+            let used = self
+                .targets(name)
+                .into_iter()
+                .filter_map(|target| match target {
+                    Target::Module(used) if !used.starts_with(name) && !name.starts_with(&used) => {
+                        Some(used)
+                    }
+                    Target::Module(_) | Target::External(_) => None,
+                });
             edges.insert(name, used.collect::<Vec<_>>());
         }
         let reaches = |from: &Segments, to: &Segments| {
             let (mut seen, mut pending) = (BTreeSet::new(), vec![from]);
             while let Some(next) = pending.pop() {
-                pending.extend(edges.get(next).into_iter().flatten().filter(|used| seen.insert(*used)));
+                pending.extend(
+                    edges
+                        .get(next)
+                        .into_iter()
+                        .flatten()
+                        .filter(|used| seen.insert(*used)),
+                );
             }
             seen.contains(to)
         };
         let mut found = Vec::new();
         for (name, used) in &edges {
             let in_cycle = used.iter().filter(|used| reaches(used, name));
-            found.extend(in_cycle.map(|used| format!("{} uses {}", name.join("::"), used.join("::"))));
+            found.extend(
+                in_cycle.map(|used| format!("{} uses {}", name.join("::"), used.join("::"))),
+            );
         }
         found
     }
@@ -116,9 +157,17 @@ fn a_cycle_is_found_however_its_paths_are_written() {
         "use super::*; fn f(_: Exported) {}",
     ] {
         let root = "pub use b::B as Exported;";
-        let files =
-            [("lib.rs", root), ("a.rs", text), ("b.rs", "use crate::a::A;"), ("c.rs", "use crate::a;")];
-        assert_eq!(Modules::parse(files).cycles(), ["a uses b", "b uses a"], "{text}");
+        let files = [
+            ("lib.rs", root),
+            ("a.rs", text),
+            ("b.rs", "use crate::a::A;"),
+            ("c.rs", "use crate::a;"),
+        ];
+        assert_eq!(
+            Modules::parse(files).cycles(),
+            ["a uses b", "b uses a"],
+            "{text}"
+        );
     }
 }
 

@@ -28,7 +28,10 @@ pub(crate) struct Source {
 
 impl Source {
     pub(crate) fn parse(text: &str) -> syn::Result<Self> {
-        let mut collector = Collector { source: Self::default(), depth: 0 };
+        let mut collector = Collector {
+            source: Self::default(),
+            depth: 0,
+        };
         collector.visit_file(&syn::parse_file(text)?);
         Ok(collector.source)
     }
@@ -41,11 +44,15 @@ struct Collector {
 }
 
 fn is_test_only(attributes: &[Attribute]) -> bool {
-    let conditions = attributes.iter().filter(|attribute| attribute.path().is_ident("cfg"));
-    conditions.filter_map(|attribute| attribute.meta.require_list().ok()).any(|list| {
-        let condition = list.tokens.to_string().replace(' ', "");
-        condition == "test" || condition.starts_with("all(test,")
-    })
+    let conditions = attributes
+        .iter()
+        .filter(|attribute| attribute.path().is_ident("cfg"));
+    conditions
+        .filter_map(|attribute| attribute.meta.require_list().ok())
+        .any(|list| {
+            let condition = list.tokens.to_string().replace(' ', "");
+            condition == "test" || condition.starts_with("all(test,")
+        })
 }
 
 fn attributes(item: &syn::Item) -> &[Attribute] {
@@ -68,7 +75,11 @@ fn attributes(item: &syn::Item) -> &[Attribute] {
 impl Collector {
     /// Makes a path relative to the file: in an inline module, the first `super` stays in the file.
     fn relative_to_file(&self, mut path: Segments) -> Segments {
-        let inside = path.iter().take(self.depth).take_while(|segment| *segment == "super").count();
+        let inside = path
+            .iter()
+            .take(self.depth)
+            .take_while(|segment| *segment == "super")
+            .count();
         if inside > 0 {
             path.splice(..inside, ["self".to_owned()]);
         }
@@ -77,7 +88,11 @@ impl Collector {
 
     fn add(&mut self, path: Segments) {
         // A single lowercase name is most often a variable, which may be named like a module.
-        if path.len() > 1 || path.first().is_some_and(|name| name.starts_with(char::is_uppercase)) {
+        if path.len() > 1
+            || path
+                .first()
+                .is_some_and(|name| name.starts_with(char::is_uppercase))
+        {
             self.source.paths.insert(self.relative_to_file(path));
         }
     }
@@ -89,7 +104,10 @@ impl Collector {
                 return self.import(path, &inner.tree);
             }
             UseTree::Group(group) => {
-                return group.items.iter().for_each(|item| self.import(path.clone(), item));
+                return group
+                    .items
+                    .iter()
+                    .for_each(|item| self.import(path.clone(), item));
             }
             UseTree::Glob(_) => {
                 self.source.globs.push(self.relative_to_file(path.clone()));
@@ -103,7 +121,10 @@ impl Collector {
             path.push(name.to_string());
         }
         let path = self.relative_to_file(path);
-        self.source.imports.insert(alias.unwrap_or_else(|| path.last().unwrap().clone()), path.clone());
+        self.source.imports.insert(
+            alias.unwrap_or_else(|| path.last().unwrap().clone()),
+            path.clone(),
+        );
         self.source.paths.insert(path);
     }
 }
@@ -138,7 +159,12 @@ impl Visit<'_> for Collector {
     fn visit_vis_restricted(&mut self, _: &syn::VisRestricted) {}
 
     fn visit_path(&mut self, path: &syn::Path) {
-        self.add(path.segments.iter().map(|segment| segment.ident.to_string()).collect());
+        self.add(
+            path.segments
+                .iter()
+                .map(|segment| segment.ident.to_string())
+                .collect(),
+        );
         visit::visit_path(self, path);
     }
 

@@ -14,11 +14,15 @@ impl Signer {
     pub(crate) fn new(id: &'static str) -> Self {
         let (algorithm, random) = (&ECDSA_P256_SHA256_FIXED_SIGNING, SystemRandom::new());
         let document = EcdsaKeyPair::generate_pkcs8(algorithm, &random).unwrap();
-        Self(id, EcdsaKeyPair::from_pkcs8(algorithm, document.as_ref(), &random).unwrap())
+        Self(
+            id,
+            EcdsaKeyPair::from_pkcs8(algorithm, document.as_ref(), &random).unwrap(),
+        )
     }
 
     pub(crate) fn key(&self) -> Value {
-        let part = |from: usize| URL_SAFE_NO_PAD.encode(&self.1.public_key().as_ref()[from..from + 32]);
+        let part =
+            |from: usize| URL_SAFE_NO_PAD.encode(&self.1.public_key().as_ref()[from..from + 32]);
         json!({"kty": "EC", "kid": self.0, "crv": "P-256", "x": part(1), "y": part(33)})
     }
 
@@ -30,7 +34,9 @@ impl Signer {
 }
 
 pub(crate) fn unsigned(header: &Value, claims: &Value) -> String {
-    [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".")
+    [header, claims]
+        .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
+        .join(".")
 }
 
 /// Returns a time from now, as a claim has it.

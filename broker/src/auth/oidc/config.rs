@@ -33,7 +33,10 @@ pub(super) struct IssuerConfig {
 
 impl IssuerConfig {
     pub(super) fn check(&self) -> anyhow::Result<()> {
-        ensure!(is_issuer_name(&self.name), "name must have 1 to 63 lower-case letters, digits and hyphens");
+        ensure!(
+            is_issuer_name(&self.name),
+            "name must have 1 to 63 lower-case letters, digits and hyphens"
+        );
         let url = self.endpoint(&self.issuer).context("issuer")?;
         ensure!(url.query().is_none(), "issuer must not have a query");
         let audiences = self.audiences();
@@ -51,8 +54,12 @@ impl IssuerConfig {
     /// Checks a URL that keys, codes or logins go to. Plain HTTP is only for an issuer that is itself on this machine.
     pub(super) fn endpoint(&self, text: &str) -> anyhow::Result<Url> {
         let url = Url::parse(text).context("not a URL")?;
-        let is_plain = url.username().is_empty() && url.password().is_none() && url.fragment().is_none();
-        ensure!(is_plain, "the URL must not have a user, a password or a fragment");
+        let is_plain =
+            url.username().is_empty() && url.password().is_none() && url.fragment().is_none();
+        ensure!(
+            is_plain,
+            "the URL must not have a user, a password or a fragment"
+        );
         let is_local = url.scheme() == "http" && is_loopback(&url) && self.is_on_loopback();
         ensure!(
             url.scheme() == "https" || is_local,
@@ -67,21 +74,30 @@ impl IssuerConfig {
 
     /// Returns the audiences of which a bearer token needs one.
     pub(super) fn audiences(&self) -> Vec<&str> {
-        let listed = if self.audiences.is_empty() { self.client_id.as_slice() } else { &self.audiences };
+        let listed = if self.audiences.is_empty() {
+            self.client_id.as_slice()
+        } else {
+            &self.audiences
+        };
         listed.iter().map(String::as_str).collect()
     }
 
     /// Returns the scopes of a login, which always include `openid`.
     pub(super) fn scopes(&self) -> Vec<String> {
-        let others = self.scopes.iter().filter(|scope| *scope != "openid").cloned();
+        let others = self
+            .scopes
+            .iter()
+            .filter(|scope| *scope != "openid")
+            .cloned();
         std::iter::once("openid".to_owned()).chain(others).collect()
     }
 
     /// Returns the user that verified claims describe, or why they describe none.
     pub(super) fn user(&self, claims: &Value) -> Result<User, String> {
         let user_claim = self.user_claim.as_deref().unwrap_or("sub");
-        let is_name =
-            |name: &&str| (1..=USER_BYTES_MAX).contains(&name.len()) && !name.contains(char::is_control);
+        let is_name = |name: &&str| {
+            (1..=USER_BYTES_MAX).contains(&name.len()) && !name.contains(char::is_control)
+        };
         let name = claim(claims, user_claim).as_str().filter(is_name).ok_or_else(|| {
             format!(
                 "the token's claim {user_claim} must name the user, in 1 to {USER_BYTES_MAX} bytes of text"
@@ -89,7 +105,8 @@ impl IssuerConfig {
         })?;
         // With some issuers, users can enter any address.
         let verified = &claims["email_verified"];
-        if user_claim == "email" && !(verified.is_null() || *verified == true || verified == "true") {
+        if user_claim == "email" && !(verified.is_null() || *verified == true || verified == "true")
+        {
             return Err("the issuer has not verified the token's email address".to_owned());
         }
         let groups_claim = self.groups_claim.as_deref().unwrap_or("groups");
@@ -98,20 +115,25 @@ impl IssuerConfig {
             Value::Array(groups) => groups.iter().map(Value::as_str).collect(),
             one => one.as_str().map(|group| vec![group]),
         };
-        let groups =
-            groups.ok_or_else(|| format!("the token's claim {groups_claim} must be a list of strings"))?;
+        let groups = groups
+            .ok_or_else(|| format!("the token's claim {groups_claim} must be a list of strings"))?;
         Ok(User::new(&self.name, name, groups))
     }
 }
 
 /// Returns the claim of that name or, failing that, at that path of names with dots between them.
 fn claim<'a>(claims: &'a Value, name: &str) -> &'a Value {
-    claims.get(name).unwrap_or_else(|| name.split('.').fold(claims, |value, part| &value[part]))
+    claims
+        .get(name)
+        .unwrap_or_else(|| name.split('.').fold(claims, |value, part| &value[part]))
 }
 
 fn is_loopback(url: &Url) -> bool {
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+    host == "localhost"
+        || host
+            .parse::<IpAddr>()
+            .is_ok_and(|address| address.is_loopback())
 }
 
 #[cfg(test)]
@@ -121,7 +143,8 @@ mod tests {
     use serde_json::json;
 
     fn config(field: &str, value: Value) -> IssuerConfig {
-        let mut config = json!({"name": "corp", "issuer": "https://id.example", "audiences": ["pubsub"]});
+        let mut config =
+            json!({"name": "corp", "issuer": "https://id.example", "audiences": ["pubsub"]});
         config[field] = value;
         serde_json::from_value(config).unwrap()
     }
@@ -130,9 +153,14 @@ mod tests {
     fn plain_http_is_only_for_an_issuer_on_loopback() {
         let is_valid = |issuer: &str| config("issuer", json!(issuer)).check().is_ok();
         assert!(
-            ["https://id.example/a/", "http://127.0.0.1:1", "http://[::1]:1", "http://localhost"]
-                .into_iter()
-                .all(is_valid)
+            [
+                "https://id.example/a/",
+                "http://127.0.0.1:1",
+                "http://[::1]:1",
+                "http://localhost"
+            ]
+            .into_iter()
+            .all(is_valid)
         );
         let invalid = [
             "http://id.example",
@@ -142,8 +170,16 @@ mod tests {
             "https://id.example?a",
         ];
         assert!(!invalid.into_iter().any(is_valid));
-        assert!(config("name", json!("corp")).endpoint("http://127.0.0.1/keys").is_err());
-        assert!(config("issuer", json!("http://localhost")).endpoint("http://id.example/keys").is_err());
+        assert!(
+            config("name", json!("corp"))
+                .endpoint("http://127.0.0.1/keys")
+                .is_err()
+        );
+        assert!(
+            config("issuer", json!("http://localhost"))
+                .endpoint("http://id.example/keys")
+                .is_err()
+        );
     }
 
     #[test]
@@ -152,23 +188,42 @@ mod tests {
         let mut config = config("audiences", json!([]));
         assert!(config.check().is_err());
         config.client_id = Some("console".to_owned());
-        assert_eq!((config.check().is_ok(), config.audiences()), (true, vec!["console"]));
+        assert_eq!(
+            (config.check().is_ok(), config.audiences()),
+            (true, vec!["console"])
+        );
     }
 
     #[test]
     fn claims_name_the_user_and_its_groups() {
-        let claims =
-            json!({"sub": "1", "email": "a@b", "groups": "one", "realm": {"roles": ["x"]}, "a.b/c": ["y"]});
+        let claims = json!({"sub": "1", "email": "a@b", "groups": "one", "realm": {"roles": ["x"]}, "a.b/c": ["y"]});
         let user = |field, value: &str| config(field, json!(value)).user(&claims);
-        assert_eq!(user("userClaim", "email"), Ok(User::new("corp", "a@b", ["one"])));
-        assert_eq!(user("groups_claim", "realm.roles"), Ok(User::new("corp", "1", ["x"])));
-        assert_eq!(user("groups_claim", "a.b/c"), Ok(User::new("corp", "1", ["y"])));
-        assert_eq!(user("groups_claim", "absent.too"), Ok(User::new("corp", "1", [])));
+        assert_eq!(
+            user("userClaim", "email"),
+            Ok(User::new("corp", "a@b", ["one"]))
+        );
+        assert_eq!(
+            user("groups_claim", "realm.roles"),
+            Ok(User::new("corp", "1", ["x"]))
+        );
+        assert_eq!(
+            user("groups_claim", "a.b/c"),
+            Ok(User::new("corp", "1", ["y"]))
+        );
+        assert_eq!(
+            user("groups_claim", "absent.too"),
+            Ok(User::new("corp", "1", []))
+        );
         assert!(user("groups_claim", "realm").is_err() && user("user_claim", "absent").is_err());
-        for claims in
-            [json!({"email": "a@b", "email_verified": false}), json!({"email": "a\nb"}), json!({"email": ""})]
-        {
-            assert!(config("user_claim", json!("email")).user(&claims).is_err(), "{claims}");
+        for claims in [
+            json!({"email": "a@b", "email_verified": false}),
+            json!({"email": "a\nb"}),
+            json!({"email": ""}),
+        ] {
+            assert!(
+                config("user_claim", json!("email")).user(&claims).is_err(),
+                "{claims}"
+            );
         }
     }
 }

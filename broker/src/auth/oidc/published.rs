@@ -42,37 +42,63 @@ pub(super) fn client(config: &IssuerConfig) -> anyhow::Result<reqwest::Client> {
     // It fails only if a provider was installed before.
     let _ = rustls::crypto::ring::default_provider().install_default();
     // A redirect could lead to plain HTTP.
-    let mut builder = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none()).timeout(TIMEOUT);
+    let mut builder = reqwest::Client::builder()
+        .redirect(reqwest::redirect::Policy::none())
+        .timeout(TIMEOUT);
     if config.is_on_loopback() {
         builder = builder.no_proxy();
     }
     if let Some(pem) = config.ca.as_deref().filter(|pem| !pem.is_empty()) {
-        let certificates = reqwest::Certificate::from_pem_bundle(pem.as_bytes()).unwrap_or_default();
-        ensure!(!certificates.is_empty(), "ca must be the text of one or more PEM certificates");
+        let certificates =
+            reqwest::Certificate::from_pem_bundle(pem.as_bytes()).unwrap_or_default();
+        ensure!(
+            !certificates.is_empty(),
+            "ca must be the text of one or more PEM certificates"
+        );
         builder = builder.tls_certs_only(certificates);
     } else if config.issuer.starts_with("http:") {
         // The system may have no certificates to load.
         builder = builder.tls_certs_only([]);
     }
-    builder.build().context("load the CA certificates: if this system has none, set ca")
+    builder
+        .build()
+        .context("load the CA certificates: if this system has none, set ca")
 }
 
 impl Published {
-    pub(super) async fn fetch(config: &IssuerConfig, http: &reqwest::Client) -> anyhow::Result<Self> {
-        let url = format!("{}/.well-known/openid-configuration", config.issuer.trim_end_matches('/'));
-        let discovery: Discovery = get(http, &url).await.with_context(|| format!("read {url}"))?;
+    pub(super) async fn fetch(
+        config: &IssuerConfig,
+        http: &reqwest::Client,
+    ) -> anyhow::Result<Self> {
+        let url = format!(
+            "{}/.well-known/openid-configuration",
+            config.issuer.trim_end_matches('/')
+        );
+        let discovery: Discovery = get(http, &url)
+            .await
+            .with_context(|| format!("read {url}"))?;
         ensure!(
             discovery.issuer == config.issuer,
             "{url} names the issuer {:?}, which must equal the configured one",
             quoted(&discovery.issuer)
         );
         let login = [&discovery.authorization_endpoint, &discovery.token_endpoint];
-        for endpoint in login.into_iter().flatten().filter(|_| config.client_id.is_some()) {
+        for endpoint in login
+            .into_iter()
+            .flatten()
+            .filter(|_| config.client_id.is_some())
+        {
             config.endpoint(endpoint).context("a login endpoint")?;
         }
         let url = config.endpoint(&discovery.jwks_uri).context("jwks_uri")?;
-        let Keys { keys } = get(http, url.as_str()).await.with_context(|| format!("read {url}"))?;
-        ensure!(keys.len() <= KEYS_MAX, "{url} has {} keys; the limit is {KEYS_MAX}", keys.len());
+        let Keys { keys } = get(http, url.as_str())
+            .await
+            .with_context(|| format!("read {url}"))?;
+        ensure!(
+            keys.len() <= KEYS_MAX,
+            "{url} has {} keys; the limit is {KEYS_MAX}",
+            keys.len()
+        );
         Ok(Self { discovery, keys })
     }
 
@@ -89,17 +115,26 @@ impl Published {
         new.write_all(&serde_json::to_vec(self)?)?;
         new.sync_all()?;
         std::fs::rename(&temporary, file)?;
-        file.parent().map_or(Ok(()), |directory| std::fs::File::open(directory)?.sync_all())
+        file.parent().map_or(Ok(()), |directory| {
+            std::fs::File::open(directory)?.sync_all()
+        })
     }
 }
 
 async fn get<T: DeserializeOwned>(http: &reqwest::Client, url: &str) -> anyhow::Result<T> {
     let mut response = http.get(url).send().await?;
-    ensure!(response.status().is_success(), "the status is {}", response.status());
+    ensure!(
+        response.status().is_success(),
+        "the status is {}",
+        response.status()
+    );
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await? {
         body.extend_from_slice(&chunk);
-        ensure!(body.len() <= DOCUMENT_BYTES_MAX, "the response exceeds {DOCUMENT_BYTES_MAX} bytes");
+        ensure!(
+            body.len() <= DOCUMENT_BYTES_MAX,
+            "the response exceeds {DOCUMENT_BYTES_MAX} bytes"
+        );
     }
     Ok(serde_json::from_slice(&body)?)
 }

@@ -28,7 +28,11 @@ pub(super) struct Sender {
 }
 
 impl Sender {
-    pub(super) async fn run(mut self, mut messages: mpsc::Receiver<Message>, stop: CancellationToken) {
+    pub(super) async fn run(
+        mut self,
+        mut messages: mpsc::Receiver<Message>,
+        stop: CancellationToken,
+    ) {
         let mut waiting = Vec::new();
         let mut turn = 0;
         let base_timeout = self.timeout;
@@ -37,12 +41,20 @@ impl Sender {
                 () = stop.cancelled() => return,
                 count = messages.recv_many(&mut waiting, MESSAGES_MAX) => if count == 0 { return },
             }
-            let header = PeerHeader { cluster_id: *self.cluster.borrow(), ..self.header.clone() };
+            let header = PeerHeader {
+                cluster_id: *self.cluster.borrow(),
+                ..self.header.clone()
+            };
             let is_large = waiting.iter().any(Message::holds_image);
-            let bundle = MessageBundle { header, messages: std::mem::take(&mut waiting) };
+            let bundle = MessageBundle {
+                header,
+                messages: std::mem::take(&mut waiting),
+            };
             let encode = move || Bytes::from(bundle.to_json());
             let body = if is_large {
-                let Ok(body) = tokio::task::spawn_blocking(encode).await else { return };
+                let Ok(body) = tokio::task::spawn_blocking(encode).await else {
+                    return;
+                };
                 body
             } else {
                 encode()
@@ -51,21 +63,33 @@ impl Sender {
             let started = Instant::now();
             self.deliver(&body, number, &mut turn).await;
             // A timeout closes the connection, so on a slow link a fixed one would never outlast the next handshake.
-            self.timeout = (started.elapsed() * 2).clamp(base_timeout, base_timeout * TIMEOUT_GROWTH_MAX);
+            self.timeout =
+                (started.elapsed() * 2).clamp(base_timeout, base_timeout * TIMEOUT_GROWTH_MAX);
         }
     }
 
     /// Sends a body to one address, in pieces if it is larger than a request may be.
-    async fn post(&self, peer_base: &str, body: &Bytes, number: u64) -> Result<PeerAnswer, PeerError> {
+    async fn post(
+        &self,
+        peer_base: &str,
+        body: &Bytes,
+        number: u64,
+    ) -> Result<PeerAnswer, PeerError> {
         if body.len() <= MESSAGES_BYTES_MAX {
             let timeout = self.timeout + transfer_time(body.len());
-            return self.peers.post(peer_base, "/internal/messages", body.clone(), timeout).await;
+            return self
+                .peers
+                .post(peer_base, "/internal/messages", body.clone(), timeout)
+                .await;
         }
         let mut answer = Err(PeerError::Broken);
         for (path, piece) in pieces::cut(self.header.from, number, body) {
             let timeout = self.timeout + transfer_time(piece.len());
             answer = self.peers.post(peer_base, &path, piece, timeout).await;
-            if !answer.as_ref().is_ok_and(|answer| answer.status.is_success()) {
+            if !answer
+                .as_ref()
+                .is_ok_and(|answer| answer.status.is_success())
+            {
                 break;
             }
         }
@@ -87,13 +111,17 @@ impl Sender {
                 Ok(answer) => {
                     tracing::debug!(peer = %self.header.to, status = %answer.status, "a peer refused messages");
                 }
-                Err(error) => tracing::debug!(peer = %self.header.to, %error, "messages were not delivered"),
+                Err(error) => {
+                    tracing::debug!(peer = %self.header.to, %error, "messages were not delivered")
+                }
             }
             return;
         }
         if !known.is_empty() {
             // Nothing listens there: its process is gone, which is worth more than silence. A full inbox loses a hint only.
-            let _ = self.control.try_send(ToControl::Input(Input::Unreachable { peer: self.header.to }));
+            let _ = self.control.try_send(ToControl::Input(Input::Unreachable {
+                peer: self.header.to,
+            }));
         }
     }
 }

@@ -4,7 +4,9 @@ use crate::cluster::broker::Broker;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use pubsub_core::control::Ticket;
-use pubsub_core::group::classic::{self, Action, Assignment, Input, MemberError, MemberId, Reply, Request};
+use pubsub_core::group::classic::{
+    self, Action, Assignment, Input, MemberError, MemberId, Reply, Request,
+};
 use pubsub_core::group::{GroupError, GroupReply, GroupRequest};
 use pubsub_core::ids::TopicId;
 use pubsub_core::limits::INBOX_MAX;
@@ -41,7 +43,8 @@ impl Members {
         member: MemberId,
         generation: i32,
     ) -> Result<Assignment, MemberError> {
-        self.send(|reply| Message::Assignment(member, generation, reply)).await
+        self.send(|reply| Message::Assignment(member, generation, reply))
+            .await
     }
 
     pub(crate) async fn request(&self, request: Request) -> Result<Reply, MemberError> {
@@ -49,13 +52,24 @@ impl Members {
     }
 
     /// As [`Members::request`]; see [`ask_with`].
-    pub(crate) async fn request_with(&self, request: Request, forward: bool) -> Result<Reply, MemberError> {
-        self.send(|reply| Message::Request(request, forward, reply)).await
+    pub(crate) async fn request_with(
+        &self,
+        request: Request,
+        forward: bool,
+    ) -> Result<Reply, MemberError> {
+        self.send(|reply| Message::Request(request, forward, reply))
+            .await
     }
 
-    async fn send<T>(&self, message: impl FnOnce(Responder<T>) -> Message) -> Result<T, MemberError> {
+    async fn send<T>(
+        &self,
+        message: impl FnOnce(Responder<T>) -> Message,
+    ) -> Result<T, MemberError> {
         let (reply, result) = oneshot::channel();
-        self.0.send(message(reply)).await.map_err(|_| GroupError::Unavailable)?;
+        self.0
+            .send(message(reply))
+            .await
+            .map_err(|_| GroupError::Unavailable)?;
         result.await.map_err(|_| GroupError::Unknown)?
     }
 }
@@ -82,13 +96,15 @@ async fn run(broker: Broker, mut inbox: mpsc::Receiver<Message>) {
         };
         let now = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         let image = broker.image();
-        let partitions = |id: TopicId| u32::try_from(image.as_ref()?.topics.get(&id)?.partitions.len()).ok();
+        let partitions =
+            |id: TopicId| u32::try_from(image.as_ref()?.topics.get(&id)?.partitions.len()).ok();
         for action in members.step(now, input, partitions) {
             match action {
                 Action::Ask(call, request) => {
                     let broker = &broker;
-                    calls
-                        .push(async move { Input::Response(call, ask_with(broker, request, forward).await) });
+                    calls.push(async move {
+                        Input::Response(call, ask_with(broker, request, forward).await)
+                    });
                 }
                 Action::Reply(ticket, result) => {
                     let _ = waiting.remove(&ticket.0).map(|reply| reply.send(result));

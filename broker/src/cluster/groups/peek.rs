@@ -41,7 +41,11 @@ impl PeekClient {
         }
         let body = Bytes::from(serde_json::to_vec(peek).expect("plain data"));
         let within = Duration::from_millis(peek.wait_ms) + GRACE;
-        let answer = self.questions.ask(leader, Kind::Look, [body, Bytes::new()], within).await.ok()?;
+        let answer = self
+            .questions
+            .ask(leader, Kind::Look, [body, Bytes::new()], within)
+            .await
+            .ok()?;
         serde_json::from_slice(&answer).ok()?
     }
 }
@@ -57,13 +61,20 @@ pub(crate) async fn found_here(
     let until = Instant::now() + Duration::from_millis(peek.wait_ms);
     let mut view = replicas.view(peek.place)?;
     loop {
-        let seen = Some(view.borrow_and_update().clone()).filter(|seen| seen.role == Role::Leader)?;
-        let (log_start, end, last_stable) = (seen.log_start, seen.visible_end(), seen.last_stable());
+        let seen =
+            Some(view.borrow_and_update().clone()).filter(|seen| seen.role == Role::Leader)?;
+        let (log_start, end, last_stable) =
+            (seen.log_start, seen.visible_end(), seen.last_stable());
         let from = peek.from.max(log_start);
         if from < end {
             // Thousands of groups may look at once. Whoever gets no turn in time asks again.
-            let _turn = tokio::time::timeout_at(until + GRACE / 2, store.background_turn()).await.ok()?;
-            let batches = store.read_visible(peek.place, &seen, from..end, WORK_PEEK_BYTES).await.ok()?;
+            let _turn = tokio::time::timeout_at(until + GRACE / 2, store.background_turn())
+                .await
+                .ok()?;
+            let batches = store
+                .read_visible(peek.place, &seen, from..end, WORK_PEEK_BYTES)
+                .await
+                .ok()?;
             // What retention deleted meanwhile must not pass for what the filter left out.
             let (log_start, leader_epoch) = {
                 let now = view.borrow();
@@ -73,7 +84,10 @@ pub(crate) async fn found_here(
                 // The log may have been truncated.
                 return None;
             }
-            let mut found = Found { log_start, ..wanted(&batches, (from, end), peek, &topic) };
+            let mut found = Found {
+                log_start,
+                ..wanted(&batches, (from, end), peek, &topic)
+            };
             if !found.more || batches.is_empty() {
                 (found.next, found.more) = (last_stable, false);
             }
@@ -81,28 +95,53 @@ pub(crate) async fn found_here(
         }
         if from < last_stable {
             // A queue moves past markers and aborted records at once, or their deletion would count as lost jobs.
-            return Some(Found { log_start, next: last_stable, ..Found::default() });
+            return Some(Found {
+                log_start,
+                next: last_stable,
+                ..Found::default()
+            });
         }
         let changed = tokio::time::timeout_at(until, view.changed()).await;
         match changed {
             Ok(Ok(())) => {}
             Ok(Err(_)) => return None,
-            Err(_) => return Some(Found { log_start, next: from, ..Found::default() }),
+            Err(_) => {
+                return Some(Found {
+                    log_start,
+                    next: from,
+                    ..Found::default()
+                });
+            }
         }
     }
 }
 
-fn wanted(batches: &[Batch], (from, end): (Offset, Offset), peek: &Peek, topic: &TopicName) -> Found {
-    let mut found = Found { next: from, ..Found::default() };
+fn wanted(
+    batches: &[Batch],
+    (from, end): (Offset, Offset),
+    peek: &Peek,
+    topic: &TopicName,
+) -> Found {
+    let mut found = Found {
+        next: from,
+        ..Found::default()
+    };
     for batch in batches {
-        for record in batch.records().filter(|record| (from..end).contains(&record.offset)) {
+        for record in batch
+            .records()
+            .filter(|record| (from..end).contains(&record.offset))
+        {
             if found.records.len() >= WORK_PEEK_RECORDS {
                 found.more = true;
                 return found;
             }
             found.next = record.offset + 1;
             let published_ms = u64::try_from(record.timestamp_ms).unwrap_or_default();
-            if found.times.last().is_none_or(|(_, newest)| *newest < published_ms) {
+            if found
+                .times
+                .last()
+                .is_none_or(|(_, newest)| *newest < published_ms)
+            {
                 found.times.push((record.offset, published_ms));
             }
             let headers = headers(&record, &peek.filter);
@@ -111,7 +150,9 @@ fn wanted(batches: &[Batch], (from, end): (Offset, Offset), peek: &Peek, topic: 
             {
                 extend(&mut found.skipped_dead_letters, record.offset);
             } else if fits(&record, &headers, &peek.filter) {
-                found.records.push((record.offset, record.key.map(hash_of_key)));
+                found
+                    .records
+                    .push((record.offset, record.key.map(hash_of_key)));
             } else {
                 extend(&mut found.filtered, record.offset);
             }
@@ -132,8 +173,15 @@ fn extend(ranges: &mut Vec<(Offset, Offset)>, offset: Offset) {
 /// Parses a record's headers, unless they cannot matter.
 fn headers(record: &Record<'_>, filter: &[Condition]) -> Map<String, Value> {
     let needed = filter.iter().any(|condition| condition.header.is_some())
-        || record.headers.windows(GROUP_HEADER.len()).any(|part| part == GROUP_HEADER.as_bytes());
-    if needed { serde_json::from_slice(record.headers).unwrap_or_default() } else { Map::new() }
+        || record
+            .headers
+            .windows(GROUP_HEADER.len())
+            .any(|part| part == GROUP_HEADER.as_bytes());
+    if needed {
+        serde_json::from_slice(record.headers).unwrap_or_default()
+    } else {
+        Map::new()
+    }
 }
 
 fn fits(record: &Record<'_>, headers: &Map<String, Value>, filter: &[Condition]) -> bool {
@@ -160,20 +208,38 @@ mod tests {
             (Some("eu-1"), r#"{"kind":"order","size":3}"#),
             (Some("us-1"), r#"{"kind":"order"}"#),
             (None, r#"{"kind":"refund"}"#),
-            (Some("eu-2"), r#"{"dead-letter-group":"mailers","kind":"order"}"#),
-            (Some("eu-3"), r#"{"dead-letter-group":"others","dead-letter-topic":"orders"}"#),
+            (
+                Some("eu-2"),
+                r#"{"dead-letter-group":"mailers","kind":"order"}"#,
+            ),
+            (
+                Some("eu-3"),
+                r#"{"dead-letter-group":"others","dead-letter-topic":"orders"}"#,
+            ),
             (Some("eu-4"), ""),
         ] {
-            builder.push(key.map(str::as_bytes), headers.as_bytes(), ValueKind::Json, b"1");
+            builder.push(
+                key.map(str::as_bytes),
+                headers.as_bytes(),
+                ValueKind::Json,
+                b"1",
+            );
         }
         let batch = builder.build(10, LeaderEpoch(1), 0).unwrap();
-        let place = TopicPartition { topic: TopicId(uuid::Uuid::nil()), partition: 0 };
+        let place = TopicPartition {
+            topic: TopicId(uuid::Uuid::nil()),
+            partition: 0,
+        };
         let peek = serde_json::json!({"place": place, "from": 10, "wait_ms": 0, "group": "mailers", "filter": filter});
         let peek = serde_json::from_value(peek).unwrap();
         let found = wanted(&[batch], (10, 16), &peek, &"orders".try_into().unwrap());
         assert_eq!(found.skipped_dead_letters, [(14, 15)]);
         assert_eq!((found.next, found.more), (16, false));
-        found.records.into_iter().map(|(offset, _)| offset).collect()
+        found
+            .records
+            .into_iter()
+            .map(|(offset, _)| offset)
+            .collect()
     }
 
     #[test]
@@ -183,7 +249,11 @@ mod tests {
             equals: Some(equals.into()),
             prefix: None,
         };
-        let key = |prefix: &str| Condition { header: None, equals: None, prefix: Some(prefix.into()) };
+        let key = |prefix: &str| Condition {
+            header: None,
+            equals: None,
+            prefix: Some(prefix.into()),
+        };
         assert_eq!(found(vec![]), [10, 11, 12, 13, 15]);
         assert_eq!(found(vec![header("kind", "order")]), [10, 11, 13]);
         assert_eq!(found(vec![header("size", "3")]), [10]);

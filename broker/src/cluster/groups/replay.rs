@@ -28,13 +28,21 @@ pub(super) async fn load(
         }
     };
     let leads = |view: &ReplicaView| {
-        view.leader_epoch > leader_epoch || (view.role == Role::Leader && view.leader_epoch == leader_epoch)
+        view.leader_epoch > leader_epoch
+            || (view.role == Role::Leader && view.leader_epoch == leader_epoch)
     };
     let mut at = view.wait_for(leads).await.ok()?.log_start;
-    let only_if = OnlyIf { log_end: None, leader_epoch: Some(leader_epoch) };
+    let only_if = OnlyIf {
+        log_end: None,
+        leader_epoch: Some(leader_epoch),
+    };
     let mut end = 0;
     for batch in batches_of(&[barrier()]) {
-        end = replicas.append(partition, batch, Acks::All, only_if, ONE_TRY).await.ok()?.base_offset;
+        end = replicas
+            .append(partition, batch, Acks::All, only_if, ONE_TRY)
+            .await
+            .ok()?
+            .base_offset;
     }
     let mut groups = Groups::new();
     while at < end {
@@ -51,7 +59,11 @@ fn replay(groups: &mut Groups, batches: &[Batch], from: Offset, end: Offset) -> 
         if record.offset >= from && record.offset < end {
             let value = (record.kind != ValueKind::None).then_some(record.value);
             let age_ms = crate::clock::trusted_ms().saturating_sub(record.timestamp_ms);
-            groups.replay(record.key.unwrap_or_default(), value, u64::try_from(age_ms).unwrap_or_default());
+            groups.replay(
+                record.key.unwrap_or_default(),
+                value,
+                u64::try_from(age_ms).unwrap_or_default(),
+            );
         }
     }
     batches.last().map(|batch| batch.end_offset().min(end))

@@ -113,8 +113,12 @@ pub(crate) fn task(
         store: store.clone(),
         questions: questions.clone(),
     };
-    let handle =
-        GroupsHandle { me, inbox: to_self.clone(), control: control.clone(), questions: questions.clone() };
+    let handle = GroupsHandle {
+        me,
+        inbox: to_self.clone(),
+        control: control.clone(),
+        questions: questions.clone(),
+    };
     let task = GroupsTask {
         me,
         inbox,
@@ -131,7 +135,14 @@ pub(crate) fn task(
         decided,
         expiry_ms,
     };
-    (task, handle, Jobs { dead_letter_jobs: to_write, decided: to_complete })
+    (
+        task,
+        handle,
+        Jobs {
+            dead_letter_jobs: to_write,
+            decided: to_complete,
+        },
+    )
 }
 
 impl GroupsTask {
@@ -160,17 +171,22 @@ impl GroupsTask {
     }
 
     fn tick(&mut self) {
-        let timed = self.ready().filter(|(_, groups)| groups.is_timed()).map(|(partition, _)| partition);
+        let timed = self
+            .ready()
+            .filter(|(_, groups)| groups.is_timed())
+            .map(|(partition, _)| partition);
         for partition in timed.collect::<Vec<_>>() {
             self.step(partition, Input::Tick);
         }
     }
 
     fn ready(&self) -> impl Iterator<Item = (u32, &Groups)> {
-        self.coordinated.iter().filter_map(|(partition, held)| match held {
-            Coordinated::Ready { groups, .. } => Some((*partition, &**groups)),
-            Coordinated::Loading { .. } => None,
-        })
+        self.coordinated
+            .iter()
+            .filter_map(|(partition, held)| match held {
+                Coordinated::Ready { groups, .. } => Some((*partition, &**groups)),
+                Coordinated::Loading { .. } => None,
+            })
     }
 
     fn now(&self) -> Mono {
@@ -179,15 +195,23 @@ impl GroupsTask {
 
     /// Drops what is led no more, under that epoch, and starts loading what is led now.
     fn follow_image(&mut self) {
-        let Some(image) = self.images.borrow_and_update().clone() else { return };
+        let Some(image) = self.images.borrow_and_update().clone() else {
+            return;
+        };
         let led = led_by(&image, self.me);
         let ended = |no: &u32, held: &Coordinated| led.get(no) != Some(&held.leader_epoch());
-        let ended: Vec<u32> =
-            self.coordinated.iter().filter(|(no, held)| ended(no, held)).map(|(no, _)| *no).collect();
+        let ended: Vec<u32> = self
+            .coordinated
+            .iter()
+            .filter(|(no, held)| ended(no, held))
+            .map(|(no, _)| *no)
+            .collect();
         for partition in ended {
             self.drop_partition(partition);
         }
-        let Some((topic, _)) = groups_topic(&image) else { return };
+        let Some((topic, _)) = groups_topic(&image) else {
+            return;
+        };
         for (partition, leader_epoch) in led {
             if self.coordinated.contains_key(&partition) {
                 self.tell_topics(partition);
@@ -203,36 +227,51 @@ impl GroupsTask {
                 ToGroups::Loaded(partition, leader_epoch, groups)
             });
             let load = AbortOnDropHandle::new(load);
-            let loading = Coordinated::Loading { leader_epoch, waiting: vec![], _load: load };
+            let loading = Coordinated::Loading {
+                leader_epoch,
+                waiting: vec![],
+                _load: load,
+            };
             self.coordinated.insert(partition, loading);
         }
     }
 
     fn take(&mut self, item: ToGroups) {
         match item {
-            ToGroups::Request(partition, request, reply) => match self.coordinated.get_mut(&partition) {
-                None => refuse(reply),
-                Some(Coordinated::Loading { waiting, .. }) => {
-                    if waiting.len() >= WAITING_MAX {
-                        waiting.retain(|(_, reply)| !reply.is_closed());
+            ToGroups::Request(partition, request, reply) => {
+                match self.coordinated.get_mut(&partition) {
+                    None => refuse(reply),
+                    Some(Coordinated::Loading { waiting, .. }) => {
+                        if waiting.len() >= WAITING_MAX {
+                            waiting.retain(|(_, reply)| !reply.is_closed());
+                        }
+                        if waiting.len() < WAITING_MAX {
+                            waiting.push((request, reply));
+                        } else {
+                            refuse(reply);
+                        }
                     }
-                    if waiting.len() < WAITING_MAX {
-                        waiting.push((request, reply));
-                    } else {
-                        refuse(reply);
-                    }
+                    Some(Coordinated::Ready { .. }) => self.request(partition, request, reply),
                 }
-                Some(Coordinated::Ready { .. }) => self.request(partition, request, reply),
-            },
-            ToGroups::Loaded(partition, leader_epoch, groups) => self.loaded(partition, leader_epoch, groups),
+            }
+            ToGroups::Loaded(partition, leader_epoch, groups) => {
+                self.loaded(partition, leader_epoch, groups)
+            }
             ToGroups::Places(reply) => {
-                let ready = self.ready().map(|(partition, groups)| (partition, groups.places()));
+                let ready = self
+                    .ready()
+                    .map(|(partition, groups)| (partition, groups.places()));
                 // Whoever asked went away.
                 let _ = reply.send(ready.filter(|(_, places)| !places.is_empty()).collect());
             }
             ToGroups::Finished(partition, leader_epoch, input, _in_flight) => {
                 // What an earlier term waited for was answered when the term ended.
-                if self.coordinated.get(&partition).map(Coordinated::leader_epoch) == Some(leader_epoch) {
+                if self
+                    .coordinated
+                    .get(&partition)
+                    .map(Coordinated::leader_epoch)
+                    == Some(leader_epoch)
+                {
                     self.step(partition, *input);
                 }
             }
@@ -255,10 +294,19 @@ impl GroupsTask {
                 let now = self.now();
                 // The first ends what is under way, the second what waits for it.
                 for _ in 0..2 {
-                    let actions = groups.step(now, Input::Settled { sure: false, snapshot_at: None });
+                    let actions = groups.step(
+                        now,
+                        Input::Settled {
+                            sure: false,
+                            snapshot_at: None,
+                        },
+                    );
                     actions.into_iter().for_each(|action| self.answer(action));
                 }
-                groups.end().into_iter().for_each(|action| self.answer(action));
+                groups
+                    .end()
+                    .into_iter()
+                    .for_each(|action| self.answer(action));
             }
             None => {}
         }
@@ -277,15 +325,27 @@ impl GroupsTask {
     fn loaded(&mut self, partition: u32, leader_epoch: LeaderEpoch, groups: Option<Box<Groups>>) {
         let now = self.now();
         // The result of an earlier term says nothing about the present one, which may be serving already.
-        let held = self.coordinated.get_mut(&partition).filter(|held| held.is_loading(leader_epoch));
+        let held = self
+            .coordinated
+            .get_mut(&partition)
+            .filter(|held| held.is_loading(leader_epoch));
         let Some(held) = held else { return };
-        let Some(mut groups) = groups else { return self.reload(partition) };
+        let Some(mut groups) = groups else {
+            return self.reload(partition);
+        };
         groups.begin(now);
         if let Some(limit_ms) = self.expiry_ms {
             groups.expire_after(now, limit_ms);
         }
         let life = CancellationToken::new().drop_guard();
-        let was = std::mem::replace(held, Coordinated::Ready { leader_epoch, groups, life });
+        let was = std::mem::replace(
+            held,
+            Coordinated::Ready {
+                leader_epoch,
+                groups,
+                life,
+            },
+        );
         self.tell_topics(partition);
         if let Coordinated::Loading { waiting, .. } = was {
             // Whoever gave up was told that nothing is known: what nobody waits for is not begun any more.
@@ -296,10 +356,15 @@ impl GroupsTask {
     }
 
     fn request(&mut self, partition: u32, request: GroupRequest, reply: oneshot::Sender<Answer>) {
-        let term =
-            self.pausable(partition).zip(self.coordinated.get(&partition).map(Coordinated::leader_epoch));
+        let term = self.pausable(partition).zip(
+            self.coordinated
+                .get(&partition)
+                .map(Coordinated::leader_epoch),
+        );
         // This refusal is definite, so the request is repeated at the next coordinator.
-        if term.is_some_and(|(at, leader_epoch)| self.replicas.gate.enter(at, leader_epoch).is_none()) {
+        if term
+            .is_some_and(|(at, leader_epoch)| self.replicas.gate.enter(at, leader_epoch).is_none())
+        {
             return refuse(reply);
         }
         self.next_ticket += 1;
@@ -310,7 +375,11 @@ impl GroupsTask {
 
     fn step(&mut self, partition: u32, input: Input) {
         let now = self.now();
-        let Some(Coordinated::Ready { leader_epoch, groups, .. }) = self.coordinated.get_mut(&partition)
+        let Some(Coordinated::Ready {
+            leader_epoch,
+            groups,
+            ..
+        }) = self.coordinated.get_mut(&partition)
         else {
             return;
         };
@@ -343,7 +412,9 @@ impl GroupsTask {
 
     /// Tells a machine which topics exist, and which are gone.
     fn tell_topics(&mut self, partition: u32) {
-        let Some(image) = self.images.borrow().clone() else { return };
+        let Some(image) = self.images.borrow().clone() else {
+            return;
+        };
         let topics: BTreeSet<TopicId> = image.tombstones.keys().copied().collect();
         self.step(partition, Input::Metadata(image));
         if !topics.is_empty() {
@@ -363,20 +434,33 @@ impl GroupsTask {
         (self.images.borrow().as_ref()?.partition(at)?.isr.len() > 1).then_some(at)
     }
 
-    fn append(&self, partition: u32, leader_epoch: LeaderEpoch, records: &[Record], snapshot: &[Record]) {
+    fn append(
+        &self,
+        partition: u32,
+        leader_epoch: LeaderEpoch,
+        records: &[Record],
+        snapshot: &[Record],
+    ) {
         let (before, behind) = (batches_of(records), batches_of(snapshot));
         let (at, pausable) = (self.topic_partition(partition), self.pausable(partition));
         let replicas = self.replicas.clone();
         self.spawn(async move {
             // A handover waits until the responses are sent. Otherwise jobs could be reserved that no worker receives.
             let in_flight =
-                OptionFuture::from(pausable.map(|at| replicas.gate.await_entry(at, leader_epoch))).await;
+                OptionFuture::from(pausable.map(|at| replicas.gate.await_entry(at, leader_epoch)))
+                    .await;
             let append = async |batches: Vec<Batch>| {
                 let mut first = None;
                 for batch in batches {
                     // A later term has replayed newer records, which these must not be written behind.
-                    let only_if = OnlyIf { log_end: None, leader_epoch: Some(leader_epoch) };
-                    let appended = replicas.append(at?, batch, Acks::All, only_if, ONE_TRY).await.ok()?;
+                    let only_if = OnlyIf {
+                        log_end: None,
+                        leader_epoch: Some(leader_epoch),
+                    };
+                    let appended = replicas
+                        .append(at?, batch, Acks::All, only_if, ONE_TRY)
+                        .await
+                        .ok()?;
                     first = first.or(Some(appended.base_offset));
                 }
                 Some(first)
@@ -385,7 +469,10 @@ impl GroupsTask {
                 Some(_) => append(behind).await,
                 None => None,
             };
-            let settled = Input::Settled { sure: snapshot_at.is_some(), snapshot_at: snapshot_at.flatten() };
+            let settled = Input::Settled {
+                sure: snapshot_at.is_some(),
+                snapshot_at: snapshot_at.flatten(),
+            };
             ToGroups::Finished(partition, leader_epoch, Box::new(settled), in_flight)
         });
     }
@@ -394,15 +481,30 @@ impl GroupsTask {
         let peeks = self.peeks.clone();
         self.spawn(async move {
             let found = peeks.find(&peek).await;
-            ToGroups::Finished(partition, leader_epoch, Box::new(Input::Peeked { peek, found }), None)
+            ToGroups::Finished(
+                partition,
+                leader_epoch,
+                Box::new(Input::Peeked { peek, found }),
+                None,
+            )
         });
     }
 
-    fn write_dead_letter(&self, partition: u32, leader_epoch: LeaderEpoch, dead_letter: DeadLetter) {
+    fn write_dead_letter(
+        &self,
+        partition: u32,
+        leader_epoch: LeaderEpoch,
+        dead_letter: DeadLetter,
+    ) {
         let dead_letter_jobs = self.dead_letter_jobs.clone();
         self.spawn(async move {
             let (reply, outcome) = oneshot::channel();
-            let sent = dead_letter_jobs.send(DeadLetterJob { dead_letter: dead_letter.clone(), reply }).await;
+            let sent = dead_letter_jobs
+                .send(DeadLetterJob {
+                    dead_letter: dead_letter.clone(),
+                    reply,
+                })
+                .await;
             let outcome = if sent.is_ok() {
                 outcome.await.unwrap_or(DeadLetterOutcome::Later)
             } else {
@@ -411,17 +513,26 @@ impl GroupsTask {
             ToGroups::Finished(
                 partition,
                 leader_epoch,
-                Box::new(Input::DeadLetterWritten { dead_letter, outcome }),
+                Box::new(Input::DeadLetterWritten {
+                    dead_letter,
+                    outcome,
+                }),
                 None,
             )
         });
     }
 
     fn write_markers(&self, partition: u32, ending: Ending) {
-        let Some(Coordinated::Ready { leader_epoch, life, .. }) = self.coordinated.get(&partition) else {
+        let Some(Coordinated::Ready {
+            leader_epoch, life, ..
+        }) = self.coordinated.get(&partition)
+        else {
             return;
         };
-        let written = Box::new(Input::MarkersWritten { id: ending.id.clone(), marker: ending.marker });
+        let written = Box::new(Input::MarkersWritten {
+            id: ending.id.clone(),
+            marker: ending.marker,
+        });
         let finished = ToGroups::Finished(partition, *leader_epoch, written, None);
         let (decided, to_self) = (self.decided.clone(), self.to_self.clone());
         tokio::spawn(life.token().clone().run_until_cancelled_owned(async move {
@@ -433,7 +544,9 @@ impl GroupsTask {
     }
 
     fn trim(&self, partition: u32, leader_epoch: LeaderEpoch, to: Offset) {
-        let Some(at) = self.topic_partition(partition) else { return };
+        let Some(at) = self.topic_partition(partition) else {
+            return;
+        };
         let replicas = self.replicas.clone();
         tracing::debug!(partition, to, "the group log was trimmed");
         tokio::spawn(async move { replicas.trim(at, leader_epoch, to).await });
@@ -447,7 +560,10 @@ impl GroupsTask {
                 Some(at) => replicas.confirm(at, leader_epoch, CONFIRM_WAIT).await,
                 None => false,
             };
-            let settled = Input::Settled { sure, snapshot_at: None };
+            let settled = Input::Settled {
+                sure,
+                snapshot_at: None,
+            };
             ToGroups::Finished(partition, leader_epoch, Box::new(settled), None)
         });
     }

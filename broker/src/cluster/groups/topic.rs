@@ -21,13 +21,21 @@ pub(super) fn groups_topic(image: &Image) -> Option<(TopicId, &Arc<TopicEntry>)>
 
 /// Returns the broker that coordinates the groups of a partition. The controller creates the topic soon after the cluster starts.
 pub(crate) fn coordinator(image: &Image, partition: u32) -> Option<BrokerId> {
-    groups_topic(image)?.1.partitions.get(partition as usize)?.leader
+    groups_topic(image)?
+        .1
+        .partitions
+        .get(partition as usize)?
+        .leader
 }
 
 /// Returns the partitions of the internal topic that `me` leads, with their leader epochs.
 pub(super) fn led_by(image: &Image, me: BrokerId) -> BTreeMap<u32, LeaderEpoch> {
-    let Some((_, topic)) = groups_topic(image) else { return BTreeMap::new() };
-    let led = (0..).zip(&topic.partitions).filter(|(_, entry)| entry.leader == Some(me));
+    let Some((_, topic)) = groups_topic(image) else {
+        return BTreeMap::new();
+    };
+    let led = (0..)
+        .zip(&topic.partitions)
+        .filter(|(_, entry)| entry.leader == Some(me));
     led.map(|(no, entry)| (no, entry.leader_epoch)).collect()
 }
 
@@ -35,9 +43,17 @@ pub(super) fn led_by(image: &Image, me: BrokerId) -> BTreeMap<u32, LeaderEpoch> 
 pub(super) fn batches_of(records: &[Record]) -> Vec<Batch> {
     let mut batches = Vec::new();
     let (mut batch, mut count, mut bytes) = (BatchBuilder::new(), 0, 0);
-    let built = |batch: BatchBuilder| batch.build(0, LeaderEpoch(0), 0).expect("it stays below the limits");
+    let built = |batch: BatchBuilder| {
+        batch
+            .build(0, LeaderEpoch(0), 0)
+            .expect("it stays below the limits")
+    };
     for (key, value) in records {
-        let kind = if value.is_some() { ValueKind::Bytes } else { ValueKind::None };
+        let kind = if value.is_some() {
+            ValueKind::Bytes
+        } else {
+            ValueKind::None
+        };
         let value = value.as_deref().unwrap_or_default();
         if count >= BATCH_RECORDS || (count > 0 && bytes + key.len() + value.len() > BATCH_BYTES) {
             batches.push(built(std::mem::take(&mut batch)));

@@ -33,7 +33,10 @@ pub(super) struct Sender {
 
 impl Outboxes {
     pub(super) fn new(sender: Sender) -> Self {
-        Self { sender, queues: BTreeMap::new() }
+        Self {
+            sender,
+            queues: BTreeMap::new(),
+        }
     }
 
     pub(super) fn send(&mut self, to: BrokerId, notice: Notice) {
@@ -62,11 +65,25 @@ impl Sender {
         let mut notices = Vec::new();
         while queue.recv_many(&mut notices, NOTICES_MAX).await > 0 {
             let (cluster_id, notices) = (*self.cluster.borrow(), std::mem::take(&mut notices));
-            let Some(endpoint) = self.endpoints.get(to) else { continue };
-            let body = Bytes::from(Envelope { cluster_id, from: self.me, to, notices }.to_json());
+            let Some(endpoint) = self.endpoints.get(to) else {
+                continue;
+            };
+            let body = Bytes::from(
+                Envelope {
+                    cluster_id,
+                    from: self.me,
+                    to,
+                    notices,
+                }
+                .to_json(),
+            );
 
             let started = Instant::now();
-            match self.peers.post(&endpoint.peer_base, "/internal/notices", body, self.timeout).await {
+            match self
+                .peers
+                .post(&endpoint.peer_base, "/internal/notices", body, self.timeout)
+                .await
+            {
                 Ok(_) => self.shortest_round_trip.send_modify(|shortest| {
                     *shortest = Some(started.elapsed().min(shortest.unwrap_or(Duration::MAX)));
                 }),

@@ -10,7 +10,10 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 /// Starts probing the volume of `dir`, until the returned receiver of the durations is dropped.
-pub(super) fn start(dir: PathBuf, counts: WriteCounts) -> std::io::Result<watch::Receiver<Duration>> {
+pub(super) fn start(
+    dir: PathBuf,
+    counts: WriteCounts,
+) -> std::io::Result<watch::Receiver<Duration>> {
     let (durations, receiver) = watch::channel(Duration::ZERO);
     let probe = move || {
         let mut file = None;
@@ -28,7 +31,9 @@ pub(super) fn start(dir: PathBuf, counts: WriteCounts) -> std::io::Result<watch:
             std::thread::sleep(Duration::from_millis(SAMPLE_MS).saturating_sub(started.elapsed()));
         }
     };
-    std::thread::Builder::new().name("pubsub-disk-probe".to_owned()).spawn(probe)?;
+    std::thread::Builder::new()
+        .name("pubsub-disk-probe".to_owned())
+        .spawn(probe)?;
     Ok(receiver)
 }
 

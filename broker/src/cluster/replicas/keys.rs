@@ -16,7 +16,10 @@ impl ReplicasHandle {
     /// not joined its cluster, or is stopping.
     pub(crate) async fn find_key(&self, key: KeyHash) -> Option<(Option<KeyUse>, At)> {
         let (reply, found) = oneshot::channel();
-        self.inbox.send(ToReplicas::FindKey(FindKey { key, reply })).await.ok()?;
+        self.inbox
+            .send(ToReplicas::FindKey(FindKey { key, reply }))
+            .await
+            .ok()?;
         found.await.ok()?
     }
 }
@@ -25,13 +28,21 @@ impl ReplicasTask {
     pub(super) fn find_key(&self, FindKey { key, reply }: FindKey) {
         let machine = &self.parts.machine;
         // Whoever asked went away.
-        let _ = reply.send(machine.image_at().map(|at| (machine.find_key(self.now(), key), at)));
+        let _ = reply.send(
+            machine
+                .image_at()
+                .map(|at| (machine.find_key(self.now(), key), at)),
+        );
     }
 
     pub(super) fn report_keys(&self) {
         let (counts, metrics) = (self.parts.machine.key_counts(), &self.parts.metrics);
-        metrics.dedup_keys.set(i64::try_from(counts.remembered).unwrap_or(i64::MAX));
+        metrics
+            .dedup_keys
+            .set(i64::try_from(counts.remembered).unwrap_or(i64::MAX));
         let evicted = u64::try_from(counts.evicted).unwrap_or(u64::MAX);
-        metrics.dedup_evicted_keys.inc_by(evicted.saturating_sub(metrics.dedup_evicted_keys.get()));
+        metrics
+            .dedup_evicted_keys
+            .inc_by(evicted.saturating_sub(metrics.dedup_evicted_keys.get()));
     }
 }

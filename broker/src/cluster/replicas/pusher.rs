@@ -25,12 +25,20 @@ impl Pusher {
     pub(super) async fn run(self, mut requests: mpsc::Receiver<ReplicateRequest>) {
         while let Some(request) = requests.recv().await {
             let body = pubsub_core::wire::replicate::encode(&request);
-            self.metrics.bytes_pushed.inc_by(u64::try_from(body.len()).unwrap_or(u64::MAX));
+            self.metrics
+                .bytes_pushed
+                .inc_by(u64::try_from(body.len()).unwrap_or(u64::MAX));
             // With a fixed timeout, a large batch would never cross a network that carries full ordinary requests.
-            let timeout =
-                self.timeout * u32::try_from(body.len().div_ceil(REPLICATE_BYTES_MAX)).unwrap_or(1).max(1);
+            let timeout = self.timeout
+                * u32::try_from(body.len().div_ceil(REPLICATE_BYTES_MAX))
+                    .unwrap_or(1)
+                    .max(1);
             let parts = [body, Bytes::new()];
-            let reply = match self.links.ask(self.to, Kind::Replicate, parts, timeout).await {
+            let reply = match self
+                .links
+                .ask(self.to, Kind::Replicate, parts, timeout)
+                .await
+            {
                 Ok(reply) => serde_json::from_slice(&reply).ok(),
                 Err(error) => {
                     tracing::debug!(peer = %self.to, %error, "a replication request got no response");
@@ -39,8 +47,13 @@ impl Pusher {
                 }
             };
             self.metrics.pushes.inc();
-            self.metrics.pushes_failed.inc_by(u64::from(reply.is_none()));
-            let input = Box::new(Input::Reply { from: self.to, reply });
+            self.metrics
+                .pushes_failed
+                .inc_by(u64::from(reply.is_none()));
+            let input = Box::new(Input::Reply {
+                from: self.to,
+                reply,
+            });
             if self.replicas.send(ToReplicas::Input(input)).await.is_err() {
                 return;
             }

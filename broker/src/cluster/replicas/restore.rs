@@ -33,25 +33,48 @@ impl ReplicasHandle {
     ) -> AppendResult {
         let deadline = Instant::now() + timeout;
         let bytes: usize = batches.iter().map(|batch| batch.bytes().len()).sum();
-        let permit = self.bytes.clone().acquire_many_owned(u32::try_from(bytes).expect("bodies are bounded"));
-        let permit = timeout_at(deadline, permit).await.map_err(|_| AppendError::Overloaded)?;
+        let permit = self
+            .bytes
+            .clone()
+            .acquire_many_owned(u32::try_from(bytes).expect("bodies are bounded"));
+        let permit = timeout_at(deadline, permit)
+            .await
+            .map_err(|_| AppendError::Overloaded)?;
         let (reply, outcome) = oneshot::channel();
-        let restore = Restore { partition, batches, permit: permit.expect("it is never closed"), reply };
+        let restore = Restore {
+            partition,
+            batches,
+            permit: permit.expect("it is never closed"),
+            reply,
+        };
         let sent = timeout_at(deadline, self.inbox.send(ToReplicas::Restore(restore))).await;
-        sent.map_err(|_| AppendError::Overloaded)?.map_err(|_| AppendError::NotLeader { leader: None })?;
-        let outcome = timeout_at(deadline, outcome).await.map_err(|_| AppendError::TimedOut)?;
+        sent.map_err(|_| AppendError::Overloaded)?
+            .map_err(|_| AppendError::NotLeader { leader: None })?;
+        let outcome = timeout_at(deadline, outcome)
+            .await
+            .map_err(|_| AppendError::TimedOut)?;
         outcome.unwrap_or(Err(AppendError::Unknown))
     }
 }
 
 impl ReplicasTask {
     pub(super) async fn restore(&mut self, restore: Restore) -> anyhow::Result<()> {
-        let Restore { partition, batches, permit, reply } = restore;
+        let Restore {
+            partition,
+            batches,
+            permit,
+            reply,
+        } = restore;
         let last = self.next_ticket + u64::try_from(batches.len())?;
         self.publishers.insert(Ticket(last), (reply, permit));
         for batch in batches {
             self.next_ticket += 1;
-            self.step(Input::Restore { ticket: Ticket(self.next_ticket), partition, batch }).await?;
+            self.step(Input::Restore {
+                ticket: Ticket(self.next_ticket),
+                partition,
+                batch,
+            })
+            .await?;
         }
         Ok(())
     }

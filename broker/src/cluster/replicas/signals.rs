@@ -35,12 +35,19 @@ impl Default for Signals {
 impl ReplicasHandle {
     /// Gives the machine an input unless its inbox is full. Returns whether it did.
     pub(crate) fn try_send(&self, input: Input) -> bool {
-        self.inbox.try_send(ToReplicas::Input(Box::new(input))).is_ok()
+        self.inbox
+            .try_send(ToReplicas::Input(Box::new(input)))
+            .is_ok()
     }
 }
 
 impl ReplicasTask {
-    pub(super) fn report_loss(&self, broker: BrokerId, partition: TopicPartition, offsets: &Range<Offset>) {
+    pub(super) fn report_loss(
+        &self,
+        broker: BrokerId,
+        partition: TopicPartition,
+        offsets: &Range<Offset>,
+    ) {
         self.parts.metrics.health.count_loss(broker);
         let topic = self
             .parts

@@ -16,12 +16,17 @@ impl Views {
     pub(super) fn read(
         &self,
     ) -> std::sync::RwLockReadGuard<'_, HashMap<TopicPartition, watch::Sender<ReplicaView>>> {
-        self.by_partition.read().expect("no holder of this lock panics")
+        self.by_partition
+            .read()
+            .expect("no holder of this lock panics")
     }
 
     pub(super) fn set(&self, partition: TopicPartition, view: Option<ReplicaView>) {
         let Some(view) = view else {
-            self.by_partition.write().expect("no holder of this lock panics").remove(&partition);
+            self.by_partition
+                .write()
+                .expect("no holder of this lock panics")
+                .remove(&partition);
             return;
         };
         if let Some(known) = self.read().get(&partition) {
@@ -33,6 +38,9 @@ impl Views {
             return;
         }
         let (sender, _) = watch::channel(view);
-        self.by_partition.write().expect("no holder of this lock panics").insert(partition, sender);
+        self.by_partition
+            .write()
+            .expect("no holder of this lock panics")
+            .insert(partition, sender);
     }
 }

@@ -56,7 +56,10 @@ pub(crate) async fn begin(route: MatchedPath, call: Call) -> ServiceResult<Respo
 }
 
 /// Returns the `Set-Cookie` header of the caller's session; `None` while authentication is off.
-pub(crate) fn session_cookie(route: &MatchedPath, call: &Call) -> ServiceResult<Option<HeaderValue>> {
+pub(crate) fn session_cookie(
+    route: &MatchedPath,
+    call: &Call,
+) -> ServiceResult<Option<HeaderValue>> {
     match call.cx.principal.session_ticket(LIFE)? {
         Some(ticket) => Ok(Some(set_cookie(route, call, COOKIE, &ticket, LIFE))),
         None if matches!(call.cx.principal, Principal::Anybody) => Ok(None),
@@ -81,10 +84,19 @@ pub(crate) fn set_cookie(
 ) -> HeaderValue {
     let mut names = call.headers.keys().map(http::HeaderName::as_str);
     let proxied = names.any(|name| name == "forwarded" || name.starts_with("x-forwarded-"));
-    let path = if !proxied && route.as_str().starts_with("/v1/") { "; Path=/" } else { "" };
-    let secure =
-        if call.cx.principal.is_encrypted() || is_proxied_https(&call.headers) { "; Secure" } else { "" };
-    let cookie =
-        format!("{name}={value}; Max-Age={}; HttpOnly; SameSite=Strict{path}{secure}", life.as_secs());
+    let path = if !proxied && route.as_str().starts_with("/v1/") {
+        "; Path=/"
+    } else {
+        ""
+    };
+    let secure = if call.cx.principal.is_encrypted() || is_proxied_https(&call.headers) {
+        "; Secure"
+    } else {
+        ""
+    };
+    let cookie = format!(
+        "{name}={value}; Max-Age={}; HttpOnly; SameSite=Strict{path}{secure}",
+        life.as_secs()
+    );
     HeaderValue::try_from(cookie).expect("letters, digits and signs that headers take")
 }

@@ -43,24 +43,60 @@ struct Items {
     )
 )]
 pub(crate) async fn create_many(State(app): State<App>, whole: Whole) -> ServiceResult<Response> {
-    let (Admin { app, whole, deadline, .. }, take) =
-        Admin::with(app, whole, |query| query.flag("take_ownership"))?;
+    let (
+        Admin {
+            app,
+            whole,
+            deadline,
+            ..
+        },
+        take,
+    ) = Admin::with(app, whole, |query| query.flag("take_ownership"))?;
     let items = items(whole.json()?)?.into_iter();
-    let change = |WithOptions { request, options, .. }| {
+    let change = |WithOptions {
+                      request, options, ..
+                  }| {
         creation(request, None, take, "body").map(|change| change.with(options.into()))
     };
-    let items: Vec<_> = items.map(|item| (item.given, item.wanted.and_then(change))).collect();
-    let changes: Vec<_> = items.iter().filter_map(|(_, change)| change.as_ref().ok().cloned()).collect();
-    let mut applied = app.change_all(&whole.cx, &changes, deadline).await?.into_iter();
+    let items: Vec<_> = items
+        .map(|item| (item.given, item.wanted.and_then(change)))
+        .collect();
+    let changes: Vec<_> = items
+        .iter()
+        .filter_map(|(_, change)| change.as_ref().ok().cloned())
+        .collect();
+    let mut applied = app
+        .change_all(&whole.cx, &changes, deadline)
+        .await?
+        .into_iter();
     let image = app.image().await?;
     let results = items.into_iter().map(|(topic, change)| {
-        let applied = change.and_then(|_| applied.next().unwrap_or_else(|| Err(refusal(&Refusal::Unknown))));
+        let applied = change.and_then(|_| {
+            applied
+                .next()
+                .unwrap_or_else(|| Err(refusal(&Refusal::Unknown)))
+        });
         match applied.and_then(|applied| created(&app, &image, &topic, applied)) {
-            Ok(done) => TopicResult { topic, status: 200, done: Some(done), problem: None },
-            Err(error) => TopicResult { topic, status: error.0.status, done: None, problem: Some(*error.0) },
+            Ok(done) => TopicResult {
+                topic,
+                status: 200,
+                done: Some(done),
+                problem: None,
+            },
+            Err(error) => TopicResult {
+                topic,
+                status: error.0.status,
+                done: None,
+                problem: Some(*error.0),
+            },
         }
     });
-    Ok(answer(image.at, TopicsCreated { results: results.collect() }))
+    Ok(answer(
+        image.at,
+        TopicsCreated {
+            results: results.collect(),
+        },
+    ))
 }
 
 fn items(body: Items) -> ServiceResult<Vec<Item>> {
@@ -69,9 +105,15 @@ fn items(body: Items) -> ServiceResult<Vec<Item>> {
         let msg = format!("specify 1 to {TOPICS_BATCH_MAX} topics");
         return Err(ServiceError::field("value_error", &["body", "topics"], msg));
     }
-    let items: Vec<_> = (0..).zip(topics).map(|(index, value)| item(index, value)).collect();
-    let partitions =
-        |item: &Item| item.wanted.as_ref().map_or(0, |wanted| wanted.request.partitions.unwrap_or(1));
+    let items: Vec<_> = (0..)
+        .zip(topics)
+        .map(|(index, value)| item(index, value))
+        .collect();
+    let partitions = |item: &Item| {
+        item.wanted
+            .as_ref()
+            .map_or(0, |wanted| wanted.request.partitions.unwrap_or(1))
+    };
     let partitions: u64 = items.iter().map(|item| u64::from(partitions(item))).sum();
     if partitions > BATCH_PARTITIONS_MAX {
         let msg = format!(
@@ -83,15 +125,26 @@ fn items(body: Items) -> ServiceResult<Vec<Item>> {
 }
 
 fn item(index: u32, value: Value) -> Item {
-    let given = value.get("name").and_then(Value::as_str).unwrap_or_default().to_owned();
+    let given = value
+        .get("name")
+        .and_then(Value::as_str)
+        .unwrap_or_default()
+        .to_owned();
     let place = index.to_string();
     let read = || {
         let body: WithOptions<CreateTopicRequest> = read_value(value, &["body", "topics", &place])?;
         let request = &body.request;
-        check_bounds(request.partitions, request.replication_factor, request.min_isr)?;
+        check_bounds(
+            request.partitions,
+            request.replication_factor,
+            request.min_isr,
+        )?;
         Ok(body)
     };
-    Item { given, wanted: read() }
+    Item {
+        given,
+        wanted: read(),
+    }
 }
 
 #[cfg(test)]
@@ -102,9 +155,16 @@ mod tests {
 
     #[test]
     fn one_wrong_topic_does_not_spoil_the_others() {
-        let topics =
-            vec![json!({"name": "a"}), json!({"name": 7}), json!({"name": "b", "rf": 99}), json!({})];
-        let items = items(Items { topics: AtMost(topics) }).unwrap();
+        let topics = vec![
+            json!({"name": "a"}),
+            json!({"name": 7}),
+            json!({"name": "b", "rf": 99}),
+            json!({}),
+        ];
+        let items = items(Items {
+            topics: AtMost(topics),
+        })
+        .unwrap();
         let good: Vec<_> = items.iter().map(|item| item.wanted.is_ok()).collect();
         assert_eq!(good, [true, false, false, false]);
         assert_eq!(items[2].given, "b");

@@ -24,7 +24,10 @@ use pubsub_core::wire::error::Problem;
         (status = 409, description = "CONFLICT: a topic's replicas would not fit on the other brokers", body = Problem),
     )
 )]
-pub(crate) async fn drain(Segments(broker): Segments<String>, admin: Admin) -> ServiceResult<Response> {
+pub(crate) async fn drain(
+    Segments(broker): Segments<String>,
+    admin: Admin,
+) -> ServiceResult<Response> {
     set_draining(admin, &broker, Change::Drain).await
 }
 
@@ -43,11 +46,18 @@ pub(crate) async fn cancel_drain(
     set_draining(admin, &broker, Change::CancelDrain).await
 }
 
-async fn set_draining(admin: Admin, broker: &str, change: fn(BrokerId) -> Change) -> ServiceResult<Response> {
+async fn set_draining(
+    admin: Admin,
+    broker: &str,
+    change: fn(BrokerId) -> Change,
+) -> ServiceResult<Response> {
     let broker = broker_in_path(broker)?;
     let (applied, image) = admin.change(change(broker)).await?;
     let described = describe_broker(&admin.app, &image, broker);
-    Ok(answer(applied.at, described.ok_or_else(|| refusal(&Refusal::BrokerNotFound { broker }))?))
+    Ok(answer(
+        applied.at,
+        described.ok_or_else(|| refusal(&Refusal::BrokerNotFound { broker }))?,
+    ))
 }
 
 /// Moves leadership to the preferred replica, if it is in sync, or to the specified broker.

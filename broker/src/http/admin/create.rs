@@ -62,25 +62,44 @@ use tokio::time::Instant;
 pub(crate) async fn create(State(app): State<App>, whole: Whole) -> ServiceResult<Response> {
     let mut query = whole.query();
     let deadline = deadline(&mut query, &whole);
-    let ready = query.choice("wait", &[("ready", true)], "use ready, or omit it").unwrap_or(false);
+    let ready = query
+        .choice("wait", &[("ready", true)], "use ready, or omit it")
+        .unwrap_or(false);
     let take_ownership = query.flag("take_ownership");
     let owner_uid = query.text("owner_uid").map(str::to_owned);
-    let WithOptions { request, options, .. } = asked(&whole, query)?;
+    let WithOptions {
+        request, options, ..
+    } = asked(&whole, query)?;
     let name = request.name.clone();
     let change = creation(request, owner_uid, take_ownership, "query")?.with(options.into());
     let (outcome, image) = app.change(&whole.cx, change, deadline).await?;
-    let ready = if ready { Some(wait_ready(&app, outcome.topic, deadline).await) } else { None };
+    let ready = if ready {
+        Some(wait_ready(&app, outcome.topic, deadline).await)
+    } else {
+        None
+    };
     let created = created(&app, &image, &name, outcome)?;
     Ok(answer(outcome.at, TopicCreated { ready, ..created }))
 }
 
 /// Describes a topic that was created, or already existed.
-pub(super) fn created(app: &App, image: &Image, name: &str, outcome: Applied) -> ServiceResult<TopicCreated> {
-    let entry = image.topics.get(&outcome.topic).ok_or_else(|| topic_not_found(name))?;
+pub(super) fn created(
+    app: &App,
+    image: &Image,
+    name: &str,
+    outcome: Applied,
+) -> ServiceResult<TopicCreated> {
+    let entry = image
+        .topics
+        .get(&outcome.topic)
+        .ok_or_else(|| topic_not_found(name))?;
     Ok(TopicCreated {
         status: "ok".to_owned(),
         topic: name.to_string(),
-        owner_id: entry.partitions.first().and_then(|first| first.leader.or(first.replicas.first().copied())),
+        owner_id: entry
+            .partitions
+            .first()
+            .and_then(|first| first.leader.or(first.replicas.first().copied())),
         leader_id: app.controller(),
         id: outcome.topic,
         created: outcome.created,
@@ -117,42 +136,72 @@ fn asked(whole: &Whole, mut query: Query<'_>) -> ServiceResult<WithOptions<Creat
     let rf = query.number("rf", 1, REPLICATION_FACTOR_MAX);
     let rf = rf.or_else(|| query.number("replication_factor", 1, REPLICATION_FACTOR_MAX));
     request.replication_factor = rf.or(request.replication_factor);
-    request.partitions = query.number("partitions", 1, PARTITIONS_MAX).or(request.partitions);
-    request.owner_id = query.number("owner_id", 0, u32::MAX).map(BrokerId).or(request.owner_id);
-    request.min_isr = query.number("min_isr", 1, REPLICATION_FACTOR_MAX).or(request.min_isr);
-    request.retention_ms = query.number("retention_ms", 1, u64::MAX).or(request.retention_ms);
-    request.retention_bytes = query.number("retention_bytes", 1, u64::MAX).or(request.retention_bytes);
+    request.partitions = query
+        .number("partitions", 1, PARTITIONS_MAX)
+        .or(request.partitions);
+    request.owner_id = query
+        .number("owner_id", 0, u32::MAX)
+        .map(BrokerId)
+        .or(request.owner_id);
+    request.min_isr = query
+        .number("min_isr", 1, REPLICATION_FACTOR_MAX)
+        .or(request.min_isr);
+    request.retention_ms = query
+        .number("retention_ms", 1, u64::MAX)
+        .or(request.retention_ms);
+    request.retention_bytes = query
+        .number("retention_bytes", 1, u64::MAX)
+        .or(request.retention_bytes);
     let most = u64::try_from(LARGE_RECORD_BYTES_MAX).expect("a number of bytes fits 64 bits");
-    request.max_record_bytes = query.number("max_record_bytes", 1, most).or(request.max_record_bytes);
-    let codecs = [("none", None), ("lz4", Some(Compression::Lz4)), ("zstd", Some(Compression::Zstd))];
+    request.max_record_bytes = query
+        .number("max_record_bytes", 1, most)
+        .or(request.max_record_bytes);
+    let codecs = [
+        ("none", None),
+        ("lz4", Some(Compression::Lz4)),
+        ("zstd", Some(Compression::Zstd)),
+    ];
     let compression = query.choice("compression", &codecs, "use lz4, zstd or none");
     request.compression = compression.unwrap_or(request.compression);
-    for (name, field) in
-        [("compact", &mut request.compact), ("unclean_election", &mut request.unclean_election)]
-    {
+    for (name, field) in [
+        ("compact", &mut request.compact),
+        ("unclean_election", &mut request.unclean_election),
+    ] {
         if query.text(name).is_some() {
             *field = Some(query.flag(name));
         }
     }
     query.finish()?;
-    check_bounds(request.partitions, request.replication_factor, request.min_isr)?;
+    check_bounds(
+        request.partitions,
+        request.replication_factor,
+        request.min_isr,
+    )?;
     Ok(body)
 }
 
 /// Reads the parameter `partitioner`.
 pub(crate) fn partitioner(query: &mut Query<'_>) -> Option<Partitioner> {
-    let all =
-        [Partitioner::Crc32c, Partitioner::Murmur2].map(|partitioner| (partitioner.name(), partitioner));
+    let all = [Partitioner::Crc32c, Partitioner::Murmur2]
+        .map(|partitioner| (partitioner.name(), partitioner));
     query.choice("partitioner", &all, "use crc32c or murmur2")
 }
 
 /// Waits until every partition of a topic has a leader and all its replicas in sync.
 async fn wait_ready(app: &App, topic: TopicId, deadline: Instant) -> bool {
     let whole = |partition: &PartitionEntry| {
-        partition.leader.is_some() && partition.replicas.iter().all(|id| partition.isr.contains(id))
+        partition.leader.is_some()
+            && partition
+                .replicas
+                .iter()
+                .all(|id| partition.isr.contains(id))
     };
-    let fits =
-        |image: &Image| image.topics.get(&topic).is_some_and(|entry| entry.partitions.iter().all(whole));
+    let fits = |image: &Image| {
+        image
+            .topics
+            .get(&topic)
+            .is_some_and(|entry| entry.partitions.iter().all(whole))
+    };
     app.image_where(deadline, fits).await.is_some()
 }
 
@@ -178,8 +227,16 @@ mod tests {
     #[test]
     fn a_creation_comes_from_the_query_the_body_or_both() {
         let query = asked("/admin/topics?name=a&rf=2&partitions=4&owner_id=3", "").unwrap();
-        let body = asked("/admin/topics", r#"{"name":"a","rf":2,"partitions":4,"owner_id":3}"#).unwrap();
-        let both = asked("/admin/topics?name=a&rf=2", r#"{"partitions":4,"owner_id":3}"#).unwrap();
+        let body = asked(
+            "/admin/topics",
+            r#"{"name":"a","rf":2,"partitions":4,"owner_id":3}"#,
+        )
+        .unwrap();
+        let both = asked(
+            "/admin/topics?name=a&rf=2",
+            r#"{"partitions":4,"owner_id":3}"#,
+        )
+        .unwrap();
         assert_eq!((&query, &query), (&body, &both));
         assert_eq!(
             (query.replication_factor, query.partitions, query.owner_id),
@@ -195,9 +252,15 @@ mod tests {
             ("/admin/topics?name=a&rf=0", "", "rf"),
             ("/admin/topics?name=a&rf=-1", "", "rf"),
             ("/admin/topics?name=a", r#"{"partitions":0}"#, "partitions"),
-            ("/admin/topics?name=a", r#"{"replication_factor":10}"#, "replication_factor"),
+            (
+                "/admin/topics?name=a",
+                r#"{"replication_factor":10}"#,
+                "replication_factor",
+            ),
         ] {
-            let Detail::Fields(fields) = asked(uri, body).unwrap_err().0.detail else { panic!("a list") };
+            let Detail::Fields(fields) = asked(uri, body).unwrap_err().0.detail else {
+                panic!("a list")
+            };
             assert_eq!(fields[0].loc[1], place, "{uri} {body}");
         }
     }

@@ -1,7 +1,9 @@
 //! What the cluster looks like: topics, replicas, brokers, the controller. Read from this broker's image and views.
 
 use crate::http::serve::{App, Call, Segments};
-use crate::service::describe::{add_ends, describe, describe_brokers, describe_partitions, followers};
+use crate::service::describe::{
+    add_ends, describe, describe_brokers, describe_partitions, followers,
+};
 use crate::service::error::ServiceResult;
 use crate::service::topics::Topic;
 use axum::Json;
@@ -9,8 +11,8 @@ use axum::extract::State;
 use pubsub_core::control::image::PartitionEntry;
 use pubsub_core::ids::{BrokerId, TopicName};
 use pubsub_core::wire::admin::{
-    BrokerList, ControllerDescription, IsrOverview, Metadata, ReplicaDescription, TopicDescription, TopicIsr,
-    TopicList, TopicReplicas,
+    BrokerList, ControllerDescription, IsrOverview, Metadata, ReplicaDescription, TopicDescription,
+    TopicIsr, TopicList, TopicReplicas,
 };
 
 /// Most topics of one page, for those who ask for pages.
@@ -33,17 +35,25 @@ pub(crate) async fn topics(State(app): State<App>, call: Call) -> ServiceResult<
     let internal = query.flag("internal");
     let prefix = query.text("prefix").unwrap_or_default().to_owned();
     let after = query.text("after").unwrap_or_default().to_owned();
-    let limit = query.number("limit", 1, TOPICS_LISTED_MAX).unwrap_or(usize::MAX);
+    let limit = query
+        .number("limit", 1, TOPICS_LISTED_MAX)
+        .unwrap_or(usize::MAX);
     let ends = query.flag("ends");
     query.finish()?;
     let image = app.image().await?;
-    let fits = |name: &TopicName| name.as_str() > after.as_str() && name.as_str().starts_with(&prefix);
-    let mut shown: Vec<_> =
-        call.cx.listed_topics(&image, internal).filter(|(_, entry)| fits(&entry.name)).collect();
+    let fits =
+        |name: &TopicName| name.as_str() > after.as_str() && name.as_str().starts_with(&prefix);
+    let mut shown: Vec<_> = call
+        .cx
+        .listed_topics(&image, internal)
+        .filter(|(_, entry)| fits(&entry.name))
+        .collect();
     shown.sort_unstable_by(|(_, one), (_, other)| one.name.cmp(&other.name));
     // Only what is shown is described: pages of many topics are asked for again and again.
     let shown = shown.into_iter().take(limit);
-    let mut topics: Vec<_> = shown.map(|(id, entry)| describe(&app, &image, id, entry)).collect();
+    let mut topics: Vec<_> = shown
+        .map(|(id, entry)| describe(&app, &image, id, entry))
+        .collect();
     if ends {
         add_ends(&app, &mut topics).await;
     }
@@ -116,20 +126,28 @@ pub(crate) async fn isr(State(app): State<App>, call: Call) -> ServiceResult<Jso
     let image = app.image().await?;
     let topics = call.cx.listed_topics(&image, false).map(|(id, entry)| {
         let first = entry.partitions.first();
-        let replicas = first.map(|first| first.replicas.as_slice()).unwrap_or_default();
+        let replicas = first
+            .map(|first| first.replicas.as_slice())
+            .unwrap_or_default();
         let partitions = describe_partitions(&app, id, entry);
         let shown = TopicIsr {
             owner: partitions.first().and_then(|first| first.leader),
             followers: first.map(followers).unwrap_or_default(),
             isr: first.map(|first| first.isr.clone()).unwrap_or_default(),
-            alive: replicas.iter().map(|broker| (*broker, image.is_alive(*broker))).collect(),
+            alive: replicas
+                .iter()
+                .map(|broker| (*broker, image.is_alive(*broker)))
+                .collect(),
             min_sync_followers: entry.config.min_isr.saturating_sub(1),
             min_isr: entry.config.min_isr,
             partitions,
         };
         (entry.name.to_string(), shown)
     });
-    Ok(Json(IsrOverview { leader_id: app.controller(), topics: topics.collect() }))
+    Ok(Json(IsrOverview {
+        leader_id: app.controller(),
+        topics: topics.collect(),
+    }))
 }
 
 /// Lists the brokers.
@@ -137,7 +155,10 @@ pub(crate) async fn isr(State(app): State<App>, call: Call) -> ServiceResult<Jso
 pub(crate) async fn brokers(State(app): State<App>) -> ServiceResult<Json<BrokerList>> {
     let image = app.image().await?;
     let controller = app.controller();
-    Ok(Json(BrokerList { leader_id: controller, brokers: describe_brokers(&image, controller) }))
+    Ok(Json(BrokerList {
+        leader_id: controller,
+        brokers: describe_brokers(&image, controller),
+    }))
 }
 
 /// Returns a summary of every topic's placement.
@@ -158,6 +179,8 @@ pub(crate) async fn metadata(State(app): State<App>, call: Call) -> ServiceResul
         version: image.at.version,
         controller_epoch: image.at.epoch,
         topics: firsts().map(placed).collect(),
-        isr: firsts().map(|(name, first)| (name, first.isr.clone())).collect(),
+        isr: firsts()
+            .map(|(name, first)| (name, first.isr.clone()))
+            .collect(),
     }))
 }

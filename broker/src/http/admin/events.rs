@@ -55,7 +55,9 @@ const LIFE: Duration = Duration::from_secs(600);
 )]
 pub(crate) async fn events(State(app): State<App>, call: Call) -> ServiceResult<Response> {
     let mut query = call.query();
-    let limit = query.number("limit", 1, EVENTS_LIST_MAX).unwrap_or(EVENTS_DEFAULT);
+    let limit = query
+        .number("limit", 1, EVENTS_LIST_MAX)
+        .unwrap_or(EVENTS_DEFAULT);
     let last = Some(header_text(&call.headers, "last-event-id"));
     let after = last.filter(|id| !id.is_empty()).or(query.text("after"));
     let from = after.map(|id| app.event_place(id));
@@ -63,7 +65,10 @@ pub(crate) async fn events(State(app): State<App>, call: Call) -> ServiceResult<
     if accepts(&call.headers, "application/json") && !accepts(&call.headers, "text/event-stream") {
         return Ok(Json(app.events(&call.cx, from, limit).await?.0).into_response());
     }
-    sse::or_come_back(sse::is_event_source(&call.headers), stream(app, call.cx, from).await)
+    sse::or_come_back(
+        sse::is_event_source(&call.headers),
+        stream(app, call.cx, from).await,
+    )
 }
 
 /// What a stream needs to go on.
@@ -96,7 +101,16 @@ async fn stream(app: App, cx: Context, from: Option<GoOn>) -> ServiceResult<Resp
     };
     let greeting = Some(greeting);
     let ends = Instant::now() + LIFE;
-    let follower = Follower { app, cx, after, kept, greeting, ends, over: false, place };
+    let follower = Follower {
+        app,
+        cx,
+        after,
+        kept,
+        greeting,
+        ends,
+        over: false,
+        place,
+    };
     let pieces = futures::stream::unfold(follower, async |mut follower| {
         if follower.over || !follower.place.keep() {
             return None;
@@ -136,7 +150,11 @@ impl Follower {
                 break;
             }
             self.kept.borrow_and_update();
-            match self.app.events(&self.cx, Some(self.after), EVENTS_DEFAULT).await {
+            match self
+                .app
+                .events(&self.cx, Some(self.after), EVENTS_DEFAULT)
+                .await
+            {
                 Ok((list, after)) => (piece, self.after) = (written(&list), after),
                 Err(error) => {
                     tracing::warn!(%error, "an event stream ended");
@@ -165,8 +183,12 @@ fn written(list: &EventList) -> String {
     let mut piece = String::new();
     for event in &list.events {
         let data = serde_json::to_string(event).expect("an event is plain data");
-        write!(piece, "id: {}\nevent: {}\ndata: {data}\n\n", event.id, event.event)
-            .expect("text can be written to memory");
+        write!(
+            piece,
+            "id: {}\nevent: {}\ndata: {data}\n\n",
+            event.id, event.event
+        )
+        .expect("text can be written to memory");
     }
     piece
 }

@@ -43,9 +43,18 @@ pub(crate) async fn recovery_state(
             still has a controller, or a majority of the voters still have their volumes", body = Problem),
     )
 )]
-pub(crate) async fn recover(Segments(broker): Segments<String>, admin: Admin) -> ServiceResult<Response> {
-    let (broker, request) = (broker_in_path(&broker)?, admin.whole.json::<FoundAnewRequest>()?);
-    let (at, described) = admin.app.recover(&admin.whole.cx, broker, request.lost, admin.deadline).await?;
+pub(crate) async fn recover(
+    Segments(broker): Segments<String>,
+    admin: Admin,
+) -> ServiceResult<Response> {
+    let (broker, request) = (
+        broker_in_path(&broker)?,
+        admin.whole.json::<FoundAnewRequest>()?,
+    );
+    let (at, described) = admin
+        .app
+        .recover(&admin.whole.cx, broker, request.lost, admin.deadline)
+        .await?;
     Ok(answer(at, described))
 }
 
@@ -54,13 +63,16 @@ pub(crate) fn routes() -> UtoipaMethodRouter<App> {
     let (schemas, mut described, handlers) = utoipa_axum::routes!(recovery_state, recover);
     let path = "/admin/brokers/{broker}/recover";
     let mut older = described.paths[path].clone();
-    for (operation, method, id) in
-        [(&mut older.get, "GET", "remains"), (&mut older.post, "POST", "found_anew")]
-    {
+    for (operation, method, id) in [
+        (&mut older.get, "GET", "remains"),
+        (&mut older.post, "POST", "found_anew"),
+    ] {
         let operation = operation.as_mut().expect("both methods are routed");
         operation.summary = Some(format!("Older name of `{method} {path}`."));
         (operation.description, operation.operation_id) = (None, Some(id.to_owned()));
     }
-    described.paths.insert("/admin/brokers/{broker}/found-anew".to_owned(), older);
+    described
+        .paths
+        .insert("/admin/brokers/{broker}/found-anew".to_owned(), older);
     (schemas, described, handlers)
 }

@@ -22,7 +22,9 @@ pub(crate) async fn list(State(app): State<App>, call: Call) -> ServiceResult<Js
     let mut grants = app.grants(&call.cx).await?;
     let agent = header_text(&call.headers, header::USER_AGENT);
     if OLDER_CLIENTS.iter().any(|client| agent.starts_with(client)) {
-        grants.values_mut().for_each(|grant| *grant = grant.to_grant().into());
+        grants
+            .values_mut()
+            .for_each(|grant| *grant = grant.to_grant().into());
     }
     Ok(Json(grants))
 }
@@ -54,7 +56,10 @@ pub(crate) async fn put(Segments(name): Segments<String>, admin: Admin) -> Servi
         (status = 404, description = "GRANT_NOT_FOUND", body = Problem),
     )
 )]
-pub(crate) async fn remove(Segments(name): Segments<String>, admin: Admin) -> ServiceResult<Response> {
+pub(crate) async fn remove(
+    Segments(name): Segments<String>,
+    admin: Admin,
+) -> ServiceResult<Response> {
     let (applied, _) = admin.change(Change::DeleteGrant(name.clone())).await?;
     Ok(answer(applied.at, json!({"status": "ok", "grant": name})))
 }
@@ -65,7 +70,13 @@ pub(crate) async fn remove(Segments(name): Segments<String>, admin: Admin) -> Se
     responses((status = 200, description = "The keys, issuers, audiences and accounts; `null` if none were sent", body = Value))
 )]
 pub(crate) async fn account_keys(State(app): State<App>, call: Call) -> ServiceResult<Json<Value>> {
-    Ok(Json(app.account_keys(&call.cx).await?.as_deref().cloned().unwrap_or_default()))
+    Ok(Json(
+        app.account_keys(&call.cx)
+            .await?
+            .as_deref()
+            .cloned()
+            .unwrap_or_default(),
+    ))
 }
 
 /// Replaces what verifies Kubernetes service account tokens: the public keys, the cluster's issuers and audiences, and the

@@ -101,7 +101,11 @@ pub(crate) struct BrokerFault {
 
 impl From<&Fault> for BrokerFault {
     fn from(fault: &Fault) -> Self {
-        Self { broker: fault.broker, cause: fault.cause.name(), peer: fault.cause.peer() }
+        Self {
+            broker: fault.broker,
+            cause: fault.cause.name(),
+            peer: fault.cause.peer(),
+        }
     }
 }
 
@@ -116,7 +120,12 @@ pub(crate) struct Troubled {
 
 impl Health {
     /// Looks at every partition; names so many of each kind at most.
-    pub(crate) fn of(image: &Image, seen: &Status, assessment: &Assessment, named_max: usize) -> Self {
+    pub(crate) fn of(
+        image: &Image,
+        seen: &Status,
+        assessment: &Assessment,
+        named_max: usize,
+    ) -> Self {
         let risks = &seen.risks;
         let [mut offline, mut below, mut behind, mut full]: [Troubled; 4] = Default::default();
         for (at, topic, partition) in image.partitions() {
@@ -127,8 +136,13 @@ impl Health {
                 .filter(|id| image.is_alive(**id) && !assessment.is_stalled(**id))
                 .count();
             let floor = usize::try_from(partition.floor(&topic.config)).unwrap_or(usize::MAX);
-            let is_full = |id: &BrokerId| risks.disk_full.contains(id) && topic.name.as_str() != GROUPS_TOPIC;
-            let writable = partition.isr.iter().filter(|id| image.is_alive(**id) && !is_full(id)).count();
+            let is_full =
+                |id: &BrokerId| risks.disk_full.contains(id) && topic.name.as_str() != GROUPS_TOPIC;
+            let writable = partition
+                .isr
+                .iter()
+                .filter(|id| image.is_alive(**id) && !is_full(id))
+                .count();
             let kind = if partition.leader.is_none() {
                 &mut offline
             } else if in_sync < floor {
@@ -146,12 +160,25 @@ impl Health {
             }
         }
         let down: Vec<_> = image.missed().collect();
-        let fine = seen.controller.is_some() && offline.count == 0 && below.count == 0 && full.count == 0;
+        let fine =
+            seen.controller.is_some() && offline.count == 0 && below.count == 0 && full.count == 0;
         // The image is newer than the assessment, which may still name a broker that is back.
-        let is_current = |fault: &&Fault| fault.cause != Cause::Unreachable || down.contains(&fault.broker);
-        let faults: Vec<_> = assessment.faults.iter().filter(is_current).take(named_max).collect();
-        let warnings = faults.iter().filter(|fault| fault.needs_warning()).map(ToString::to_string);
-        let warnings = warnings.chain(awaited_brokers(image)).chain(risks.warnings()).collect();
+        let is_current =
+            |fault: &&Fault| fault.cause != Cause::Unreachable || down.contains(&fault.broker);
+        let faults: Vec<_> = assessment
+            .faults
+            .iter()
+            .filter(is_current)
+            .take(named_max)
+            .collect();
+        let warnings = faults
+            .iter()
+            .filter(|fault| fault.needs_warning())
+            .map(ToString::to_string);
+        let warnings = warnings
+            .chain(awaited_brokers(image))
+            .chain(risks.warnings())
+            .collect();
         let safe = risks.without_vote.is_empty() && risks.disk_full.is_empty() && faults.is_empty();
         let status = match (fine, safe && down.is_empty() && behind.count == 0) {
             (true, true) => "ok",
@@ -201,20 +228,36 @@ pub(crate) async fn overview(State(app): State<App>, call: Call) -> ServiceResul
     let image = app.image().await?;
     let status = monitor.status();
     let gossip = monitor.gossip();
-    let brokers = describe_brokers(&image, status.controller).into_iter().map(async |broker| {
-        let id = broker.broker_id;
-        let said = gossip.iter().find(|member| member["broker_id"] == id.0);
-        let gossip = said.and_then(|member| member["status"].as_str()).map(str::to_owned);
-        // Waiting for one that is known to be gone would hold up all the rest.
-        let load = if image.is_alive(id) { monitor.load_of(id).await.ok() } else { None };
-        BrokerOverview { broker, gossip, load }
-    });
+    let brokers = describe_brokers(&image, status.controller)
+        .into_iter()
+        .map(async |broker| {
+            let id = broker.broker_id;
+            let said = gossip.iter().find(|member| member["broker_id"] == id.0);
+            let gossip = said
+                .and_then(|member| member["status"].as_str())
+                .map(str::to_owned);
+            // Waiting for one that is known to be gone would hold up all the rest.
+            let load = if image.is_alive(id) {
+                monitor.load_of(id).await.ok()
+            } else {
+                None
+            };
+            BrokerOverview {
+                broker,
+                gossip,
+                load,
+            }
+        });
     Ok(Json(Overview {
         broker_id: app.id,
         controller: status.controller,
         controller_epoch: status.epoch.0,
         electing: status.electing,
-        topics: image.topics.values().filter(|topic| !topic.name.is_internal()).count(),
+        topics: image
+            .topics
+            .values()
+            .filter(|topic| !topic.name.is_internal())
+            .count(),
         health: Health::of(&image, &status, &monitor.assessment(), NAMED_MAX),
         brokers: join_all(brokers).await,
     }))

@@ -20,8 +20,24 @@ use pubsub_core::wire::purge::{PurgeRequest, Purged};
         (status = 422, description = "OFFSET_OUT_OF_RANGE", body = Problem),
     )
 )]
-pub(crate) async fn purge(Segments(name): Segments<String>, admin: Admin) -> ServiceResult<Json<Purged>> {
-    let Admin { app, whole, deadline, owner_uid } = admin;
+pub(crate) async fn purge(
+    Segments(name): Segments<String>,
+    admin: Admin,
+) -> ServiceResult<Json<Purged>> {
+    let Admin {
+        app,
+        whole,
+        deadline,
+        owner_uid,
+    } = admin;
     let (name, request) = (changeable(name, "path")?, whole.json()?);
-    app.purge_topic(&whole.cx, name.as_str(), request, owner_uid.as_deref(), deadline).await.map(Json)
+    app.purge_topic(
+        &whole.cx,
+        name.as_str(),
+        request,
+        owner_uid.as_deref(),
+        deadline,
+    )
+    .await
+    .map(Json)
 }

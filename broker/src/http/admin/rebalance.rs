@@ -17,7 +17,10 @@ use pubsub_core::wire::rebalance::{BrokerForgotten, RebalancePlan};
     get, path = "/admin/rebalance", tag = "admin",
     responses((status = 200, description = "The plan, and what each broker carries before and after it", body = RebalancePlan))
 )]
-pub(crate) async fn rebalance_plan(State(app): State<App>, call: Call) -> ServiceResult<Json<RebalancePlan>> {
+pub(crate) async fn rebalance_plan(
+    State(app): State<App>,
+    call: Call,
+) -> ServiceResult<Json<RebalancePlan>> {
     Ok(Json(app.rebalance_plan(&call.cx).await?))
 }
 
@@ -41,7 +44,10 @@ pub(crate) async fn cancel_rebalance(admin: Admin) -> ServiceResult<Response> {
 
 async fn change_and_report(admin: Admin, change: Change) -> ServiceResult<Response> {
     let (applied, _) = admin.change(change).await?;
-    Ok(answer(applied.at, admin.app.rebalance_plan(&admin.whole.cx).await?))
+    Ok(answer(
+        applied.at,
+        admin.app.rebalance_plan(&admin.whole.cx).await?,
+    ))
 }
 
 /// Lets rebalances move the topic's partitions that were placed manually.
@@ -49,8 +55,13 @@ async fn change_and_report(admin: Admin, change: Change) -> ServiceResult<Respon
     delete, path = "/admin/topics/{name}/pins", tag = "admin",
     responses((status = 200, description = "Committed", body = TopicDescription))
 )]
-pub(crate) async fn unpin(Segments(name): Segments<String>, admin: Admin) -> ServiceResult<Response> {
-    let (at, topic) = admin.described(&named(name, "path")?, TopicChange::Unpin).await?;
+pub(crate) async fn unpin(
+    Segments(name): Segments<String>,
+    admin: Admin,
+) -> ServiceResult<Response> {
+    let (at, topic) = admin
+        .described(&named(name, "path")?, TopicChange::Unpin)
+        .await?;
     Ok(answer(at, topic))
 }
 

@@ -35,7 +35,13 @@ pub(crate) async fn remove(
 ) -> ServiceResult<Response> {
     let (admin, if_empty) = Admin::with(app, whole, |query| query.flag("if_empty"))?;
     let name = changeable(name, "path")?;
-    let (applied, _) = admin.change_topic(&name, TopicChange::Delete { if_empty }).await?;
-    let deleted = TopicDeleted { status: "ok".to_owned(), topic: name.to_string(), id: applied.topic };
+    let (applied, _) = admin
+        .change_topic(&name, TopicChange::Delete { if_empty })
+        .await?;
+    let deleted = TopicDeleted {
+        status: "ok".to_owned(),
+        topic: name.to_string(),
+        id: applied.topic,
+    };
     Ok(answer(applied.at, deleted))
 }

@@ -30,7 +30,11 @@ pub(crate) async fn add_replica(
 ) -> ServiceResult<Response> {
     let (admin, broker) = Admin::with(app, whole, |query| {
         query.required("broker_id_to_add");
-        BrokerId(query.number("broker_id_to_add", 0, u32::MAX).unwrap_or_default())
+        BrokerId(
+            query
+                .number("broker_id_to_add", 0, u32::MAX)
+                .unwrap_or_default(),
+        )
     })?;
     change_replicas(admin, name, TopicChange::AddReplica(broker)).await
 }
@@ -51,7 +55,12 @@ pub(crate) async fn add_replica_on(
     Segments((name, broker)): Segments<(String, String)>,
     admin: Admin,
 ) -> ServiceResult<Response> {
-    change_replicas(admin, name, TopicChange::AddReplica(broker_in_path(&broker)?)).await
+    change_replicas(
+        admin,
+        name,
+        TopicChange::AddReplica(broker_in_path(&broker)?),
+    )
+    .await
 }
 
 /// Drops a replica from every partition of a topic.
@@ -70,7 +79,12 @@ pub(crate) async fn remove_replica(
     Segments((name, broker)): Segments<(String, String)>,
     admin: Admin,
 ) -> ServiceResult<Response> {
-    change_replicas(admin, name, TopicChange::RemoveReplica(broker_in_path(&broker)?)).await
+    change_replicas(
+        admin,
+        name,
+        TopicChange::RemoveReplica(broker_in_path(&broker)?),
+    )
+    .await
 }
 
 /// Moves partitions of a topic to other brokers: the new replicas catch up and join the ISR, then the old ones are dropped.
@@ -83,10 +97,19 @@ pub(crate) async fn remove_replica(
         (status = 409, description = "CONFLICT: a broker cannot accept replicas now", body = Problem),
     )
 )]
-pub(crate) async fn reassign(Segments(name): Segments<String>, admin: Admin) -> ServiceResult<Response> {
+pub(crate) async fn reassign(
+    Segments(name): Segments<String>,
+    admin: Admin,
+) -> ServiceResult<Response> {
     let request: ReassignRequest = admin.whole.json()?;
-    let moves = request.moves.into_iter().map(|wish| (wish.partition, wish.replicas)).collect();
-    let (at, topic) = admin.described(&changeable(name, "path")?, TopicChange::Reassign(moves)).await?;
+    let moves = request
+        .moves
+        .into_iter()
+        .map(|wish| (wish.partition, wish.replicas))
+        .collect();
+    let (at, topic) = admin
+        .described(&changeable(name, "path")?, TopicChange::Reassign(moves))
+        .await?;
     Ok(answer(at, topic))
 }
 
@@ -98,26 +121,47 @@ pub(crate) async fn reassign(Segments(name): Segments<String>, admin: Admin) -> 
             progress", body = TopicDescription),
     )
 )]
-pub(crate) async fn cancel(Segments(name): Segments<String>, admin: Admin) -> ServiceResult<Response> {
-    let (at, topic) = admin.described(&changeable(name, "path")?, TopicChange::CancelMoves).await?;
+pub(crate) async fn cancel(
+    Segments(name): Segments<String>,
+    admin: Admin,
+) -> ServiceResult<Response> {
+    let (at, topic) = admin
+        .described(&changeable(name, "path")?, TopicChange::CancelMoves)
+        .await?;
     Ok(answer(at, topic))
 }
 
 /// Changes a topic's replicas, and responds with those that partition 0 will have.
-async fn change_replicas(admin: Admin, name: String, change: TopicChange) -> ServiceResult<Response> {
+async fn change_replicas(
+    admin: Admin,
+    name: String,
+    change: TopicChange,
+) -> ServiceResult<Response> {
     let name = changeable(name, "path")?;
     let (outcome, image) = admin.change_topic(&name, change).await?;
-    let first = image.partition(TopicPartition { topic: outcome.topic, partition: 0 });
+    let first = image.partition(TopicPartition {
+        topic: outcome.topic,
+        partition: 0,
+    });
     let first = first.ok_or_else(|| topic_not_found(name.as_str()))?;
     let mut replicas = first.replicas.clone();
-    replicas.extend(first.adding.iter().copied().filter(|id| !first.replicas.contains(id)));
+    replicas.extend(
+        first
+            .adding
+            .iter()
+            .copied()
+            .filter(|id| !first.replicas.contains(id)),
+    );
     replicas.retain(|id| !first.removing.contains(id));
     let changed = ReplicasChanged {
         status: "ok".to_owned(),
         topic: name.to_string(),
         owner: first.leader,
         replica_count: replicas.len(),
-        followers: replicas.into_iter().filter(|id| Some(*id) != first.leader).collect(),
+        followers: replicas
+            .into_iter()
+            .filter(|id| Some(*id) != first.leader)
+            .collect(),
     };
     Ok(answer(outcome.at, changed))
 }

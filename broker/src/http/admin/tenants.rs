@@ -86,11 +86,19 @@ pub(crate) async fn describe_tenant(
             does not support tenants", body = Problem),
     )
 )]
-pub(crate) async fn set_tenant(Segments(name): Segments<String>, admin: Admin) -> ServiceResult<Response> {
+pub(crate) async fn set_tenant(
+    Segments(name): Segments<String>,
+    admin: Admin,
+) -> ServiceResult<Response> {
     let tenant: Tenant = admin.whole.json()?;
     admin.whole.json::<TenantFields>()?;
-    let (applied, _) = admin.change(Change::SetTenant(name.clone(), Box::new(tenant))).await?;
-    Ok(answer(applied.at, admin.app.tenant(&admin.whole.cx, &name).await?))
+    let (applied, _) = admin
+        .change(Change::SetTenant(name.clone(), Box::new(tenant)))
+        .await?;
+    Ok(answer(
+        applied.at,
+        admin.app.tenant(&admin.whole.cx, &name).await?,
+    ))
 }
 
 /// Deletes a tenant. Its topics and groups remain.
@@ -102,7 +110,10 @@ pub(crate) async fn set_tenant(Segments(name): Segments<String>, admin: Admin) -
         (status = 404, description = "TENANT_NOT_FOUND", body = Problem),
     )
 )]
-pub(crate) async fn delete_tenant(Segments(name): Segments<String>, admin: Admin) -> ServiceResult<Response> {
+pub(crate) async fn delete_tenant(
+    Segments(name): Segments<String>,
+    admin: Admin,
+) -> ServiceResult<Response> {
     let (applied, _) = admin.change(Change::DeleteTenant(name.clone())).await?;
     Ok(answer(applied.at, json!({"status": "ok", "tenant": name})))
 }

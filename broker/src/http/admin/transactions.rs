@@ -23,7 +23,9 @@ pub(crate) async fn list_transactions(
     call: Call,
 ) -> ServiceResult<Json<TransactionList>> {
     let topic = call.query().text("topic").map(str::to_owned);
-    app.incomplete_transactions(&call.cx, topic.as_deref()).await.map(Json)
+    app.incomplete_transactions(&call.cx, topic.as_deref())
+        .await
+        .map(Json)
 }
 
 /// Aborts the open transaction of a transactional id, as its timeout would.
@@ -59,6 +61,13 @@ pub(crate) async fn abort_hanging_transaction(
     State(app): State<App>,
     whole: Whole,
 ) -> ServiceResult<Json<HangingTransaction>> {
-    let AbortHangingRequest { topic, partition, first_offset, .. } = whole.json()?;
-    app.abort_at_offset(&whole.cx, (&topic, partition), first_offset).await.map(Json)
+    let AbortHangingRequest {
+        topic,
+        partition,
+        first_offset,
+        ..
+    } = whole.json()?;
+    app.abort_at_offset(&whole.cx, (&topic, partition), first_offset)
+        .await
+        .map(Json)
 }

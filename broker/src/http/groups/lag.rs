@@ -31,6 +31,7 @@ pub(crate) async fn group_lag(
     let mut query = call.query();
     let topic = query.required("topic").to_owned();
     query.finish()?;
-    let group = GroupId::try_from(group).map_err(|error| invalid_name(&error, &["path", "group"]))?;
+    let group =
+        GroupId::try_from(group).map_err(|error| invalid_name(&error, &["path", "group"]))?;
     lag::total(&app, &call.cx, group, &topic).await.map(Json)
 }

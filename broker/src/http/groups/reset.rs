@@ -30,5 +30,7 @@ pub(crate) async fn reset(
 ) -> ServiceResult<Json<GroupReset>> {
     let group = group_id(group)?;
     let whole = call.body().await?;
-    groups::reset::reset(&app, &whole.cx, group, whole.json()?).await.map(Json)
+    groups::reset::reset(&app, &whole.cx, group, whole.json()?)
+        .await
+        .map(Json)
 }

@@ -5,7 +5,9 @@ use pubsub_core::limits::REQUEST_TIMEOUT_MS_MAX;
 use pubsub_core::wire::client::BATCH_MEDIA_TYPE;
 use pubsub_core::wire::error::{ErrorCode, ExtendedCode, PROBLEM_JSON};
 use utoipa::openapi::path::{Operation, Parameter, ParameterBuilder, ParameterIn, PathItem};
-use utoipa::openapi::schema::{AnyOfBuilder, KnownFormat, Object, ObjectBuilder, Schema, SchemaFormat, Type};
+use utoipa::openapi::schema::{
+    AnyOfBuilder, KnownFormat, Object, ObjectBuilder, Schema, SchemaFormat, Type,
+};
 use utoipa::openapi::{Content, ContentBuilder, OpenApi, Ref, RefOr, Required, ResponseBuilder};
 
 /// Routes that answer from what the process itself knows.
@@ -95,19 +97,34 @@ pub(super) fn complete(openapi: &mut OpenApi) {
 /// Describes the names in a path, unless the handler does, and the errors for a topic that does not exist.
 fn describe_path(operation: &mut Operation, path: &str) {
     let of_type = |kind| ObjectBuilder::new().schema_type(kind);
-    let id =
-        of_type(Type::Integer).format(Some(SchemaFormat::KnownFormat(KnownFormat::Int32))).minimum(Some(0));
+    let id = of_type(Type::Integer)
+        .format(Some(SchemaFormat::KnownFormat(KnownFormat::Int32)))
+        .minimum(Some(0));
     for (prefix, name, description, schema) in [
         ("/", "broker", "The broker's id", id),
         ("/", "group", "The group's name", of_type(Type::String)),
         ("/", "topic", "The topic's name", of_type(Type::String)),
-        ("/topics/", "name", "The topic's name", of_type(Type::String)),
+        (
+            "/topics/",
+            "name",
+            "The topic's name",
+            of_type(Type::String),
+        ),
     ] {
         if path.contains(&format!("{prefix}{{{name}}}")) {
-            add_parameter(operation, ParameterIn::Path, name, description, schema.build());
+            add_parameter(
+                operation,
+                ParameterIn::Path,
+                name,
+                description,
+                schema.build(),
+            );
         }
     }
-    if path.starts_with("/topics/{topic}") && !path.contains("/keys/") && !path.contains("}/delayed") {
+    if path.starts_with("/topics/{topic}")
+        && !path.contains("/keys/")
+        && !path.contains("}/delayed")
+    {
         also(operation, ErrorCode::PartitionNotFound);
     }
     if path.contains("{topic}") || path.contains("/topics/{name}") {
@@ -130,7 +147,10 @@ fn name_media_type(operation: &mut Operation) {
 /// Shows bodies that are bytes as such: derived, they would be arrays of numbers.
 fn show_bytes(operation: &mut Operation) {
     let format = SchemaFormat::KnownFormat(KnownFormat::Binary);
-    let bytes = ObjectBuilder::new().schema_type(Type::String).format(Some(format)).build();
+    let bytes = ObjectBuilder::new()
+        .schema_type(Type::String)
+        .format(Some(format))
+        .build();
     for media_type in ["application/octet-stream", BATCH_MEDIA_TYPE] {
         let mut shown = Vec::new();
         if let Some(RefOr::T(body)) = &mut operation.request_body {
@@ -150,7 +170,9 @@ fn show_bytes(operation: &mut Operation) {
 /// Says that a publish is of one record or several, and answered accordingly: derived, a media type has one schema.
 fn one_or_many(operation: &mut Operation) {
     let any = |names: &[&str]| {
-        let any = names.iter().fold(AnyOfBuilder::new(), |any, name| any.item(Ref::from_schema_name(*name)));
+        let any = names.iter().fold(AnyOfBuilder::new(), |any, name| {
+            any.item(Ref::from_schema_name(*name))
+        });
         RefOr::T(Content::new(Some(Schema::AnyOf(any.build()))))
     };
     if let Some(RefOr::T(body)) = &mut operation.request_body
@@ -185,7 +207,11 @@ fn add_parameter(
     let parameter = ParameterBuilder::new()
         .name(name)
         .parameter_in(place)
-        .required(if is_path { Required::True } else { Required::False })
+        .required(if is_path {
+            Required::True
+        } else {
+            Required::False
+        })
         .description(Some(description))
         .schema(Some(schema))
         .build();
@@ -224,11 +250,26 @@ fn has_timeout(operation: &mut Operation) {
 }
 
 fn changes(item: &mut PathItem) -> impl Iterator<Item = &mut Operation> {
-    [&mut item.post, &mut item.put, &mut item.patch, &mut item.delete].into_iter().flatten()
+    [
+        &mut item.post,
+        &mut item.put,
+        &mut item.patch,
+        &mut item.delete,
+    ]
+    .into_iter()
+    .flatten()
 }
 
 fn all(item: &mut PathItem) -> impl Iterator<Item = &mut Operation> {
-    [&mut item.get, &mut item.post, &mut item.put, &mut item.patch, &mut item.delete].into_iter().flatten()
+    [
+        &mut item.get,
+        &mut item.post,
+        &mut item.put,
+        &mut item.patch,
+        &mut item.delete,
+    ]
+    .into_iter()
+    .flatten()
 }
 
 fn also(operation: &mut Operation, code: ErrorCode) {
@@ -244,15 +285,22 @@ fn add_code(operation: &mut Operation, status: u16, code: &str) {
     let answers = &mut operation.responses.responses;
     match answers.get_mut(&status.to_string()) {
         Some(RefOr::T(answer)) => {
-            let named = answer.description.split(|c: char| !c.is_ascii_uppercase() && c != '_');
+            let named = answer
+                .description
+                .split(|c: char| !c.is_ascii_uppercase() && c != '_');
             if !named.into_iter().any(|word| word == code) {
                 answer.description = format!("{code}; {}", answer.description);
             }
         }
         Some(RefOr::Ref(_)) => {}
         None => {
-            let content = ContentBuilder::new().schema(Some(Ref::from_schema_name("Problem"))).build();
-            let answer = ResponseBuilder::new().description(code).content(PROBLEM_JSON, content).build();
+            let content = ContentBuilder::new()
+                .schema(Some(Ref::from_schema_name("Problem")))
+                .build();
+            let answer = ResponseBuilder::new()
+                .description(code)
+                .content(PROBLEM_JSON, content)
+                .build();
             answers.insert(status.to_string(), RefOr::T(answer));
         }
     }

@@ -16,13 +16,19 @@ use std::sync::LazyLock;
 static OPERATIONS: LazyLock<HashMap<String, Vec<Operation>>> = LazyLock::new(|| {
     let mut by_path: HashMap<String, Vec<Operation>> = HashMap::new();
     for operation in openapi::operations() {
-        by_path.entry(operation.path.clone()).or_default().push(operation);
+        by_path
+            .entry(operation.path.clone())
+            .or_default()
+            .push(operation);
     }
     by_path
 });
 
 fn operation(method: &Method, path: &str) -> Option<&'static Operation> {
-    OPERATIONS.get(path)?.iter().find(|operation| operation.method == *method)
+    OPERATIONS
+        .get(path)?
+        .iter()
+        .find(|operation| operation.method == *method)
 }
 
 /// Looks at the parameters of a request. What another broker passes on was checked there, maybe by a later version.
@@ -30,12 +36,18 @@ fn operation(method: &Method, path: &str) -> Option<&'static Operation> {
 /// # Errors
 /// 422 for those that its route does not take, and those without a value.
 pub(crate) fn check(request: &Request, route: Option<&str>) -> Result<(), ServiceError> {
-    let Some(text) = request.uri().query().filter(|text| !text.is_empty()) else { return Ok(()) };
+    let Some(text) = request.uri().query().filter(|text| !text.is_empty()) else {
+        return Ok(());
+    };
     let Some(path) = route else { return Ok(()) };
     if request.headers().contains_key(FORWARDED_HEADER) {
         return Ok(());
     }
-    let method = if request.method() == Method::HEAD { &Method::GET } else { request.method() };
+    let method = if request.method() == Method::HEAD {
+        &Method::GET
+    } else {
+        request.method()
+    };
     let path = path.strip_prefix("/v1").unwrap_or(path);
     match operation(method, path) {
         Some(operation) => operation.check(Query::parse(Some(text))),
@@ -68,7 +80,11 @@ impl Operation {
         if self.fields.iter().any(|field| field == name) {
             return format!("send {name} in the body, as a field of the JSON object");
         }
-        not_known("parameter", name, self.parameters.iter().map(String::as_str))
+        not_known(
+            "parameter",
+            name,
+            self.parameters.iter().map(String::as_str),
+        )
     }
 }
 
@@ -90,26 +106,66 @@ mod tests {
         for (method, path, query, meant) in [
             (Method::GET, "/poll", "topic=t&group=g", "group_id?"),
             (Method::GET, "/poll", "topic=t&timeout=200", "timeout_ms?"),
-            (Method::GET, "/topics/{topic}/stream", "group=g", "group_id?"),
-            (Method::GET, "/topics/{topic}/records", "from_offset=3", "from?"),
-            (Method::GET, "/topics/{topic}/records", "patition=3", "partition?"),
-            (Method::DELETE, "/admin/topics/{name}", "if-empty=true", "if_empty?"),
-            (Method::POST, "/topics/{topic}/publish", "key=a", "in the body"),
+            (
+                Method::GET,
+                "/topics/{topic}/stream",
+                "group=g",
+                "group_id?",
+            ),
+            (
+                Method::GET,
+                "/topics/{topic}/records",
+                "from_offset=3",
+                "from?",
+            ),
+            (
+                Method::GET,
+                "/topics/{topic}/records",
+                "patition=3",
+                "partition?",
+            ),
+            (
+                Method::DELETE,
+                "/admin/topics/{name}",
+                "if-empty=true",
+                "if_empty?",
+            ),
+            (
+                Method::POST,
+                "/topics/{topic}/publish",
+                "key=a",
+                "in the body",
+            ),
             (Method::POST, "/subscribe", "group_id=a", "in the body"),
             (Method::GET, "/livez", "verbose=1", "accepts none"),
             (Method::GET, "/poll", "topic=t&group_id=", "set a value"),
         ] {
-            let said = asked(method, path, query).unwrap_or_else(|| panic!("{path}?{query} was taken"));
+            let said =
+                asked(method, path, query).unwrap_or_else(|| panic!("{path}?{query} was taken"));
             assert!(said.contains(meant), "{path}?{query}: {said}");
         }
     }
 
     #[test]
     fn what_a_route_describes_is_taken_and_so_is_what_libraries_add() {
-        assert_eq!(asked(Method::GET, "/poll", "topic=t&group_id=g&consumer_id=c&_=1797646553"), None);
-        assert_eq!(asked(Method::GET, "/topics/{topic}/records", "local=true"), None);
         assert_eq!(
-            asked(Method::DELETE, "/admin/topics/{name}", "if_empty=true&owner_uid=7&timeout_ms=5"),
+            asked(
+                Method::GET,
+                "/poll",
+                "topic=t&group_id=g&consumer_id=c&_=1797646553"
+            ),
+            None
+        );
+        assert_eq!(
+            asked(Method::GET, "/topics/{topic}/records", "local=true"),
+            None
+        );
+        assert_eq!(
+            asked(
+                Method::DELETE,
+                "/admin/topics/{name}",
+                "if_empty=true&owner_uid=7&timeout_ms=5"
+            ),
             None
         );
     }

@@ -14,8 +14,8 @@ use pubsub_core::ids::LeaderEpoch;
 use pubsub_core::limits::{JSON_DEPTH_MAX, RECORD_BYTES_MAX};
 use pubsub_core::record::{BatchBuilder, ValueKind};
 use pubsub_core::wire::client::{
-    BATCH_MEDIA_TYPE, KEY_HEADER, NDJSON, PRODUCER_EPOCH_HEADER, PRODUCER_ID_HEADER, PRODUCER_SEQ_HEADER,
-    RECORD_HEADER_PREFIX,
+    BATCH_MEDIA_TYPE, KEY_HEADER, NDJSON, PRODUCER_EPOCH_HEADER, PRODUCER_ID_HEADER,
+    PRODUCER_SEQ_HEADER, RECORD_HEADER_PREFIX,
 };
 
 fn media() -> impl Strategy<Value = &'static str> {
@@ -86,17 +86,29 @@ fn json() -> impl Strategy<Value = String> {
         "(\\\\u[0-9a-fA-F]{4}){0,3}".prop_map(|escapes| format!("\"{escapes}\"")),
     ];
     let leaf = prop_oneof![
-        select(vec!["null", "true", "0", "-0", "1e308", "1e309", "18446744073709551616", "0.1"])
-            .prop_map(str::to_owned),
+        select(vec![
+            "null",
+            "true",
+            "0",
+            "-0",
+            "1e308",
+            "1e309",
+            "18446744073709551616",
+            "0.1"
+        ])
+        .prop_map(str::to_owned),
         string,
         (95_usize..106).prop_map(|depth| "[".repeat(depth) + &"]".repeat(depth)),
     ];
     leaf.prop_recursive(3, 12, 3, |inner| {
         prop_oneof![
-            prop::collection::vec(inner.clone(), 0..3).prop_map(|items| format!("[ {} ]", items.join(","))),
+            prop::collection::vec(inner.clone(), 0..3)
+                .prop_map(|items| format!("[ {} ]", items.join(","))),
             prop::collection::vec(("[a-c]", inner), 0..3).prop_map(|members| {
-                let members: Vec<_> =
-                    members.iter().map(|(name, value)| format!("\"{name}\" :{value}")).collect();
+                let members: Vec<_> = members
+                    .iter()
+                    .map(|(name, value)| format!("\"{name}\" :{value}"))
+                    .collect();
                 format!("{{{}}}", members.join(" ,"))
             }),
         ]
@@ -105,9 +117,20 @@ fn json() -> impl Strategy<Value = String> {
 
 /// A record as clients write it, with fields that need not be of the right kind.
 fn record() -> impl Strategy<Value = String> {
-    let name = select(vec!["key", "value", "value", "headers", "value_encoding", "records", "other"]);
+    let name = select(vec![
+        "key",
+        "value",
+        "value",
+        "headers",
+        "value_encoding",
+        "records",
+        "other",
+    ]);
     prop::collection::vec((name, json()), 0..4).prop_map(|members| {
-        let members: Vec<_> = members.iter().map(|(name, value)| format!("\"{name}\":{value}")).collect();
+        let members: Vec<_> = members
+            .iter()
+            .map(|(name, value)| format!("\"{name}\":{value}"))
+            .collect();
         format!("{{{}}}", members.join(","))
     })
 }
@@ -115,7 +138,8 @@ fn record() -> impl Strategy<Value = String> {
 fn documents() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
         record(),
-        prop::collection::vec(record(), 0..4).prop_map(|all| format!("{{\"records\":[{}]}}", all.join(","))),
+        prop::collection::vec(record(), 0..4)
+            .prop_map(|all| format!("{{\"records\":[{}]}}", all.join(","))),
         prop::collection::vec(record(), 0..4).prop_map(|all| all.join("\n")),
     ]
     .prop_map(String::into_bytes)
@@ -124,14 +148,23 @@ fn documents() -> impl Strategy<Value = Vec<u8>> {
 /// A client's own batch, whose checksums fit and whose texts need not be JSON.
 fn batch() -> impl Strategy<Value = Vec<u8>> {
     let text = || prop_oneof![json().prop_map(String::into_bytes), soup()];
-    let parts = (prop::option::of(soup()), prop_oneof![Just(vec![]), text()], 0_usize..3, text());
+    let parts = (
+        prop::option::of(soup()),
+        prop_oneof![Just(vec![]), text()],
+        0_usize..3,
+        text(),
+    );
     prop::collection::vec(parts, 1..4).prop_map(|records| {
         let mut builder = BatchBuilder::new();
         for (key, headers, kind, value) in &records {
             let kind = [ValueKind::None, ValueKind::Json, ValueKind::Bytes][*kind];
             builder.push(key.as_deref(), headers, kind, value);
         }
-        builder.build(0, LeaderEpoch(0), 0).unwrap().bytes().to_vec()
+        builder
+            .build(0, LeaderEpoch(0), 0)
+            .unwrap()
+            .bytes()
+            .to_vec()
     })
 }
 
@@ -145,7 +178,8 @@ fn check(key: Option<&[u8]>, headers: &[u8], kind: ValueKind, value: &[u8]) {
     if kind == ValueKind::Json {
         assert!(depth(&parsed(value)) <= JSON_DEPTH_MAX);
         assert!(
-            !value.first().unwrap().is_ascii_whitespace() && !value.last().unwrap().is_ascii_whitespace()
+            !value.first().unwrap().is_ascii_whitespace()
+                && !value.last().unwrap().is_ascii_whitespace()
         );
     }
     if !headers.is_empty() {
@@ -164,18 +198,29 @@ fn depth(value: &serde_json::Value) -> usize {
 /// Reads a body as a publish does, and returns whether it was taken.
 fn taken(headers: &HeaderMap, body: Vec<u8>) -> bool {
     let body = Bytes::from(body);
-    let one =
-        |record: &NewRecord<'_>| check(record.key.as_deref(), &record.headers, record.kind, &record.value);
+    let one = |record: &NewRecord<'_>| {
+        check(
+            record.key.as_deref(),
+            &record.headers,
+            record.kind,
+            &record.value,
+        )
+    };
     match read(headers, &body, &TopicConfig::with_copies(1, 1)) {
         Ok(Body::One(record)) => one(&record),
-        Ok(Body::Lines(lines)) => lines.into_batches().flatten().for_each(|record| one(&record)),
+        Ok(Body::Lines(lines)) => lines
+            .into_batches()
+            .flatten()
+            .for_each(|record| one(&record)),
         Ok(Body::Many(records)) => {
             assert!(!records.is_empty());
             records.iter().for_each(one);
         }
         Ok(Body::Batch { plain: batch, .. }) => {
             assert!(batch.count() > 0);
-            batch.records().for_each(|record| check(record.key, record.headers, record.kind, record.value));
+            batch
+                .records()
+                .for_each(|record| check(record.key, record.headers, record.kind, record.value));
         }
         Err(error) => {
             assert!([413, 415, 422].contains(&error.0.status), "{error}");

@@ -11,8 +11,8 @@ use pubsub_core::ids::TopicName;
 use pubsub_core::limits::RECORD_BYTES_MAX;
 use pubsub_core::record::{Batch, BatchError, Producer, ValueKind, check_record_size};
 use pubsub_core::wire::client::{
-    BATCH_MEDIA_TYPE, KEY_HEADER, NDJSON, PRODUCER_EPOCH_HEADER, PRODUCER_ID_HEADER, PRODUCER_SEQ_HEADER,
-    RECORD_HEADER_PREFIX,
+    BATCH_MEDIA_TYPE, KEY_HEADER, NDJSON, PRODUCER_EPOCH_HEADER, PRODUCER_ID_HEADER,
+    PRODUCER_SEQ_HEADER, RECORD_HEADER_PREFIX,
 };
 use pubsub_core::wire::error::ErrorCode;
 use serde_json::value::{RawValue, to_raw_value};
@@ -46,10 +46,19 @@ impl Body<'_> {
         let most = usize::try_from(most).unwrap_or(usize::MAX);
         let check = |key: Option<&[u8]>, headers: &[u8], value: (ValueKind, &[u8])| {
             let beside = key.map_or(0, <[u8]>::len) + headers.len();
-            check_record_size(topic, most, excess(key, headers, value, most).unwrap_or(beside), beside)
+            check_record_size(
+                topic,
+                most,
+                excess(key, headers, value, most).unwrap_or(beside),
+                beside,
+            )
         };
         let of_new = |record: &NewRecord<'_>| {
-            check(record.key.as_deref(), &record.headers, (record.kind, &record.value))
+            check(
+                record.key.as_deref(),
+                &record.headers,
+                (record.kind, &record.value),
+            )
         };
         let checked = match self {
             Self::One(record) => of_new(record),
@@ -62,9 +71,9 @@ impl Body<'_> {
                 });
                 last
             }
-            Self::Batch { plain, .. } => plain
-                .records()
-                .try_for_each(|record| check(record.key, record.headers, (record.kind, record.value))),
+            Self::Batch { plain, .. } => plain.records().try_for_each(|record| {
+                check(record.key, record.headers, (record.kind, record.value))
+            }),
         };
         checked.map_err(|detail| ServiceError::new(ErrorCode::RecordTooLarge, detail))
     }
@@ -75,22 +84,41 @@ impl Body<'_> {
 /// # Errors
 /// 422 naming the header.
 pub(super) fn producer(headers: &HeaderMap) -> ServiceResult<Option<Producer>> {
-    const NAMES: [&str; 3] = [PRODUCER_ID_HEADER, PRODUCER_EPOCH_HEADER, PRODUCER_SEQ_HEADER];
-    let [id, epoch, sequence] = NAMES.map(|name| headers.get(name).map(|value| value.to_str().ok()));
+    const NAMES: [&str; 3] = [
+        PRODUCER_ID_HEADER,
+        PRODUCER_EPOCH_HEADER,
+        PRODUCER_SEQ_HEADER,
+    ];
+    let [id, epoch, sequence] =
+        NAMES.map(|name| headers.get(name).map(|value| value.to_str().ok()));
     if [id, epoch, sequence].iter().all(Option::is_none) {
         return Ok(None);
     }
-    let fault = |index: usize, msg: &str| ServiceError::field("value_error", &["header", NAMES[index]], msg);
-    let id = id.flatten().and_then(|text| Uuid::try_parse(text).ok()).filter(|id| !id.is_nil());
+    let fault = |index: usize, msg: &str| {
+        ServiceError::field("value_error", &["header", NAMES[index]], msg)
+    };
+    let id = id
+        .flatten()
+        .and_then(|text| Uuid::try_parse(text).ok())
+        .filter(|id| !id.is_nil());
     let msg = "set Producer-Id to a UUID that is not all zeros, and also send the headers Producer-Epoch and \
         Producer-Seq";
     let id = id.ok_or_else(|| fault(0, msg))?;
     let msg = "set this header to the producer's epoch, a number from 0 to 65535; start with 0";
-    let epoch = epoch.flatten().and_then(|text| text.parse().ok()).ok_or_else(|| fault(1, msg))?;
+    let epoch = epoch
+        .flatten()
+        .and_then(|text| text.parse().ok())
+        .ok_or_else(|| fault(1, msg))?;
     let msg = "set this header to the sequence number of the first record, from 0 to 4294967295";
-    let first_sequence =
-        sequence.flatten().and_then(|text| text.parse().ok()).ok_or_else(|| fault(2, msg))?;
-    Ok(Some(Producer { id, epoch, first_sequence }))
+    let first_sequence = sequence
+        .flatten()
+        .and_then(|text| text.parse().ok())
+        .ok_or_else(|| fault(2, msg))?;
+    Ok(Some(Producer {
+        id,
+        epoch,
+        first_sequence,
+    }))
 }
 
 /// Returns how large a compressed batch will become; `None` for any other body.
@@ -110,7 +138,10 @@ pub(super) fn read<'a>(
     let most = config.record_bytes_max().max(RECORD_BYTES_MAX);
     let mut body = parse(headers, body, most, config.batch_bytes_max())?;
     let is_metadata = |name: &&str| *name == KEY_HEADER || name.starts_with(RECORD_HEADER_PREFIX);
-    match (&mut body, headers.keys().map(HeaderName::as_str).find(is_metadata)) {
+    match (
+        &mut body,
+        headers.keys().map(HeaderName::as_str).find(is_metadata),
+    ) {
         (_, None) => {}
         (Body::One(record), Some(_)) => add_metadata(record, headers)?,
         (Body::Many(_) | Body::Lines(_) | Body::Batch { .. }, Some(name)) => {
@@ -137,25 +168,38 @@ fn parse<'a>(
     batch_bytes_max: usize,
 ) -> ServiceResult<Body<'a>> {
     let full = header_text(headers, header::CONTENT_TYPE);
-    let media = full.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
+    let media = full
+        .split(';')
+        .next()
+        .unwrap_or_default()
+        .trim()
+        .to_ascii_lowercase();
     match media.as_str() {
         "" | "application/json" => json(body, most),
         // What curl says of any body.
-        "application/x-www-form-urlencoded" => json(body, most).map_err(|error| match error.is_no_json() {
-            true => ServiceError::field("json_invalid", &["body"], FORM),
-            false => error,
-        }),
-        NDJSON | "application/ndjson" | "application/jsonl" => Ok(Body::Lines(Lines::read(body, most)?)),
+        "application/x-www-form-urlencoded" => {
+            json(body, most).map_err(|error| match error.is_no_json() {
+                true => ServiceError::field("json_invalid", &["body"], FORM),
+                false => error,
+            })
+        }
+        NDJSON | "application/ndjson" | "application/jsonl" => {
+            Ok(Body::Lines(Lines::read(body, most)?))
+        }
         "application/octet-stream" => Ok(Body::One(raw(ValueKind::Bytes, Cow::Borrowed(body)))),
         BATCH_MEDIA_TYPE => {
             let (sent, plain) = read_batch(body, most, batch_bytes_max)?;
             Ok(Body::Batch { sent, plain })
         }
         text if text.starts_with("text/") => {
-            let foreign = charset(full).is_some_and(|name| !["utf-8", "utf8", "us-ascii"].contains(&&*name));
-            let text = std::str::from_utf8(without_mark(body)).ok().filter(|_| !foreign);
-            let text =
-                text.ok_or_else(|| invalid("the body is not UTF-8; send it as application/octet-stream"))?;
+            let foreign =
+                charset(full).is_some_and(|name| !["utf-8", "utf8", "us-ascii"].contains(&&*name));
+            let text = std::str::from_utf8(without_mark(body))
+                .ok()
+                .filter(|_| !foreign);
+            let text = text.ok_or_else(|| {
+                invalid("the body is not UTF-8; send it as application/octet-stream")
+            })?;
             let value = serde_json::to_vec(text).expect("a string is JSON");
             Ok(Body::One(raw(ValueKind::Json, Cow::Owned(value))))
         }
@@ -193,7 +237,13 @@ fn charset(media: &str) -> Option<String> {
 }
 
 fn raw(kind: ValueKind, value: Cow<'_, [u8]>) -> NewRecord<'_> {
-    NewRecord { key: None, headers: Cow::Borrowed(&[]), kind, value, kafka: None }
+    NewRecord {
+        key: None,
+        headers: Cow::Borrowed(&[]),
+        kind,
+        value,
+        kafka: None,
+    }
 }
 
 /// Gives a record the key and headers that the request's headers name. They must not contradict the body.
@@ -211,7 +261,11 @@ fn add_metadata<'a>(record: &mut NewRecord<'a>, headers: &'a HeaderMap) -> Servi
     };
     if let Some(key) = headers.get(KEY_HEADER) {
         let key = text(KEY_HEADER, key)?.as_bytes();
-        if record.key.replace(Cow::Borrowed(key)).is_some_and(|own| *own != *key) {
+        if record
+            .key
+            .replace(Cow::Borrowed(key))
+            .is_some_and(|own| *own != *key)
+        {
             return Err(differs(KEY_HEADER));
         }
     }
@@ -224,12 +278,23 @@ fn add_metadata<'a>(record: &mut NewRecord<'a>, headers: &'a HeaderMap) -> Servi
     if added.is_empty() {
         return Ok(());
     }
-    let own: &[u8] = if record.headers.is_empty() { b"{}" } else { &record.headers };
-    let mut all: BTreeMap<String, Box<RawValue>> = serde_json::from_slice(own)
-        .map_err(|error| ServiceError::field("value_error", &["body", "headers"], error.to_string()))?;
+    let own: &[u8] = if record.headers.is_empty() {
+        b"{}"
+    } else {
+        &record.headers
+    };
+    let mut all: BTreeMap<String, Box<RawValue>> =
+        serde_json::from_slice(own).map_err(|error| {
+            ServiceError::field("value_error", &["body", "headers"], error.to_string())
+        })?;
     for (short, (name, value)) in added {
-        let own = all.insert(short.to_owned(), to_raw_value(value).expect("a string is JSON"));
-        if own.is_some_and(|own| serde_json::from_str::<String>(own.get()).ok().as_deref() != Some(value)) {
+        let own = all.insert(
+            short.to_owned(),
+            to_raw_value(value).expect("a string is JSON"),
+        );
+        if own.is_some_and(|own| {
+            serde_json::from_str::<String>(own.get()).ok().as_deref() != Some(value)
+        }) {
             return Err(differs(name));
         }
     }
@@ -242,7 +307,10 @@ fn read_batch(body: &Bytes, most: usize, bytes_max: usize) -> ServiceResult<(Bat
     let batch = Batch::decode(body.clone()).map_err(fault)?;
     let length = batch.plain_length().unwrap_or(0).max(batch.bytes().len());
     if length > bytes_max {
-        return Err(fault(BatchError::Limits { count: batch.count(), length }));
+        return Err(fault(BatchError::Limits {
+            count: batch.count(),
+            length,
+        }));
     }
     if batch.is_sparse() && !batch.is_gap() {
         return Err(invalid(
@@ -251,12 +319,16 @@ fn read_batch(body: &Bytes, most: usize, bytes_max: usize) -> ServiceResult<(Bat
         ));
     }
     if batch.is_kafka() {
-        return Err(invalid("this is a Kafka batch: publish it with a Kafka client"));
+        return Err(invalid(
+            "this is a Kafka batch: publish it with a Kafka client",
+        ));
     }
     if batch.bytes().len() != body.len() {
         return Err(invalid("send exactly one batch, without trailing bytes"));
     }
-    let last = batch.producer().map(|producer| producer.first_sequence.checked_add(batch.count() - 1));
+    let last = batch
+        .producer()
+        .map(|producer| producer.first_sequence.checked_add(batch.count() - 1));
     if last == Some(None) {
         return Err(invalid(
             "the batch's sequence numbers exceed 4294967295: use a higher producer epoch, and restart the \
@@ -289,7 +361,10 @@ mod tests {
     }
 
     fn refused(media: &'static str, body: &[u8]) -> ErrorCode {
-        let (headers, body) = (headers(&[("content-type", media)]), Bytes::copy_from_slice(body));
+        let (headers, body) = (
+            headers(&[("content-type", media)]),
+            Bytes::copy_from_slice(body),
+        );
         match read(&headers, &body, &TopicConfig::with_copies(1, 1)) {
             Ok(_) => panic!("{media} was taken"),
             Err(error) => error.code(),
@@ -304,45 +379,71 @@ mod tests {
             ("pubsub-header-trace", "7"),
         ]);
         let body = Bytes::from_static(&[0, 255]);
-        let Body::One(record) = read(&headers, &body, &TopicConfig::with_copies(1, 1)).unwrap() else {
+        let Body::One(record) = read(&headers, &body, &TopicConfig::with_copies(1, 1)).unwrap()
+        else {
             panic!("one record")
         };
-        assert_eq!((record.kind, record.value.as_ref()), (ValueKind::Bytes, &[0_u8, 255][..]));
+        assert_eq!(
+            (record.kind, record.value.as_ref()),
+            (ValueKind::Bytes, &[0_u8, 255][..])
+        );
         assert_eq!(record.key.as_deref(), Some(&b"k"[..]));
         assert_eq!(record.headers.as_ref(), b"{\"trace\":\"7\"}");
     }
 
     #[test]
     fn text_becomes_a_json_string() {
-        let (headers, body) =
-            (headers(&[("content-type", "text/plain; charset=utf-8")]), Bytes::from_static(b"a \"b\""));
-        let Body::One(record) = read(&headers, &body, &TopicConfig::with_copies(1, 1)).unwrap() else {
+        let (headers, body) = (
+            headers(&[("content-type", "text/plain; charset=utf-8")]),
+            Bytes::from_static(b"a \"b\""),
+        );
+        let Body::One(record) = read(&headers, &body, &TopicConfig::with_copies(1, 1)).unwrap()
+        else {
             panic!("one record")
         };
-        assert_eq!((record.kind, record.value.as_ref()), (ValueKind::Json, &br#""a \"b\"""#[..]));
+        assert_eq!(
+            (record.kind, record.value.as_ref()),
+            (ValueKind::Json, &br#""a \"b\"""#[..])
+        );
     }
 
     #[test]
     fn what_curl_sends_as_a_form_is_explained() {
         let form = headers(&[("content-type", "application/x-www-form-urlencoded")]);
         let said = |body: &'static str| {
-            read(&form, &Bytes::from_static(body.as_bytes()), &TopicConfig::with_copies(1, 1))
-                .err()
-                .map(|error| error.to_string())
+            read(
+                &form,
+                &Bytes::from_static(body.as_bytes()),
+                &TopicConfig::with_copies(1, 1),
+            )
+            .err()
+            .map(|error| error.to_string())
         };
         assert_eq!(said("{\"value\":1}"), None);
         for text in ["hello", "value=1", "{\"value\":1}{\"value\":2}"] {
-            assert!(said(text).unwrap().contains("content-type: text/plain"), "{text}");
+            assert!(
+                said(text).unwrap().contains("content-type: text/plain"),
+                "{text}"
+            );
         }
-        assert!(said("{\"sensor\":1}").unwrap().contains("sensor"), "a fault of its own");
+        assert!(
+            said("{\"sensor\":1}").unwrap().contains("sensor"),
+            "a fault of its own"
+        );
     }
 
     #[test]
     fn media_types_and_bodies_that_make_no_record_are_refused() {
         assert_eq!(refused("image/png", b"x"), ErrorCode::UnsupportedMediaType);
         assert_eq!(refused("text/plain", b"\xff"), ErrorCode::ValidationFailed);
-        assert_eq!(refused("text/plain; charset=utf-16le", b"a\0"), ErrorCode::ValidationFailed);
-        assert_eq!(refused(BATCH_MEDIA_TYPE, b"PSB1"), ErrorCode::ValidationFailed);
+        assert_eq!(
+            refused("text/plain; charset=utf-16le", b"a\0"),
+            ErrorCode::ValidationFailed
+        );
+        assert_eq!(
+            refused(BATCH_MEDIA_TYPE, b"PSB1"),
+            ErrorCode::ValidationFailed
+        );
         assert_eq!(
             refused("application/octet-stream", &vec![0; RECORD_BYTES_MAX + 1]),
             ErrorCode::RecordTooLarge
@@ -360,12 +461,19 @@ mod tests {
             let mut builder = BatchBuilder::new();
             builder.push(None, headers, kind, value);
             let batch = builder.build(0, Default::default(), 0).unwrap();
-            assert_eq!(refused(BATCH_MEDIA_TYPE, batch.bytes()), ErrorCode::ValidationFailed, "{value:?}");
+            assert_eq!(
+                refused(BATCH_MEDIA_TYPE, batch.bytes()),
+                ErrorCode::ValidationFailed,
+                "{value:?}"
+            );
         }
         let mut builder = BatchBuilder::new();
         builder.push(Some(&[0xff]), b"{\"a\":1}", ValueKind::Bytes, b"{");
         let batch = builder.build(0, Default::default(), 0).unwrap();
-        assert_eq!(read_batch(batch.bytes(), 100, 200).unwrap(), (batch.clone(), batch));
+        assert_eq!(
+            read_batch(batch.bytes(), 100, 200).unwrap(),
+            (batch.clone(), batch)
+        );
     }
 
     #[test]
@@ -376,11 +484,20 @@ mod tests {
         let batch = builder.build(0, Default::default(), 0).unwrap();
         for (media, body) in [
             ("application/json", &br#"{"key":"key","value":12345}"#[..]),
-            ("application/json", br#"{"records":[{"value":1},{"key":"key","value":12345}]}"#),
-            ("application/x-ndjson", b"{\"key\":\"key\",\"value\":12345}\n{\"value\":1}\n"),
+            (
+                "application/json",
+                br#"{"records":[{"value":1},{"key":"key","value":12345}]}"#,
+            ),
+            (
+                "application/x-ndjson",
+                b"{\"key\":\"key\",\"value\":12345}\n{\"value\":1}\n",
+            ),
             (BATCH_MEDIA_TYPE, batch.bytes()),
         ] {
-            let (headers, body) = (headers(&[("content-type", media)]), Bytes::copy_from_slice(body));
+            let (headers, body) = (
+                headers(&[("content-type", media)]),
+                Bytes::copy_from_slice(body),
+            );
             let body = read(&headers, &body, &TopicConfig::with_copies(1, 1)).unwrap();
             assert!(body.check_sizes(&topic, 8).is_ok(), "{media}");
             let refused = body.check_sizes(&topic, 7).unwrap_err();
@@ -392,19 +509,42 @@ mod tests {
     #[test]
     fn an_idempotent_producer_gives_three_headers_or_none() {
         let id = "0193d3a0-0000-7000-8000-000000000001";
-        let all = [("producer-id", id), ("producer-epoch", "2"), ("producer-seq", "7")];
+        let all = [
+            ("producer-id", id),
+            ("producer-epoch", "2"),
+            ("producer-seq", "7"),
+        ];
         let found = producer(&headers(&all)).unwrap().unwrap();
-        assert_eq!((found.id.to_string().as_str(), found.epoch, found.first_sequence), (id, 2, 7));
+        assert_eq!(
+            (
+                found.id.to_string().as_str(),
+                found.epoch,
+                found.first_sequence
+            ),
+            (id, 2, 7)
+        );
         assert!(producer(&HeaderMap::new()).unwrap().is_none());
         for missing in 0..3 {
             let mut some = all.to_vec();
             some.remove(missing);
-            assert_eq!(producer(&headers(&some)).unwrap_err().code(), ErrorCode::ValidationFailed);
+            assert_eq!(
+                producer(&headers(&some)).unwrap_err().code(),
+                ErrorCode::ValidationFailed
+            );
         }
-        for (at, bad) in [(0, "7"), (0, "00000000-0000-0000-0000-000000000000"), (1, "65536"), (2, "-1")] {
+        for (at, bad) in [
+            (0, "7"),
+            (0, "00000000-0000-0000-0000-000000000000"),
+            (1, "65536"),
+            (2, "-1"),
+        ] {
             let mut some = all.to_vec();
             some[at].1 = bad;
-            assert_eq!(producer(&headers(&some)).unwrap_err().code(), ErrorCode::ValidationFailed, "{bad}");
+            assert_eq!(
+                producer(&headers(&some)).unwrap_err().code(),
+                ErrorCode::ValidationFailed,
+                "{bad}"
+            );
         }
     }
 }

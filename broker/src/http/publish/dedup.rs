@@ -65,13 +65,20 @@ pub(super) fn describe(print: &mut Fingerprint, wanted: &PublishOptions, body: &
         }),
         Body::Batch { plain, .. } => {
             print.property("binary", Some(plain.count()));
-            plain.records().for_each(|it| print.record(it.key, it.headers, it.kind, it.value));
+            plain
+                .records()
+                .for_each(|it| print.record(it.key, it.headers, it.kind, it.value));
         }
     }
 }
 
 fn add(print: &mut Fingerprint, record: &NewRecord<'_>) {
-    print.record(record.key.as_deref(), &record.headers, record.kind, &record.value);
+    print.record(
+        record.key.as_deref(),
+        &record.headers,
+        record.kind,
+        &record.value,
+    );
     if let Some(form) = &record.kafka {
         print.kafka_form(form);
     }

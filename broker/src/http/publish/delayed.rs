@@ -39,10 +39,16 @@ struct Stored {
 }
 
 impl Stored {
-    const NOTHING: Self = Self { due_ms: 0, duplicate: true };
+    const NOTHING: Self = Self {
+        due_ms: 0,
+        duplicate: true,
+    };
 
     fn and(self, other: Self) -> Self {
-        Self { due_ms: self.due_ms.max(other.due_ms), duplicate: self.duplicate && other.duplicate }
+        Self {
+            due_ms: self.due_ms.max(other.due_ms),
+            duplicate: self.duplicate && other.duplicate,
+        }
     }
 }
 
@@ -55,7 +61,11 @@ impl Publish<'_> {
     ) -> ServiceResult<Response> {
         if self.producer.is_some() {
             let msg = "Producer-Id cannot be combined with delay_ms or deliver_at_ms";
-            return Err(ServiceError::field("value_error", &["header", PRODUCER_ID_HEADER], msg));
+            return Err(ServiceError::field(
+                "value_error",
+                &["header", PRODUCER_ID_HEADER],
+                msg,
+            ));
         }
         let place = self.place(schedule).await?;
         let (count, stored) = match body {
@@ -82,12 +92,17 @@ impl Publish<'_> {
                 let partition = self.choose(None, self.app.turn());
                 (
                     plain.count() as usize,
-                    self.put_batch(&place, partition, None, plain.claimed(self.claim, 0)).await?,
+                    self.put_batch(&place, partition, None, plain.claimed(self.claim, 0))
+                        .await?,
                 )
             }
         };
-        let mut delayed =
-            Scheduled::new(self.topic.name.to_string(), stored.due_ms, count, place.id.to_string());
+        let mut delayed = Scheduled::new(
+            self.topic.name.to_string(),
+            stored.due_ms,
+            count,
+            place.id.to_string(),
+        );
         delayed.duplicate = stored.duplicate;
         Ok((StatusCode::ACCEPTED, axum::Json(delayed)).into_response())
     }
@@ -96,8 +111,15 @@ impl Publish<'_> {
     async fn place(&self, schedule: Schedule) -> ServiceResult<DelayTarget> {
         self.app.allow_queues().await?;
         let (topic, known_at) = self.app.delay_topic(self.deadline).await?;
-        let id = self.claim.map_or_else(Uuid::new_v4, |claim| claim.request_id(topic.id));
-        Ok(DelayTarget { topic, schedule, id: self.cx.own_publish(id), known_at })
+        let id = self
+            .claim
+            .map_or_else(Uuid::new_v4, |claim| claim.request_id(topic.id));
+        Ok(DelayTarget {
+            topic,
+            schedule,
+            id: self.cx.own_publish(id),
+            known_at,
+        })
     }
 
     /// Puts records where they wait, given the index of the first one in the request.
@@ -107,12 +129,21 @@ impl Publish<'_> {
         records: &[NewRecord<'_>],
         first: usize,
     ) -> ServiceResult<Stored> {
-        let among = self.wanted.partition.is_none().then(|| self.layout.partitions());
+        let among = self
+            .wanted
+            .partition
+            .is_none()
+            .then(|| self.layout.partitions());
         let batches = self.batches(records, first)?.into_iter();
-        let puts = batches.map(|(partition, batch, _)| self.put_batch(place, partition, among, batch));
-        let (put, failed): (Vec<_>, Vec<_>) = join_all(puts).await.into_iter().partition(Result::is_ok);
+        let puts =
+            batches.map(|(partition, batch, _)| self.put_batch(place, partition, among, batch));
+        let (put, failed): (Vec<_>, Vec<_>) =
+            join_all(puts).await.into_iter().partition(Result::is_ok);
         let stored = put.into_iter().flatten().reduce(Stored::and);
-        match together(failed.into_iter().filter_map(Result::err).collect(), stored.is_some()) {
+        match together(
+            failed.into_iter().filter_map(Result::err).collect(),
+            stored.is_some(),
+        ) {
             None => Ok(stored.unwrap_or(Stored::NOTHING)),
             Some(error) => Err(error),
         }
@@ -125,10 +156,22 @@ impl Publish<'_> {
         keyed_among: Option<u32>,
         batch: Batch,
     ) -> ServiceResult<Stored> {
-        let to = TopicPartition { topic: self.topic.id, partition };
-        let wait_for = Wait::new(to, place.known_at, keyed_among, Some(place.id), place.schedule);
+        let to = TopicPartition {
+            topic: self.topic.id,
+            partition,
+        };
+        let wait_for = Wait::new(
+            to,
+            place.known_at,
+            keyed_among,
+            Some(place.id),
+            place.schedule,
+        );
         let most = bytes_max(&batch, self.topic.entry.config.allows_large_records());
-        let Some(waiting) = (batch.bytes().len() <= most).then(|| wait(&wait_for, &batch)).flatten() else {
+        let Some(waiting) = (batch.bytes().len() <= most)
+            .then(|| wait(&wait_for, &batch))
+            .flatten()
+        else {
             let detail = format!(
                 "the request has {} bytes for one partition; with a delay the limit per request is \
                  {most} bytes",
@@ -140,10 +183,19 @@ impl Publish<'_> {
         let left = self.deadline.saturating_duration_since(Instant::now());
         let put = self
             .app
-            .append_delayed(self.cx, self.topic, (&place.topic, partition_of(to)), waiting, left)
+            .append_delayed(
+                self.cx,
+                self.topic,
+                (&place.topic, partition_of(to)),
+                waiting,
+                left,
+            )
             .await;
         // The partition of the internal topic is nothing to the client.
         let appended = put.map_err(|error| error.partition(partition))?;
-        Ok(Stored { due_ms: wait_for.due_ms(appended.timestamp_ms), duplicate: appended.duplicate })
+        Ok(Stored {
+            due_ms: wait_for.due_ms(appended.timestamp_ms),
+            duplicate: appended.duplicate,
+        })
     }
 }

@@ -32,7 +32,12 @@ pub(crate) struct NewRecord<'a> {
 impl NewRecord<'_> {
     /// Returns by how many bytes key, headers and value together are more than `most`, if they are.
     pub(crate) fn excess(&self, most: usize) -> Option<usize> {
-        excess(self.key.as_deref(), &self.headers, (self.kind, &self.value), most)
+        excess(
+            self.key.as_deref(),
+            &self.headers,
+            (self.kind, &self.value),
+            most,
+        )
     }
 }
 
@@ -49,7 +54,9 @@ pub(crate) fn excess(
         return None;
     }
     let text: Option<Cow<'_, str>> = if kind == ValueKind::Json {
-        serde_json::from_slice::<Text<'_>>(value).ok().map(|text| text.0)
+        serde_json::from_slice::<Text<'_>>(value)
+            .ok()
+            .map(|text| text.0)
     } else {
         None
     };
@@ -75,14 +82,18 @@ pub(crate) enum JsonBody<'a> {
 /// # Errors
 /// 422 with the place of the fault, 413 for a record that is too large.
 pub(crate) fn read_json(body: &[u8], most: usize) -> ServiceResult<JsonBody<'_>> {
-    let mut fields: Fields<'_> =
-        serde_json::from_slice(without_mark(body)).map_err(|error| json_fault(&error, &["body"]))?;
+    let mut fields: Fields<'_> = serde_json::from_slice(without_mark(body))
+        .map_err(|error| json_fault(&error, &["body"]))?;
     let Some(AtMost(records)) = fields.records.take() else {
         return Ok(JsonBody::One(fields.record(&["body"], most)?));
     };
     fields.check_empty()?;
     if records.is_empty() {
-        return Err(ServiceError::field("too_short", &["body", "records"], "send at least one record"));
+        return Err(ServiceError::field(
+            "too_short",
+            &["body", "records"],
+            "send at least one record",
+        ));
     }
     let records = records.into_iter().enumerate().map(|(index, fields)| {
         if fields.records.is_some() {
@@ -116,7 +127,11 @@ pub(crate) fn check_batch(batch: &Batch, most: usize) -> ServiceResult<()> {
     for (index, record) in batch.records().enumerate() {
         let number = index.to_string();
         let fault = |field: &str, msg: String| {
-            Err(ServiceError::field("value_error", &["body", &number, field], msg))
+            Err(ServiceError::field(
+                "value_error",
+                &["body", &number, field],
+                msg,
+            ))
         };
         if record.kind == ValueKind::Json
             && let Err(msg) = check_foreign(record.value)
@@ -131,7 +146,16 @@ pub(crate) fn check_batch(batch: &Batch, most: usize) -> ServiceResult<()> {
                 return fault("headers", msg);
             }
         }
-        check_size(excess(record.key, record.headers, (record.kind, record.value), most), &number, most)?;
+        check_size(
+            excess(
+                record.key,
+                record.headers,
+                (record.kind, record.value),
+                most,
+            ),
+            &number,
+            most,
+        )?;
     }
     Ok(())
 }
@@ -168,7 +192,14 @@ struct Fields<'a> {
 }
 
 /// What a record may have, the most usual first.
-const FIELDS: [&str; 6] = ["value", "key", "headers", "value_encoding", "key_encoding", "kafka"];
+const FIELDS: [&str; 6] = [
+    "value",
+    "key",
+    "headers",
+    "value_encoding",
+    "key_encoding",
+    "kafka",
+];
 
 impl<'de> Deserialize<'de> for Fields<'de> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
@@ -204,7 +235,8 @@ impl<'de> Visitor<'de> for FieldsVisitor {
                 other => {
                     map.next_value::<IgnoredAny>()?;
                     // Records that were read say where they were; libraries add names of the second kind.
-                    if !matches!(other, "partition" | "offset" | "ts_ms") && !other.starts_with('_') {
+                    if !matches!(other, "partition" | "offset" | "ts_ms") && !other.starts_with('_')
+                    {
                         fields.unknown.get_or_insert(name);
                     }
                     continue;
@@ -220,10 +252,12 @@ impl<'de> Visitor<'de> for FieldsVisitor {
 
 impl<'a> Fields<'a> {
     fn record(self, at: &[&str], most: usize) -> ServiceResult<NewRecord<'a>> {
-        let fault =
-            |kind: &str, field: &str, msg: &str| ServiceError::field(kind, &[at, &[field]].concat(), msg);
+        let fault = |kind: &str, field: &str, msg: &str| {
+            ServiceError::field(kind, &[at, &[field]].concat(), msg)
+        };
         if let Some(name) = &self.unknown {
-            let meant = nearest(name, FIELDS.into_iter()).map(|meant| format!("; did you mean {meant}?"));
+            let meant =
+                nearest(name, FIELDS.into_iter()).map(|meant| format!("; did you mean {meant}?"));
             let msg = format!(
                 "this name is not a field of a record{} To publish your whole JSON object as the record's \
                  value, send {{\"value\": {{…}}}}",
@@ -238,7 +272,9 @@ impl<'a> Fields<'a> {
             (key, None | Some("null")) => key,
             (Some(key), Some("\"base64\"")) => {
                 let bytes = base64::engine::general_purpose::STANDARD.decode(key);
-                Some(Cow::Owned(bytes.map_err(|_| fault("value_error", "key", BASE64))?))
+                Some(Cow::Owned(
+                    bytes.map_err(|_| fault("value_error", "key", BASE64))?,
+                ))
             }
             (None, Some("\"base64\"")) => {
                 let msg = "key_encoding is set, but the record has no key: add a key, or omit key_encoding";
@@ -246,17 +282,31 @@ impl<'a> Fields<'a> {
             }
             (_, Some(_)) => return Err(fault("enum", "key_encoding", ENCODINGS)),
         };
-        let headers = read_headers(self.headers).map_err(|msg| fault("dict_type", "headers", msg))?;
+        let headers =
+            read_headers(self.headers).map_err(|msg| fault("dict_type", "headers", msg))?;
         let (kind, value) = match self.value_encoding.map(RawValue::get) {
             None | Some("null") => {
-                check_json_text(value.get().as_bytes()).map_err(|msg| fault("value_error", "value", msg))?;
-                let kind = if value.get() == "null" { ValueKind::None } else { ValueKind::Json };
-                let text = if kind == ValueKind::None { "" } else { value.get() };
+                check_json_text(value.get().as_bytes())
+                    .map_err(|msg| fault("value_error", "value", msg))?;
+                let kind = if value.get() == "null" {
+                    ValueKind::None
+                } else {
+                    ValueKind::Json
+                };
+                let text = if kind == ValueKind::None {
+                    ""
+                } else {
+                    value.get()
+                };
                 (kind, Cow::Borrowed(text.as_bytes()))
             }
             Some("\"base64\"") => {
                 let text: Cow<'_, str> = serde_json::from_str(value.get()).map_err(|_| {
-                    fault("string_type", "value", "with value_encoding, value must be a string")
+                    fault(
+                        "string_type",
+                        "value",
+                        "with value_encoding, value must be a string",
+                    )
                 })?;
                 let bytes = base64::engine::general_purpose::STANDARD
                     .decode(text.as_bytes())
@@ -265,9 +315,17 @@ impl<'a> Fields<'a> {
             }
             Some(_) => return Err(fault("enum", "value_encoding", ENCODINGS)),
         };
-        let kafka = self.kafka.map_or(Ok(None), |form| serde_json::from_str(form.get()));
+        let kafka = self
+            .kafka
+            .map_or(Ok(None), |form| serde_json::from_str(form.get()));
         let kafka = kafka.map_err(|_| fault("value_error", "kafka", KAFKA))?;
-        let record = NewRecord { key, headers: Cow::Borrowed(headers), kind, value, kafka };
+        let record = NewRecord {
+            key,
+            headers: Cow::Borrowed(headers),
+            kind,
+            value,
+            kafka,
+        };
         let which = at.get(1..).and_then(<[&str]>::last).copied().unwrap_or("0");
         check_size(record.excess(most), which, most)?;
         Ok(record)
@@ -275,8 +333,18 @@ impl<'a> Fields<'a> {
 
     /// Refuses what stands beside a list of records: it would be of none of them.
     fn check_empty(&self) -> ServiceResult<()> {
-        let given = [self.value, self.key, self.headers, self.value_encoding, self.key_encoding, self.kafka];
-        let beside = given.iter().zip(FIELDS).find_map(|(given, name)| given.map(|_| name));
+        let given = [
+            self.value,
+            self.key,
+            self.headers,
+            self.value_encoding,
+            self.key_encoding,
+            self.kafka,
+        ];
+        let beside = given
+            .iter()
+            .zip(FIELDS)
+            .find_map(|(given, name)| given.map(|_| name));
         match beside.or(self.unknown.as_deref()) {
             Some(name) => {
                 let msg = "this field is not allowed at the top level of a body that has a records array: \
@@ -294,15 +362,20 @@ const KAFKA: &str = "the kafka field must be an object with the field timestamp_
 const ENCODINGS: &str = "use \"base64\", or omit it";
 
 fn read_key(raw: Option<&RawValue>) -> Result<Option<Cow<'_, [u8]>>, &'static str> {
-    let Some(text) = raw.map(RawValue::get).filter(|text| *text != "null") else { return Ok(None) };
-    let Some(inner) = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) else {
+    let Some(text) = raw.map(RawValue::get).filter(|text| *text != "null") else {
+        return Ok(None);
+    };
+    let Some(inner) = text
+        .strip_prefix('"')
+        .and_then(|rest| rest.strip_suffix('"'))
+    else {
         return Err("a key must be a string or null");
     };
     if !inner.contains('\\') {
         return Ok(Some(Cow::Borrowed(inner.as_bytes())));
     }
-    let text: String =
-        serde_json::from_str(text).map_err(|_| "a key must be valid Unicode, without lone surrogates")?;
+    let text: String = serde_json::from_str(text)
+        .map_err(|_| "a key must be valid Unicode, without lone surrogates")?;
     Ok(Some(Cow::Owned(text.into_bytes())))
 }
 
@@ -334,24 +407,43 @@ mod tests {
     fn refused(body: &[u8]) -> (String, Vec<String>) {
         let error = read_json(body, RECORD_BYTES_MAX).unwrap_err();
         assert_eq!(error.code(), ErrorCode::ValidationFailed);
-        let Detail::Fields(fields) = error.0.detail.clone() else { panic!("a list") };
+        let Detail::Fields(fields) = error.0.detail.clone() else {
+            panic!("a list")
+        };
         (fields[0].kind.clone(), fields[0].loc.clone())
     }
 
     #[test]
     fn values_stay_the_text_that_they_are() {
-        for value in
-            ["9007199254740993", "1.10", "-0", "1E5", "\"\\u00e9\"", "[1, 2]", "{\"a\":  1}", "1e308", "true"]
-        {
+        for value in [
+            "9007199254740993",
+            "1.10",
+            "-0",
+            "1E5",
+            "\"\\u00e9\"",
+            "[1, 2]",
+            "{\"a\":  1}",
+            "1e308",
+            "true",
+        ] {
             let body = format!("{{\"value\": {value} }}");
             let record = one(&body);
-            assert_eq!((record.value.as_ref(), record.kind), (value.as_bytes(), ValueKind::Json));
+            assert_eq!(
+                (record.value.as_ref(), record.kind),
+                (value.as_bytes(), ValueKind::Json)
+            );
         }
     }
 
     #[test]
     fn null_is_no_value() {
-        assert_eq!((one("{\"value\":null}").kind, one("{\"value\":null}").value.len()), (ValueKind::None, 0));
+        assert_eq!(
+            (
+                one("{\"value\":null}").kind,
+                one("{\"value\":null}").value.len()
+            ),
+            (ValueKind::None, 0)
+        );
     }
 
     #[test]
@@ -380,10 +472,19 @@ mod tests {
 
     #[test]
     fn faults_name_their_place() {
-        assert_eq!(refused(b"{\"key\":\"a\"}"), ("missing".into(), vec!["body".into(), "value".into()]));
+        assert_eq!(
+            refused(b"{\"key\":\"a\"}"),
+            ("missing".into(), vec!["body".into(), "value".into()])
+        );
         assert_eq!(refused(b"{\"key\":1,\"value\":1}").1, ["body", "key"]);
-        assert_eq!(refused(b"{\"value\":1,\"headers\":[]}").1, ["body", "headers"]);
-        assert_eq!(refused(b"{\"records\":[{\"value\":1},{}]}").1, ["body", "records", "1", "value"]);
+        assert_eq!(
+            refused(b"{\"value\":1,\"headers\":[]}").1,
+            ["body", "headers"]
+        );
+        assert_eq!(
+            refused(b"{\"records\":[{\"value\":1},{}]}").1,
+            ["body", "records", "1", "value"]
+        );
         assert_eq!(refused(b"{\"value\":1").0, "json_invalid");
         assert_eq!(refused(b"").0, "json_invalid");
         assert_eq!(refused(b"[\"key\",1]").1, ["body"]);
@@ -392,17 +493,35 @@ mod tests {
 
     #[test]
     fn keys_are_text_with_their_escapes_undone() {
-        assert_eq!(one("{\"key\":\"a\\u00e9\\n\",\"value\":1}").key.unwrap().as_ref(), "aé\n".as_bytes());
+        assert_eq!(
+            one("{\"key\":\"a\\u00e9\\n\",\"value\":1}")
+                .key
+                .unwrap()
+                .as_ref(),
+            "aé\n".as_bytes()
+        );
         assert_eq!(one("{\"key\":\"\",\"value\":1}").key.unwrap().as_ref(), b"");
         assert_eq!(one("{\"key\":null,\"value\":1}").key, None);
-        assert_eq!(one("{\"key\":\"\\ud83d\\ude00\",\"value\":1}").key.unwrap().as_ref(), "😀".as_bytes());
+        assert_eq!(
+            one("{\"key\":\"\\ud83d\\ude00\",\"value\":1}")
+                .key
+                .unwrap()
+                .as_ref(),
+            "😀".as_bytes()
+        );
     }
 
     #[test]
     fn base64_values_are_bytes() {
         let record = one("{\"value\":\"AP8=\",\"value_encoding\":\"base64\"}");
-        assert_eq!((record.kind, record.value.as_ref()), (ValueKind::Bytes, &[0_u8, 255][..]));
-        assert_eq!(refused(b"{\"value\":\"?\",\"value_encoding\":\"base64\"}").1, ["body", "value"]);
+        assert_eq!(
+            (record.kind, record.value.as_ref()),
+            (ValueKind::Bytes, &[0_u8, 255][..])
+        );
+        assert_eq!(
+            refused(b"{\"value\":\"?\",\"value_encoding\":\"base64\"}").1,
+            ["body", "value"]
+        );
     }
 
     #[test]
@@ -410,23 +529,41 @@ mod tests {
         let body = |text: &str| format!("{{\"value\":\"{text}\"}}");
         let large = body(&"x".repeat(RECORD_BYTES_MAX + 1));
         assert_eq!(
-            read_json(large.as_bytes(), RECORD_BYTES_MAX).unwrap_err().code(),
+            read_json(large.as_bytes(), RECORD_BYTES_MAX)
+                .unwrap_err()
+                .code(),
             ErrorCode::RecordTooLarge
         );
-        for most in [body(&"x".repeat(RECORD_BYTES_MAX)), body(&"\\n".repeat(RECORD_BYTES_MAX))] {
-            assert!(read_json(most.as_bytes(), RECORD_BYTES_MAX).is_ok(), "quotes and escapes do not count");
+        for most in [
+            body(&"x".repeat(RECORD_BYTES_MAX)),
+            body(&"\\n".repeat(RECORD_BYTES_MAX)),
+        ] {
+            assert!(
+                read_json(most.as_bytes(), RECORD_BYTES_MAX).is_ok(),
+                "quotes and escapes do not count"
+            );
         }
     }
 
     #[test]
     fn a_field_that_no_record_has_is_refused_and_not_dropped() {
-        let said = |body: &str| read_json(body.as_bytes(), RECORD_BYTES_MAX).unwrap_err().to_string();
+        let said = |body: &str| {
+            read_json(body.as_bytes(), RECORD_BYTES_MAX)
+                .unwrap_err()
+                .to_string()
+        };
         let object = said(r#"{"sensor":"t1","value":21.5,"unit":"C"}"#);
-        assert!(object.contains("body.sensor") && object.contains(r#"{"value": {…}}"#), "{object}");
+        assert!(
+            object.contains("body.sensor") && object.contains(r#"{"value": {…}}"#),
+            "{object}"
+        );
         assert!(said(r#"{"sensor":"t1"}"#).contains("body.sensor"));
         assert!(said(r#"{"value":1,"header":{}}"#).contains("headers?"));
         assert!(said(r#"{"value":"YQ==","encoding":"base64"}"#).contains("value_encoding?"));
-        assert!(said(r#"{"records":[{"value":1},{"value":1,"kye":"a"}]}"#).contains("body.records.1.kye"));
+        assert!(
+            said(r#"{"records":[{"value":1},{"value":1,"kye":"a"}]}"#)
+                .contains("body.records.1.kye")
+        );
         assert!(said(r#"{"records":[{"value":1}],"key":"a"}"#).contains("body.key"));
     }
 
@@ -435,10 +572,22 @@ mod tests {
         let record = one(
             r#"{"partition":2,"offset":7,"ts_ms":9,"key":"/w==","key_encoding":"base64","value":1,"headers":{},"_id":4}"#,
         );
-        assert_eq!((record.key.as_deref(), record.value.as_ref()), (Some(&[255_u8][..]), &b"1"[..]));
-        assert_eq!(refused(br#"{"key":"?","key_encoding":"base64","value":1}"#).1, ["body", "key"]);
-        assert_eq!(refused(br#"{"key_encoding":"base64","value":1}"#).1, ["body", "key"]);
-        assert_eq!(refused(br#"{"key":"a","key_encoding":"hex","value":1}"#).1, ["body", "key_encoding"]);
+        assert_eq!(
+            (record.key.as_deref(), record.value.as_ref()),
+            (Some(&[255_u8][..]), &b"1"[..])
+        );
+        assert_eq!(
+            refused(br#"{"key":"?","key_encoding":"base64","value":1}"#).1,
+            ["body", "key"]
+        );
+        assert_eq!(
+            refused(br#"{"key_encoding":"base64","value":1}"#).1,
+            ["body", "key"]
+        );
+        assert_eq!(
+            refused(br#"{"key":"a","key_encoding":"hex","value":1}"#).1,
+            ["body", "key_encoding"]
+        );
     }
 
     #[test]

@@ -23,7 +23,8 @@ impl Publish<'_> {
             return Ok(());
         }
         if self.wanted.schedule.is_some() {
-            let msg = "a delayed record cannot have a kafka field: remove the kafka field, or the delay";
+            let msg =
+                "a delayed record cannot have a kafka field: remove the kafka field, or the delay";
             return Err(ServiceError::field("value_error", &["body", "kafka"], msg));
         }
         if Box::pin(self.app.await_level(KAFKA_LEVEL, self.deadline)).await {
@@ -45,16 +46,26 @@ pub(super) fn in_form<'a>(
     records: impl IntoIterator<Item = &'a NewRecord<'a>>,
     bytes_max: usize,
 ) -> ServiceResult<Batch> {
-    let forms: Vec<_> = records.into_iter().filter_map(|record| record.kafka.as_deref()).collect();
+    let forms: Vec<_> = records
+        .into_iter()
+        .filter_map(|record| record.kafka.as_deref())
+        .collect();
     if forms.is_empty() {
         return Ok(plain);
     }
     if forms.len() < plain.count() as usize {
         let msg = "records with and without a kafka field cannot share a batch: send them in separate requests, or as NDJSON";
-        return Err(ServiceError::field("value_error", &["body", "records"], msg));
+        return Err(ServiceError::field(
+            "value_error",
+            &["body", "records"],
+            msg,
+        ));
     }
     let within = |batch: Batch| match batch.bytes().len() {
-        length if length > bytes_max => Err(BatchError::Limits { count: batch.count(), length }),
+        length if length > bytes_max => Err(BatchError::Limits {
+            count: batch.count(),
+            length,
+        }),
         _ => Ok(batch),
     };
     plain

@@ -19,7 +19,9 @@ pub(super) fn checked_partition(
 ) -> ServiceResult<Option<u32>> {
     let partitioner = layout.partitioner();
     // A client that uses the right hash may not know of added partitions yet, as with Kafka.
-    if partitioner.is_default() || (wanted.partitioner == Some(partitioner) && wanted.partition.is_some()) {
+    if partitioner.is_default()
+        || (wanted.partitioner == Some(partitioner) && wanted.partition.is_some())
+    {
         return Ok(wanted.partition);
     }
     let of_key = |key: &[u8]| partitioner.partition(key, layout.partitions());
@@ -27,7 +29,9 @@ pub(super) fn checked_partition(
         Body::Batch { plain, .. } => plain.records().find_map(|record| record.key).map(of_key),
         Body::One(_) | Body::Many(_) | Body::Lines(_) => None,
     });
-    let Some(chosen) = chosen else { return Ok(None) };
+    let Some(chosen) = chosen else {
+        return Ok(None);
+    };
     let fits = |key: Option<&[u8]>| key.is_none_or(|key| of_key(key) == chosen);
     let record_fits = |record: &NewRecord<'_>| fits(record.key.as_deref());
     let all_fit = match body {
@@ -45,5 +49,9 @@ pub(super) fn checked_partition(
         topic.name,
         partitioner.name()
     );
-    Err(ServiceError::field("value_error", &["query", "partition"], msg))
+    Err(ServiceError::field(
+        "value_error",
+        &["query", "partition"],
+        msg,
+    ))
 }

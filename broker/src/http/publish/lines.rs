@@ -31,7 +31,10 @@ impl<'a> Lines<'a> {
         let body = without_mark(body);
         // Old programs end lines with a carriage return alone, which JSON has nowhere else.
         let end = if body.contains(&b'\n') { b'\n' } else { b'\r' };
-        let mut lines = Self { end, ..Self::default() };
+        let mut lines = Self {
+            end,
+            ..Self::default()
+        };
         let (mut next, mut batch_from, mut records, mut bytes) = (0, 0, 0, HEADER_BYTES);
         let mut was_kafka = false;
         for (index, line) in body.split(|byte| *byte == end).enumerate() {
@@ -47,8 +50,8 @@ impl<'a> Lines<'a> {
                 + record.value.len();
             // A batch holds either Kafka records or plain ones.
             let is_kafka = record.kafka.is_some();
-            let fits =
-                std::mem::replace(&mut was_kafka, is_kafka) == is_kafka && bytes + more <= BATCH_BYTES_MAX;
+            let fits = std::mem::replace(&mut was_kafka, is_kafka) == is_kafka
+                && bytes + more <= BATCH_BYTES_MAX;
             lines.has_kafka_form |= is_kafka;
             if records == BATCH_RECORDS_MAX || (records > 0 && !fits) {
                 lines.close(body, batch_from, start);
@@ -86,7 +89,11 @@ impl<'a> Lines<'a> {
     /// Returns the records of one batch after the other.
     pub(crate) fn into_batches(self) -> impl Iterator<Item = Vec<NewRecord<'a>>> {
         let end = self.end;
-        std::iter::once(self.first).chain(self.rest.into_iter().map(move |text| again(text, end).collect()))
+        std::iter::once(self.first).chain(
+            self.rest
+                .into_iter()
+                .map(move |text| again(text, end).collect()),
+        )
     }
 
     /// Calls `visit` with each record and the index of its batch.
@@ -100,7 +107,10 @@ impl<'a> Lines<'a> {
     /// Returns whether something holds for every record.
     pub(crate) fn all(&self, mut holds: impl FnMut(&NewRecord<'_>) -> bool) -> bool {
         self.first.iter().all(&mut holds)
-            && self.rest.iter().all(|text| again(text, self.end).all(|record| holds(&record)))
+            && self
+                .rest
+                .iter()
+                .all(|text| again(text, self.end).all(|record| holds(&record)))
     }
 }
 
@@ -109,7 +119,9 @@ fn is_blank(line: &[u8]) -> bool {
 }
 
 fn again(text: &[u8], end: u8) -> impl Iterator<Item = NewRecord<'_>> {
-    let lines = text.split(move |byte| *byte == end).filter(|line| !is_blank(line));
+    let lines = text
+        .split(move |byte| *byte == end)
+        .filter(|line| !is_blank(line));
     lines.map(|line| read_line(line, 0, usize::MAX).expect("it was read once already"))
 }
 
@@ -124,27 +136,41 @@ mod tests {
         let value = |record: &NewRecord<'_>| String::from_utf8(record.value.to_vec()).unwrap();
         let lines = Lines::read(text.as_bytes(), RECORD_BYTES_MAX).unwrap();
         let (count, batches) = (lines.count, lines.batches());
-        let found: Vec<Vec<_>> =
-            lines.into_batches().map(|batch| batch.iter().map(value).collect()).collect();
-        assert_eq!((count, batches), (found.iter().map(Vec::len).sum(), found.len()));
+        let found: Vec<Vec<_>> = lines
+            .into_batches()
+            .map(|batch| batch.iter().map(value).collect())
+            .collect();
+        assert_eq!(
+            (count, batches),
+            (found.iter().map(Vec::len).sum(), found.len())
+        );
         found
     }
 
     #[test]
     fn marks_and_line_ends_of_other_systems_are_no_part_of_records() {
-        for text in ["\u{feff}{\"value\":1}\r\n{\"value\":2}\r\n", "{\"value\":1}\r{\"value\":2}"] {
+        for text in [
+            "\u{feff}{\"value\":1}\r\n{\"value\":2}\r\n",
+            "{\"value\":1}\r{\"value\":2}",
+        ] {
             assert_eq!(batches(text), [["1", "2"]], "{text:?}");
         }
     }
 
     #[test]
     fn lines_are_counted_from_one_and_empty_ones_passed_over() {
-        assert_eq!(batches("{\"value\":1}\n\r\n{\"value\":2}\r\n"), [["1", "2"]]);
+        assert_eq!(
+            batches("{\"value\":1}\n\r\n{\"value\":2}\r\n"),
+            [["1", "2"]]
+        );
         let error = Lines::read(b"{\"value\":1}\n\n{}", RECORD_BYTES_MAX).unwrap_err();
-        let Detail::Fields(fields) = error.0.detail else { panic!("a list") };
+        let Detail::Fields(fields) = error.0.detail else {
+            panic!("a list")
+        };
         assert_eq!(fields[0].loc, ["body", "3", "value"]);
-        let unknown =
-            Lines::read(b"{\"value\":1}\n{\"value\":1,\"ts\":5}", RECORD_BYTES_MAX).unwrap_err().to_string();
+        let unknown = Lines::read(b"{\"value\":1}\n{\"value\":1,\"ts\":5}", RECORD_BYTES_MAX)
+            .unwrap_err()
+            .to_string();
         assert!(unknown.contains("body.2.ts"), "{unknown}");
         assert!(Lines::read(b" \n\n", RECORD_BYTES_MAX).is_err());
     }
@@ -152,13 +178,26 @@ mod tests {
     #[test]
     fn lines_are_cut_where_a_batch_is_full_but_never_before_one() {
         let big = |count| format!("{{\"value\":\"{}\"}}\n", "x".repeat(1_000_000)).repeat(count);
-        assert_eq!(batches(&big(9)).iter().map(Vec::len).collect::<Vec<_>>(), [4, 4, 1]);
-        let numbers: Vec<_> = (0..2 * BATCH_RECORDS_MAX + 5).map(|number| number.to_string()).collect();
-        let text: String = numbers.iter().map(|number| format!("{{\"value\":{number}}}\n\n")).collect();
+        assert_eq!(
+            batches(&big(9)).iter().map(Vec::len).collect::<Vec<_>>(),
+            [4, 4, 1]
+        );
+        let numbers: Vec<_> = (0..2 * BATCH_RECORDS_MAX + 5)
+            .map(|number| number.to_string())
+            .collect();
+        let text: String = numbers
+            .iter()
+            .map(|number| format!("{{\"value\":{number}}}\n\n"))
+            .collect();
         let found = batches(&text);
-        assert_eq!(found.iter().map(Vec::len).collect::<Vec<_>>(), [BATCH_RECORDS_MAX, BATCH_RECORDS_MAX, 5]);
+        assert_eq!(
+            found.iter().map(Vec::len).collect::<Vec<_>>(),
+            [BATCH_RECORDS_MAX, BATCH_RECORDS_MAX, 5]
+        );
         assert_eq!(found.concat(), numbers);
         let lines = Lines::read(text.as_bytes(), RECORD_BYTES_MAX).unwrap();
-        assert!(lines.all(|record| record.key.is_none()) && !lines.all(|record| record.value.len() < 5));
+        assert!(
+            lines.all(|record| record.key.is_none()) && !lines.all(|record| record.value.len() < 5)
+        );
     }
 }

@@ -44,26 +44,43 @@ pub(super) fn wanted(call: &Call) -> ServiceResult<PublishOptions> {
     };
     let partition = query.number("partition", 0, u32::MAX);
     let partitioner = partitioner(&mut query);
-    let timeout_ms =
-        query.number("timeout_ms", 1, REQUEST_TIMEOUT_MS_MAX).unwrap_or(PUBLISH_TIMEOUT_MS_DEFAULT);
+    let timeout_ms = query
+        .number("timeout_ms", 1, REQUEST_TIMEOUT_MS_MAX)
+        .unwrap_or(PUBLISH_TIMEOUT_MS_DEFAULT);
     let schedule = schedule(&mut query);
     if schedule.is_some() && acks != Acks::All {
-        let msg =
-            "records with delay_ms or deliver_at_ms are always stored by all in-sync replicas: omit acks";
+        let msg = "records with delay_ms or deliver_at_ms are always stored by all in-sync replicas: omit acks";
         query.fault("value_error", "acks", msg);
     }
     query.finish()?;
     let expected_offset = call.headers.get(EXPECTED_OFFSET_HEADER).map(|value| {
         let number = value.to_str().ok().and_then(|text| text.parse().ok());
-        let msg = "set this header to the offset that you expect your first record to get, 0 or more";
-        number.ok_or_else(|| ServiceError::field("int_parsing", &["header", EXPECTED_OFFSET_HEADER], msg))
+        let msg =
+            "set this header to the offset that you expect your first record to get, 0 or more";
+        number.ok_or_else(|| {
+            ServiceError::field("int_parsing", &["header", EXPECTED_OFFSET_HEADER], msg)
+        })
     });
-    let (expected_offset, timeout) = (expected_offset.transpose()?, Duration::from_millis(timeout_ms));
+    let (expected_offset, timeout) = (
+        expected_offset.transpose()?,
+        Duration::from_millis(timeout_ms),
+    );
     if schedule.is_some() && expected_offset.is_some() {
         let msg = "an expected offset cannot be combined with delay_ms or deliver_at_ms";
-        return Err(ServiceError::field("value_error", &["header", EXPECTED_OFFSET_HEADER], msg));
+        return Err(ServiceError::field(
+            "value_error",
+            &["header", EXPECTED_OFFSET_HEADER],
+            msg,
+        ));
     }
-    Ok(PublishOptions { acks, partition, partitioner, expected_offset, timeout, schedule })
+    Ok(PublishOptions {
+        acks,
+        partition,
+        partitioner,
+        expected_offset,
+        timeout,
+        schedule,
+    })
 }
 
 /// Reads `delay_ms` and `deliver_at_ms`.

@@ -20,7 +20,12 @@ struct Share {
 }
 
 /// Chooses a record's partition: the given one, the key's, or the one whose turn it is.
-fn choose(given: Option<u32>, key: Option<&[u8]>, (by, partitions): (Partitioner, u32), turn: u32) -> u32 {
+fn choose(
+    given: Option<u32>,
+    key: Option<&[u8]>,
+    (by, partitions): (Partitioner, u32),
+    turn: u32,
+) -> u32 {
     match (given, key) {
         (Some(partition), _) => partition,
         (None, Some(key)) => by.partition(key, partitions),
@@ -29,7 +34,12 @@ fn choose(given: Option<u32>, key: Option<&[u8]>, (by, partitions): (Partitioner
 }
 
 pub(super) fn push(builder: &mut BatchBuilder, record: &NewRecord<'_>) {
-    builder.push(record.key.as_deref(), &record.headers, record.kind, &record.value);
+    builder.push(
+        record.key.as_deref(),
+        &record.headers,
+        record.kind,
+        &record.value,
+    );
 }
 
 impl Publish<'_> {
@@ -42,14 +52,18 @@ impl Publish<'_> {
         let turn = self.app.turn();
         let mut shares: BTreeMap<u32, Share> = BTreeMap::new();
         for (index, record) in records.iter().enumerate() {
-            let share = shares.entry(self.choose(record.key.as_deref(), turn)).or_default();
+            let share = shares
+                .entry(self.choose(record.key.as_deref(), turn))
+                .or_default();
             push(&mut share.builder, record);
             share.indices.push(first + index);
         }
         let batches = shares.into_iter().map(|(partition, mut share)| {
             self.sign(&mut share.builder, first)?;
             let own = share.indices.iter().map(|index| &records[index - first]);
-            let batch = self.build(share.builder, own)?.claimed(self.claim, share.indices[0]);
+            let batch = self
+                .build(share.builder, own)?
+                .claimed(self.claim, share.indices[0]);
             Ok((partition, batch, share.indices))
         });
         batches.collect()
@@ -58,7 +72,12 @@ impl Publish<'_> {
     /// Returns the partition of a record. An idempotency key replaces `turn`, so that every broker chooses the same one.
     pub(super) fn choose(&self, key: Option<&[u8]>, turn: u32) -> u32 {
         let turn = self.claim.map_or(turn, |claim| claim.key.turn());
-        choose(self.wanted.partition, key, (self.layout.partitioner(), self.layout.partitions()), turn)
+        choose(
+            self.wanted.partition,
+            key,
+            (self.layout.partitioner(), self.layout.partitions()),
+            turn,
+        )
     }
 
     /// Returns the batch of these records, which are in the builder.
@@ -69,9 +88,14 @@ impl Publish<'_> {
     ) -> ServiceResult<Batch> {
         let (count, length, config) = (builder.count(), builder.len(), &self.topic.entry.config);
         let bytes_max = config.batch_bytes_max();
-        let plain = (length <= bytes_max).then(|| builder.build(0, Default::default(), 0).ok()).flatten();
+        let plain = (length <= bytes_max)
+            .then(|| builder.build(0, Default::default(), 0).ok())
+            .flatten();
         let plain = plain.ok_or_else(|| too_large(count, length, config))?;
-        match self.traced(&plain).map(|traced| kafka::in_form(traced, records.clone(), bytes_max)) {
+        match self
+            .traced(&plain)
+            .map(|traced| kafka::in_form(traced, records.clone(), bytes_max))
+        {
             Some(Ok(traced)) => Ok(traced),
             Some(Err(_)) | None => kafka::in_form(plain, records, bytes_max),
         }
@@ -79,14 +103,23 @@ impl Publish<'_> {
 
     /// Adds the trace context to a client's own batch. Other bodies get it in [`Self::build`].
     pub(super) fn traced_body<'a>(&self, body: Body<'a>) -> Body<'a> {
-        let Body::Batch { sent, plain } = &body else { return body };
-        let Some(plain) = self.traced(plain) else { return body };
-        let sent = sent.compression().and_then(|how| plain.compressed(how)).unwrap_or_else(|| plain.clone());
+        let Body::Batch { sent, plain } = &body else {
+            return body;
+        };
+        let Some(plain) = self.traced(plain) else {
+            return body;
+        };
+        let sent = sent
+            .compression()
+            .and_then(|how| plain.compressed(how))
+            .unwrap_or_else(|| plain.clone());
         Body::Batch { sent, plain }
     }
 
     fn traced(&self, plain: &Batch) -> Option<Batch> {
-        let traced = self.trace?.added_to(plain, self.topic.entry.config.record_bytes_max())?;
+        let traced = self
+            .trace?
+            .added_to(plain, self.topic.entry.config.record_bytes_max())?;
         self.app.charge(
             self.cx,
             self.topic.name.as_str(),
@@ -105,8 +138,11 @@ fn too_large(count: u32, length: usize, config: &TopicConfig) -> ServiceError {
              binary data"
         )
     } else {
-        let alone =
-            if config.allows_large_records() { ": send each large record in its own request" } else { "" };
+        let alone = if config.allows_large_records() {
+            ": send each large record in its own request"
+        } else {
+            ""
+        };
         format!(
             "the request has {count} records in {length} bytes for one partition; the limit per request is \
              {BATCH_RECORDS_MAX} records and {BATCH_BYTES_MAX} bytes{alone}"
@@ -125,6 +161,9 @@ mod tests {
         let among = (Partitioner::Crc32c, 8);
         assert_eq!(choose(Some(5), Some(b"123456789"), among, 1), 5);
         assert_eq!(choose(None, Some(b"123456789"), among, 1), 4);
-        assert_eq!([6, 7, 8, 9].map(|turn| choose(None, None, among, turn)), [6, 7, 0, 1]);
+        assert_eq!(
+            [6, 7, 8, 9].map(|turn| choose(None, None, among, turn)),
+            [6, 7, 0, 1]
+        );
     }
 }

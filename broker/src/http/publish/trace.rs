@@ -7,8 +7,8 @@ use crate::service::memory::{Memory, RequestLease};
 use http::HeaderMap;
 use pubsub_core::dedup::fingerprint::{TRACEPARENT, TRACESTATE};
 use pubsub_core::limits::{
-    BATCH_RECORDS_MAX, DELAY_BATCH_BYTES_MAX, DELAY_LARGE_BATCH_BYTES_MAX, KEY_AND_HEADERS_BYTES_MAX,
-    TRACE_HEADER_BYTES_MAX,
+    BATCH_RECORDS_MAX, DELAY_BATCH_BYTES_MAX, DELAY_LARGE_BATCH_BYTES_MAX,
+    KEY_AND_HEADERS_BYTES_MAX, TRACE_HEADER_BYTES_MAX,
 };
 use pubsub_core::record::{Batch, BatchBuilder, Record};
 use pubsub_core::trace::is_traceparent;
@@ -35,37 +35,59 @@ impl Trace {
             Body::Batch { plain, .. } => plain.count() as usize,
         };
         let bytes = records * (trace.parent.len() + trace.state.as_ref().map_or(0, String::len));
-        Some(Self { _lease: Some(hold(memory, bytes).ok()?), ..trace })
+        Some(Self {
+            _lease: Some(hold(memory, bytes).ok()?),
+            ..trace
+        })
     }
 
     fn read(headers: &HeaderMap) -> Option<Self> {
         let joined = |name: &str| {
-            let values: Option<Vec<_>> =
-                headers.get_all(name).iter().map(|value| value.to_str().ok()).collect();
-            Some(values?.join(",")).filter(|text| (1..=TRACE_HEADER_BYTES_MAX).contains(&text.len()))
+            let values: Option<Vec<_>> = headers
+                .get_all(name)
+                .iter()
+                .map(|value| value.to_str().ok())
+                .collect();
+            Some(values?.join(","))
+                .filter(|text| (1..=TRACE_HEADER_BYTES_MAX).contains(&text.len()))
         };
-        let member = |name: &str, text: String| format!("\"{name}\":{}", serde_json::Value::String(text));
+        let member =
+            |name: &str, text: String| format!("\"{name}\":{}", serde_json::Value::String(text));
         let parent = joined(TRACEPARENT).filter(|text| is_traceparent(text))?;
         let state = joined(TRACESTATE).map(|text| member(TRACESTATE, text));
-        Some(Self { parent: member(TRACEPARENT, parent), state, _lease: None })
+        Some(Self {
+            parent: member(TRACEPARENT, parent),
+            state,
+            _lease: None,
+        })
     }
 
     /// Returns a plain batch with the context in its records; `None` if that adds nothing, or too much for a batch.
     pub(super) fn added_to(&self, plain: &Batch, record_bytes_max: usize) -> Option<Batch> {
         // The limits of delayed records are the lowest. An ordinary batch must not become a large one, which older clients refuse.
-        let bytes_max = if plain.is_large() { DELAY_LARGE_BATCH_BYTES_MAX } else { DELAY_BATCH_BYTES_MAX };
+        let bytes_max = if plain.is_large() {
+            DELAY_LARGE_BATCH_BYTES_MAX
+        } else {
+            DELAY_BATCH_BYTES_MAX
+        };
         let mut builder = BatchBuilder::new();
         if let Some(producer) = plain.producer() {
             builder.producer(producer);
         }
         for record in plain.records() {
             let headers = self.headers_of(&record, record_bytes_max);
-            builder.push(record.key, headers.as_deref().unwrap_or(record.headers), record.kind, record.value);
+            builder.push(
+                record.key,
+                headers.as_deref().unwrap_or(record.headers),
+                record.kind,
+                record.value,
+            );
             if builder.len() > bytes_max {
                 return None;
             }
         }
-        (builder.len() > plain.bytes().len()).then(|| builder.build(0, Default::default(), 0).ok())?
+        (builder.len() > plain.bytes().len())
+            .then(|| builder.build(0, Default::default(), 0).ok())?
     }
 
     /// Returns a record's headers with the context; `None` if it has its own, or would become too large.
@@ -78,16 +100,29 @@ impl Trace {
         if own.contains_key(TRACEPARENT) {
             return None;
         }
-        let mut headers =
-            if own.is_empty() { b"{".to_vec() } else { [record.headers.strip_suffix(b"}")?, b","].concat() };
+        let mut headers = if own.is_empty() {
+            b"{".to_vec()
+        } else {
+            [record.headers.strip_suffix(b"}")?, b","].concat()
+        };
         headers.extend_from_slice(self.parent.as_bytes());
-        if let Some(state) = self.state.as_ref().filter(|_| !own.contains_key(TRACESTATE)) {
+        if let Some(state) = self
+            .state
+            .as_ref()
+            .filter(|_| !own.contains_key(TRACESTATE))
+        {
             headers.push(b',');
             headers.extend_from_slice(state.as_bytes());
         }
         headers.push(b'}');
         let fits = record.key.map_or(0, <[u8]>::len) + headers.len() <= KEY_AND_HEADERS_BYTES_MAX
-            && excess(record.key, &headers, (record.kind, record.value), record_bytes_max).is_none();
+            && excess(
+                record.key,
+                &headers,
+                (record.kind, record.value),
+                record_bytes_max,
+            )
+            .is_none();
         fits.then_some(headers)
     }
 }
@@ -135,13 +170,24 @@ mod tests {
 
     #[test]
     fn records_keep_their_own_headers_and_stay_within_their_limit() {
-        let sent =
-            [("", 1), ("{ }", 1), (r#"{"tracestate":1}"#, 1), (r#"{"traceparent":"own"}"#, 1), ("", 150)];
+        let sent = [
+            ("", 1),
+            ("{ }", 1),
+            (r#"{"tracestate":1}"#, 1),
+            (r#"{"traceparent":"own"}"#, 1),
+            ("", 150),
+        ];
         let traced = trace().added_to(&batch(&sent), 200).unwrap();
-        let found: Vec<_> = traced.records().map(|it| str::from_utf8(it.headers).unwrap()).collect();
+        let found: Vec<_> = traced
+            .records()
+            .map(|it| str::from_utf8(it.headers).unwrap())
+            .collect();
         let both = format!(r#"{{"traceparent":"{PARENT}","tracestate":"a=\",b=2"}}"#);
         let parent = format!(r#"{{"tracestate":1,"traceparent":"{PARENT}"}}"#);
-        assert_eq!(found, [both.as_str(), both.as_str(), parent.as_str(), sent[3].0, ""]);
+        assert_eq!(
+            found,
+            [both.as_str(), both.as_str(), parent.as_str(), sent[3].0, ""]
+        );
     }
 
     #[test]

@@ -14,7 +14,12 @@ pub(crate) enum Layout {
 }
 
 /// Appends one record as a JSON object. Returns its size in a batch, which is what counts against a read quota.
-pub(crate) fn write_record(out: &mut Vec<u8>, partition: u32, record: &Record<'_>, layout: Layout) -> usize {
+pub(crate) fn write_record(
+    out: &mut Vec<u8>,
+    partition: u32,
+    record: &Record<'_>,
+    layout: Layout,
+) -> usize {
     out.extend_from_slice(b"{\"partition\":");
     write_value(out, partition);
     out.extend_from_slice(b",\"offset\":");
@@ -101,7 +106,12 @@ mod tests {
             panic!("one record")
         };
         let mut builder = BatchBuilder::new();
-        builder.push(record.key.as_deref(), &record.headers, record.kind, &record.value);
+        builder.push(
+            record.key.as_deref(),
+            &record.headers,
+            record.kind,
+            &record.value,
+        );
         builder.build(7, LeaderEpoch(1), 1_700_000_000_000).unwrap()
     }
 
@@ -117,7 +127,9 @@ mod tests {
             any::<bool>().prop_map(Into::into),
             any::<i64>().prop_map(Into::into),
             any::<u64>().prop_map(Into::into),
-            any::<f64>().prop_filter("finite", |number| number.is_finite()).prop_map(Into::into),
+            any::<f64>()
+                .prop_filter("finite", |number| number.is_finite())
+                .prop_map(Into::into),
             any::<String>().prop_map(Into::into),
         ];
         leaf.prop_recursive(4, 32, 6, |inner| {
@@ -165,7 +177,8 @@ mod tests {
         let mut builder = BatchBuilder::new();
         builder.push(None, b"", ValueKind::Json, deep.as_bytes());
         let batch = builder.build(0, LeaderEpoch(1), 0).unwrap();
-        let read: serde_json::Value = serde_json::from_str(&written(&batch, Layout::Document)).unwrap();
+        let read: serde_json::Value =
+            serde_json::from_str(&written(&batch, Layout::Document)).unwrap();
         assert_eq!(read["value"], deep);
     }
 
@@ -175,7 +188,13 @@ mod tests {
         builder.push(Some(&[0xff]), b"", ValueKind::Bytes, &[0, 255, 1]);
         let batch = builder.build(0, LeaderEpoch(1), 0).unwrap();
         let read: ReadRecord = serde_json::from_str(&written(&batch, Layout::Document)).unwrap();
-        assert_eq!((read.key.as_deref(), read.key_encoding), (Some("/w=="), Some(Encoding::Base64)));
-        assert_eq!((read.value.get(), read.value_encoding), ("\"AP8B\"", Some(Encoding::Base64)));
+        assert_eq!(
+            (read.key.as_deref(), read.key_encoding),
+            (Some("/w=="), Some(Encoding::Base64))
+        );
+        assert_eq!(
+            (read.value.get(), read.value_encoding),
+            ("\"AP8B\"", Some(Encoding::Base64))
+        );
     }
 }

@@ -18,7 +18,10 @@ pub(crate) const EMPTY_KEY_ROUTE: &str = "/topics/{topic}/keys/";
 
 /// The newest record of a key.
 #[derive(serde::Serialize, utoipa::ToSchema)]
-#[allow(dead_code, reason = "it describes the response, which is written straight from the stored record")]
+#[allow(
+    dead_code,
+    reason = "it describes the response, which is written straight from the stored record"
+)]
 struct KeyRecord {
     /// The topic.
     topic: String,
@@ -45,15 +48,30 @@ struct KeyRecord {
 )]
 pub(crate) async fn look_up(State(app): State<App>, call: Call) -> ServiceResult<Response> {
     let mut query = call.query();
-    let is_base64 =
-        query.choice("key_encoding", &[("base64", ())], "use base64, or omit the parameter").is_some();
+    let is_base64 = query
+        .choice(
+            "key_encoding",
+            &[("base64", ())],
+            "use base64, or omit the parameter",
+        )
+        .is_some();
     query.finish()?;
     // The router's own decoding refuses keys that are not UTF-8.
     let mut segments = call.uri.path().rsplit('/').map(percent_decode);
-    let (key, topic) = (segments.next().unwrap_or_default(), segments.nth(1).unwrap_or_default());
-    let (key, topic) = (if is_base64 { from_base64(&key)? } else { key }, String::from_utf8_lossy(&topic));
+    let (key, topic) = (
+        segments.next().unwrap_or_default(),
+        segments.nth(1).unwrap_or_default(),
+    );
+    let (key, topic) = (
+        if is_base64 { from_base64(&key)? } else { key },
+        String::from_utf8_lossy(&topic),
+    );
 
-    let Found { partition, batch, lease } = app.look_up(&call.cx, &topic, &key).await?;
+    let Found {
+        partition,
+        batch,
+        lease,
+    } = app.look_up(&call.cx, &topic, &key).await?;
     let mut out = b"{\"topic\":".to_vec();
     write_value(&mut out, &topic);
     for record in batch.records() {
@@ -66,7 +84,8 @@ pub(crate) async fn look_up(State(app): State<App>, call: Call) -> ServiceResult
 }
 
 fn from_base64(text: &[u8]) -> ServiceResult<Vec<u8>> {
-    let config = GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent);
+    let config =
+        GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent);
     GeneralPurpose::new(&base64::alphabet::URL_SAFE, config).decode(text).map_err(|_| {
         let msg =
             "with key_encoding=base64, the key must be URL-safe base64, which has - and _ instead of + and /";

@@ -16,7 +16,9 @@ use http::HeaderValue;
 use pubsub_core::ids::{BrokerId, ConsumerId, GroupId, Offset};
 use pubsub_core::limits::{POLL_TIMEOUT_MS_MAX, POLL_WAIT_MS_MAX};
 use pubsub_core::quota::Rate;
-use pubsub_core::wire::client::{HIGH_WATERMARK_HEADER, LEADER_EPOCH_HEADER, LOG_END_HEADER, Polled};
+use pubsub_core::wire::client::{
+    HIGH_WATERMARK_HEADER, LEADER_EPOCH_HEADER, LOG_END_HEADER, Polled,
+};
 use pubsub_core::wire::error::Problem;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -75,38 +77,84 @@ fn wanted(call: &Call) -> ServiceResult<PollOptions> {
     let group: Option<GroupId> = query.checked("group_id");
     let consumer: Option<ConsumerId> = query.checked("consumer_id");
     let member_epoch = query.number("member_epoch", 0, u64::MAX);
-    let instance = query.text("instance").map(|text| instance(text.to_owned(), "query")).transpose()?;
-    let from = query.text("from_offset").map(|text| From::parse(text).ok_or(text.starts_with('-')));
+    let instance = query
+        .text("instance")
+        .map(|text| instance(text.to_owned(), "query"))
+        .transpose()?;
+    let from = query
+        .text("from_offset")
+        .map(|text| From::parse(text).ok_or(text.starts_with('-')));
     let from = match from {
         None => From::default(),
         Some(Ok(from)) => from,
         Some(Err(negative)) => {
-            let kind = if negative { "greater_than_equal" } else { "int_parsing" };
+            let kind = if negative {
+                "greater_than_equal"
+            } else {
+                "int_parsing"
+            };
             let msg = "use an offset of 0 or more, or comma-separated partition:offset pairs";
             query.fault(kind, "from_offset", msg);
             From::default()
         }
     };
     let (records_max, bytes_max) = query.limits();
-    let timeout_ms = query.number("timeout_ms", 0, POLL_TIMEOUT_MS_MAX).unwrap_or(TIMEOUT_MS_DEFAULT);
+    let timeout_ms = query
+        .number("timeout_ms", 0, POLL_TIMEOUT_MS_MAX)
+        .unwrap_or(TIMEOUT_MS_DEFAULT);
     let prefer = query.number::<i64>("prefer_replica", i64::MIN, i64::MAX);
     query.finish()?;
     let reader = reader(group, consumer.as_ref())?;
     let prefer = prefer.and_then(|id| u32::try_from(id).ok()).map(BrokerId);
     let timeout = Duration::from_millis(timeout_ms.min(POLL_WAIT_MS_MAX));
-    let who = Identity { reader, consumer, instance, member_epoch };
-    Ok(PollOptions { topic, partition, who, from, records_max, bytes_max, timeout, prefer })
+    let who = Identity {
+        reader,
+        consumer,
+        instance,
+        member_epoch,
+    };
+    Ok(PollOptions {
+        topic,
+        partition,
+        who,
+        from,
+        records_max,
+        bytes_max,
+        timeout,
+        prefer,
+    })
 }
 
 /// Writes the answer, straight from frames. Returns it with the bytes of its records.
 fn respond(topic: &Topic, me: BrokerId, filled: Filled, wanted: &PollOptions) -> (Response, usize) {
-    let Filled { pages, bytes_max, lease, .. } = filled;
+    let Filled {
+        pages,
+        bytes_max,
+        lease,
+        ..
+    } = filled;
     let mut out = Vec::with_capacity(capacity(&pages, (wanted.records_max, bytes_max)));
-    let replica = pages.iter().map(|(_, page)| page.replica).find(|replica| *replica != me).unwrap_or(me);
-    let delivered =
-        write_polled(&mut out, topic.name.as_str(), replica, &pages, (wanted.records_max, bytes_max));
-    let headers = if let [(_, page)] = &pages[..] { Some(page_headers(page)) } else { None };
-    ((headers, leased(lease, "application/json", out)).into_response(), delivered)
+    let replica = pages
+        .iter()
+        .map(|(_, page)| page.replica)
+        .find(|replica| *replica != me)
+        .unwrap_or(me);
+    let delivered = write_polled(
+        &mut out,
+        topic.name.as_str(),
+        replica,
+        &pages,
+        (wanted.records_max, bytes_max),
+    );
+    let headers = if let [(_, page)] = &pages[..] {
+        Some(page_headers(page))
+    } else {
+        None
+    };
+    (
+        (headers, leased(lease, "application/json", out)).into_response(),
+        delivered,
+    )
 }
 
 /// Estimates the length of a [`Polled`].
@@ -135,7 +183,8 @@ pub(crate) fn write_polled(
     for (cursor, page) in pages {
         let mut next_offset = page.from;
         for record in page.records() {
-            let size = record.key.map_or(0, <[u8]>::len) + record.headers.len() + record.value.len();
+            let size =
+                record.key.map_or(0, <[u8]>::len) + record.headers.len() + record.value.len();
             if count >= records_max || (count > 0 && out.len() - start + size > bytes_max) {
                 break;
             }
@@ -146,16 +195,25 @@ pub(crate) fn write_polled(
             next_offset = record.offset + 1;
             count += 1;
         }
-        next.insert(page.partition, (next_offset, cursor.committed, page.readable_end));
+        next.insert(
+            page.partition,
+            (next_offset, cursor.committed, page.readable_end),
+        );
     }
     out.push(b']');
-    let lowest = next.first_key_value().map_or((0, -1, 0), |(_, standing)| *standing);
+    let lowest = next
+        .first_key_value()
+        .map_or((0, -1, 0), |(_, standing)| *standing);
     write_standing(out, lowest);
     out.extend_from_slice(b",\"replica_id\":");
     write_value(out, replica.0);
     out.extend_from_slice(b",\"partitions\":[");
     for (index, (partition, standing)) in next.into_iter().enumerate() {
-        out.extend_from_slice(if index == 0 { b"{\"partition\":" } else { b",{\"partition\":" });
+        out.extend_from_slice(if index == 0 {
+            b"{\"partition\":"
+        } else {
+            b",{\"partition\":"
+        });
         write_value(out, partition);
         write_standing(out, standing);
         out.push(b'}');
@@ -164,7 +222,10 @@ pub(crate) fn write_polled(
     delivered
 }
 
-fn write_standing(out: &mut Vec<u8>, (next_offset, committed, high_watermark): (Offset, i64, Offset)) {
+fn write_standing(
+    out: &mut Vec<u8>,
+    (next_offset, committed, high_watermark): (Offset, i64, Offset),
+) {
     out.extend_from_slice(b",\"next_offset\":");
     write_value(out, next_offset);
     out.extend_from_slice(b",\"committed\":");
@@ -218,7 +279,16 @@ mod tests {
             leader_epoch,
             replica: BrokerId(1),
         };
-        (Cursor::new(TopicPartition { topic: TopicId(uuid::Uuid::nil()), partition }, from), page)
+        (
+            Cursor::new(
+                TopicPartition {
+                    topic: TopicId(uuid::Uuid::nil()),
+                    partition,
+                },
+                from,
+            ),
+            page,
+        )
     }
 
     fn polled(pages: &[(Cursor, Page)], limits: (u32, usize)) -> Polled {
@@ -228,28 +298,47 @@ mod tests {
     }
 
     fn offsets(polled: &Polled) -> Vec<(u32, Offset)> {
-        polled.records.iter().map(|record| (record.partition, record.offset)).collect()
+        polled
+            .records
+            .iter()
+            .map(|record| (record.partition, record.offset))
+            .collect()
     }
 
     #[test]
     fn only_committed_records_from_the_cursor_on_are_written() {
         let polled = polled(&[page(0, 12, 10, 10, 15)], (100, POLL_BYTES_MAX));
         assert_eq!(offsets(&polled), [(0, 12), (0, 13), (0, 14)]);
-        assert_eq!((polled.next_offset, polled.high_watermark, polled.lag), (15, 15, 0));
+        assert_eq!(
+            (polled.next_offset, polled.high_watermark, polled.lag),
+            (15, 15, 0)
+        );
     }
 
     #[test]
     fn next_offset_is_behind_the_last_record_written() {
         let polled = polled(&[page(0, 10, 10, 10, 20)], (3, POLL_BYTES_MAX));
-        assert_eq!((offsets(&polled).len(), polled.next_offset, polled.lag), (3, 13, 7));
+        assert_eq!(
+            (offsets(&polled).len(), polled.next_offset, polled.lag),
+            (3, 13, 7)
+        );
     }
 
     #[test]
     fn only_the_records_that_fit_count_against_the_read_quota() {
         let pages = [page(0, 10, 10, 10, 20), page(1, 10, 10, 10, 20)];
-        for limits in [(3, POLL_BYTES_MAX), (100, 1), (100, 300), (100, POLL_BYTES_MAX)] {
+        for limits in [
+            (3, POLL_BYTES_MAX),
+            (100, 1),
+            (100, 300),
+            (100, POLL_BYTES_MAX),
+        ] {
             let delivered = write_polled(&mut vec![], "t", BrokerId(2), &pages, limits);
-            assert_eq!(delivered, polled(&pages, limits).records.len() * (FRAME_BYTES + 1), "{limits:?}");
+            assert_eq!(
+                delivered,
+                polled(&pages, limits).records.len() * (FRAME_BYTES + 1),
+                "{limits:?}"
+            );
         }
     }
 
@@ -260,10 +349,19 @@ mod tests {
 
     #[test]
     fn partitions_that_got_no_room_keep_their_place() {
-        let polled = polled(&[page(1, 10, 10, 5, 15), page(0, 4, 4, 5, 9)], (5, POLL_BYTES_MAX));
-        assert_eq!(offsets(&polled), [(1, 10), (1, 11), (1, 12), (1, 13), (1, 14)]);
-        let next: Vec<_> =
-            polled.partitions.iter().map(|at| (at.partition, at.next_offset, at.lag)).collect();
+        let polled = polled(
+            &[page(1, 10, 10, 5, 15), page(0, 4, 4, 5, 9)],
+            (5, POLL_BYTES_MAX),
+        );
+        assert_eq!(
+            offsets(&polled),
+            [(1, 10), (1, 11), (1, 12), (1, 13), (1, 14)]
+        );
+        let next: Vec<_> = polled
+            .partitions
+            .iter()
+            .map(|at| (at.partition, at.next_offset, at.lag))
+            .collect();
         assert_eq!(next, [(0, 4, 5), (1, 15, 0)]);
         assert_eq!((polled.next_offset, polled.lag), (4, 5));
     }
@@ -271,6 +369,9 @@ mod tests {
     #[test]
     fn nothing_to_read_is_an_answer_too() {
         let polled = polled(&[], (5, POLL_BYTES_MAX));
-        assert_eq!((polled.records.len(), polled.committed, polled.next_offset), (0, -1, 0));
+        assert_eq!(
+            (polled.records.len(), polled.committed, polled.next_offset),
+            (0, -1, 0)
+        );
     }
 }

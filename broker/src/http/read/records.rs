@@ -18,7 +18,9 @@ use pubsub_core::limits::{BATCH_BYTES_MAX, POLL_TIMEOUT_MS_MAX, POLL_WAIT_MS_MAX
 use pubsub_core::peer::Start;
 use pubsub_core::quota::Rate;
 use pubsub_core::record::Batch;
-use pubsub_core::wire::client::{AS_IT_IS_HEADER, BATCH_MEDIA_TYPE, LARGE_BATCH_MEDIA_TYPE, NDJSON, Polled};
+use pubsub_core::wire::client::{
+    AS_IT_IS_HEADER, BATCH_MEDIA_TYPE, LARGE_BATCH_MEDIA_TYPE, NDJSON, Polled,
+};
 use pubsub_core::wire::error::{ErrorCode, Problem};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -35,7 +37,9 @@ enum Form {
 fn form(headers: &HeaderMap) -> Form {
     if accepts(headers, BATCH_MEDIA_TYPE) {
         Form::Batches
-    } else if [NDJSON, "application/ndjson", "application/jsonl"].iter().any(|media| accepts(headers, media))
+    } else if [NDJSON, "application/ndjson", "application/jsonl"]
+        .iter()
+        .any(|media| accepts(headers, media))
     {
         Form::Lines
     } else if accepts(headers, "text/event-stream") {
@@ -46,7 +50,9 @@ fn form(headers: &HeaderMap) -> Form {
 }
 
 fn accepts_large(headers: &HeaderMap) -> bool {
-    header_text(headers, header::ACCEPT).replace([' ', '\t'], "").contains(LARGE_BATCH_MEDIA_TYPE)
+    header_text(headers, header::ACCEPT)
+        .replace([' ', '\t'], "")
+        .contains(LARGE_BATCH_MEDIA_TYPE)
 }
 
 /// Ends a page before its first large batch, which the reader would take for a corrupt one.
@@ -54,7 +60,9 @@ fn accepts_large(headers: &HeaderMap) -> bool {
 /// # Errors
 /// 413 if the page starts with it.
 fn stop_at_large_batch(topic: &Topic, page: &mut Page) -> ServiceResult<()> {
-    let Some(index) = page.batches.iter().position(Batch::is_large) else { return Ok(()) };
+    let Some(index) = page.batches.iter().position(Batch::is_large) else {
+        return Ok(());
+    };
     if index > 0 {
         page.batches.truncate(index);
         return Ok(());
@@ -136,15 +144,25 @@ pub(crate) async fn records(
     let cursor = Cursor::new(tp, from);
     let (mut page, bytes_max, lease) = reading.leased_page(cursor, wanted.until).await?;
     if form == Form::Batches {
-        page.cut_at_log_start().map_err(|error| internal("remove deleted records from a batch", &error))?;
+        page.cut_at_log_start()
+            .map_err(|error| internal("remove deleted records from a batch", &error))?;
         if !accepts_large(&call.headers) {
             stop_at_large_batch(&topic, &mut page)?;
         }
     } else if is_beyond(page.from, page.log_end) {
         return Err(beyond(&topic.name, partition, page.from, page.log_end));
     }
-    let (response, delivered) =
-        respond(&topic, cursor, page, &ReadOptions { bytes_max, ..wanted }, form, lease);
+    let (response, delivered) = respond(
+        &topic,
+        cursor,
+        page,
+        &ReadOptions {
+            bytes_max,
+            ..wanted
+        },
+        form,
+        lease,
+    );
     app.charge(&call.cx, topic.name.as_str(), Rate::Read, delivered);
     Ok(response)
 }
@@ -159,7 +177,14 @@ fn wanted(call: &Call) -> ServiceResult<ReadOptions> {
     query.finish()?;
     let until = Instant::now() + Duration::from_millis(wait_ms.min(POLL_WAIT_MS_MAX));
 
-    Ok(ReadOptions { partition, from, records_max, bytes_max, until, local })
+    Ok(ReadOptions {
+        partition,
+        from,
+        records_max,
+        bytes_max,
+        until,
+        local,
+    })
 }
 
 /// Returns the response, and the bytes of the records that it has as JSON. Whole batches were counted when they were read.
@@ -194,11 +219,20 @@ fn respond(
         // Streams are answered before a page is read.
         Form::Events | Form::Json => {
             let (replica, limits) = (page.replica, (wanted.records_max, wanted.bytes_max));
-            delivered = write_polled(&mut out, topic.name.as_str(), replica, &[(cursor, page)], limits);
+            delivered = write_polled(
+                &mut out,
+                topic.name.as_str(),
+                replica,
+                &[(cursor, page)],
+                limits,
+            );
             "application/json"
         }
     };
-    ((headers, leased(lease, media, out)).into_response(), delivered)
+    (
+        (headers, leased(lease, media, out)).into_response(),
+        delivered,
+    )
 }
 
 #[cfg(test)]

@@ -77,7 +77,10 @@ pub(crate) async fn stream(
     Segments(name): Segments<String>,
     call: Call,
 ) -> ServiceResult<Response> {
-    or_come_back(is_event_source(&call.headers), answer(app, name, call).await)
+    or_come_back(
+        is_event_source(&call.headers),
+        answer(app, name, call).await,
+    )
 }
 
 async fn answer(app: App, name: String, call: Call) -> ServiceResult<Response> {
@@ -106,18 +109,41 @@ pub(super) async fn follow(
     call: Call,
 ) -> ServiceResult<Response> {
     let resumed = resumed(&call.headers)?;
-    let who = Identity { reader: Reader::Anonymous, consumer: None, instance: None, member_epoch: None };
-    let wanted =
-        StreamOptions { who, only: Some(partition), start, commits: Commits::Never, resumed, limits };
-    or_come_back(is_event_source(&call.headers), open(app, topic, wanted, call).await)
+    let who = Identity {
+        reader: Reader::Anonymous,
+        consumer: None,
+        instance: None,
+        member_epoch: None,
+    };
+    let wanted = StreamOptions {
+        who,
+        only: Some(partition),
+        start,
+        commits: Commits::Never,
+        resumed,
+        limits,
+    };
+    or_come_back(
+        is_event_source(&call.headers),
+        open(app, topic, wanted, call).await,
+    )
 }
 
-async fn open(app: App, topic: Topic, wanted: StreamOptions, call: Call) -> ServiceResult<Response> {
+async fn open(
+    app: App,
+    topic: Topic,
+    wanted: StreamOptions,
+    call: Call,
+) -> ServiceResult<Response> {
     let place = app.record_streams.enter()?;
     let (follower, change) = Follower::open(Service::clone(&app), topic, wanted, call.cx).await?;
     let mut greeting = write::place_mark(&follower.stream);
     if follower.is_member() {
-        greeting.extend(write::rebalance(follower.topic.name.as_str(), &follower.stream, change));
+        greeting.extend(write::rebalance(
+            follower.topic.name.as_str(),
+            &follower.stream,
+            change,
+        ));
     }
     let pieces = futures::stream::unfold(
         (follower, place, Some(greeting), false),
@@ -135,18 +161,31 @@ async fn open(app: App, topic: Topic, wanted: StreamOptions, call: Call) -> Serv
                 },
             };
             follower.written_at = Instant::now();
-            Some((futures::stream::iter(piece), (follower, place, None, is_over)))
+            Some((
+                futures::stream::iter(piece),
+                (follower, place, None, is_over),
+            ))
         },
     );
-    Ok(events(Body::from_stream(pieces.flatten().map(Ok::<_, Infallible>))))
+    Ok(events(Body::from_stream(
+        pieces.flatten().map(Ok::<_, Infallible>),
+    )))
 }
 
 /// Returns the next events, as soon as there are any; `None` when the broker stops.
 async fn piece(follower: &mut Follower) -> ServiceResult<Option<Pieces>> {
     while let Some(event) = follower.next().await? {
-        let Follower { topic, stream, high_watermarks, wanted, .. } = follower;
+        let Follower {
+            topic,
+            stream,
+            high_watermarks,
+            wanted,
+            ..
+        } = follower;
         return Ok(Some(match event {
-            Event::Rebalance(change) => write::rebalance(topic.name.as_str(), stream, change).into(),
+            Event::Rebalance(change) => {
+                write::rebalance(topic.name.as_str(), stream, change).into()
+            }
             Event::Control => write::control(topic.name.as_str(), stream, high_watermarks).into(),
             Event::Records(filled) => {
                 let (piece, delivered) =
@@ -167,7 +206,9 @@ async fn piece(follower: &mut Follower) -> ServiceResult<Option<Pieces>> {
 /// # Errors
 /// 422 if it is none of ours: a client that silently began elsewhere would miss records, or get them twice.
 fn resumed(headers: &HeaderMap) -> ServiceResult<Option<EventId>> {
-    let Some(last) = headers.get("last-event-id").filter(|last| !last.is_empty()) else { return Ok(None) };
+    let Some(last) = headers.get("last-event-id").filter(|last| !last.is_empty()) else {
+        return Ok(None);
+    };
     last.to_str().ok().and_then(EventId::parse).map(Some).ok_or_else(|| {
         let msg = "set Last-Event-ID to the id of the last event that you received (comma-separated \
             partition:offset pairs), or omit the header";
@@ -186,13 +227,20 @@ fn wanted(call: &Call) -> ServiceResult<StreamOptions> {
     }
     let start = query.start("from");
     let member_epoch = query.number("member_epoch", 0, u64::MAX);
-    let instance = query.text("instance").map(|text| instance(text.to_owned(), "query")).transpose()?;
+    let instance = query
+        .text("instance")
+        .map(|text| instance(text.to_owned(), "query"))
+        .transpose()?;
     let has_position = group.is_some() || consumer.is_some();
     let commits = match query.text("commit") {
         None if has_position => Commits::Auto,
         Some("auto") if has_position => Commits::Auto,
         Some("auto") => {
-            query.fault("value_error", "commit", "committing requires group_id or consumer_id");
+            query.fault(
+                "value_error",
+                "commit",
+                "committing requires group_id or consumer_id",
+            );
             Commits::Never
         }
         Some("manual") if has_position => Commits::Manual,
@@ -206,8 +254,20 @@ fn wanted(call: &Call) -> ServiceResult<StreamOptions> {
     let reader = reader(group, consumer.as_ref())?;
     let resumed = resumed(&call.headers)?;
     let limits = (RECORDS, STREAM_PIECE_BYTES);
-    let who = Identity { reader, consumer, instance, member_epoch };
-    Ok(StreamOptions { who, only, start, commits, resumed, limits })
+    let who = Identity {
+        reader,
+        consumer,
+        instance,
+        member_epoch,
+    };
+    Ok(StreamOptions {
+        who,
+        only,
+        start,
+        commits,
+        resumed,
+        limits,
+    })
 }
 
 #[cfg(test)]
@@ -250,7 +310,10 @@ mod tests {
     fn a_last_event_id_is_a_vector_or_refused() {
         let with = |id: &'static str| {
             let name = header::HeaderName::from_static("last-event-id");
-            resumed(&HeaderMap::from_iter([(name, HeaderValue::from_static(id))]))
+            resumed(&HeaderMap::from_iter([(
+                name,
+                HeaderValue::from_static(id),
+            )]))
         };
         assert_eq!(with("2:41,3:-1").unwrap(), EventId::parse("2:41,3:-1"));
         assert!(with("").unwrap().is_none() && resumed(&HeaderMap::new()).unwrap().is_none());

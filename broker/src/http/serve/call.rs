@@ -30,7 +30,11 @@ impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for Segment
     async fn from_request_parts(head: &mut Parts, state: &S) -> Result<Self, ServiceError> {
         match Path::<T>::from_request_parts(head, state).await {
             Ok(Path(parts)) => Ok(Self(parts)),
-            Err(refused) => Err(ServiceError::field("value_error", &["path"], refused.body_text())),
+            Err(refused) => Err(ServiceError::field(
+                "value_error",
+                &["path"],
+                refused.body_text(),
+            )),
         }
     }
 }
@@ -69,7 +73,11 @@ pub(crate) struct Whole {
 /// 503 while there is none.
 pub(crate) fn hold(memory: &Memory, bytes: usize) -> ServiceResult<RequestLease> {
     let mut lease = RequestLease::default();
-    if memory.try_grow(&mut lease, bytes) { Ok(lease) } else { Err(no_room()) }
+    if memory.try_grow(&mut lease, bytes) {
+        Ok(lease)
+    } else {
+        Err(no_room())
+    }
 }
 
 impl<S: Sync> FromRequest<S> for Call
@@ -99,9 +107,19 @@ impl Call {
     pub(crate) fn of(request: Request, memory: &Memory) -> Self {
         let (mut head, body) = request.into_parts();
         // A request that nothing has authenticated has no permissions.
-        let cx = head.extensions.remove().unwrap_or(Context::new(Principal::Undecided, "http", None));
+        let cx =
+            head.extensions
+                .remove()
+                .unwrap_or(Context::new(Principal::Undecided, "http", None));
         // Below a nested router the target lacks its prefix; what is passed on needs none, the routes are the same.
-        Self { method: head.method, uri: head.uri, headers: head.headers, cx, body, memory: memory.clone() }
+        Self {
+            method: head.method,
+            uri: head.uri,
+            headers: head.headers,
+            cx,
+            body,
+            memory: memory.clone(),
+        }
     }
 
     /// Returns its query parameters.
@@ -119,18 +137,26 @@ impl Call {
         let compressed = self.headers.contains_key(header::CONTENT_ENCODING);
         let body = decoded(self.body, &mut self.headers)?;
         let arrives = collect(body, &self.memory);
-        let (body, lease) = match tokio::time::timeout(Duration::from_millis(BODY_TIMEOUT_MS), arrives).await
-        {
-            Ok(Ok(Gathered::Whole(body, lease))) => (body, lease),
-            Ok(Ok(Gathered::TooLarge)) => return Err(body_too_large()),
-            Ok(Ok(Gathered::NoRoom)) => return Err(no_room()),
-            Ok(Err(_)) if compressed => {
-                return Err(broken("the body is incomplete, or does not match its Content-Encoding"));
-            }
-            Ok(Err(_)) => return Err(broken("the body is incomplete")),
-            Err(_) => return Err(broken("the body took too long to arrive")),
-        };
-        Ok(Whole { uri: self.uri, headers: self.headers, cx: self.cx, body, _lease: lease })
+        let (body, lease) =
+            match tokio::time::timeout(Duration::from_millis(BODY_TIMEOUT_MS), arrives).await {
+                Ok(Ok(Gathered::Whole(body, lease))) => (body, lease),
+                Ok(Ok(Gathered::TooLarge)) => return Err(body_too_large()),
+                Ok(Ok(Gathered::NoRoom)) => return Err(no_room()),
+                Ok(Err(_)) if compressed => {
+                    return Err(broken(
+                        "the body is incomplete, or does not match its Content-Encoding",
+                    ));
+                }
+                Ok(Err(_)) => return Err(broken("the body is incomplete")),
+                Err(_) => return Err(broken("the body took too long to arrive")),
+            };
+        Ok(Whole {
+            uri: self.uri,
+            headers: self.headers,
+            cx: self.cx,
+            body,
+            _lease: lease,
+        })
     }
 }
 
@@ -146,8 +172,16 @@ impl Whole {
     /// 422 with the place of the fault.
     pub(crate) fn json<T: DeserializeOwned>(&self) -> ServiceResult<T> {
         let body = without_mark(&self.body);
-        if body.iter().find(|byte| !byte.is_ascii_whitespace()).is_none_or(|byte| *byte != b'{') {
-            let msg = if is_form(&self.headers) { FORM } else { "send a JSON object" };
+        if body
+            .iter()
+            .find(|byte| !byte.is_ascii_whitespace())
+            .is_none_or(|byte| *byte != b'{')
+        {
+            let msg = if is_form(&self.headers) {
+                FORM
+            } else {
+                "send a JSON object"
+            };
             return Err(ServiceError::field("json_invalid", &["body"], msg));
         }
         let mut text = serde_json::Deserializer::from_slice(body);
@@ -172,8 +206,13 @@ const FORM: &str = "the body is a form (the default content type of `curl -d`); 
 
 /// Whether a body is said to be a form.
 fn is_form(headers: &HeaderMap) -> bool {
-    let media = headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
-    media.to_ascii_lowercase().starts_with(b"application/x-www-form-urlencoded")
+    let media = headers
+        .get(header::CONTENT_TYPE)
+        .map(HeaderValue::as_bytes)
+        .unwrap_or_default();
+    media
+        .to_ascii_lowercase()
+        .starts_with(b"application/x-www-form-urlencoded")
 }
 
 /// Returns whether a client takes answers of that media type.
@@ -183,7 +222,10 @@ pub(crate) fn accepts(headers: &HeaderMap, media: &str) -> bool {
 
 /// Returns a header's value; empty if it is missing or is not visible ASCII.
 pub(crate) fn header_text(headers: &HeaderMap, name: impl AsHeaderName) -> &str {
-    headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+    headers
+        .get(name)
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default()
 }
 
 /// Returns a text without the mark that Windows programs begin theirs with.
@@ -204,7 +246,9 @@ async fn collect(mut body: Body, memory: &Memory) -> Result<Gathered, axum::Erro
     let (mut whole, mut lease) = (BytesMut::new(), RequestLease::default());
     let (mut length, mut refused) = (0, None);
     while let Some(frame) = body.frame().await {
-        let Ok(data) = frame?.into_data() else { continue };
+        let Ok(data) = frame?.into_data() else {
+            continue;
+        };
         length += data.len();
         if length > BODY_BYTES_MAX {
             refused = Some(Gathered::TooLarge);
@@ -242,18 +286,28 @@ mod tests {
     use pubsub_core::memory::Share;
 
     async fn gathered(bytes: usize, memory: &Memory) -> Gathered {
-        collect(Body::from(vec![b'x'; bytes]), memory).await.unwrap()
+        collect(Body::from(vec![b'x'; bytes]), memory)
+            .await
+            .unwrap()
     }
 
     #[tokio::test]
     async fn bodies_share_the_budget_and_return_their_part() {
         let memory = Memory::new(Default::default());
         let most = hold(&memory, Share::Large.bytes() - (1 << 20)).unwrap();
-        let Gathered::Whole(body, lease) = gathered(1 << 20, &memory).await else { panic!("it fits") };
-        assert_eq!((body.len(), memory.request_bytes()), (1 << 20, Share::Large.bytes()));
+        let Gathered::Whole(body, lease) = gathered(1 << 20, &memory).await else {
+            panic!("it fits")
+        };
+        assert_eq!(
+            (body.len(), memory.request_bytes()),
+            (1 << 20, Share::Large.bytes())
+        );
         assert!(matches!(gathered(1 << 20, &memory).await, Gathered::NoRoom));
         assert!(matches!(gathered(100, &memory).await, Gathered::Whole(..)));
-        assert!(matches!(gathered(BODY_BYTES_MAX + 1, &memory).await, Gathered::TooLarge));
+        assert!(matches!(
+            gathered(BODY_BYTES_MAX + 1, &memory).await,
+            Gathered::TooLarge
+        ));
         drop((most, lease));
         assert_eq!(memory.request_bytes(), 0);
     }
@@ -264,6 +318,9 @@ mod tests {
         let _all = hold(&memory, Share::Large.bytes()).unwrap();
         let pieces = [30_000; 3].map(|bytes| Ok::<_, Infallible>(vec![b'x'; bytes]));
         let body = Body::from_stream(futures::stream::iter(pieces));
-        assert!(matches!(collect(body, &memory).await.unwrap(), Gathered::NoRoom));
+        assert!(matches!(
+            collect(body, &memory).await.unwrap(),
+            Gathered::NoRoom
+        ));
     }
 }

@@ -13,15 +13,22 @@ use uuid::Uuid;
 /// # Errors
 /// 409 for another cluster, 503 while this broker has joined none, 422 for a malformed id. Nothing was done.
 pub(crate) fn check(headers: &HeaderMap, own: Option<ClusterId>) -> ServiceResult<()> {
-    let Some(value) = headers.get(CLUSTER_ID_HEADER) else { return Ok(()) };
+    let Some(value) = headers.get(CLUSTER_ID_HEADER) else {
+        return Ok(());
+    };
     let meant = Uuid::try_parse_ascii(value.as_bytes()).map_err(|_| {
-        ServiceError::field("value_error", &["header", CLUSTER_ID_HEADER], "expected a cluster id (a UUID)")
+        ServiceError::field(
+            "value_error",
+            &["header", CLUSTER_ID_HEADER],
+            "expected a cluster id (a UUID)",
+        )
     })?;
     match own {
         Some(own) if own.0 == meant => Ok(()),
         Some(own) => {
-            let detail =
-                format!("the request is for cluster {meant}, but this broker belongs to cluster {own}");
+            let detail = format!(
+                "the request is for cluster {meant}, but this broker belongs to cluster {own}"
+            );
             let mut error = ServiceError::new(ErrorCode::Conflict, detail);
             error.0.ambiguous = Some(false);
             Err(error)

@@ -9,7 +9,12 @@ pub(crate) fn unescape(uri: &mut Uri) {
     if !uri.path().contains('%') {
         return;
     }
-    let path = uri.path().split('/').map(plain).collect::<Vec<_>>().join("/");
+    let path = uri
+        .path()
+        .split('/')
+        .map(plain)
+        .collect::<Vec<_>>()
+        .join("/");
     let target = match uri.query() {
         Some(query) => format!("{path}?{query}"),
         None => path,

@@ -17,8 +17,12 @@ const PIECE_BYTES: usize = 64 << 10;
 /// # Errors
 /// 415 for an encoding that is not read.
 pub(crate) fn decoded(body: Body, headers: &mut HeaderMap) -> ServiceResult<Body> {
-    let Some(encoding) = headers.remove(header::CONTENT_ENCODING) else { return Ok(body) };
-    let encoding = String::from_utf8_lossy(encoding.as_bytes()).trim().to_ascii_lowercase();
+    let Some(encoding) = headers.remove(header::CONTENT_ENCODING) else {
+        return Ok(body);
+    };
+    let encoding = String::from_utf8_lossy(encoding.as_bytes())
+        .trim()
+        .to_ascii_lowercase();
     if encoding.is_empty() || encoding == "identity" {
         return Ok(body);
     }
@@ -27,15 +31,23 @@ pub(crate) fn decoded(body: Body, headers: &mut HeaderMap) -> ServiceResult<Body
         "gzip" | "x-gzip" => {
             let mut decoder = GzipDecoder::new(source);
             decoder.multiple_members(true);
-            Ok(Body::from_stream(ReaderStream::with_capacity(decoder, PIECE_BYTES)))
+            Ok(Body::from_stream(ReaderStream::with_capacity(
+                decoder,
+                PIECE_BYTES,
+            )))
         }
         "zstd" => {
             let mut decoder = ZstdDecoder::new(source);
             decoder.multiple_members(true);
-            Ok(Body::from_stream(ReaderStream::with_capacity(decoder, PIECE_BYTES)))
+            Ok(Body::from_stream(ReaderStream::with_capacity(
+                decoder,
+                PIECE_BYTES,
+            )))
         }
         other => {
-            let detail = format!("Content-Encoding {other:?} is not supported; use gzip or zstd, or omit it");
+            let detail = format!(
+                "Content-Encoding {other:?} is not supported; use gzip or zstd, or omit it"
+            );
             Err(ServiceError::new(ErrorCode::UnsupportedMediaType, detail))
         }
     }

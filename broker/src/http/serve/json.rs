@@ -30,7 +30,9 @@ impl<'de, T: Deserialize<'de>, const MOST: usize> Visitor<'de> for AtMostVisitor
         let mut items = Vec::new();
         while let Some(item) = list.next_element()? {
             if items.len() == MOST {
-                let msg = format!("this array is too long: at most {MOST} entries are allowed per request");
+                let msg = format!(
+                    "this array is too long: at most {MOST} entries are allowed per request"
+                );
                 return Err(A::Error::custom(msg));
             }
             items.push(item);
@@ -52,10 +54,21 @@ pub(crate) fn json_fault(error: &serde_json::Error, at: &[&str]) -> ServiceError
         let known: Vec<&str> = names.filter(|name| !name.contains(' ')).collect();
         let at = at.strip_suffix(&[field]).unwrap_or(at);
         let loc = [at, &[field]].concat();
-        return ServiceError::field(UNKNOWN_FIELD, &loc, not_known("field", field, known.iter().copied()));
+        return ServiceError::field(
+            UNKNOWN_FIELD,
+            &loc,
+            not_known("field", field, known.iter().copied()),
+        );
     }
-    match text.strip_prefix("missing field `").and_then(|rest| rest.split('`').next()) {
-        Some(field) => ServiceError::field("missing", &[at, &[field]].concat(), "this field is required"),
+    match text
+        .strip_prefix("missing field `")
+        .and_then(|rest| rest.split('`').next())
+    {
+        Some(field) => ServiceError::field(
+            "missing",
+            &[at, &[field]].concat(),
+            "this field is required",
+        ),
         None => ServiceError::field("value_error", at, text),
     }
 }
@@ -77,7 +90,11 @@ where
             Segment::Unknown => None,
         });
         let inner: Vec<String> = inner.collect();
-        let at: Vec<&str> = at.iter().copied().chain(inner.iter().map(String::as_str)).collect();
+        let at: Vec<&str> = at
+            .iter()
+            .copied()
+            .chain(inner.iter().map(String::as_str))
+            .collect();
         json_fault(error.inner(), &at)
     })
 }

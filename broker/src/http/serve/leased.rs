@@ -19,7 +19,9 @@ struct HasLease;
 /// Returns a response that holds a lease.
 pub(crate) fn leased(lease: Lease, media: &'static str, body: Vec<u8>) -> Response {
     let mut response = Response::new(Body::new(PiecesBody(lease.send(body))));
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(media));
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static(media));
     response.extensions_mut().insert(HasLease);
     response
 }
@@ -43,7 +45,9 @@ pub(crate) async fn lease_late(
     };
     let (head, body) = response.into_parts();
     match (lease, to_bytes(body, length).await) {
-        (Some(lease), Ok(body)) => Response::from_parts(head, Body::new(PiecesBody(lease.send(body.into())))),
+        (Some(lease), Ok(body)) => {
+            Response::from_parts(head, Body::new(PiecesBody(lease.send(body.into()))))
+        }
         _ => no_memory().into_response(),
     }
 }

@@ -4,7 +4,11 @@
 const SIMILAR: f64 = 0.8;
 
 /// Says that a name is none of those known, and which was probably meant.
-pub(crate) fn not_known<'a>(what: &str, name: &str, known: impl Iterator<Item = &'a str> + Clone) -> String {
+pub(crate) fn not_known<'a>(
+    what: &str,
+    name: &str,
+    known: impl Iterator<Item = &'a str> + Clone,
+) -> String {
     if let Some(meant) = nearest(name, known.clone()) {
         return format!("no such {what}; did you mean {meant}?");
     }
@@ -15,11 +19,18 @@ pub(crate) fn not_known<'a>(what: &str, name: &str, known: impl Iterator<Item = 
 }
 
 /// Returns the known name that is most like another one, if any is.
-pub(crate) fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str> + Clone) -> Option<&'a str> {
+pub(crate) fn nearest<'a>(
+    name: &str,
+    known: impl Iterator<Item = &'a str> + Clone,
+) -> Option<&'a str> {
     let given = name.to_ascii_lowercase().replace('-', "_");
-    let holds = |known: &&str| given.len() > 2 && (known.contains(&given) || given.contains(*known));
+    let holds =
+        |known: &&str| given.len() > 2 && (known.contains(&given) || given.contains(*known));
     known.clone().find(holds).or_else(|| {
         let scored = known.map(|known| (strsim::jaro_winkler(&given, known), known));
-        scored.filter(|(score, _)| *score >= SIMILAR).max_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, name)| name)
+        scored
+            .filter(|(score, _)| *score >= SIMILAR)
+            .max_by(|a, b| a.0.total_cmp(&b.0))
+            .map(|(_, name)| name)
     })
 }

@@ -39,16 +39,27 @@ pub(crate) async fn refuse_foreign(
     request: Request,
     next: Next,
 ) -> Response {
-    let Some(origin) = request.headers().get(header::ORIGIN) else { return next.run(request).await };
+    let Some(origin) = request.headers().get(header::ORIGIN) else {
+        return next.run(request).await;
+    };
     let host = host_of(request.uri(), request.headers());
-    if origin.to_str().is_ok_and(|origin| origins.is_of_broker(origin, host)) {
+    if origin
+        .to_str()
+        .is_ok_and(|origin| origins.is_of_broker(origin, host))
+    {
         return brokers::answer(origin.clone(), request, next).await;
     }
-    let changes = !matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
+    let changes = !matches!(
+        *request.method(),
+        Method::GET | Method::HEAD | Method::OPTIONS
+    );
     if !changes || origins.allow(request.uri(), request.headers()) {
         return next.run(request).await;
     }
-    let origin: String = String::from_utf8_lossy(origin.as_bytes()).chars().take(200).collect();
+    let origin: String = String::from_utf8_lossy(origin.as_bytes())
+        .chars()
+        .take(200)
+        .collect();
     let detail = format!(
         "web pages from the origin {origin} are not allowed to make changes; to allow them, add the origin \
          to PUBSUB_CORS_ORIGINS on every broker"
@@ -61,7 +72,11 @@ impl Origins {
     fn allow(&self, uri: &Uri, headers: &HeaderMap) -> bool {
         let text = |name: &str| header_text(headers, name);
         let origin = text("origin");
-        if self.named.iter().any(|named| named == "*" || named == origin) {
+        if self
+            .named
+            .iter()
+            .any(|named| named == "*" || named == origin)
+        {
             return true;
         }
         let host = host_of(uri, headers);
@@ -71,31 +86,47 @@ impl Origins {
         }
         match text("sec-fetch-site") {
             "" => {
-                let own = [host, first(text("x-forwarded-host")), forwarded(text("forwarded"), "host")];
+                let own = [
+                    host,
+                    first(text("x-forwarded-host")),
+                    forwarded(text("forwarded"), "host"),
+                ];
                 let api_host = self.api_base.split_once("://").map_or("", |(_, host)| host);
-                own.into_iter().chain([api_host]).any(|own| fits(origin, own))
+                own.into_iter()
+                    .chain([api_host])
+                    .any(|own| fits(origin, own))
             }
             site => site == "same-origin" || site == "none",
         }
     }
 
     fn is_local_name(&self, host: &str) -> bool {
-        let Ok(authority) = host.parse::<Authority>() else { return false };
+        let Ok(authority) = host.parse::<Authority>() else {
+            return false;
+        };
         let name = authority.host().to_ascii_lowercase();
         let address = name.trim_matches(['[', ']']).parse::<IpAddr>();
-        let own = self.api_base.parse::<Uri>().is_ok_and(|base| base.host() == Some(name.as_str()));
-        own || name == "localhost" || name.ends_with(".localhost") || address.is_ok_and(|it| it.is_loopback())
+        let own = self
+            .api_base
+            .parse::<Uri>()
+            .is_ok_and(|base| base.host() == Some(name.as_str()));
+        own || name == "localhost"
+            || name.ends_with(".localhost")
+            || address.is_ok_and(|it| it.is_loopback())
     }
 }
 
 /// Returns the name by which the browser knows the broker, unless a proxy changed it.
 fn host_of<'a>(uri: &'a Uri, headers: &'a HeaderMap) -> &'a str {
-    uri.authority().map_or_else(|| header_text(headers, header::HOST), Authority::as_str)
+    uri.authority()
+        .map_or_else(|| header_text(headers, header::HOST), Authority::as_str)
 }
 
 /// Returns whether an origin is at a host; ports that follow from the scheme may be left out.
 fn fits(origin: &str, host: &str) -> bool {
-    let Some((scheme, at)) = origin.split_once("://") else { return false };
+    let Some((scheme, at)) = origin.split_once("://") else {
+        return false;
+    };
     let port = if scheme == "https" { ":443" } else { ":80" };
     let bare = |text: &str| text.strip_suffix(port).unwrap_or(text).to_ascii_lowercase();
     !host.is_empty() && bare(at) == bare(host)
@@ -108,7 +139,9 @@ fn first(list: &str) -> &str {
 
 /// Returns a parameter of a `Forwarded` header (RFC 7239).
 fn forwarded<'a>(header: &'a str, parameter: &str) -> &'a str {
-    let mut pairs = first(header).split(';').filter_map(|pair| pair.split_once('='));
+    let mut pairs = first(header)
+        .split(';')
+        .filter_map(|pair| pair.split_once('='));
     let found = pairs.find(|(name, _)| name.trim().eq_ignore_ascii_case(parameter));
     found.map_or("", |(_, value)| value.trim().trim_matches('"'))
 }
@@ -116,8 +149,13 @@ fn forwarded<'a>(header: &'a str, parameter: &str) -> &'a str {
 /// Returns whether a proxy reports that the browser reached it over HTTPS.
 pub(crate) fn is_proxied_https(headers: &HeaderMap) -> bool {
     let text = |name: &str| header_text(headers, name);
-    let schemes = [first(text("x-forwarded-proto")), forwarded(text("forwarded"), "proto")];
-    schemes.iter().any(|scheme| scheme.eq_ignore_ascii_case("https"))
+    let schemes = [
+        first(text("x-forwarded-proto")),
+        forwarded(text("forwarded"), "proto"),
+    ];
+    schemes
+        .iter()
+        .any(|scheme| scheme.eq_ignore_ascii_case("https"))
 }
 
 #[cfg(test)]
@@ -131,11 +169,19 @@ mod tests {
     fn allowed(on_loopback: bool, headers: &[(&'static str, &'static str)]) -> bool {
         let named = vec!["https://named.example".to_owned()];
         let api_base = "http://broker-0.pubsub:8080".to_owned();
-        let pairs = headers
-            .iter()
-            .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
-        Origins { named, api_base, on_loopback, images: None }
-            .allow(&Uri::from_static("/admin/topics"), &pairs.collect())
+        let pairs = headers.iter().map(|(name, value)| {
+            (
+                HeaderName::from_static(name),
+                HeaderValue::from_static(value),
+            )
+        });
+        Origins {
+            named,
+            api_base,
+            on_loopback,
+            images: None,
+        }
+        .allow(&Uri::from_static("/admin/topics"), &pairs.collect())
     }
 
     /// Headers of one request of a page, and whether it may change something on a broker that others reach too, and on one
@@ -147,44 +193,149 @@ mod tests {
         const OWN: &str = "http://localhost:8081";
         const APP: &str = "https://app.example";
         let cases: &[Case] = &[
-            (&[("origin", EVIL), ("host", "localhost:8081")], false, false),
-            (&[("origin", "null"), ("host", "localhost:8081")], false, false),
-            (&[("origin", "http://localhost:3000"), ("host", "localhost:8081")], false, false),
-            (&[("origin", OWN), ("host", "localhost:8081")], true, true),
-            (&[("origin", "http://[::1]:8081"), ("host", "[::1]:8081")], true, true),
             (
-                &[("origin", "https://named.example"), ("host", "x"), ("sec-fetch-site", "cross-site")],
+                &[("origin", EVIL), ("host", "localhost:8081")],
+                false,
+                false,
+            ),
+            (
+                &[("origin", "null"), ("host", "localhost:8081")],
+                false,
+                false,
+            ),
+            (
+                &[
+                    ("origin", "http://localhost:3000"),
+                    ("host", "localhost:8081"),
+                ],
+                false,
+                false,
+            ),
+            (&[("origin", OWN), ("host", "localhost:8081")], true, true),
+            (
+                &[("origin", "http://[::1]:8081"), ("host", "[::1]:8081")],
+                true,
+                true,
+            ),
+            (
+                &[
+                    ("origin", "https://named.example"),
+                    ("host", "x"),
+                    ("sec-fetch-site", "cross-site"),
+                ],
                 true,
                 true,
             ),
             // The browser's word decides.
-            (&[("origin", OWN), ("host", "localhost:8081"), ("sec-fetch-site", "same-site")], false, false),
-            (&[("origin", EVIL), ("host", "localhost:8081"), ("sec-fetch-site", "cross-site")], false, false),
-            (&[("origin", OWN), ("host", "localhost:8081"), ("sec-fetch-site", "none")], true, true),
-            (&[("origin", APP), ("host", "upstream"), ("sec-fetch-site", "same-origin")], true, true),
-            // Proxies that change the host say what it was.
-            (&[("origin", APP), ("host", "upstream")], false, false),
-            (&[("origin", APP), ("host", "b"), ("x-forwarded-host", "app.example:443, c")], true, true),
             (
-                &[("origin", APP), ("host", "b"), ("forwarded", "for=x;Host=\"app.example\", for=y")],
+                &[
+                    ("origin", OWN),
+                    ("host", "localhost:8081"),
+                    ("sec-fetch-site", "same-site"),
+                ],
+                false,
+                false,
+            ),
+            (
+                &[
+                    ("origin", EVIL),
+                    ("host", "localhost:8081"),
+                    ("sec-fetch-site", "cross-site"),
+                ],
+                false,
+                false,
+            ),
+            (
+                &[
+                    ("origin", OWN),
+                    ("host", "localhost:8081"),
+                    ("sec-fetch-site", "none"),
+                ],
                 true,
                 true,
             ),
-            (&[("origin", EVIL), ("host", "b"), ("x-forwarded-host", "app.example")], false, false),
-            (&[("origin", "http://broker-0.pubsub:8080"), ("host", "10.0.0.7:8080")], true, true),
+            (
+                &[
+                    ("origin", APP),
+                    ("host", "upstream"),
+                    ("sec-fetch-site", "same-origin"),
+                ],
+                true,
+                true,
+            ),
+            // Proxies that change the host say what it was.
+            (&[("origin", APP), ("host", "upstream")], false, false),
+            (
+                &[
+                    ("origin", APP),
+                    ("host", "b"),
+                    ("x-forwarded-host", "app.example:443, c"),
+                ],
+                true,
+                true,
+            ),
+            (
+                &[
+                    ("origin", APP),
+                    ("host", "b"),
+                    ("forwarded", "for=x;Host=\"app.example\", for=y"),
+                ],
+                true,
+                true,
+            ),
+            (
+                &[
+                    ("origin", EVIL),
+                    ("host", "b"),
+                    ("x-forwarded-host", "app.example"),
+                ],
+                false,
+                false,
+            ),
+            (
+                &[
+                    ("origin", "http://broker-0.pubsub:8080"),
+                    ("host", "10.0.0.7:8080"),
+                ],
+                true,
+                true,
+            ),
             // A name that leads here may be the attacker's; the broker's own is not.
             (&[("origin", EVIL), ("host", "evil.example")], true, false),
-            (&[("origin", EVIL), ("host", "evil.example"), ("sec-fetch-site", "same-origin")], true, false),
             (
-                &[("origin", EVIL), ("host", "evil.example"), ("x-forwarded-host", "evil.example")],
+                &[
+                    ("origin", EVIL),
+                    ("host", "evil.example"),
+                    ("sec-fetch-site", "same-origin"),
+                ],
                 true,
                 false,
             ),
-            (&[("origin", "http://broker-0.pubsub:8080"), ("host", "broker-0.pubsub:8080")], true, true),
+            (
+                &[
+                    ("origin", EVIL),
+                    ("host", "evil.example"),
+                    ("x-forwarded-host", "evil.example"),
+                ],
+                true,
+                false,
+            ),
+            (
+                &[
+                    ("origin", "http://broker-0.pubsub:8080"),
+                    ("host", "broker-0.pubsub:8080"),
+                ],
+                true,
+                true,
+            ),
         ];
         for (headers, open, on_loopback) in cases {
             assert_eq!(allowed(false, headers), *open, "{headers:?}");
-            assert_eq!(allowed(true, headers), *on_loopback, "on loopback: {headers:?}");
+            assert_eq!(
+                allowed(true, headers),
+                *on_loopback,
+                "on loopback: {headers:?}"
+            );
         }
     }
 }

@@ -19,38 +19,55 @@ pub(crate) struct Query<'a> {
 impl<'a> Query<'a> {
     /// Splits the part of a URI behind its question mark.
     pub(crate) fn parse(text: Option<&'a str>) -> Self {
-        let pieces = text.unwrap_or_default().split('&').filter(|piece| !piece.is_empty());
+        let pieces = text
+            .unwrap_or_default()
+            .split('&')
+            .filter(|piece| !piece.is_empty());
         let pairs = pieces
             .map(|piece| {
                 let (name, value) = piece.split_once('=').unwrap_or((piece, ""));
                 (decode(name), decode(value))
             })
             .collect();
-        Self { pairs, faults: vec![] }
+        Self {
+            pairs,
+            faults: vec![],
+        }
     }
 
     /// Reads `max_records` and `max_bytes`.
     pub(crate) fn limits(&mut self) -> (u32, usize) {
-        let records = self.number("max_records", 1, POLL_RECORDS_MAX).unwrap_or(RECORDS_DEFAULT);
-        let bytes = self.number("max_bytes", 1, u64::MAX).and_then(|bytes| usize::try_from(bytes).ok());
+        let records = self
+            .number("max_records", 1, POLL_RECORDS_MAX)
+            .unwrap_or(RECORDS_DEFAULT);
+        let bytes = self
+            .number("max_bytes", 1, u64::MAX)
+            .and_then(|bytes| usize::try_from(bytes).ok());
         (records, bytes.unwrap_or(POLL_BYTES_MAX).min(POLL_BYTES_MAX))
     }
 
     /// Returns every name with its value, as given.
     pub(crate) fn given(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.pairs.iter().map(|(name, value)| (name.as_ref(), value.as_ref()))
+        self.pairs
+            .iter()
+            .map(|(name, value)| (name.as_ref(), value.as_ref()))
     }
 
     /// Returns a parameter's text; an empty one counts as not given. The last of several wins.
     pub(crate) fn text(&self, name: &str) -> Option<&str> {
         let pair = self.pairs.iter().rev().find(|(key, _)| key == name);
-        pair.map(|(_, value)| value.as_ref()).filter(|value| !value.is_empty())
+        pair.map(|(_, value)| value.as_ref())
+            .filter(|value| !value.is_empty())
     }
 
     /// Notes a fault of a parameter.
     pub(crate) fn fault(&mut self, kind: &str, name: &str, msg: impl Into<String>) {
         let loc = vec!["query".to_owned(), name.to_owned()];
-        self.faults.push(FieldError { kind: kind.to_owned(), loc, msg: msg.into() });
+        self.faults.push(FieldError {
+            kind: kind.to_owned(),
+            loc,
+            msg: msg.into(),
+        });
     }
 
     /// Returns a parameter's text, or notes that it is missing.
@@ -86,7 +103,10 @@ impl<'a> Query<'a> {
             parsed => {
                 let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
                 let whole = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
-                let kind = match (whole, text.starts_with('-') || parsed.is_some_and(|value| value < least)) {
+                let kind = match (
+                    whole,
+                    text.starts_with('-') || parsed.is_some_and(|value| value < least),
+                ) {
                     (false, _) => "int_parsing",
                     (true, true) => "greater_than_equal",
                     (true, false) => "less_than_equal",
@@ -99,7 +119,12 @@ impl<'a> Query<'a> {
     }
 
     /// Returns the value of the choice that a parameter names. Any other text is a fault, with `msg`.
-    pub(crate) fn choice<T: Copy>(&mut self, name: &str, choices: &[(&str, T)], msg: &str) -> Option<T> {
+    pub(crate) fn choice<T: Copy>(
+        &mut self,
+        name: &str,
+        choices: &[(&str, T)],
+        msg: &str,
+    ) -> Option<T> {
         let text = self.text(name)?;
         let chosen = choices.iter().find(|(choice, _)| *choice == text);
         if chosen.is_none() {
@@ -110,7 +135,9 @@ impl<'a> Query<'a> {
 
     /// Returns `true` for `true`, `1`, `yes` or `on`, `false` for their opposites or when it is missing.
     pub(crate) fn flag(&mut self, name: &str) -> bool {
-        let Some(text) = self.text(name) else { return false };
+        let Some(text) = self.text(name) else {
+            return false;
+        };
         match text.to_ascii_lowercase().as_str() {
             "true" | "1" | "yes" | "on" => true,
             "false" | "0" | "no" | "off" => false,
@@ -134,7 +161,11 @@ impl<'a> Query<'a> {
     /// # Errors
     /// 422 with every fault noted.
     pub(crate) fn finish(self) -> ServiceResult<()> {
-        if self.faults.is_empty() { Ok(()) } else { Err(ServiceError::fields(self.faults)) }
+        if self.faults.is_empty() {
+            Ok(())
+        } else {
+            Err(ServiceError::fields(self.faults))
+        }
     }
 }
 
@@ -181,26 +212,43 @@ mod tests {
 
     #[test]
     fn faults_are_listed_together_and_never_panic() {
-        let mut query =
-            Query::parse(Some("max_records=0&timeout_ms=-5&from_offset=1180591620717411303424&partition=x"));
+        let mut query = Query::parse(Some(
+            "max_records=0&timeout_ms=-5&from_offset=1180591620717411303424&partition=x",
+        ));
         assert_eq!(query.number::<u32>("max_records", 1, 1000), None);
         assert_eq!(query.number::<u64>("timeout_ms", 0, 60_000), None);
         assert_eq!(query.number::<u64>("from_offset", 0, u64::MAX), None);
         assert_eq!(query.number::<u32>("partition", 0, 999), None);
         query.required("topic");
-        let Err(error) = query.finish() else { panic!("there are faults") };
-        let Detail::Fields(fields) = error.0.detail else { panic!("a list") };
+        let Err(error) = query.finish() else {
+            panic!("there are faults")
+        };
+        let Detail::Fields(fields) = error.0.detail else {
+            panic!("a list")
+        };
         let kinds: Vec<_> = fields.iter().map(|field| field.kind.as_str()).collect();
         assert_eq!(
             kinds,
-            ["greater_than_equal", "greater_than_equal", "less_than_equal", "int_parsing", "missing"]
+            [
+                "greater_than_equal",
+                "greater_than_equal",
+                "less_than_equal",
+                "int_parsing",
+                "missing"
+            ]
         );
     }
 
     #[test]
     fn an_empty_parameter_counts_as_not_given() {
-        assert_eq!(Query::parse(Some("group_id=&topic=a+b%2Fc")).text("group_id"), None);
-        assert_eq!(Query::parse(Some("group_id=&topic=a+b%2Fc")).text("topic"), Some("a b/c"));
+        assert_eq!(
+            Query::parse(Some("group_id=&topic=a+b%2Fc")).text("group_id"),
+            None
+        );
+        assert_eq!(
+            Query::parse(Some("group_id=&topic=a+b%2Fc")).text("topic"),
+            Some("a b/c")
+        );
         assert_eq!(decode("%+5"), "% 5");
     }
 

@@ -33,11 +33,18 @@ impl Requests {
     /// Makes counters at zero.
     pub(crate) fn new() -> Self {
         let total = Family::default();
-        let buckets =
-            || Histogram::new([0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 15.0]);
+        let buckets = || {
+            Histogram::new([
+                0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 15.0,
+            ])
+        };
         let seconds = Family::new_with_constructor(buckets as fn() -> Histogram);
         let mut registry = Registry::default();
-        registry.register("pubsub_http_requests", "HTTP requests served", Family::clone(&total));
+        registry.register(
+            "pubsub_http_requests",
+            "HTTP requests served",
+            Family::clone(&total),
+        );
         let help = "Time from request headers to response headers; includes the wait of long polls";
         registry.register_with_unit(
             "pubsub_http_request_duration",
@@ -45,11 +52,21 @@ impl Requests {
             Unit::Seconds,
             Family::clone(&seconds),
         );
-        Self { registry: Arc::new(registry), total, seconds }
+        Self {
+            registry: Arc::new(registry),
+            total,
+            seconds,
+        }
     }
 
     /// Notes one answer. Routes are patterns, so that names in paths make no new series.
-    pub(crate) fn note(&self, method: &Method, route: Option<&str>, status: StatusCode, took: Duration) {
+    pub(crate) fn note(
+        &self,
+        method: &Method,
+        route: Option<&str>,
+        status: StatusCode,
+        took: Duration,
+    ) {
         let route = route.map_or("none", |route| route.strip_prefix("/v1").unwrap_or(route));
         let method = match method.as_str() {
             "GET" => "GET",
@@ -58,13 +75,24 @@ impl Requests {
             "DELETE" => "DELETE",
             _ => "other",
         };
-        self.seconds.get_or_create(&Timed { route: route.to_owned() }).observe(took.as_secs_f64());
-        self.total.get_or_create(&Route { method, route: route.to_owned(), status: status.as_u16() }).inc();
+        self.seconds
+            .get_or_create(&Timed {
+                route: route.to_owned(),
+            })
+            .observe(took.as_secs_f64());
+        self.total
+            .get_or_create(&Route {
+                method,
+                route: route.to_owned(),
+                status: status.as_u16(),
+            })
+            .inc();
     }
 
     /// Writes them in Prometheus' text format.
     pub(crate) fn write(&self, out: &mut String) {
-        prometheus_client::encoding::text::encode(out, &self.registry).expect("writing to memory can't fail");
+        prometheus_client::encoding::text::encode(out, &self.registry)
+            .expect("writing to memory can't fail");
     }
 }
 
@@ -75,15 +103,26 @@ mod tests {
     #[test]
     fn requests_are_counted_by_pattern_and_not_by_name() {
         let requests = Requests::new();
-        for route in [Some("/v1/topics/{topic}/publish"), Some("/topics/{topic}/publish"), None] {
-            requests.note(&Method::POST, route, StatusCode::OK, Duration::from_millis(2));
+        for route in [
+            Some("/v1/topics/{topic}/publish"),
+            Some("/topics/{topic}/publish"),
+            None,
+        ] {
+            requests.note(
+                &Method::POST,
+                route,
+                StatusCode::OK,
+                Duration::from_millis(2),
+            );
         }
         let mut out = String::new();
         requests.write(&mut out);
-        let line =
-            "pubsub_http_requests_total{method=\"POST\",route=\"/topics/{topic}/publish\",status=\"200\"} 2";
+        let line = "pubsub_http_requests_total{method=\"POST\",route=\"/topics/{topic}/publish\",status=\"200\"} 2";
         assert!(out.contains(line), "{out}");
-        assert!(out.contains("pubsub_http_request_duration_seconds_count{route=\"none\"} 1"), "{out}");
+        assert!(
+            out.contains("pubsub_http_request_duration_seconds_count{route=\"none\"} 1"),
+            "{out}"
+        );
         assert!(out.ends_with("# EOF\n"));
     }
 }

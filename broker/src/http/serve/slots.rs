@@ -36,7 +36,11 @@ pub(crate) struct Slot {
 impl Slots {
     /// Makes `most` slots for `what`.
     pub(crate) fn new(most: usize, what: &'static str) -> Self {
-        Self { open: Arc::default(), most, what }
+        Self {
+            open: Arc::default(),
+            most,
+            what,
+        }
     }
 
     fn open(&self) -> MutexGuard<'_, Open> {
@@ -50,7 +54,8 @@ impl Slots {
     pub(crate) fn enter(&self) -> ServiceResult<Slot> {
         let mut open = self.open();
         if open.read_at.len() >= self.most {
-            open.read_at.retain(|_, read_at| read_at.elapsed() < STALLED);
+            open.read_at
+                .retain(|_, read_at| read_at.elapsed() < STALLED);
         }
         if open.read_at.len() >= self.most {
             let Self { most, what, .. } = self;
@@ -58,12 +63,17 @@ impl Slots {
                 "this broker has reached its limit of {most} open streams of {what}; retry later or use \
                  another broker"
             );
-            return Err(ServiceError::new(ErrorCode::Overloaded, detail).retry_after_ms(COME_BACK_MS));
+            return Err(
+                ServiceError::new(ErrorCode::Overloaded, detail).retry_after_ms(COME_BACK_MS)
+            );
         }
         let number = open.next;
         open.next += 1;
         open.read_at.insert(number, Instant::now());
-        Ok(Slot { slots: self.clone(), number })
+        Ok(Slot {
+            slots: self.clone(),
+            number,
+        })
     }
 
     /// Returns how many slots are taken.
@@ -75,7 +85,12 @@ impl Slots {
 impl Slot {
     /// Notes that the stream is read. Returns whether it still has its slot; without, it is to end.
     pub(crate) fn keep(&self) -> bool {
-        self.slots.open().read_at.get_mut(&self.number).map(|read_at| *read_at = Instant::now()).is_some()
+        self.slots
+            .open()
+            .read_at
+            .get_mut(&self.number)
+            .map(|read_at| *read_at = Instant::now())
+            .is_some()
     }
 }
 
@@ -95,7 +110,9 @@ mod tests {
         let slots = Slots::new(3, "something");
         let mut taken: Vec<_> = (0..3).map(|_| slots.enter()).collect();
         assert!(taken.iter().all(Result::is_ok));
-        assert!(matches!(slots.enter(), Err(error) if error.0.retry_after_ms == Some(COME_BACK_MS)));
+        assert!(
+            matches!(slots.enter(), Err(error) if error.0.retry_after_ms == Some(COME_BACK_MS))
+        );
         taken.pop();
         assert_eq!(slots.taken(), 2);
         assert!(slots.enter().is_ok());

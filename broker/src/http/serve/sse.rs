@@ -12,10 +12,16 @@ const COME_BACK_MS: u64 = 2_000;
 /// Answers with events.
 pub(crate) fn events(body: Body) -> Response {
     let headers = [
-        (header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream")),
+        (
+            header::CONTENT_TYPE,
+            HeaderValue::from_static("text/event-stream"),
+        ),
         (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
         // Proxies that gather answers would hold events back.
-        (header::HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no")),
+        (
+            header::HeaderName::from_static("x-accel-buffering"),
+            HeaderValue::from_static("no"),
+        ),
     ];
     (headers, body).into_response()
 }
@@ -37,7 +43,9 @@ pub(crate) fn or_come_back(
         {
             let wait = problem.retry_after_ms.unwrap_or(COME_BACK_MS);
             let problem = serde_json::to_string(&problem).expect("a problem has only string keys");
-            Ok(events(Body::from(format!("retry: {wait}\nevent: error\ndata: {problem}\n\n"))))
+            Ok(events(Body::from(format!(
+                "retry: {wait}\nevent: error\ndata: {problem}\n\n"
+            ))))
         }
         other => other,
     }
@@ -51,24 +59,36 @@ mod tests {
     use pubsub_core::wire::error::ErrorCode;
 
     fn headers(accept: &'static str, agent: &'static str) -> HeaderMap {
-        let (accept, agent) = (HeaderValue::from_static(accept), HeaderValue::from_static(agent));
+        let (accept, agent) = (
+            HeaderValue::from_static(accept),
+            HeaderValue::from_static(agent),
+        );
         HeaderMap::from_iter([(header::ACCEPT, accept), (header::USER_AGENT, agent)])
     }
 
     #[tokio::test]
     async fn a_browser_comes_back_after_a_refusal_that_passes_and_others_see_it() {
-        let browser = is_event_source(&headers("text/event-stream", "Mozilla/5.0 (X11; Linux x86_64)"));
+        let browser = is_event_source(&headers(
+            "text/event-stream",
+            "Mozilla/5.0 (X11; Linux x86_64)",
+        ));
         assert!(browser && !is_event_source(&headers("text/event-stream", "curl/8.5.0")));
         assert!(!is_event_source(&headers("text/html", "Mozilla/5.0")));
         let full = || Err(ServiceError::new(ErrorCode::Overloaded, "full").retry_after_ms(5_000));
         assert!(or_come_back(false, full()).is_err());
         let missing = Err(ServiceError::new(ErrorCode::TopicNotFound, "no such topic"));
-        assert!(or_come_back(browser, missing).is_err(), "that does not pass by itself");
+        assert!(
+            or_come_back(browser, missing).is_err(),
+            "that does not pass by itself"
+        );
         let answer = or_come_back(browser, full()).unwrap();
         assert_eq!(answer.status(), 200);
         let body = answer.into_body().collect().await.unwrap().to_bytes();
         let text = std::str::from_utf8(&body).unwrap();
-        assert!(text.starts_with("retry: 5000\nevent: error\ndata: {") && text.ends_with("}\n\n"), "{text}");
+        assert!(
+            text.starts_with("retry: 5000\nevent: error\ndata: {") && text.ends_with("}\n\n"),
+            "{text}"
+        );
         assert!(text.contains("OVERLOADED"), "{text}");
     }
 }

@@ -37,28 +37,58 @@ async fn providers(State(app): State<App>) -> Json<Value> {
 async fn start(State(app): State<App>, route: MatchedPath, call: Call) -> ServiceResult<Response> {
     let query = call.query();
     let text = |name| query.text(name).unwrap_or_default();
-    let (url, attempt) =
-        app.start_login(text("provider"), text("redirect_uri"), text("prompt") == "login")?;
+    let (url, attempt) = app.start_login(
+        text("provider"),
+        text("redirect_uri"),
+        text("prompt") == "login",
+    )?;
     let cookie = set_cookie(&route, &call, ATTEMPT_COOKIE, &attempt, ATTEMPT_LIFE);
     Ok(([(SET_COOKIE, cookie)], Json(json!({ "url": url }))).into_response())
 }
 
 /// The page calls this, not the provider's redirect, which would come without `SameSite=Strict` cookies.
-async fn finish(State(app): State<App>, route: MatchedPath, mut call: Call) -> ServiceResult<Response> {
+async fn finish(
+    State(app): State<App>,
+    route: MatchedPath,
+    mut call: Call,
+) -> ServiceResult<Response> {
     let [code, state, issuer] =
         ["code", "state", "iss"].map(|name| call.query().text(name).map(str::to_owned));
     let (code, state) = (code.unwrap_or_default(), state.unwrap_or_default());
-    let callback = Callback { code: &code, state: &state, issuer: issuer.as_deref() };
-    let cx = app.finish_login(&call.cx, cookie(&call.headers, ATTEMPT_COOKIE), &callback).await?;
+    let callback = Callback {
+        code: &code,
+        state: &state,
+        issuer: issuer.as_deref(),
+    };
+    let cx = app
+        .finish_login(&call.cx, cookie(&call.headers, ATTEMPT_COOKIE), &callback)
+        .await?;
     call.cx = cx;
     let session = session_cookie(&route, &call);
     call.cx.audit("login", "cluster", session.as_ref().err());
-    let cookies = session?.into_iter().chain([set_cookie(&route, &call, ATTEMPT_COOKIE, "", Duration::ZERO)]);
-    Ok((AppendHeaders(cookies.map(|cookie| (SET_COOKIE, cookie))), Json(json!({}))).into_response())
+    let cookies = session?.into_iter().chain([set_cookie(
+        &route,
+        &call,
+        ATTEMPT_COOKIE,
+        "",
+        Duration::ZERO,
+    )]);
+    Ok((
+        AppendHeaders(cookies.map(|cookie| (SET_COOKIE, cookie))),
+        Json(json!({})),
+    )
+        .into_response())
 }
 
 async fn logout(route: MatchedPath, call: Call) -> Response {
-    ([(SET_COOKIE, set_cookie(&route, &call, COOKIE, "", Duration::ZERO))], Json(json!({}))).into_response()
+    (
+        [(
+            SET_COOKIE,
+            set_cookie(&route, &call, COOKIE, "", Duration::ZERO),
+        )],
+        Json(json!({})),
+    )
+        .into_response()
 }
 
 async fn permitted(call: Call) -> ServiceResult<Json<Permissions>> {

@@ -6,7 +6,9 @@ use pubsub_core::group::work::Receipt;
 use pubsub_core::ids::BrokerId;
 
 fn write(out: &mut Vec<u8>, job: &Job) {
-    let Job { receipt, attempt, .. } = *job;
+    let Job {
+        receipt, attempt, ..
+    } = *job;
     out.extend_from_slice(b"{\"receipt\":");
     write_value(out, receipt.to_string());
     out.extend_from_slice(b",\"attempt\":");
@@ -18,7 +20,15 @@ fn write(out: &mut Vec<u8>, job: &Job) {
 }
 
 /// Writes the whole answer, a [`pubsub_core::wire::work::Taken`].
-pub(super) fn answer(me: BrokerId, Delivery { topic, jobs, worked, .. }: &Delivery) -> Vec<u8> {
+pub(super) fn answer(
+    me: BrokerId,
+    Delivery {
+        topic,
+        jobs,
+        worked,
+        ..
+    }: &Delivery,
+) -> Vec<u8> {
     let mut out = Vec::with_capacity(512);
     out.extend_from_slice(b"{\"topic\":");
     write_value(&mut out, topic.as_str());

@@ -36,16 +36,24 @@ pub(crate) async fn list_jobs(
     let states = JobState::ALL.map(|state| (state.as_str(), state));
     let after = query.text("after").map(JobId::parse);
     if after == Some(None) {
-        query.fault("value_error", "after", "use the value of next from the previous page");
+        query.fault(
+            "value_error",
+            "after",
+            "use the value of next from the previous page",
+        );
     }
     let selection = Selection {
         topic: query.required("topic").to_owned(),
         state: query.choice("state", &states, "use in_flight, waiting or dead_lettering"),
         after: after.flatten(),
-        limit: query.number("limit", 1, WORK_JOBS_PAGE_MAX).unwrap_or(LIMIT_DEFAULT),
+        limit: query
+            .number("limit", 1, WORK_JOBS_PAGE_MAX)
+            .unwrap_or(LIMIT_DEFAULT),
     };
     query.finish()?;
-    open::list(&app, &call.cx, group_id(group)?, selection).await.map(Json)
+    open::list(&app, &call.cx, group_id(group)?, selection)
+        .await
+        .map(Json)
 }
 
 /// Retries waiting jobs now, without waiting for their backoff to end.
@@ -64,5 +72,7 @@ pub(crate) async fn retry_jobs(
 ) -> ServiceResult<Json<Retried>> {
     let group = group_id(group)?;
     let whole = call.body().await?;
-    open::retry(&app, &whole.cx, group, whole.json()?).await.map(Json)
+    open::retry(&app, &whole.cx, group, whole.json()?)
+        .await
+        .map(Json)
 }

@@ -27,5 +27,7 @@ pub(crate) async fn configure(
 ) -> ServiceResult<Json<WorkStatus>> {
     let group = group_id(group)?;
     let whole = call.body().await?;
-    queue::settings::configure(&app, &whole.cx, group, whole.json()?).await.map(Json)
+    queue::settings::configure(&app, &whole.cx, group, whole.json()?)
+        .await
+        .map(Json)
 }

@@ -8,9 +8,16 @@ use pubsub_core::kafka::cluster::{Cluster, DescribeCluster};
 use pubsub_core::kafka::codec::{Reader, Writer};
 
 impl Conversation {
-    pub(super) fn describe_cluster(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
+    pub(super) fn describe_cluster(
+        &self,
+        request: &mut Reader<'_>,
+        mut to: Writer,
+        v: i16,
+    ) -> Begun {
         let request = DescribeCluster::read(request, v)?;
-        let operations = request.include_operations.then(|| cluster_operations(&self.cx));
+        let operations = request
+            .include_operations
+            .then(|| cluster_operations(&self.cx));
         let kafka = self.kafka.clone();
         Ok(deferred(async move {
             kafka.know_all().await;
@@ -18,12 +25,26 @@ impl Conversation {
                 (node.id, vec![(node.clone(), false)])
             } else {
                 let (live, listed) = (kafka.nodes(false), kafka.nodes(request.include_fenced));
-                let brokers = listed.into_iter().map(|(id, node)| (node, !live.contains_key(&id)));
+                let brokers = listed
+                    .into_iter()
+                    .map(|(id, node)| (node, !live.contains_key(&id)));
                 (kafka.controller_among(&live), brokers.collect())
             };
-            let id =
-                kafka.service.current_image().map(|image| image.cluster_id.to_string()).unwrap_or_default();
-            request.respond(&mut to, v, &Cluster { id, controller, brokers, operations });
+            let id = kafka
+                .service
+                .current_image()
+                .map(|image| image.cluster_id.to_string())
+                .unwrap_or_default();
+            request.respond(
+                &mut to,
+                v,
+                &Cluster {
+                    id,
+                    controller,
+                    brokers,
+                    operations,
+                },
+            );
             to
         }))
     }
@@ -34,14 +55,18 @@ impl Conversation {
         Ok(deferred(async move {
             let acls = match service.grants(&cx).await {
                 // MirrorMaker 2 takes this code as a reason to copy no ACLs.
-                _ if !service.access().requires_token() => {
-                    Err((Code::SecurityDisabled, "this cluster does not enforce grants".into()))
-                }
+                _ if !service.access().requires_token() => Err((
+                    Code::SecurityDisabled,
+                    "this cluster does not enforce grants".into(),
+                )),
                 Ok(grants) => filter.select(&grants),
                 Err(error) => {
                     let is_denied = matches!(error.0.status, 401 | 403);
-                    let code =
-                        if is_denied { Code::ClusterAuthorizationFailed } else { Code::RequestTimedOut };
+                    let code = if is_denied {
+                        Code::ClusterAuthorizationFailed
+                    } else {
+                        Code::RequestTimedOut
+                    };
                     Err((code, error.0.detail.to_string().into()))
                 }
             };

@@ -11,7 +11,11 @@ use pubsub_core::wire::admin::TopicSettings;
 
 impl Conversation {
     pub(super) fn create_partitions(&self, request: &mut Reader<'_>, mut to: Writer) -> Begun {
-        let CreatePartitions { topics, timeout_ms, validate_only } = CreatePartitions::read(request)?;
+        let CreatePartitions {
+            topics,
+            timeout_ms,
+            validate_only,
+        } = CreatePartitions::read(request)?;
         let admin = self.admin(timeout_ms);
         Ok(deferred(async move {
             let admin = &admin;
@@ -33,32 +37,65 @@ impl Admin {
         wanted: Option<NewPartitions>,
         validate_only: bool,
     ) -> Outcome {
-        let repeated = || (Code::InvalidRequest, "the request names this topic more than once".into());
+        let repeated = || {
+            (
+                Code::InvalidRequest,
+                "the request names this topic more than once".into(),
+            )
+        };
         let NewPartitions { count, assignments } = wanted.ok_or_else(repeated)?;
         let topic = self.topic(name, "topic.alter").await?;
         let present = topic.partitions();
         let Some(count) = u32::try_from(count).ok().filter(|count| *count > present) else {
-            let message =
-                format!("topic {name} already has {present} partition(s), so {count} is no increase");
+            let message = format!(
+                "topic {name} already has {present} partition(s), so {count} is no increase"
+            );
             return Err((Code::InvalidPartitions, message.into()));
         };
         let added = (present..count).len();
-        if let Some(assigned) = assignments.as_ref().map(Vec::len).filter(|assigned| *assigned != added) {
-            let message =
-                format!("the request adds {added} partition(s), but assigns replicas to {assigned}");
+        if let Some(assigned) = assignments
+            .as_ref()
+            .map(Vec::len)
+            .filter(|assigned| *assigned != added)
+        {
+            let message = format!(
+                "the request adds {added} partition(s), but assigns replicas to {assigned}"
+            );
             return Err((Code::InvalidReplicaAssignment, message.into()));
         }
-        let invalid =
-            if assignments.is_some() { Code::InvalidReplicaAssignment } else { Code::InvalidPartitions };
-        let replicas =
-            assignments.iter().flatten().map(|brokers| broker_ids(brokers)).collect::<Result<_, _>>()?;
-        let settings = TopicSettings { partitions: Some(count), ..TopicSettings::default() };
-        let change = Change::topic(topic.name, None, TopicChange::Alter { settings, take_ownership: false });
-        let change = change.with(Extras { replicas, ..Extras::default() });
+        let invalid = if assignments.is_some() {
+            Code::InvalidReplicaAssignment
+        } else {
+            Code::InvalidPartitions
+        };
+        let replicas = assignments
+            .iter()
+            .flatten()
+            .map(|brokers| broker_ids(brokers))
+            .collect::<Result<_, _>>()?;
+        let settings = TopicSettings {
+            partitions: Some(count),
+            ..TopicSettings::default()
+        };
+        let change = Change::topic(
+            topic.name,
+            None,
+            TopicChange::Alter {
+                settings,
+                take_ownership: false,
+            },
+        );
+        let change = change.with(Extras {
+            replicas,
+            ..Extras::default()
+        });
         let result = if validate_only {
             self.service.check_change(&self.cx, &change).await.map(drop)
         } else {
-            self.service.change(&self.cx, change, self.deadline).await.map(drop)
+            self.service
+                .change(&self.cx, change, self.deadline)
+                .await
+                .map(drop)
         };
         result.map_err(|error| refused(&error, invalid))
     }

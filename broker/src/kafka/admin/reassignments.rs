@@ -19,7 +19,9 @@ impl Conversation {
         let AlterReassignments { topics, timeout_ms } = AlterReassignments::read(request)?;
         let admin = self.admin(timeout_ms);
         Ok(deferred(async move {
-            let all = admin.change_partitions(topics, "topic.reassign", reassign).await;
+            let all = admin
+                .change_partitions(topics, "topic.reassign", reassign)
+                .await;
             AlterReassignments::respond(&mut to, &all);
             to
         }))
@@ -40,8 +42,17 @@ impl Conversation {
         let service = &self.kafka.service;
         let moving = |entry: &PartitionEntry| is_moving(entry).then(|| entry.clone());
         let Some(named) = named else {
-            let starting = || (Code::RequestTimedOut, "this broker has not joined the cluster yet".into());
-            return Ok(select_partitions(&self.cx, &*service.current_image().ok_or_else(starting)?, moving));
+            let starting = || {
+                (
+                    Code::RequestTimedOut,
+                    "this broker has not joined the cluster yet".into(),
+                )
+            };
+            return Ok(select_partitions(
+                &self.cx,
+                &*service.current_image().ok_or_else(starting)?,
+                moving,
+            ));
         };
         let mut all = Vec::new();
         for (name, indices) in named {
@@ -76,11 +87,18 @@ fn reassign<'a>(
             // `TopicChange::CancelMoves` would cancel those of the topic's other partitions too.
             None if is_moving(entry) => replicas_after_cancel(&topic.entry.config, entry),
             None => {
-                return Err((Code::NoReassignmentInProgress, "the partition is not being reassigned".into()));
+                return Err((
+                    Code::NoReassignmentInProgress,
+                    "the partition is not being reassigned".into(),
+                ));
             }
         };
-        let changed = admin.change(topic, TopicChange::Reassign(vec![(partition, replicas)])).await;
-        changed.map(drop).map_err(|error| refused(&error, Code::InvalidReplicaAssignment))
+        let changed = admin
+            .change(topic, TopicChange::Reassign(vec![(partition, replicas)]))
+            .await;
+        changed
+            .map(drop)
+            .map_err(|error| refused(&error, Code::InvalidReplicaAssignment))
     };
     reassigned.boxed()
 }

@@ -23,14 +23,34 @@ impl Conversation {
 }
 
 impl Admin {
-    async fn purge(&self, (name, partitions): OfTopic<Option<Offset>>) -> OfTopic<Result<Offset, Code>> {
+    async fn purge(
+        &self,
+        (name, partitions): OfTopic<Option<Offset>>,
+    ) -> OfTopic<Result<Offset, Code>> {
         // A negative index becomes one that no topic has.
-        let wanted = partitions.iter().map(|(index, before)| (index.cast_unsigned(), *before)).collect();
-        let results = match self.service.purge(&self.cx, &name, wanted, self.deadline).await {
-            Ok(results) => results.into_iter().map(|result| result.map_err(|error| code(&error))).collect(),
+        let wanted = partitions
+            .iter()
+            .map(|(index, before)| (index.cast_unsigned(), *before))
+            .collect();
+        let results = match self
+            .service
+            .purge(&self.cx, &name, wanted, self.deadline)
+            .await
+        {
+            Ok(results) => results
+                .into_iter()
+                .map(|result| result.map_err(|error| code(&error)))
+                .collect(),
             Err(error) => vec![Err(code(&error)); partitions.len()],
         };
-        (name, partitions.into_iter().map(|(index, _)| index).zip(results).collect())
+        (
+            name,
+            partitions
+                .into_iter()
+                .map(|(index, _)| index)
+                .zip(results)
+                .collect(),
+        )
     }
 }
 

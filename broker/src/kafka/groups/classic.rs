@@ -35,7 +35,8 @@ impl MemberState {
 impl Conversation {
     pub(super) fn join_group(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
         let asked = JoinGroup::read(request, v)?;
-        let refuse = |to, code, member: &str| Ok(now(to, |to| groups::join_group(to, v, Err(code), member)));
+        let refuse =
+            |to, code, member: &str| Ok(now(to, |to| groups::join_group(to, v, Err(code), member)));
         let Some((assignor, _)) = asked.protocols.first().filter(|_| !asked.kind.is_empty()) else {
             return refuse(to, Code::InconsistentGroupProtocol, asked.member);
         };
@@ -46,7 +47,11 @@ impl Conversation {
         let Some(id) = id else {
             return refuse(
                 to,
-                if asked.member.is_empty() { Code::InvalidRequest } else { Code::UnknownMemberId },
+                if asked.member.is_empty() {
+                    Code::InvalidRequest
+                } else {
+                    Code::UnknownMemberId
+                },
                 "",
             );
         };
@@ -55,8 +60,10 @@ impl Conversation {
             *self.member.issued() = Some(id.clone());
             return refuse(to, Code::MemberIdRequired, id.as_str());
         }
-        let protocols =
-            asked.protocols.iter().map(|(name, input)| ((*name).to_owned(), Opaque(input.to_vec().into())));
+        let protocols = asked
+            .protocols
+            .iter()
+            .map(|(name, input)| ((*name).to_owned(), Opaque(input.to_vec().into())));
         let join = Join {
             is_new: asked.member.is_empty() || self.member.issued().as_ref() == Some(&id),
             profile: self.profile(id, assignor),
@@ -84,28 +91,38 @@ impl Conversation {
     pub(super) fn sync_group(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
         let asked = SyncGroup::read(request, v)?;
         let shares = asked.shares.iter().map(|(member, bytes)| {
-            let topics =
-                groups::assigned_topics(bytes).filter(|_| asked.kind.is_none_or(|kind| kind == CONSUMER));
-            ((*member).to_owned(), Opaque(bytes.to_vec().into()), topics.unwrap_or_default())
+            let topics = groups::assigned_topics(bytes)
+                .filter(|_| asked.kind.is_none_or(|kind| kind == CONSUMER));
+            (
+                (*member).to_owned(),
+                Opaque(bytes.to_vec().into()),
+                topics.unwrap_or_default(),
+            )
         });
         let (member, shares) = (member(&asked.member), shares.collect());
         let ((service, cx), state) = (self.caller(), Arc::clone(&self.member));
         Ok(deferred(async move {
             let synced = match service.assignment(&cx, &member).await {
                 Ok(assignment) => {
-                    let indices =
-                        |partitions: Vec<u32>| partitions.into_iter().map(u32::cast_signed).collect();
-                    let topics =
-                        assignment.topics.into_iter().map(|(name, of)| (name.to_string(), indices(of)));
+                    let indices = |partitions: Vec<u32>| {
+                        partitions.into_iter().map(u32::cast_signed).collect()
+                    };
+                    let topics = assignment
+                        .topics
+                        .into_iter()
+                        .map(|(name, of)| (name.to_string(), indices(of)));
                     let share = Opaque(groups::assignment(&topics.collect::<Vec<_>>()));
                     Ok((CONSUMER.to_owned(), assignment.protocol, share))
                 }
-                Err(Refused::Member(MemberError::Unknown)) if service.has_kafka_groups() => {
-                    service.await_share(&cx, &member, shares).await.map_err(Refused::rejoin_if_assigned_to)
-                }
+                Err(Refused::Member(MemberError::Unknown)) if service.has_kafka_groups() => service
+                    .await_share(&cx, &member, shares)
+                    .await
+                    .map_err(Refused::rejoin_if_assigned_to),
                 Err(refused) => Err(refused),
             };
-            state.has_been_member.fetch_or(synced.is_ok(), Ordering::Relaxed);
+            state
+                .has_been_member
+                .fetch_or(synced.is_ok(), Ordering::Relaxed);
             groups::sync_group(&mut to, v, synced.map_err(|refused| member_code(&refused)));
             to
         }))
@@ -118,12 +135,16 @@ impl Conversation {
             let code = match outcome(service.heartbeat(&cx, &member).await) {
                 // librdkafka ignores that error here, and reads on until its session ends. After this one it gives its
                 // partitions up, and is refused when it joins again.
-                Code::GroupAuthorizationFailed if state.has_been_member.swap(false, Ordering::Relaxed) => {
+                Code::GroupAuthorizationFailed
+                    if state.has_been_member.swap(false, Ordering::Relaxed) =>
+                {
                     Code::UnknownMemberId
                 }
                 code => code,
             };
-            state.has_been_member.fetch_or(code == Code::None, Ordering::Relaxed);
+            state
+                .has_been_member
+                .fetch_or(code == Code::None, Ordering::Relaxed);
             groups::heartbeat(&mut to, v, code);
             to
         }))
@@ -135,9 +156,21 @@ impl Conversation {
         Ok(deferred(async move {
             let (mut left, mut code) = (Vec::new(), Code::None);
             for (id, instance) in members {
-                let name = instance.clone().filter(|_| id.is_empty()).unwrap_or_else(|| id.clone());
+                let name = instance
+                    .clone()
+                    .filter(|_| id.is_empty())
+                    .unwrap_or_else(|| id.clone());
                 match outcome(
-                    service.leave(&cx, &Member { group: group.clone(), name, generation: -1 }).await,
+                    service
+                        .leave(
+                            &cx,
+                            &Member {
+                                group: group.clone(),
+                                name,
+                                generation: -1,
+                            },
+                        )
+                        .await,
                 ) {
                     own @ (Code::None | Code::UnknownMemberId | Code::FencedInstanceId) => {
                         left.push((id, instance, own))
@@ -163,8 +196,15 @@ async fn join_either(
     topics: Option<Subscriptions>,
     is_standard: bool,
 ) -> Result<Joined, Refused> {
-    let by_member = async || service.join_to_assign(cx, group, join.clone()).await.map(Joined::ByMember);
-    let Some(topics) = topics else { return by_member().await };
+    let by_member = async || {
+        service
+            .join_to_assign(cx, group, join.clone())
+            .await
+            .map(Joined::ByMember)
+    };
+    let Some(topics) = topics else {
+        return by_member().await;
+    };
     if !is_standard && service.await_kafka_groups().await {
         match by_member().await {
             Err(Refused::Member(MemberError::Coordinator(GroupError::Polls))) => {}
@@ -172,7 +212,9 @@ async fn join_either(
         }
     }
     match service.join(cx, group, &join, topics).await {
-        Err(Refused::Member(MemberError::Coordinator(GroupError::ClientAssigned))) => by_member().await,
+        Err(Refused::Member(MemberError::Coordinator(GroupError::ClientAssigned))) => {
+            by_member().await
+        }
         joined => joined.map(|number| Joined::ByCoordinator(number, join.profile.assignor.clone())),
     }
 }

@@ -16,22 +16,48 @@ const INTERVAL_MS: i32 = 3_000;
 const WAITING_INTERVAL_MS: i32 = 500;
 
 impl Conversation {
-    pub(super) fn consumer_heartbeat(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
+    pub(super) fn consumer_heartbeat(
+        &self,
+        request: &mut Reader<'_>,
+        mut to: Writer,
+        v: i16,
+    ) -> Begun {
         let asked = consumer::Heartbeat::read(request, v)?;
-        let (group, changed) = (asked.group.clone(), (asked.names.is_some(), asked.pattern.is_some()));
+        let (group, changed) = (
+            asked.group.clone(),
+            (asked.names.is_some(), asked.pattern.is_some()),
+        );
         let heartbeat = match self.checked_heartbeat(asked, v) {
             Ok(heartbeat) => heartbeat,
             Err((code, reason)) => {
-                return Ok(now(to, |to| consumer::assigned(to, Err((code, reason.to_owned())))));
+                return Ok(now(to, |to| {
+                    consumer::assigned(to, Err((code, reason.to_owned())))
+                }));
             }
         };
         let (service, cx) = self.caller();
         Ok(deferred(async move {
             let member = Some(heartbeat.profile.id.to_string());
-            let result = match service.consumer_heartbeat(&cx, &group, heartbeat, changed).await {
-                Ok(Outcome::Assigned { epoch, partitions, is_waiting }) => {
-                    let interval_ms = if is_waiting { WAITING_INTERVAL_MS } else { INTERVAL_MS };
-                    Ok(Assigned { member, epoch, interval_ms, partitions })
+            let result = match service
+                .consumer_heartbeat(&cx, &group, heartbeat, changed)
+                .await
+            {
+                Ok(Outcome::Assigned {
+                    epoch,
+                    partitions,
+                    is_waiting,
+                }) => {
+                    let interval_ms = if is_waiting {
+                        WAITING_INTERVAL_MS
+                    } else {
+                        INTERVAL_MS
+                    };
+                    Ok(Assigned {
+                        member,
+                        epoch,
+                        interval_ms,
+                        partitions,
+                    })
                 }
                 Ok(_) => Err(refusal(&GroupError::Unavailable.into())),
                 Err(refused) => Err(refusal(&refused)),
@@ -46,15 +72,29 @@ impl Conversation {
         asked: consumer::Heartbeat,
         v: i16,
     ) -> Result<Heartbeat, (Code, &'static str)> {
-        asked.check(v).map_err(|reason| (Code::InvalidRequest, reason))?;
-        if asked.assignor.as_deref().is_some_and(|assignor| ![UNIFORM, RANGE].contains(&assignor)) {
-            return Err((Code::UnsupportedAssignor, "the supported assignors are uniform and range"));
+        asked
+            .check(v)
+            .map_err(|reason| (Code::InvalidRequest, reason))?;
+        if asked
+            .assignor
+            .as_deref()
+            .is_some_and(|assignor| ![UNIFORM, RANGE].contains(&assignor))
+        {
+            return Err((
+                Code::UnsupportedAssignor,
+                "the supported assignors are uniform and range",
+            ));
         }
         let valid = |text: String| {
-            let reason = "member ids and instance ids have 1 to 255 bytes, without control characters";
+            let reason =
+                "member ids and instance ids have 1 to 255 bytes, without control characters";
             ConsumerId::try_from(text).map_err(|_| (Code::InvalidRequest, reason))
         };
-        let id = if asked.member.is_empty() { uuid::Uuid::new_v4().to_string() } else { asked.member };
+        let id = if asked.member.is_empty() {
+            uuid::Uuid::new_v4().to_string()
+        } else {
+            asked.member
+        };
         Ok(Heartbeat {
             profile: self.profile(valid(id)?, &asked.assignor.unwrap_or_default()),
             instance: asked.instance.map(valid).transpose()?,

@@ -39,7 +39,11 @@ impl Conversation {
                 let described = described(&service, &cx, &name).await;
                 all.push((name, described));
             }
-            let write = if api == Api::DescribeGroups { describe::classic } else { describe::consumer };
+            let write = if api == Api::DescribeGroups {
+                describe::classic
+            } else {
+                describe::consumer
+            };
             write(&mut to, v, &all);
             to
         }))
@@ -60,20 +64,28 @@ impl Conversation {
 }
 
 async fn described(service: &Service, cx: &Context, name: &str) -> Result<Described, Code> {
-    let (group, image) =
-        service.group_state(cx, name, true).await.map_err(|refused| member_code(&refused))?;
+    let (group, image) = service
+        .group_state(cx, name, true)
+        .await
+        .map_err(|refused| member_code(&refused))?;
     let group = group.ok_or(Code::GroupIdNotFound)?;
     let ids = group.members.iter().flat_map(|member| {
         let joined = member.details.iter().flat_map(|details| &details.topics);
         joined.chain(member.assigned.iter().map(|(topic, _)| topic))
     });
-    let topics = ids.filter_map(|id| Some((*id, image.topics.get(id)?.name.to_string()))).collect();
+    let topics = ids
+        .filter_map(|id| Some((*id, image.topics.get(id)?.name.to_string())))
+        .collect();
     Ok(Described { group, topics })
 }
 
 async fn deleted(service: &Service, cx: &Context, name: &str) -> Code {
-    let Ok(group) = GroupId::try_from(name) else { return Code::InvalidGroupId };
-    let Err(error) = delete(service, cx, &group).await else { return Code::None };
+    let Ok(group) = GroupId::try_from(name) else {
+        return Code::InvalidGroupId;
+    };
+    let Err(error) = delete(service, cx, &group).await else {
+        return Code::None;
+    };
     match (error.code(), error.0.status) {
         (ErrorCode::GroupNotFound, _) => Code::GroupIdNotFound,
         (ErrorCode::GroupNotEmpty, _) => Code::NonEmptyGroup,

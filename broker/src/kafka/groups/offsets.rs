@@ -36,7 +36,9 @@ impl Conversation {
         let (group, places) = offsets::delete(request)?;
         let (service, cx) = self.caller();
         Ok(deferred(async move {
-            let all: Vec<_> = flat(&places).map(|(name, partition, ())| (name, partition)).collect();
+            let all: Vec<_> = flat(&places)
+                .map(|(name, partition, ())| (name, partition))
+                .collect();
             match service.delete_offsets(&cx, &group, &all).await {
                 Ok(results) => {
                     let codes = results.into_iter().map(outcome).collect();
@@ -54,8 +56,10 @@ impl Conversation {
         Ok(deferred(async move {
             let (mut all, mut wanted) = (Vec::new(), wanted.into_iter());
             while wanted.len() > 0 {
-                let some =
-                    wanted.by_ref().take(LOOKUPS_MAX).map(|asked| positions(&service, &cx, asked, stable));
+                let some = wanted
+                    .by_ref()
+                    .take(LOOKUPS_MAX)
+                    .map(|asked| positions(&service, &cx, asked, stable));
                 all.extend(join_all(some).await);
             }
             offsets::positions(&mut to, v, &all);
@@ -65,16 +69,24 @@ impl Conversation {
 }
 
 pub(in crate::kafka) fn flat<T>(places: &Places<T>) -> impl Iterator<Item = (&str, u32, &T)> {
-    places
-        .iter()
-        .flat_map(|(name, all)| all.iter().map(move |(index, it)| (name.as_str(), index.cast_unsigned(), it)))
+    places.iter().flat_map(|(name, all)| {
+        all.iter()
+            .map(move |(index, it)| (name.as_str(), index.cast_unsigned(), it))
+    })
 }
 
 /// Pairs the partitions of a request with their results, which are in the order of [`flat`].
 pub(in crate::kafka) fn with_codes<T, C>(places: &Places<T>, codes: Vec<C>) -> Places<C> {
     let mut codes = codes.into_iter();
     let of_topic = |(name, partitions): &(String, Vec<(i32, T)>)| {
-        (name.clone(), partitions.iter().map(|(index, _)| *index).zip(&mut codes).collect())
+        (
+            name.clone(),
+            partitions
+                .iter()
+                .map(|(index, _)| *index)
+                .zip(&mut codes)
+                .collect(),
+        )
     };
     places.iter().map(of_topic).collect()
 }
@@ -84,40 +96,74 @@ async fn positions(service: &Service, cx: &Context, asked: Wanted, stable: bool)
     // Version 1 has no error code for the group, and a missing partition would read as "no offset".
     let refused = |code| {
         let failed = |indices: &[i32]| indices.iter().map(|index| (*index, Err(code))).collect();
-        let topics = asked.topics.iter().flatten().map(|(name, indices)| (name.clone(), failed(indices)));
-        Positions { group: asked.group.clone(), code, topics: topics.collect() }
+        let topics = asked
+            .topics
+            .iter()
+            .flatten()
+            .map(|(name, indices)| (name.clone(), failed(indices)));
+        Positions {
+            group: asked.group.clone(),
+            code,
+            topics: topics.collect(),
+        }
     };
-    let (described, image) = match service.group_state(cx, &asked.group, asked.member.is_some()).await {
+    let (described, image) = match service
+        .group_state(cx, &asked.group, asked.member.is_some())
+        .await
+    {
         Ok((described, image)) => (described.unwrap_or_default(), image),
         Err(error) => return refused(member_code(&error)),
     };
     if let Err(code) = asked.check_member(&described) {
         return refused(code);
     }
-    let GroupDescription { committed, annotations, pending, .. } = described;
-    let mut annotations: BTreeMap<_, _> =
-        annotations.into_iter().map(|(topic, index, it)| ((topic, index), it)).collect();
+    let GroupDescription {
+        committed,
+        annotations,
+        pending,
+        ..
+    } = described;
+    let mut annotations: BTreeMap<_, _> = annotations
+        .into_iter()
+        .map(|(topic, index, it)| ((topic, index), it))
+        .collect();
     let mut known: BTreeMap<String, BTreeMap<i32, Result<Committed, Code>>> = BTreeMap::new();
     for (topic, partition, finished) in committed {
-        let Some(entry) = image.topics.get(&topic) else { continue };
+        let Some(entry) = image.topics.get(&topic) else {
+            continue;
+        };
         let annotation = annotations.remove(&(topic, partition)).unwrap_or_default();
         let of_topic = known.entry(entry.name.to_string()).or_default();
-        of_topic.insert(partition.cast_signed(), Ok(Committed { next: finished + 1, annotation }));
+        of_topic.insert(
+            partition.cast_signed(),
+            Ok(Committed {
+                next: finished + 1,
+                annotation,
+            }),
+        );
     }
     for (topic, partition) in pending.into_iter().filter(|_| stable) {
-        let Some(entry) = image.topics.get(&topic) else { continue };
+        let Some(entry) = image.topics.get(&topic) else {
+            continue;
+        };
         let of_topic = known.entry(entry.name.to_string()).or_default();
         of_topic.insert(partition.cast_signed(), Err(Code::UnstableOffsetCommit));
     }
     let topics = match asked.topics {
         None => {
             let found = |(index, committed): (i32, Result<_, _>)| (index, committed.map(Some));
-            known.into_iter().map(|(name, of)| (name, of.into_iter().map(found).collect())).collect()
+            known
+                .into_iter()
+                .map(|(name, of)| (name, of.into_iter().map(found).collect()))
+                .collect()
         }
         Some(wanted) => {
             let topic = |(name, indices): (String, Vec<i32>)| {
                 // A topic that does not exist has no offsets.
-                let seen = match service.topic_to_describe(cx, &name).map_err(|error| topic_code(&error)) {
+                let seen = match service
+                    .topic_to_describe(cx, &name)
+                    .map_err(|error| topic_code(&error))
+                {
                     Ok(_) | Err(Code::UnknownTopicOrPartition) => Ok(()),
                     Err(code) => Err(code),
                 };
@@ -133,5 +179,9 @@ async fn positions(service: &Service, cx: &Context, asked: Wanted, stable: bool)
             wanted.into_iter().map(topic).collect()
         }
     };
-    Positions { group: asked.group, code: Code::None, topics }
+    Positions {
+        group: asked.group,
+        code: Code::None,
+        topics,
+    }
 }

@@ -27,15 +27,22 @@ pub(super) fn number_for(
 ) -> Result<Option<TransactionNumber>, Produced> {
     let why = "an earlier batch of the transaction must be sent again first";
     let verified = verdict.as_ref().map_err(Produced::clone)?;
-    verified.get(&at).copied().ok_or_else(|| refused(Code::NotEnoughReplicas, why))
+    verified
+        .get(&at)
+        .copied()
+        .ok_or_else(|| refused(Code::NotEnoughReplicas, why))
 }
 
 impl Conversation {
     /// Asks the coordinator once for all partitions. The next request waits meanwhile, which keeps batches in order.
     pub(super) async fn verify(&mut self, asked: &Produce<'_>, v: i16) -> Verdict {
         let batches = asked.topics.iter().flat_map(|(_, partitions)| partitions);
-        let producers: Vec<_> = batches.filter_map(|(_, records)| producer_of(records)).collect();
-        let Some(producer) = producers.first().copied() else { return Ok(Verified::new()) };
+        let producers: Vec<_> = batches
+            .filter_map(|(_, records)| producer_of(records))
+            .collect();
+        let Some(producer) = producers.first().copied() else {
+            return Ok(Verified::new());
+        };
         let Some(id) = asked.transactional_id else {
             let why = "a transactional batch requires a transactional id";
             return Err(refused(Code::TransactionalIdAuthorizationFailed, why));
@@ -45,38 +52,66 @@ impl Conversation {
             return Err(refused(Code::InvalidProducerIdMapping, why));
         }
         if asked.acks != -1 {
-            return Err(refused(Code::InvalidRequiredAcks, "transactions require acks=all"));
+            return Err(refused(
+                Code::InvalidRequiredAcks,
+                "transactions require acks=all",
+            ));
         }
         let batches = self.batches_in_order(asked);
         let partitions: Vec<_> = batches.iter().map(|(at, _)| *at).collect();
         let (service, forward) = (&self.kafka.service, self.kafka.outside.is_some());
-        let by = Transactor { id, producer, is_version_2: is_version_2(Api::Produce, v), forward };
+        let by = Transactor {
+            id,
+            producer,
+            is_version_2: is_version_2(Api::Produce, v),
+            forward,
+        };
         let verdict = service
             .verify_partitions(&self.cx, by, &partitions, &mut self.producing.confirmed)
             .await
             .map_err(|why| match transactions::code(&why, Api::Produce, v) {
-                code @ Code::NotEnoughReplicas if !service.has_transactions() => refused(code, NOT_ENABLED),
-                code => refused(code, format!("the batch could not be added to its transaction: {why}")),
+                code @ Code::NotEnoughReplicas if !service.has_transactions() => {
+                    refused(code, NOT_ENABLED)
+                }
+                code => refused(
+                    code,
+                    format!("the batch could not be added to its transaction: {why}"),
+                ),
             });
         match verdict.as_ref().err().map(|refusal| refusal.code) {
             Some(Code::NotEnoughReplicas | Code::ConcurrentTransactions) => {
                 self.producing.unverified.extend(batches)
             }
-            _ => partitions.iter().for_each(|at| _ = self.producing.unverified.remove(at)),
+            _ => partitions
+                .iter()
+                .for_each(|at| _ = self.producing.unverified.remove(at)),
         }
         verdict
     }
 
     /// Returns the transactional batches that the caller may publish, except those behind an [`Unverified`] one.
-    fn batches_in_order(&self, asked: &Produce<'_>) -> Vec<(TopicPartition, (LeaderEpoch, Producer))> {
+    fn batches_in_order(
+        &self,
+        asked: &Produce<'_>,
+    ) -> Vec<(TopicPartition, (LeaderEpoch, Producer))> {
         let mut all = Vec::new();
         for (name, partitions) in &asked.topics {
-            let Ok(topic) = self.kafka.service.topic_to_publish(&self.cx, name) else { continue };
+            let Ok(topic) = self.kafka.service.topic_to_publish(&self.cx, name) else {
+                continue;
+            };
             all.extend(partitions.iter().filter_map(|(index, records)| {
                 let batch = producer_of(records).and(Producer::of_kafka(records))?;
                 let at = topic.partition(index.cast_unsigned()).ok()?;
-                let leader_epoch = topic.entry.partitions.get(usize::try_from(*index).ok()?)?.leader_epoch;
-                let failed = self.producing.unverified.get(&at).filter(|(then, _)| *then == leader_epoch);
+                let leader_epoch = topic
+                    .entry
+                    .partitions
+                    .get(usize::try_from(*index).ok()?)?
+                    .leader_epoch;
+                let failed = self
+                    .producing
+                    .unverified
+                    .get(&at)
+                    .filter(|(then, _)| *then == leader_epoch);
                 (!is_early(failed.map(|(_, failed)| *failed), Some(batch)))
                     .then_some((at, (leader_epoch, batch)))
             }));

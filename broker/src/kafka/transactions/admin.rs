@@ -19,7 +19,12 @@ const LOOKUPS_MAX: usize = 32;
 const MARKERS_MAX: usize = 32;
 
 impl Conversation {
-    pub(super) fn list_transactions(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
+    pub(super) fn list_transactions(
+        &self,
+        request: &mut Reader<'_>,
+        mut to: Writer,
+        v: i16,
+    ) -> Begun {
         let (asked, (service, cx)) = (ListTransactions::read(request, v)?, self.caller());
         // Clients ask every broker that they know.
         let all = self.kafka.outside.is_some();
@@ -30,7 +35,11 @@ impl Conversation {
                 // After any other code, Java's admin client gives up on this broker.
                 let listed = service.list_transactions(&cx, all).await;
                 let mut listed = listed.map_err(|_| Code::CoordinatorLoadInProgress)?;
-                listed.retain(|(id, _)| pattern.as_ref().is_none_or(|pattern| pattern.is_match(id.as_str())));
+                listed.retain(|(id, _)| {
+                    pattern
+                        .as_ref()
+                        .is_none_or(|pattern| pattern.is_match(id.as_str()))
+                });
                 Ok(listed)
             };
             let listed = listed.await;
@@ -46,7 +55,11 @@ impl Conversation {
             for some in ids.chunks(LOOKUPS_MAX) {
                 results.extend(join_all(some.iter().map(|id| describe(&service, &cx, id))).await);
             }
-            admin::described(&mut to, &Vec::from_iter(ids.into_iter().zip(results)), crate::clock::wall_ms());
+            admin::described(
+                &mut to,
+                &Vec::from_iter(ids.into_iter().zip(results)),
+                crate::clock::wall_ms(),
+            );
             to
         }))
     }
@@ -58,7 +71,10 @@ impl Conversation {
             let mut results = Vec::new();
             for at in Vec::from_iter(flat(&places).map(|(name, partition, ())| (name, partition))) {
                 results.push(
-                    service.active_producers(&cx, at, forward).await.map_err(|error| topic_code(&error)),
+                    service
+                        .active_producers(&cx, at, forward)
+                        .await
+                        .map_err(|error| topic_code(&error)),
                 );
             }
             admin::producers(&mut to, &with_codes(&places, results));
@@ -68,12 +84,15 @@ impl Conversation {
 
     pub(super) fn write_markers(&self, request: &mut Reader<'_>, mut to: Writer) -> Begun {
         let (markers, (service, cx)) = (admin::write_markers(request)?, self.caller());
-        let is_too_large = markers.iter().flat_map(|(_, places)| flat(places)).count() > MARKERS_MAX;
+        let is_too_large =
+            markers.iter().flat_map(|(_, places)| flat(places)).count() > MARKERS_MAX;
         Ok(deferred(async move {
             let mut all = Vec::new();
             for ((producer, commits), places) in markers {
                 let mut codes = Vec::new();
-                for at in Vec::from_iter(flat(&places).map(|(name, partition, ())| (name, partition))) {
+                for at in
+                    Vec::from_iter(flat(&places).map(|(name, partition, ())| (name, partition)))
+                {
                     // Only a coordinator commits.
                     codes.push(if commits || is_too_large {
                         Code::InvalidRequest
@@ -95,15 +114,27 @@ impl Conversation {
 }
 
 async fn describe(service: &Service, cx: &Context, id: &str) -> Result<Described, Code> {
-    let described = service.describe_transaction(cx, id).await.map_err(|error| match error.0.status {
-        401 | 403 => Code::TransactionalIdAuthorizationFailed,
-        _ => Code::CoordinatorNotAvailable,
-    })?;
+    let described = service
+        .describe_transaction(cx, id)
+        .await
+        .map_err(|error| match error.0.status {
+            401 | 403 => Code::TransactionalIdAuthorizationFailed,
+            _ => Code::CoordinatorNotAvailable,
+        })?;
     let described = described.ok_or(Code::TransactionalIdNotFound)?;
-    let image = service.current_image().ok_or(Code::CoordinatorNotAvailable)?;
-    let topics = described.participants.topics.iter().filter_map(|(topic, partitions)| {
-        Some((image.topics.get(topic)?.name.to_string(), partitions.iter().copied().collect()))
-    });
+    let image = service
+        .current_image()
+        .ok_or(Code::CoordinatorNotAvailable)?;
+    let topics = described
+        .participants
+        .topics
+        .iter()
+        .filter_map(|(topic, partitions)| {
+            Some((
+                image.topics.get(topic)?.name.to_string(),
+                partitions.iter().copied().collect(),
+            ))
+        });
     let topics = topics.collect();
     Ok((described, topics))
 }

@@ -35,7 +35,9 @@ pub(crate) struct Forged;
 
 /// Returns a value that only the two ends of this TLS session know (RFC 8446, section 7.5).
 pub(crate) fn session_of<Side>(connection: &rustls::ConnectionCommon<Side>) -> Option<String> {
-    let exported = connection.export_keying_material([0; 32], b"EXPERIMENTAL pubsub link", None).ok()?;
+    let exported = connection
+        .export_keying_material([0; 32], b"EXPERIMENTAL pubsub link", None)
+        .ok()?;
     Some(BASE64_STANDARD.encode(exported))
 }
 
@@ -43,10 +45,14 @@ impl Groups {
     /// Begins with the challenge. Without a secret nothing is signed. With a `session`, a sender signs only its first group, and a
     /// receiver accepts that.
     pub(crate) fn new(secret: Option<&PeerSecret>, challenge: &str, session: Option<&str>) -> Self {
-        let once = secret
-            .zip(session)
-            .map(|(secret, session)| secret.derived(METHOD_IN_TLS, &format!("{challenge}{session}")));
-        Self { key: secret.map(|secret| secret.derived(METHOD, challenge)), once, count: 0 }
+        let once = secret.zip(session).map(|(secret, session)| {
+            secret.derived(METHOD_IN_TLS, &format!("{challenge}{session}"))
+        });
+        Self {
+            key: secret.map(|secret| secret.derived(METHOD, challenge)),
+            once,
+            count: 0,
+        }
     }
 
     /// Leaves room for the head of a group and returns where it is.
@@ -63,7 +69,11 @@ impl Groups {
             return out.truncate(start);
         }
         let (head, frames) = out[start..].split_at_mut(HEAD_BYTES);
-        head[..LENGTH_BYTES].copy_from_slice(&u32::try_from(length).expect("groups are short").to_le_bytes());
+        head[..LENGTH_BYTES].copy_from_slice(
+            &u32::try_from(length)
+                .expect("groups are short")
+                .to_le_bytes(),
+        );
         if let Some(key) = self.once.as_ref().or(self.key.as_ref()) {
             let signature = key.sign(METHOD, &self.count.to_string(), frames);
             head[LENGTH_BYTES..].copy_from_slice(signature.as_bytes());
@@ -79,7 +89,9 @@ impl Groups {
     /// # Errors
     /// [`Forged`]: the link must be closed.
     pub(crate) fn take(&mut self, input: &mut BytesMut) -> Result<Option<BytesMut>, Forged> {
-        let Some(mut head) = input.get(..HEAD_BYTES) else { return Ok(None) };
+        let Some(mut head) = input.get(..HEAD_BYTES) else {
+            return Ok(None);
+        };
         let length = usize::try_from(head.get_u32_le()).unwrap_or(usize::MAX);
         if length > GROUP_BYTES_MAX {
             return Err(Forged);
@@ -125,31 +137,60 @@ mod tests {
     #[test]
     fn groups_are_taken_in_their_order_and_only_once() {
         let secret = secret("the secret of this cluster");
-        let (mut here, mut there) =
-            (Groups::new(secret.as_ref(), "7", None), Groups::new(secret.as_ref(), "7", None));
+        let (mut here, mut there) = (
+            Groups::new(secret.as_ref(), "7", None),
+            Groups::new(secret.as_ref(), "7", None),
+        );
         let groups = [b"one", b"two"].map(|frames| sent(&mut here, frames));
         assert_eq!(sent(&mut here, b""), BytesMut::new());
         let mut half = BytesMut::from(&groups[0][..40]);
         assert_eq!(there.take(&mut half), Ok(None));
-        assert_eq!(there.take(&mut groups[1].clone()), Err(Forged), "the first is missing");
-        assert_eq!(there.take(&mut groups[0].clone()).unwrap().unwrap(), &b"one"[..]);
+        assert_eq!(
+            there.take(&mut groups[1].clone()),
+            Err(Forged),
+            "the first is missing"
+        );
+        assert_eq!(
+            there.take(&mut groups[0].clone()).unwrap().unwrap(),
+            &b"one"[..]
+        );
         assert_eq!(there.take(&mut groups[0].clone()), Err(Forged), "again");
-        assert_eq!(there.take(&mut groups[1].clone()).unwrap().unwrap(), &b"two"[..]);
+        assert_eq!(
+            there.take(&mut groups[1].clone()).unwrap().unwrap(),
+            &b"two"[..]
+        );
     }
 
     #[test]
     fn nobody_without_the_secret_or_with_another_challenge_is_heard() {
         let ours = secret("the secret of this cluster");
-        for (theirs, challenge) in
-            [(secret("another secret, also long"), "7"), (ours.clone(), "8"), (None, "7")]
-        {
-            let mut group = sent(&mut Groups::new(theirs.as_ref(), challenge, None), b"frames");
-            assert_eq!(Groups::new(ours.as_ref(), "7", None).take(&mut group), Err(Forged));
+        for (theirs, challenge) in [
+            (secret("another secret, also long"), "7"),
+            (ours.clone(), "8"),
+            (None, "7"),
+        ] {
+            let mut group = sent(
+                &mut Groups::new(theirs.as_ref(), challenge, None),
+                b"frames",
+            );
+            assert_eq!(
+                Groups::new(ours.as_ref(), "7", None).take(&mut group),
+                Err(Forged)
+            );
         }
         let mut group = sent(&mut Groups::new(None, "", None), b"frames");
-        assert!(Groups::new(None, "", None).take(&mut group).unwrap().is_some());
+        assert!(
+            Groups::new(None, "", None)
+                .take(&mut group)
+                .unwrap()
+                .is_some()
+        );
         let mut request = BytesMut::from(&[b'G'; 100][..]);
-        assert_eq!(Groups::new(None, "", None).take(&mut request), Err(Forged), "that many bytes can't be");
+        assert_eq!(
+            Groups::new(None, "", None).take(&mut request),
+            Err(Forged),
+            "that many bytes can't be"
+        );
     }
 
     #[test]
@@ -157,9 +198,16 @@ mod tests {
         let ours = secret("the secret of this cluster");
         let groups = |secret: &Option<PeerSecret>, once| Groups::new(secret.as_ref(), "7", once);
         let unsigned = || sent(&mut groups(&None, None), b"two");
-        let (mut sender, mut receiver) = (groups(&ours, Some("session")), groups(&ours, Some("session")));
+        let (mut sender, mut receiver) = (
+            groups(&ours, Some("session")),
+            groups(&ours, Some("session")),
+        );
         let mut first = sent(&mut sender, b"one");
-        assert_eq!(groups(&ours, None).take(&mut first.clone()), Err(Forged), "not on a plain connection");
+        assert_eq!(
+            groups(&ours, None).take(&mut first.clone()),
+            Err(Forged),
+            "not on a plain connection"
+        );
         assert_eq!(
             groups(&ours, Some("another")).take(&mut first.clone()),
             Err(Forged),
@@ -167,16 +215,38 @@ mod tests {
         );
         assert!(receiver.take(&mut first).unwrap().is_some());
         assert_eq!(sent(&mut sender, b"two"), unsigned());
-        assert_eq!(receiver.take(&mut unsigned()).unwrap().unwrap(), &b"two"[..]);
+        assert_eq!(
+            receiver.take(&mut unsigned()).unwrap().unwrap(),
+            &b"two"[..]
+        );
 
         // A sender of the previous release signs every group, and must go on doing so.
         let (mut sender, mut receiver) = (groups(&ours, None), groups(&ours, Some("session")));
-        assert!(receiver.take(&mut sent(&mut sender, b"one")).unwrap().is_some());
+        assert!(
+            receiver
+                .take(&mut sent(&mut sender, b"one"))
+                .unwrap()
+                .is_some()
+        );
         assert_eq!(receiver.take(&mut unsigned()), Err(Forged));
-        assert!(receiver.take(&mut sent(&mut sender, b"two")).unwrap().is_some());
+        assert!(
+            receiver
+                .take(&mut sent(&mut sender, b"two"))
+                .unwrap()
+                .is_some()
+        );
 
-        let mut foreign = sent(&mut groups(&secret("another secret, also long"), Some("session")), b"one");
-        assert_eq!(groups(&ours, Some("session")).take(&mut foreign), Err(Forged));
-        assert_eq!(groups(&ours, Some("session")).take(&mut unsigned()), Err(Forged));
+        let mut foreign = sent(
+            &mut groups(&secret("another secret, also long"), Some("session")),
+            b"one",
+        );
+        assert_eq!(
+            groups(&ours, Some("session")).take(&mut foreign),
+            Err(Forged)
+        );
+        assert_eq!(
+            groups(&ours, Some("session")).take(&mut unsigned()),
+            Err(Forged)
+        );
     }
 }

@@ -14,32 +14,54 @@ use pubsub_core::wire::error::ErrorCode;
 impl Service {
     /// Returns the replication factor of a topic that is created without one.
     pub(crate) fn default_replication_factor(&self) -> u32 {
-        self.broker.image().map_or(1, |image| control::default_replication_factor(&image))
+        self.broker
+            .image()
+            .map_or(1, |image| control::default_replication_factor(&image))
     }
 }
 
 /// Builds a change's command from the controller's image.
-pub(super) async fn command(service: &Service, image: &Image, change: &Change) -> ServiceResult<Command> {
+pub(super) async fn command(
+    service: &Service,
+    image: &Image,
+    change: &Change,
+) -> ServiceResult<Command> {
     Ok(match change.clone() {
-        Change::Topic { name, owner_uid, change, extras } => {
-            topic_command(service, image, name, owner_uid, (*change, extras)).await?
-        }
-        Change::SetTenant(name, tenant) => Command::SetTenant { name, tenant: Some(tenant) },
+        Change::Topic {
+            name,
+            owner_uid,
+            change,
+            extras,
+        } => topic_command(service, image, name, owner_uid, (*change, extras)).await?,
+        Change::SetTenant(name, tenant) => Command::SetTenant {
+            name,
+            tenant: Some(tenant),
+        },
         Change::DeleteTenant(name) if !image.tenants.contains_key(&name) => {
             return Err(tenant_not_found(&name));
         }
         Change::DeleteTenant(name) => Command::SetTenant { name, tenant: None },
         Change::ForgetBroker(broker) => Command::ForgetBroker { broker },
-        Change::StartRebalance => Command::Rebalance { request: Rebalance::Start },
-        Change::CancelRebalance => Command::Rebalance { request: Rebalance::Cancel },
+        Change::StartRebalance => Command::Rebalance {
+            request: Rebalance::Start,
+        },
+        Change::CancelRebalance => Command::Rebalance {
+            request: Rebalance::Cancel,
+        },
         Change::Drain(broker) => Command::Drain { broker },
         Change::CancelDrain(broker) => Command::CancelDrain { broker },
-        Change::SetGrant(name, grant) => Command::SetGrant { name, grant: Some(grant) },
+        Change::SetGrant(name, grant) => Command::SetGrant {
+            name,
+            grant: Some(grant),
+        },
         Change::DeleteGrant(name) if image.grants.contains_key(&name) => {
             Command::SetGrant { name, grant: None }
         }
         Change::DeleteGrant(name) => {
-            return Err(ServiceError::new(ErrorCode::GrantNotFound, format!("there is no grant {name:?}")));
+            return Err(ServiceError::new(
+                ErrorCode::GrantNotFound,
+                format!("there is no grant {name:?}"),
+            ));
         }
         Change::RecordBackup(at_ms) => Command::RecordBackup { at_ms },
         Change::SetAccountKeys(keys) => Command::SetAccountKeys { keys },
@@ -55,22 +77,49 @@ async fn topic_command(
 ) -> ServiceResult<Command> {
     let owned = name.clone();
     let extended = |wanted| {
-        if extras.is_empty() { wanted } else { Command::WithExtras { extras, wanted: Box::new(wanted) } }
+        if extras.is_empty() {
+            wanted
+        } else {
+            Command::WithExtras {
+                extras,
+                wanted: Box::new(wanted),
+            }
+        }
     };
     let wanted = match change {
-        TopicChange::Create { request, id, take_ownership } => Command::CreateTopic {
+        TopicChange::Create {
+            request,
+            id,
+            take_ownership,
+        } => Command::CreateTopic {
             name,
             id,
             settings: request.settings(),
             leader: request.owner_id,
             take_ownership,
         },
-        TopicChange::Alter { settings, take_ownership } => {
-            return Ok(extended(Command::AlterTopic { name, change: settings, owner_uid, take_ownership }));
+        TopicChange::Alter {
+            settings,
+            take_ownership,
+        } => {
+            return Ok(extended(Command::AlterTopic {
+                name,
+                change: settings,
+                owner_uid,
+                take_ownership,
+            }));
         }
         TopicChange::Delete { if_empty } => {
-            let empty = if if_empty { Some(empty(service, image, &name).await?) } else { None };
-            return Ok(extended(Command::DeleteTopic { name, owner_uid, empty }));
+            let empty = if if_empty {
+                Some(empty(service, image, &name).await?)
+            } else {
+                None
+            };
+            return Ok(extended(Command::DeleteTopic {
+                name,
+                owner_uid,
+                empty,
+            }));
         }
         TopicChange::AddReplica(broker) => {
             check_addition(image, &name, broker)?;
@@ -83,25 +132,49 @@ async fn topic_command(
         TopicChange::Reassign(moves) => Command::Reassign { name, moves },
         TopicChange::Unpin => Command::Unpin { name },
         TopicChange::CancelMoves => Command::CancelMoves { name },
-        TopicChange::Elect { partition, broker, unclean } => {
-            Command::Elect { name, partition, broker, unclean }
-        }
+        TopicChange::Elect {
+            partition,
+            broker,
+            unclean,
+        } => Command::Elect {
+            name,
+            partition,
+            broker,
+            unclean,
+        },
     };
     let wanted = extended(wanted);
     Ok(match owner_uid {
-        Some(owner_uid) => Command::ForOwner { name: owned, owner_uid, wanted: Box::new(wanted) },
+        Some(owner_uid) => Command::ForOwner {
+            name: owned,
+            owner_uid,
+            wanted: Box::new(wanted),
+        },
         None => wanted,
     })
 }
 
 fn check_addition(image: &Image, name: &TopicName, broker: BrokerId) -> ServiceResult<()> {
-    let (_, entry) = image.topic_by_name(name).ok_or_else(|| topic_not_found(name.as_str()))?;
+    let (_, entry) = image
+        .topic_by_name(name)
+        .ok_or_else(|| topic_not_found(name.as_str()))?;
     if !image.brokers.contains_key(&broker) {
         return Err(refusal(&Refusal::BrokerNotFound { broker }));
     }
-    if entry.partitions.iter().all(|partition| holds(partition, broker)) {
-        let owner = entry.partitions.first().is_some_and(|first| first.leader == Some(broker));
-        let what = if owner { "already the owner" } else { "already a replica" };
+    if entry
+        .partitions
+        .iter()
+        .all(|partition| holds(partition, broker))
+    {
+        let owner = entry
+            .partitions
+            .first()
+            .is_some_and(|first| first.leader == Some(broker));
+        let what = if owner {
+            "already the owner"
+        } else {
+            "already a replica"
+        };
         return Err(ServiceError::new(
             ErrorCode::InvalidReplicas,
             format!("Broker {broker} is {what} of topic {name}"),
@@ -111,8 +184,13 @@ fn check_addition(image: &Image, name: &TopicName, broker: BrokerId) -> ServiceR
 }
 
 fn check_removal(image: &Image, name: &TopicName, broker: BrokerId) -> ServiceResult<()> {
-    let (id, entry) = image.topic_by_name(name).ok_or_else(|| topic_not_found(name.as_str()))?;
-    let first = image.partition(TopicPartition { topic: id, partition: 0 });
+    let (id, entry) = image
+        .topic_by_name(name)
+        .ok_or_else(|| topic_not_found(name.as_str()))?;
+    let first = image.partition(TopicPartition {
+        topic: id,
+        partition: 0,
+    });
     let refused = |text: String| Err(ServiceError::new(ErrorCode::InvalidReplicas, text));
     if first.is_some_and(|first| first.leader == Some(broker)) {
         return refused(
@@ -121,7 +199,11 @@ fn check_removal(image: &Image, name: &TopicName, broker: BrokerId) -> ServiceRe
                 .to_owned(),
         );
     }
-    if !entry.partitions.iter().any(|partition| holds(partition, broker)) {
+    if !entry
+        .partitions
+        .iter()
+        .any(|partition| holds(partition, broker))
+    {
         return refused(format!("Broker {broker} is not a replica of topic {name}"));
     }
     Ok(())

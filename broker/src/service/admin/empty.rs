@@ -26,11 +26,19 @@ pub(super) async fn empty(
     image: &Image,
     name: &TopicName,
 ) -> ServiceResult<Vec<(BrokerId, LeaderEpoch)>> {
-    let (id, entry) = image.topic_by_name(name).ok_or_else(|| topic_not_found(name.as_str()))?;
+    let (id, entry) = image
+        .topic_by_name(name)
+        .ok_or_else(|| topic_not_found(name.as_str()))?;
     // First the delayed records: one that becomes due meanwhile is in its partition before it stops counting there.
     require_no_delayed(service, image, id, entry).await?;
-    let leaders: BTreeSet<_> = entry.partitions.iter().filter_map(|partition| partition.leader).collect();
-    let asked = leaders.into_iter().map(async |leader| (leader, said(service, leader, id, entry).await));
+    let leaders: BTreeSet<_> = entry
+        .partitions
+        .iter()
+        .filter_map(|partition| partition.leader)
+        .collect();
+    let asked = leaders
+        .into_iter()
+        .map(async |leader| (leader, said(service, leader, id, entry).await));
     let said: BTreeMap<_, _> = join_all(asked).await.into_iter().collect();
     let whole = (0..).zip(&entry.partitions).map(async |(index, partition)| {
         let silent = || {
@@ -76,11 +84,18 @@ async fn require_no_delayed(
     topic: TopicId,
     entry: &TopicEntry,
 ) -> ServiceResult<()> {
-    let Some((delays, _)) = image.topic_by_name(delay_topic_name()) else { return Ok(()) };
-    let partitions = (0..).zip(&entry.partitions).map(|(partition, _)| TopicPartition { topic, partition });
+    let Some((delays, _)) = image.topic_by_name(delay_topic_name()) else {
+        return Ok(());
+    };
+    let partitions = (0..)
+        .zip(&entry.partitions)
+        .map(|(partition, _)| TopicPartition { topic, partition });
     let places: BTreeSet<u32> = partitions.map(partition_of).collect();
     let counts = places.into_iter().map(async |partition| {
-        let place = TopicPartition { topic: delays, partition };
+        let place = TopicPartition {
+            topic: delays,
+            partition,
+        };
         let entry = image.partition(place)?;
         delayed(service, entry.leader?, (place, entry.leader_epoch), topic).await
     });
@@ -105,10 +120,16 @@ async fn require_no_delayed(
 async fn delayed(service: &Service, leader: BrokerId, led: Led, topic: TopicId) -> Option<usize> {
     let inner = &service.broker.inner;
     if leader == service.id {
-        return tokio::time::timeout(QUERY_TIMEOUT, inner.delayed.waiting_for(led, topic)).await.ok()?;
+        return tokio::time::timeout(QUERY_TIMEOUT, inner.delayed.waiting_for(led, topic))
+            .await
+            .ok()?;
     }
     let body = Bytes::from(serde_json::to_vec(&(led, topic)).expect("plain data"));
-    match inner.questions.ask(leader, Kind::Delayed, [body, Bytes::new()], QUERY_TIMEOUT).await {
+    match inner
+        .questions
+        .ask(leader, Kind::Delayed, [body, Bytes::new()], QUERY_TIMEOUT)
+        .await
+    {
         Ok(answer) => serde_json::from_slice(&answer).ok()?,
         // An older broker cannot count them, and deletions must keep working during an upgrade.
         Err(LinkError::Older) => Some(0),
@@ -135,7 +156,10 @@ async fn said(
         return describe_partitions(service, topic, entry);
     }
     let request = Request::Describe(entry.name.clone());
-    let described = service.query_peer::<TopicDescription>(broker, &request, QUERY_TIMEOUT).await.ok();
+    let described = service
+        .query_peer::<TopicDescription>(broker, &request, QUERY_TIMEOUT)
+        .await
+        .ok();
     described
         .filter(|described| described.id == topic)
         .map(|described| described.partitions)

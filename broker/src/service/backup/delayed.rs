@@ -1,8 +1,8 @@
 //! Export and import of delayed records that are not due yet.
 
 use super::{
-    COMMIT_WAIT, FORWARD_WAIT, allow_export, import_topic, internal_topic, invalid, local_view, may_read,
-    other_leader, retriable, settled_view,
+    COMMIT_WAIT, FORWARD_WAIT, allow_export, import_topic, internal_topic, invalid, local_view,
+    may_read, other_leader, retriable, settled_view,
 };
 use crate::service::Service;
 use crate::service::context::Context;
@@ -17,7 +17,11 @@ use pubsub_core::wire::error::ErrorCode;
 use tokio::time::Instant;
 
 /// Returns one page of the delayed records that the caller may read.
-pub(crate) async fn export(service: &Service, cx: &Context, cursor: u64) -> ServiceResult<DelayedPage> {
+pub(crate) async fn export(
+    service: &Service,
+    cx: &Context,
+    cursor: u64,
+) -> ServiceResult<DelayedPage> {
     let (partition, from) = split_cursor(cursor);
     allow_export(service).await?;
     service.admit_read(cx, &[], Instant::now()).await?;
@@ -26,22 +30,35 @@ pub(crate) async fn export(service: &Service, cx: &Context, cursor: u64) -> Serv
     };
     let partition = TopicPartition { topic, partition };
     let mut page = match other_leader(service, partition, cx).await? {
-        Some(leader) => service.query_peer(leader, &Request::ExportDelayed(cursor), FORWARD_WAIT).await?,
+        Some(leader) => {
+            service
+                .query_peer(leader, &Request::ExportDelayed(cursor), FORWARD_WAIT)
+                .await?
+        }
         None => page(service, partition, from).await?,
     };
-    page.added.retain(|delayed| may_read(&cx.principal, &delayed.topic));
-    page.deliveries.retain(|delivery| may_read(&cx.principal, &delivery.topic));
+    page.added
+        .retain(|delayed| may_read(&cx.principal, &delayed.topic));
+    page.deliveries
+        .retain(|delivery| may_read(&cx.principal, &delivery.topic));
     for delayed in &page.added {
         service.charge(cx, &delayed.topic, Rate::Read, delayed.batch.len());
     }
     Ok(page)
 }
 
-async fn page(service: &Service, partition: TopicPartition, from: Offset) -> ServiceResult<DelayedPage> {
+async fn page(
+    service: &Service,
+    partition: TopicPartition,
+    from: Offset,
+) -> ServiceResult<DelayedPage> {
     let end = settled_view(service, partition).await?.high_watermark;
     let mut batches = Vec::new();
     if from < end {
-        let read = service.broker.read(partition, from, end, LOAD_BYTES_MAX).await;
+        let read = service
+            .broker
+            .read(partition, from, end, LOAD_BYTES_MAX)
+            .await;
         batches = read.map_err(|error| unreadable(&error))?;
     }
     let view = local_view(service, partition)?;
@@ -53,7 +70,12 @@ async fn page(service: &Service, partition: TopicPartition, from: Offset) -> Ser
     }
     let image = service.image().await?;
     let name_of = |id| image.topics.get(&id).map(|topic| topic.name.to_string());
-    Ok(DelayedPage::of(partition.partition, &batches, view.log_start..view.high_watermark, name_of))
+    Ok(DelayedPage::of(
+        partition.partition,
+        &batches,
+        view.log_start..view.high_watermark,
+        name_of,
+    ))
 }
 
 /// Stores exported delayed records.
@@ -73,11 +95,18 @@ pub(crate) async fn import(
         ))
     })?;
     let to = topic.partition(first.partition)?;
-    let (delays, known_at) = service.delay_topic(Instant::now() + COMMIT_WAIT / 4).await?;
-    let batch = import.to_batch(to, known_at, crate::clock::trusted_ms()).map_err(|error| invalid(&error))?;
+    let (delays, known_at) = service
+        .delay_topic(Instant::now() + COMMIT_WAIT / 4)
+        .await?;
+    let batch = import
+        .to_batch(to, known_at, crate::clock::trusted_ms())
+        .map_err(|error| invalid(&error))?;
     service.admit_publish(cx, name, batch.bytes().len())?;
     let end = u64::from(import.sequence) + u64::from(batch.count());
-    match service.append_internal(&delays, partition_of(to), batch, COMMIT_WAIT).await {
+    match service
+        .append_internal(&delays, partition_of(to), batch, COMMIT_WAIT)
+        .await
+    {
         Ok(_) => {}
         // Sequences are contiguous: if later ones are stored, these are too.
         Err(error) if error.code() == ErrorCode::DuplicateSequence => {}

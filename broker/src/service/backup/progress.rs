@@ -1,8 +1,8 @@
 //! Export and import of committed offsets and of the state of queues.
 
 use super::{
-    COMMIT_WAIT, FORWARD_WAIT, allow_export, import_topic, internal_topic, invalid, local_view, may_read,
-    other_leader, settled_view,
+    COMMIT_WAIT, FORWARD_WAIT, allow_export, import_topic, internal_topic, invalid, local_view,
+    may_read, other_leader, settled_view,
 };
 use crate::service::Service;
 use crate::service::context::Context;
@@ -19,20 +19,34 @@ use pubsub_core::wire::error::ErrorCode;
 use tokio::time::Instant;
 
 /// Returns one page of the progress that the caller may read.
-pub(crate) async fn export(service: &Service, cx: &Context, cursor: u64) -> ServiceResult<ProgressPage> {
+pub(crate) async fn export(
+    service: &Service,
+    cx: &Context,
+    cursor: u64,
+) -> ServiceResult<ProgressPage> {
     allow_export(service).await?;
     let Some(topic) = internal_topic(service, GROUPS_TOPIC).await? else {
         return Ok(ProgressPage::default());
     };
-    let partition = TopicPartition { topic, partition: split_cursor(cursor).0 };
+    let partition = TopicPartition {
+        topic,
+        partition: split_cursor(cursor).0,
+    };
     let mut page = match other_leader(service, partition, cx).await? {
-        Some(leader) => service.query_peer(leader, &Request::ExportProgress(cursor), FORWARD_WAIT).await?,
+        Some(leader) => {
+            service
+                .query_peer(leader, &Request::ExportProgress(cursor), FORWARD_WAIT)
+                .await?
+        }
         None => ProgressPage::of(replayed(service, partition).await?, cursor),
     };
     page.progress.retain(|progress| {
         may_read(&cx.principal, &progress.topic)
             && cx.lists_progress(progress)
-            && progress.group_id.as_ref().is_none_or(|group| cx.principal.may_see_group(group.as_str()))
+            && progress
+                .group_id
+                .as_ref()
+                .is_none_or(|group| cx.principal.may_see_group(group.as_str()))
     });
     Ok(page)
 }
@@ -40,16 +54,23 @@ pub(crate) async fn export(service: &Service, cx: &Context, cursor: u64) -> Serv
 /// Replays the committed log, so that a large export does not hold up the coordinator.
 async fn replayed(service: &Service, partition: TopicPartition) -> ServiceResult<Vec<Progress>> {
     let view = settled_view(service, partition).await?;
-    let (mut groups, mut next, now_ms) = (Groups::new(), view.log_start, crate::clock::trusted_ms());
+    let (mut groups, mut next, now_ms) =
+        (Groups::new(), view.log_start, crate::clock::trusted_ms());
     while next < view.high_watermark {
-        let batches = service.broker.read(partition, next, view.high_watermark, LOAD_BYTES_MAX).await;
+        let batches = service
+            .broker
+            .read(partition, next, view.high_watermark, LOAD_BYTES_MAX)
+            .await;
         let batches = batches.map_err(|error| unreadable(&error))?;
         for record in batches.iter().flat_map(Batch::records) {
             let value = (record.kind != ValueKind::None).then_some(record.value);
-            let age_ms = u64::try_from(now_ms.saturating_sub(record.timestamp_ms)).unwrap_or_default();
+            let age_ms =
+                u64::try_from(now_ms.saturating_sub(record.timestamp_ms)).unwrap_or_default();
             groups.replay(record.key.unwrap_or_default(), value, age_ms);
         }
-        next = batches.last().map_or(view.high_watermark, Batch::end_offset);
+        next = batches
+            .last()
+            .map_or(view.high_watermark, Batch::end_offset);
     }
     if local_view(service, partition)?.log_start != view.log_start {
         return Err(unavailable(
@@ -58,7 +79,9 @@ async fn replayed(service: &Service, partition: TopicPartition) -> ServiceResult
         ));
     }
     let image = service.image().await?;
-    Ok(groups.export(0, |id| image.topics.get(&id).map(|topic| topic.name.to_string())))
+    Ok(groups.export(0, |id| {
+        image.topics.get(&id).map(|topic| topic.name.to_string())
+    }))
 }
 
 /// Moves a group or consumer forward to exported progress.
@@ -84,11 +107,26 @@ pub(crate) async fn import(
              offset {end}: import the partition's records first",
             progress.partition
         );
-        return Err(ServiceError::new(ErrorCode::OffsetOutOfRange, detail).partition(progress.partition));
+        return Err(
+            ServiceError::new(ErrorCode::OffsetOutOfRange, detail).partition(progress.partition)
+        );
     }
-    let resource = format!("{} in {name}", progress.group_id.as_ref().map_or("a consumer", GroupId::as_str));
-    let imported =
-        service.group(GroupRequest::Import { topic: topic.id, progress }, Instant::now() + COMMIT_WAIT).await;
+    let resource = format!(
+        "{} in {name}",
+        progress
+            .group_id
+            .as_ref()
+            .map_or("a consumer", GroupId::as_str)
+    );
+    let imported = service
+        .group(
+            GroupRequest::Import {
+                topic: topic.id,
+                progress,
+            },
+            Instant::now() + COMMIT_WAIT,
+        )
+        .await;
     let imported = imported.and_then(|reply| match reply {
         GroupReply::Redrive { .. } => Err(too_many_ranges()),
         _ => Ok(()),

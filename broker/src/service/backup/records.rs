@@ -1,8 +1,8 @@
 //! Export and import of a partition's batches, as they are stored.
 
 use super::{
-    COMMIT_WAIT, FORWARD_WAIT, allow_export, import_topic, invalid, local_view, other_leader, retriable,
-    settled_view,
+    COMMIT_WAIT, FORWARD_WAIT, allow_export, import_topic, invalid, local_view, other_leader,
+    retriable, settled_view,
 };
 use crate::service::Service;
 use crate::service::context::Context;
@@ -31,19 +31,33 @@ pub(crate) async fn export(
     allow_export(service).await?;
     let topic = service.user_topic(cx, name).await?;
     let partition = topic.partition_or_only(partition, "query")?;
-    service.admit_read(cx, std::slice::from_ref(&topic), Instant::now()).await?;
+    service
+        .admit_read(cx, std::slice::from_ref(&topic), Instant::now())
+        .await?;
     let (connection, batch_bytes) = (cx.connection.as_ref(), service.read_bytes([partition]));
-    let reserved = service.memory.reserve(connection, batch_bytes, POLL_BYTES_MAX, Instant::now()).await;
+    let reserved = service
+        .memory
+        .reserve(connection, batch_bytes, POLL_BYTES_MAX, Instant::now())
+        .await;
     let (lease, bytes_max) = reserved.ok_or_else(no_memory)?;
     let page_of = async |replica| match replica == service.id {
-        true => page(service, partition, from, bytes_max).await.map(|(head, body)| (head, body.into())),
+        true => page(service, partition, from, bytes_max)
+            .await
+            .map(|(head, body)| (head, body.into())),
         false => {
             service
-                .ask_peer(replica, &Request::ExportRecords(partition, from), Bytes::new(), FORWARD_WAIT)
+                .ask_peer(
+                    replica,
+                    &Request::ExportRecords(partition, from),
+                    Bytes::new(),
+                    FORWARD_WAIT,
+                )
                 .await
         }
     };
-    let leader = other_leader(service, partition, cx).await?.unwrap_or(service.id);
+    let leader = other_leader(service, partition, cx)
+        .await?
+        .unwrap_or(service.id);
     let counted = |(head, body): (ExportHead, Bytes)| {
         service.charge(cx, name, Rate::Read, body.len());
         (head, body, lease)
@@ -52,7 +66,12 @@ pub(crate) async fn export(
         Err(error) if error.code() == ErrorCode::CorruptRecord => error,
         result => return result.map(counted),
     };
-    let isr = service.image().await?.partition(partition).map(|entry| entry.isr.clone()).unwrap_or_default();
+    let isr = service
+        .image()
+        .await?
+        .partition(partition)
+        .map(|entry| entry.isr.clone())
+        .unwrap_or_default();
     for follower in isr.into_iter().filter(|id| *id != leader) {
         if let Ok(page) = page_of(follower).await {
             return Ok(counted(page));
@@ -71,21 +90,40 @@ pub(crate) async fn page(
     let settled = settled_view(service, partition).await?;
     let (end, mut batches) = (settled.visible_end(), Vec::new());
     if from < end {
-        let read = service.broker.inner.store.read(partition, from, end, bytes_max).await;
+        let read = service
+            .broker
+            .inner
+            .store
+            .read(partition, from, end, bytes_max)
+            .await;
         batches = read.map_err(|error| unreadable(&error))?;
     }
     // After the read, so that it covers whatever retention or compaction removed before.
     let view = local_view(service, partition)?;
-    let next = batches.last().map_or(from.max(view.log_start), Batch::end_offset);
+    let next = batches
+        .last()
+        .map_or(from.max(view.log_start), Batch::end_offset);
     let mut body = Vec::with_capacity(batches.iter().map(|batch| batch.bytes().len()).sum());
     for batch in batches.iter().filter(|batch| !settled.hides(batch)) {
         let kept = batch.without_transaction().suffix(view.log_start);
-        if let Some(kept) = kept.map_err(|error| internal("remove deleted records from a batch", &error))? {
+        if let Some(kept) =
+            kept.map_err(|error| internal("remove deleted records from a batch", &error))?
+        {
             body.extend_from_slice(kept.without_producer().bytes());
         }
     }
-    let ReplicaView { log_start, log_end, .. } = view;
-    Ok((ExportHead { log_start, next, high_watermark: view.visible_end(), log_end }, body))
+    let ReplicaView {
+        log_start, log_end, ..
+    } = view;
+    Ok((
+        ExportHead {
+            log_start,
+            next,
+            high_watermark: view.visible_end(),
+            log_end,
+        },
+        body,
+    ))
 }
 
 /// Appends exported batches to a log that ends at `from`. Returns the partition and its new log end.
@@ -96,9 +134,14 @@ pub(crate) async fn import(
     range: (Offset, Option<Offset>),
     body: Bytes,
 ) -> ServiceResult<(u32, Offset)> {
-    let partition = import_topic(service, name, cx).await?.partition_or_only(partition, "query")?;
+    let partition = import_topic(service, name, cx)
+        .await?
+        .partition_or_only(partition, "query")?;
     service.admit_publish(cx, name, body.len())?;
-    Ok((partition.partition, import_at_leader(service, cx, partition, range, body).await?))
+    Ok((
+        partition.partition,
+        import_at_leader(service, cx, partition, range, body).await?,
+    ))
 }
 
 /// Routes an authorized import to the partition's leader.
@@ -110,8 +153,15 @@ pub(in crate::service) async fn import_at_leader(
     body: Bytes,
 ) -> ServiceResult<Offset> {
     if let Some(leader) = other_leader(service, partition, cx).await? {
-        let request = Request::ImportRecords { partition, from, end };
-        return Ok(service.ask_peer(leader, &request, body, FORWARD_WAIT).await?.0);
+        let request = Request::ImportRecords {
+            partition,
+            from,
+            end,
+        };
+        return Ok(service
+            .ask_peer(leader, &request, body, FORWARD_WAIT)
+            .await?
+            .0);
     }
     let is_empty = body.is_empty();
     let log_end = append(service, partition, body, from, end).await?;
@@ -137,25 +187,43 @@ async fn append(
     if log_end != from {
         return Err(refused(AppendError::UnexpectedEnd { log_end }));
     }
-    let Some(end) = batches.last().map(Batch::end_offset) else { return Ok(from) };
+    let Some(end) = batches.last().map(Batch::end_offset) else {
+        return Ok(from);
+    };
     if service.broker.inner.store.storage_full() {
         return Err(refused(AppendError::StorageFull));
     }
-    service.broker.inner.replicas.restore(partition, batches, COMMIT_WAIT).await.map_err(refused)?;
+    service
+        .broker
+        .inner
+        .replicas
+        .restore(partition, batches, COMMIT_WAIT)
+        .await
+        .map_err(refused)?;
     Ok(end)
 }
 
 /// Moves the log start to `start`, unless that would delete a record.
-async fn start_at(service: &Service, partition: TopicPartition, start: Offset) -> ServiceResult<()> {
+async fn start_at(
+    service: &Service,
+    partition: TopicPartition,
+    start: Offset,
+) -> ServiceResult<()> {
     let view = local_view(service, partition)?;
     if start <= view.log_start || start > view.high_watermark {
         return Ok(());
     }
-    let records = service.broker.read(partition, view.log_start, start, 1).await;
+    let records = service
+        .broker
+        .read(partition, view.log_start, start, 1)
+        .await;
     if !records.map_err(|error| unreadable(&error))?.is_empty() {
         return Ok(());
     }
-    service.broker.trim(partition, view.leader_epoch, start).await;
+    service
+        .broker
+        .trim(partition, view.leader_epoch, start)
+        .await;
     // The proof of leadership also carries the new start to the followers.
     match service.broker.leads(partition, view.leader_epoch).await {
         true => Ok(()),

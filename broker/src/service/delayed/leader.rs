@@ -27,7 +27,10 @@ impl Service {
         topic: TopicId,
         query: DelayedQuery,
     ) -> ServiceResult<Vec<u8>> {
-        let view = self.broker.online_view(source).filter(|view| view.role == Role::Leader);
+        let view = self
+            .broker
+            .online_view(source)
+            .filter(|view| view.role == Role::Leader);
         let led = (source, view.ok_or_else(no_leader)?.leader_epoch);
         // A deposed leader lacks the records that its successor has acknowledged.
         if !self.broker.leads(source, led.1).await {
@@ -35,13 +38,21 @@ impl Service {
         }
         match query {
             DelayedQuery::List { from, limit } => {
-                let summary =
-                    self.ask_task(led, |reply| Question::List { topic, from, limit, reply }).await?;
+                let summary = self
+                    .ask_task(led, |reply| Question::List {
+                        topic,
+                        from,
+                        limit,
+                        reply,
+                    })
+                    .await?;
                 summary.map(encoded).ok_or_else(no_leader)
             }
             DelayedQuery::Read(origins) => self.read_pending(led, topic, origins).await,
             DelayedQuery::Cancel(id) => {
-                let result = self.ask_task(led, |reply| Question::Cancel { topic, id, reply }).await?;
+                let result = self
+                    .ask_task(led, |reply| Question::Cancel { topic, id, reply })
+                    .await?;
                 let cancelled = result.ok_or_else(unconfirmed)?.map_err(|error| {
                     let mut error = append(&error, source.partition);
                     // It is not one of the topic's partitions.
@@ -53,17 +64,35 @@ impl Service {
         }
     }
 
-    async fn read_pending(&self, led: Led, topic: TopicId, origins: Vec<Offset>) -> ServiceResult<Vec<u8>> {
-        let located = self.ask_task(led, |reply| Question::Locate { topic, origins, reply }).await?;
-        let (origins, offsets): (Vec<_>, Vec<_>) = located.ok_or_else(no_leader)?.into_iter().unzip();
+    async fn read_pending(
+        &self,
+        led: Led,
+        topic: TopicId,
+        origins: Vec<Offset>,
+    ) -> ServiceResult<Vec<u8>> {
+        let located = self
+            .ask_task(led, |reply| Question::Locate {
+                topic,
+                origins,
+                reply,
+            })
+            .await?;
+        let (origins, offsets): (Vec<_>, Vec<_>) =
+            located.ok_or_else(no_leader)?.into_iter().unzip();
         // Records that were delivered and trimmed in this moment are not located by the next attempt.
         let waiting = read(&self.broker, led.0, &offsets).await;
-        let waiting =
-            waiting.ok_or_else(|| unavailable("the delayed records cannot be read now; try again"))?;
+        let waiting = waiting
+            .ok_or_else(|| unavailable("the delayed records cannot be read now; try again"))?;
         let found = origins.into_iter().zip(&waiting);
-        let found = found.map(|(origin, it)| Found { origin, id: it.id, partition: it.wait.to.partition });
+        let found = found.map(|(origin, it)| Found {
+            origin,
+            id: it.id,
+            partition: it.wait.to.partition,
+        });
         let mut response = encoded(found.collect::<Vec<_>>());
-        waiting.iter().for_each(|it| response.extend_from_slice(it.records.bytes()));
+        waiting
+            .iter()
+            .for_each(|it| response.extend_from_slice(it.records.bytes()));
         Ok(response)
     }
 
@@ -75,8 +104,13 @@ impl Service {
     ) -> ServiceResult<Option<T>> {
         let (reply, response) = oneshot::channel();
         let task = self.broker.inner.delayed.task(led).ok_or_else(no_leader)?;
-        task.send_timeout(question(reply), TASK_WAIT).await.map_err(|_| no_leader())?;
-        Ok(tokio::time::timeout(TASK_WAIT, response).await.ok().and_then(Result::ok))
+        task.send_timeout(question(reply), TASK_WAIT)
+            .await
+            .map_err(|_| no_leader())?;
+        Ok(tokio::time::timeout(TASK_WAIT, response)
+            .await
+            .ok()
+            .and_then(Result::ok))
     }
 }
 
@@ -85,10 +119,13 @@ fn encoded(head: impl Serialize) -> Vec<u8> {
 }
 
 pub(super) fn no_leader() -> ServiceError {
-    unavailable("a partition of the internal topic of delayed records has no leader that is ready; try again")
+    unavailable(
+        "a partition of the internal topic of delayed records has no leader that is ready; try again",
+    )
 }
 
 pub(super) fn unconfirmed() -> ServiceError {
-    let detail = "the cancellation was not confirmed, and may or may not take effect; repeat the request";
+    let detail =
+        "the cancellation was not confirmed, and may or may not take effect; repeat the request";
     ServiceError::new(ErrorCode::OutcomeUnknown, detail)
 }

@@ -28,7 +28,9 @@ pub(crate) async fn read(
         while at < end {
             let batches = broker.read(partition, at, end, READ_BYTES).await;
             let batches = batches
-                .inspect_err(|error| tracing::warn!(%partition, %error, "delayed records can't be read"))
+                .inspect_err(
+                    |error| tracing::warn!(%partition, %error, "delayed records can't be read"),
+                )
                 .ok()?;
             for record in batches.iter().flat_map(Batch::records) {
                 if sorted.binary_search(&record.offset).is_ok() {

@@ -15,8 +15,11 @@ impl Reading<'_> {
     /// Safe: nothing is changed.
     pub(crate) async fn each(&self, cursors: Vec<Cursor>, until: Instant) -> Filled {
         // A caller without a grant hears that, and nothing about the topic's tenant.
-        let may_read =
-            || self.topics.iter().all(|topic| self.cx.may_consume(topic.name.as_str(), self.group).is_ok());
+        let may_read = || {
+            self.topics
+                .iter()
+                .all(|topic| self.cx.may_consume(topic.name.as_str(), self.group).is_ok())
+        };
         let is_counted = self.service.has_tenants() && may_read();
         let admitted = if is_counted {
             self.service.admit_read(self.cx, self.topics, until).await
@@ -25,12 +28,19 @@ impl Reading<'_> {
         };
         let filled = match admitted {
             Ok(bytes_max) => {
-                Self { bytes_max: self.bytes_max.min(bytes_max), ..*self }.run(cursors, until, true).await
+                Self {
+                    bytes_max: self.bytes_max.min(bytes_max),
+                    ..*self
+                }
+                .run(cursors, until, true)
+                .await
             }
             Err(_) if self.exact => Box::pin(self.watermarks(cursors)).await,
             Err(error) => {
                 let mut refused = Filled::default();
-                refused.failed.extend(cursors.into_iter().map(|cursor| (cursor, error.clone())));
+                refused
+                    .failed
+                    .extend(cursors.into_iter().map(|cursor| (cursor, error.clone())));
                 refused
             }
         };
@@ -49,9 +59,14 @@ impl Reading<'_> {
 
     /// Counts the batches of a response.
     fn charge(&self, filled: &Filled) {
-        for (cursor, page) in filled.pages.iter().filter(|(_, page)| !page.batches.is_empty()) {
+        for (cursor, page) in filled
+            .pages
+            .iter()
+            .filter(|(_, page)| !page.batches.is_empty())
+        {
             if let Some(topic) = self.topics.iter().find(|topic| topic.id == cursor.at.topic) {
-                self.service.charge(self.cx, topic.name.as_str(), Rate::Read, page.bytes());
+                self.service
+                    .charge(self.cx, topic.name.as_str(), Rate::Read, page.bytes());
             }
         }
     }

@@ -34,14 +34,20 @@ impl Reading<'_> {
             }
             for (replica, ranges) in uncounted {
                 // The read that follows reports a failure, if it has one too.
-                let bytes = self.service.count_bytes_at(replica, ranges, missing).await.unwrap_or(missing);
+                let bytes = self
+                    .service
+                    .count_bytes_at(replica, ranges, missing)
+                    .await
+                    .unwrap_or(missing);
                 missing = missing.saturating_sub(bytes);
                 if missing == 0 {
                     return;
                 }
             }
             let now = Instant::now();
-            let is_stale = cursors.iter().any(|cursor| self.service.is_stale(cursor.at));
+            let is_stale = cursors
+                .iter()
+                .any(|cursor| self.service.is_stale(cursor.at));
             if now >= until || is_stale || self.service.is_stopping() {
                 return;
             }
@@ -51,10 +57,18 @@ impl Reading<'_> {
 }
 
 impl Service {
-    async fn count_bytes_at(&self, replica: BrokerId, ranges: Ranges, enough: u64) -> ServiceResult<u64> {
+    async fn count_bytes_at(
+        &self,
+        replica: BrokerId,
+        ranges: Ranges,
+        enough: u64,
+    ) -> ServiceResult<u64> {
         match replica == self.id {
             true => self.count_bytes_here(ranges, enough).await,
-            false => self.query_peer(replica, &Request::CountBytes(ranges, enough), NETWORK_GRACE).await,
+            false => {
+                self.query_peer(replica, &Request::CountBytes(ranges, enough), NETWORK_GRACE)
+                    .await
+            }
         }
     }
 
@@ -69,7 +83,12 @@ impl Service {
     ) -> ServiceResult<u64> {
         let mut bytes = 0;
         for (at, offsets) in ranges {
-            let counted = self.broker.inner.store.count_bytes(at, offsets, enough - bytes).await;
+            let counted = self
+                .broker
+                .inner
+                .store
+                .count_bytes(at, offsets, enough - bytes)
+                .await;
             bytes += counted.map_err(|error| unreadable(&error))?;
             if bytes >= enough {
                 break;

@@ -45,7 +45,12 @@ impl Service {
                 && page.from < page.readable_end
             {
                 let read = self
-                    .read_page(fetch, wanted.partition, page, (records, bytes.min(wanted.bytes_max)))
+                    .read_page(
+                        fetch,
+                        wanted.partition,
+                        page,
+                        (records, bytes.min(wanted.bytes_max)),
+                    )
                     .await;
                 let count = page.size().0.min(records);
                 self.broker.count_read(count);
@@ -53,7 +58,9 @@ impl Service {
                 result = read.and(result);
             }
             fetched.push((index, result));
-            if bytes < fetch.bytes_max && (records == 0 || bytes == 0 || began.elapsed() > FILL_TIME_MAX) {
+            if bytes < fetch.bytes_max
+                && (records == 0 || bytes == 0 || began.elapsed() > FILL_TIME_MAX)
+            {
                 break;
             }
         }
@@ -61,14 +68,23 @@ impl Service {
     }
 
     /// Returns whether the replica here has a batch for an exact reader at this offset.
-    pub(super) fn has_readable(&self, at: TopicPartition, offset: Offset, isolation: Isolation) -> bool {
-        self.broker.view(at).is_some_and(|view| is_readable(&view.borrow(), offset, isolation))
+    pub(super) fn has_readable(
+        &self,
+        at: TopicPartition,
+        offset: Offset,
+        isolation: Isolation,
+    ) -> bool {
+        self.broker
+            .view(at)
+            .is_some_and(|view| is_readable(&view.borrow(), offset, isolation))
     }
 
     /// Waits until a partition has records or another leader, or this broker stops.
     async fn await_change(&self, fetch: &Fetch) {
         let changes = fetch.partitions.iter().map(async |wanted| {
-            let Some(mut view) = self.broker.view(wanted.partition) else { return };
+            let Some(mut view) = self.broker.view(wanted.partition) else {
+                return;
+            };
             let leader_epoch = view.borrow().leader_epoch;
             let changed = view.wait_for(|seen| {
                 let has_records = fetch.readable_end(seen) > wanted.from.max(seen.log_start);
@@ -112,7 +128,9 @@ impl Service {
         match page {
             // A leader that was replaced may be behind, and a reader that is told that it is past the end starts over.
             Some(page)
-                if !exact || from <= page.log_end || self.broker.leads(at, page.leader_epoch).await =>
+                if !exact
+                    || from <= page.log_end
+                    || self.broker.leads(at, page.leader_epoch).await =>
             {
                 Ok(page)
             }
@@ -128,7 +146,10 @@ impl Service {
         (records, bytes): (u64, usize),
     ) -> ServiceResult<()> {
         // A view knows the outcome of transactions only below its own end.
-        let view = self.broker.online_view(at).filter(|view| fetch.readable_end(view) >= page.readable_end);
+        let view = self
+            .broker
+            .online_view(at)
+            .filter(|view| fetch.readable_end(view) >= page.readable_end);
         let view = view.ok_or_else(|| nobody(at.partition))?;
         let read = match fetch.exact {
             true => self.read_stored(at, page, bytes).await,
@@ -148,23 +169,42 @@ impl Service {
         (records, bytes): (u64, usize),
     ) -> Result<(), StoreError> {
         // Offsets count records, so that no more batches are read than a response can hold.
-        let (store, end) =
-            (&self.broker.inner.store, page.from.saturating_add(records).min(page.readable_end));
+        let (store, end) = (
+            &self.broker.inner.store,
+            page.from.saturating_add(records).min(page.readable_end),
+        );
         page.batches = store.read_visible(at, view, page.from..end, bytes).await?;
         if page.is_empty() && end < page.readable_end {
             // They were aborted, or compaction removed them, and the next record may be far.
-            page.batches = store.read_visible(at, view, end..page.readable_end, 1).await?;
-            page.from = page.batches.first().map_or(page.readable_end, Batch::base_offset);
+            page.batches = store
+                .read_visible(at, view, end..page.readable_end, 1)
+                .await?;
+            page.from = page
+                .batches
+                .first()
+                .map_or(page.readable_end, Batch::base_offset);
         }
         Ok(())
     }
 
     /// Fills a page with batches as they are stored, without those that compaction has emptied: some clients never get past one.
-    async fn read_stored(&self, at: TopicPartition, page: &mut Page, bytes: usize) -> Result<(), StoreError> {
+    async fn read_stored(
+        &self,
+        at: TopicPartition,
+        page: &mut Page,
+        bytes: usize,
+    ) -> Result<(), StoreError> {
         let mut from = page.from;
         while page.batches.is_empty() && from < page.readable_end {
-            let mut found = self.broker.inner.store.read(at, from, page.readable_end, bytes).await?;
-            let Some(end) = found.last().map(Batch::end_offset) else { break };
+            let mut found = self
+                .broker
+                .inner
+                .store
+                .read(at, from, page.readable_end, bytes)
+                .await?;
+            let Some(end) = found.last().map(Batch::end_offset) else {
+                break;
+            };
             found.retain(|batch| !batch.is_gap() && batch.end_offset() <= page.readable_end);
             (from, page.batches) = (end, found);
         }

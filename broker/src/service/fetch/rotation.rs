@@ -86,7 +86,9 @@ impl Slot {
     }
 
     fn next_offset(&self) -> Offset {
-        self.page.as_ref().map_or(self.cursor.from, |page| page.end().max(page.from))
+        self.page
+            .as_ref()
+            .map_or(self.cursor.from, |page| page.end().max(page.from))
     }
 
     fn may_have_more(&self) -> bool {
@@ -103,13 +105,19 @@ impl Slot {
     }
 
     fn has_records(&self) -> bool {
-        self.page.as_ref().is_some_and(|page| !page.batches.is_empty())
+        self.page
+            .as_ref()
+            .is_some_and(|page| !page.batches.is_empty())
     }
 
     fn fail(&mut self, replica: BrokerId, error: ServiceError) {
         self.failed_at.push(replica);
         // If no other replica serves, the corruption is what the consumer must hear.
-        if self.error.as_ref().is_none_or(|earlier| earlier.code() != ErrorCode::CorruptRecord) {
+        if self
+            .error
+            .as_ref()
+            .is_none_or(|earlier| earlier.code() != ErrorCode::CorruptRecord)
+        {
             self.error = Some(error);
         }
     }
@@ -138,7 +146,11 @@ impl Space {
         match &mut slot.page {
             Some(page) if !page.batches.is_empty() => {
                 // Replicas that were compacted differently split their batches differently.
-                if more.batches.first().is_none_or(|first| first.base_offset() < page.end()) {
+                if more
+                    .batches
+                    .first()
+                    .is_none_or(|first| first.base_offset() < page.end())
+                {
                     return;
                 }
                 page.batches.append(&mut more.batches);
@@ -163,7 +175,11 @@ impl Reading<'_> {
     ///
     /// # Errors
     /// When no partition could be read, or there was no memory.
-    pub(crate) async fn pages(&self, cursors: Vec<Cursor>, until: Instant) -> ServiceResult<Filled> {
+    pub(crate) async fn pages(
+        &self,
+        cursors: Vec<Cursor>,
+        until: Instant,
+    ) -> ServiceResult<Filled> {
         self.each(cursors, until).await.unless_failed()
     }
 
@@ -176,7 +192,12 @@ impl Reading<'_> {
         cursor: Cursor,
         until: Instant,
     ) -> ServiceResult<(Page, usize, Lease)> {
-        let Filled { mut pages, bytes_max, lease, .. } = self.pages(vec![cursor], until).await?;
+        let Filled {
+            mut pages,
+            bytes_max,
+            lease,
+            ..
+        } = self.pages(vec![cursor], until).await?;
         let (_, page) = pages.pop().ok_or_else(|| nobody(cursor.at.partition))?;
         Ok((page, bytes_max, lease))
     }
@@ -186,15 +207,28 @@ impl Reading<'_> {
     /// # Errors
     /// 503 if no replica serves it, after a moment of trying; 404 if the topic is gone.
     pub(crate) async fn page(&self, cursor: Cursor, until: Instant) -> ServiceResult<Page> {
-        let reading = Self { whole_batches: true, ..*self };
-        let mut pages = reading.run(vec![cursor], until, false).await.unless_failed()?.pages;
-        pages.pop().map(|(_, page)| page).ok_or_else(|| nobody(cursor.at.partition))
+        let reading = Self {
+            whole_batches: true,
+            ..*self
+        };
+        let mut pages = reading
+            .run(vec![cursor], until, false)
+            .await
+            .unless_failed()?
+            .pages;
+        pages
+            .pop()
+            .map(|(_, page)| page)
+            .ok_or_else(|| nobody(cursor.at.partition))
     }
 
     pub(super) async fn run(&self, cursors: Vec<Cursor>, until: Instant, reserves: bool) -> Filled {
         let mut slots: Vec<Slot> = cursors.into_iter().map(Slot::new).collect();
         let give_up = until.max(Instant::now() + self.retry_for);
-        let mut filled = Filled { bytes_max: self.bytes_max, ..Filled::default() };
+        let mut filled = Filled {
+            bytes_max: self.bytes_max,
+            ..Filled::default()
+        };
         loop {
             self.authorize(&mut slots);
             if reserves {
@@ -224,11 +258,16 @@ impl Reading<'_> {
             let (is_over, wait_until) = match failed {
                 0 => (now >= until, until.min(now + SLICE)),
                 _ if failed < slots.len() => (now >= until, until.min(now + RETRY_PAUSE)),
-                _ => (now >= until && now + RETRY_PAUSE >= give_up, give_up.min(now + RETRY_PAUSE)),
+                _ => (
+                    now >= until && now + RETRY_PAUSE >= give_up,
+                    give_up.min(now + RETRY_PAUSE),
+                ),
             };
             // Only an exact reader hears of each partition by itself.
             let finals = slots.iter().filter(|slot| slot.is_final).count();
-            if is_over || self.service.is_stopping() || (finals > 0 && (self.exact || finals == slots.len()))
+            if is_over
+                || self.service.is_stopping()
+                || (finals > 0 && (self.exact || finals == slots.len()))
             {
                 break;
             }
@@ -242,18 +281,34 @@ impl Reading<'_> {
     }
 
     async fn reserve(&self, slots: &[Slot], until: Instant) -> Option<(Lease, usize)> {
-        let unread = slots.iter().filter(|slot| slot.may_have_more()).map(|slot| slot.cursor.at);
+        let unread = slots
+            .iter()
+            .filter(|slot| slot.may_have_more())
+            .map(|slot| slot.cursor.at);
         let batch_bytes = self.service.read_bytes(unread);
-        self.service.memory.reserve(self.cx.connection.as_ref(), batch_bytes, self.bytes_max, until).await
+        self.service
+            .memory
+            .reserve(
+                self.cx.connection.as_ref(),
+                batch_bytes,
+                self.bytes_max,
+                until,
+            )
+            .await
     }
 
     /// Refuses the partitions that the caller may not read, or no longer, and those of deleted topics.
     pub(super) fn authorize(&self, slots: &mut [Slot]) {
         let image = self.service.broker.image();
         let refusal = |topic: &Topic| {
-            let is_gone = image.as_ref().is_none_or(|image| !image.topics.contains_key(&topic.id));
+            let is_gone = image
+                .as_ref()
+                .is_none_or(|image| !image.topics.contains_key(&topic.id));
             let denied = self.cx.may_consume(topic.name.as_str(), self.group).err();
-            Some((topic.id, denied.or_else(|| is_gone.then(|| topic_not_found(topic.name.as_str())))?))
+            Some((
+                topic.id,
+                denied.or_else(|| is_gone.then(|| topic_not_found(topic.name.as_str())))?,
+            ))
         };
         let refused: BTreeMap<_, _> = self.topics.iter().filter_map(refusal).collect();
         for slot in slots {
@@ -271,7 +326,10 @@ impl Reading<'_> {
                 return;
             }
             let probes = shares.iter().map(|(replica, share)| {
-                let fetch = Fetch { newest: self.newest, ..self.request(slots, share, Slot::next_offset) };
+                let fetch = Fetch {
+                    newest: self.newest,
+                    ..self.request(slots, share, Slot::next_offset)
+                };
                 self.service.fetch_at(*replica, fetch, false)
             });
             for (share, fetched) in shares.iter().zip(join_all(probes).await) {
@@ -284,12 +342,18 @@ impl Reading<'_> {
     pub(super) async fn wait(&self, slots: &mut [Slot], until: Instant) {
         let began = Instant::now();
         // Rounded up, so that the time is over when the response comes.
-        let wait_ms = until.saturating_duration_since(began).as_micros().div_ceil(1_000);
+        let wait_ms = until
+            .saturating_duration_since(began)
+            .as_micros()
+            .div_ceil(1_000);
         let wait_ms = u64::try_from(wait_ms).unwrap_or(u64::MAX);
         let mut waits = FuturesUnordered::new();
         for share in self.shares(slots, 0..slots.len(), |slot| slot.page.is_some()) {
             let after_known = |slot: &Slot| slot.next_offset().max(slot.empty_below);
-            let fetch = Fetch { wait_ms, ..self.request(slots, &share.1, after_known) };
+            let fetch = Fetch {
+                wait_ms,
+                ..self.request(slots, &share.1, after_known)
+            };
             waits.push(async move { (self.service.fetch_at(share.0, fetch, false).await, share) });
         }
         if waits.is_empty() {
@@ -302,7 +366,11 @@ impl Reading<'_> {
             }
             self.note_watermarks(slots, &share, fetched);
             let is_early = Instant::now() < until;
-            if share.1.iter().any(|index| slots[*index].may_have_more() || slots[*index].is_final) {
+            if share
+                .1
+                .iter()
+                .any(|index| slots[*index].may_have_more() || slots[*index].is_final)
+            {
                 return;
             } else if is_early {
                 return tokio::time::sleep_until(until.min(began + WAIT_MIN)).await;
@@ -333,22 +401,35 @@ impl Reading<'_> {
         if !self.exact {
             return is_beyond(page.from, page.log_end);
         }
-        !cursor.is_in_log(page) || cursor.leader_epoch.is_some_and(|expected| expected != page.leader_epoch)
+        !cursor.is_in_log(page)
+            || cursor
+                .leader_epoch
+                .is_some_and(|expected| expected != page.leader_epoch)
     }
 
     /// Reads until the response is full: first the cached rest of batches, then the partitions in rotation.
     async fn fill(&self, slots: &mut [Slot], bytes_max: usize) {
-        let mut space = Space { records: self.records_max.into(), bytes: bytes_max, additions: 0 };
+        let mut space = Space {
+            records: self.records_max.into(),
+            bytes: bytes_max,
+            additions: 0,
+        };
         for slot in slots.iter_mut().filter(|slot| slot.is_open()) {
             if !space.is_full()
                 && let Some(page) = &slot.page
-                && let Some(rest) = self.remainder(slot.cursor).and_then(|cached| cached.continuing(page))
+                && let Some(rest) = self
+                    .remainder(slot.cursor)
+                    .and_then(|cached| cached.continuing(page))
             {
-                self.service.broker.count_read(rest.size().0.min(space.records));
+                self.service
+                    .broker
+                    .count_read(rest.size().0.min(space.records));
                 space.add(slot, rest);
             }
         }
-        let mut unread: Vec<usize> = (0..slots.len()).filter(|index| slots[*index].may_have_more()).collect();
+        let mut unread: Vec<usize> = (0..slots.len())
+            .filter(|index| slots[*index].may_have_more())
+            .collect();
         if !self.exact {
             self.rotate(&mut unread);
         }
@@ -368,7 +449,12 @@ impl Reading<'_> {
     }
 
     /// Reads from one broker, and returns the slots that another one must be asked for.
-    async fn read(&self, slots: &mut [Slot], (replica, share): Share, space: &mut Space) -> Vec<usize> {
+    async fn read(
+        &self,
+        slots: &mut [Slot],
+        (replica, share): Share,
+        space: &mut Space,
+    ) -> Vec<usize> {
         let known = slots[share[0]].page.as_ref().map(|page| page.replica);
         let fetch = Fetch {
             records_max: u32::try_from(space.records).unwrap_or(u32::MAX),
@@ -377,7 +463,11 @@ impl Reading<'_> {
             ..self.request(slots, &share, Slot::next_offset)
         };
         let mut failed = Vec::new();
-        for (index, result) in self.service.fetch_at(replica, fetch, known == Some(replica)).await {
+        for (index, result) in self
+            .service
+            .fetch_at(replica, fetch, known == Some(replica))
+            .await
+        {
             let slot = &mut slots[share[index]];
             match result {
                 Ok(more) => {
@@ -425,9 +515,13 @@ impl Reading<'_> {
     fn route(&self, image: Option<&Image>, slot: &mut Slot) -> Option<BrokerId> {
         let at = slot.cursor.at;
         let last = slot.page.as_ref().map(|page| page.replica);
-        let candidates =
-            image.and_then(|image| Some(self.candidates(image, image.partition(at)?, slot.cursor, last)));
-        let untried = candidates.into_iter().flatten().filter(|replica| !slot.failed_at.contains(replica));
+        let candidates = image.and_then(|image| {
+            Some(self.candidates(image, image.partition(at)?, slot.cursor, last))
+        });
+        let untried = candidates
+            .into_iter()
+            .flatten()
+            .filter(|replica| !slot.failed_at.contains(replica));
         let next = untried.min_by_key(|replica| self.service.is_cut_from(*replica));
         if next.is_none() {
             let error = slot.error.get_or_insert_with(|| nobody(at.partition));
@@ -440,12 +534,20 @@ impl Reading<'_> {
 
     /// Returns a request for watermarks.
     fn request(&self, slots: &[Slot], share: &[usize], from: impl Fn(&Slot) -> Offset) -> Fetch {
-        let partitions = share.iter().map(|index| &slots[*index]).map(|slot| FetchPartition {
-            partition: slot.cursor.at,
-            from: from(slot),
-            bytes_max: slot.cursor.bytes_max,
-        });
-        let Self { records_max, exact, isolation, .. } = *self;
+        let partitions = share
+            .iter()
+            .map(|index| &slots[*index])
+            .map(|slot| FetchPartition {
+                partition: slot.cursor.at,
+                from: from(slot),
+                bytes_max: slot.cursor.bytes_max,
+            });
+        let Self {
+            records_max,
+            exact,
+            isolation,
+            ..
+        } = *self;
         Fetch {
             partitions: partitions.collect(),
             records_max,
@@ -459,13 +561,16 @@ impl Reading<'_> {
 
     /// Returns the cached batch that a reader has begun.
     fn remainder(&self, cursor: Cursor) -> Option<Arc<Indexed>> {
-        let cached = (!self.whole_batches).then(|| self.service.pages.find(cursor.at, cursor.from))??;
+        let cached =
+            (!self.whole_batches).then(|| self.service.pages.find(cursor.at, cursor.from))??;
         (cached.reach.start < cursor.from).then_some(cached)
     }
 
     fn rotate<T>(&self, choices: &mut [T]) {
         if choices.len() > 1 {
-            choices.rotate_left(usize::try_from(self.service.turn()).unwrap_or_default() % choices.len());
+            choices.rotate_left(
+                usize::try_from(self.service.turn()).unwrap_or_default() % choices.len(),
+            );
         }
     }
 }
@@ -473,17 +578,24 @@ impl Reading<'_> {
 impl Filled {
     pub(super) fn with(mut self, mut slots: Vec<Slot>) -> Self {
         slots.sort_by_key(|slot| slot.rank);
-        for Slot { cursor, page, error, .. } in slots {
+        for Slot {
+            cursor,
+            page,
+            error,
+            ..
+        } in slots
+        {
             match (page, error) {
                 (Some(page), error) if error.is_none() || !page.batches.is_empty() => {
                     self.pages.push((cursor, page))
                 }
-                (_, error) => {
-                    self.failed.push((cursor, error.unwrap_or_else(|| nobody(cursor.at.partition))))
-                }
+                (_, error) => self
+                    .failed
+                    .push((cursor, error.unwrap_or_else(|| nobody(cursor.at.partition)))),
             }
         }
-        self.lease.resize(self.pages.iter().map(|(_, page)| page.bytes()).sum());
+        self.lease
+            .resize(self.pages.iter().map(|(_, page)| page.bytes()).sum());
         self
     }
 

@@ -26,8 +26,15 @@ pub(crate) async fn total(
         described => described?,
     };
     // The ends are read after the group's progress, so that work in between cannot hide new records.
-    let partitions = (0..topic.partitions()).map(|partition| TopicPartition { topic: topic.id, partition });
-    let ends = service.broker.ends().of_leaders(partitions.clone().collect()).await;
+    let partitions = (0..topic.partitions()).map(|partition| TopicPartition {
+        topic: topic.id,
+        partition,
+    });
+    let ends = service
+        .broker
+        .ends()
+        .of_leaders(partitions.clone().collect())
+        .await;
     if let Some(missing) = partitions.into_iter().find(|at| !ends.contains_key(at)) {
         let detail = format!(
             "the lag is unknown, because partition {} of topic {} has no leader that responds; try again",
@@ -35,6 +42,14 @@ pub(crate) async fn total(
         );
         return Err(unavailable(detail).partition(missing.partition));
     }
-    let paused = description.working_on.iter().any(|work| work.topic == topic.id && work.settings.paused);
-    Ok(LagTotal::new(group.into(), topic.name.to_string(), description.lag(ends.values()), paused))
+    let paused = description
+        .working_on
+        .iter()
+        .any(|work| work.topic == topic.id && work.settings.paused);
+    Ok(LagTotal::new(
+        group.into(),
+        topic.name.to_string(),
+        description.lag(ends.values()),
+        paused,
+    ))
 }

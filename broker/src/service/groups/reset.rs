@@ -27,7 +27,9 @@ pub(crate) async fn reset(
         }
         let description = service.describe_group(&group).await?;
         let places = places(service, &request, &description, cx).await?;
-        places.iter().try_for_each(|(topic, _)| cx.principal.may_reset(topic.name.as_str()))?;
+        places
+            .iter()
+            .try_for_each(|(topic, _)| cx.principal.may_reset(topic.name.as_str()))?;
         let placed = join_all(places.iter().map(async |(topic, tp)| {
             let next = next_offset(service, (topic, *tp), start).await?;
             Ok(ResetPartition {
@@ -38,10 +40,16 @@ pub(crate) async fn reset(
                 next_offset: next,
             })
         }));
-        let partitions = placed.await.into_iter().collect::<ServiceResult<Vec<ResetPartition>>>()?;
+        let partitions = placed
+            .await
+            .into_iter()
+            .collect::<ServiceResult<Vec<ResetPartition>>>()?;
         if request.dry_run {
             let is_read = |(topic, _): &(Topic, TopicPartition)| {
-                let mut assigned = description.members.iter().flat_map(|member| &member.assigned);
+                let mut assigned = description
+                    .members
+                    .iter()
+                    .flat_map(|member| &member.assigned);
                 assigned.any(|(read, _)| *read == topic.id)
             };
             if places.iter().any(is_read) {
@@ -49,13 +57,25 @@ pub(crate) async fn reset(
             }
         } else {
             let positions = places.iter().zip(&partitions);
-            let positions = positions.map(|((_, tp), at)| (tp.topic, tp.partition, at.committed)).collect();
-            let change = GroupRequest::Reset { group: group.clone(), positions };
-            service.change_group(cx, "group.reset", &group, change).await?;
+            let positions = positions
+                .map(|((_, tp), at)| (tp.topic, tp.partition, at.committed))
+                .collect();
+            let change = GroupRequest::Reset {
+                group: group.clone(),
+                positions,
+            };
+            service
+                .change_group(cx, "group.reset", &group, change)
+                .await?;
         }
-        Ok(GroupReset { group_id: group.to_string(), dry_run: request.dry_run, partitions })
+        Ok(GroupReset {
+            group_id: group.to_string(),
+            dry_run: request.dry_run,
+            partitions,
+        })
     };
-    cx.audit_if_forbidden("group.reset", group.as_str(), reset).await
+    cx.audit_if_forbidden("group.reset", group.as_str(), reset)
+        .await
 }
 
 fn start_of(to: &ResetTo) -> ServiceResult<Start> {
@@ -65,9 +85,10 @@ fn start_of(to: &ResetTo) -> ServiceResult<Start> {
         ResetTo::Text(text) => parse_start(text).map_err(fault)?,
     };
     match start {
-        Start::Offset(offset) if i64::try_from(offset).is_err() => {
-            Err(fault(format!("the largest possible offset is {}", i64::MAX)))
-        }
+        Start::Offset(offset) if i64::try_from(offset).is_err() => Err(fault(format!(
+            "the largest possible offset is {}",
+            i64::MAX
+        ))),
         Start::Offset(_) | Start::Earliest | Start::Latest | Start::Timestamp(_) => Ok(start),
     }
 }
@@ -98,20 +119,32 @@ async fn places(
         ));
     }
     let image = service.image().await?;
-    let read = description.committed.iter().map(|(topic, partition, _)| (*topic, *partition));
-    let held = description.members.iter().flat_map(|member| member.assigned.iter().copied());
+    let read = description
+        .committed
+        .iter()
+        .map(|(topic, partition, _)| (*topic, *partition));
+    let held = description
+        .members
+        .iter()
+        .flat_map(|member| member.assigned.iter().copied());
     let mut all: Vec<(TopicId, u32)> = read.chain(held).collect();
     all.sort_unstable();
     all.dedup();
     // Positions of a topic that is being deleted are of no use any more.
     let known = all.into_iter().filter_map(|(topic, partition)| {
-        Some((Topic::of(&image, topic)?, TopicPartition { topic, partition }))
+        Some((
+            Topic::of(&image, topic)?,
+            TopicPartition { topic, partition },
+        ))
     });
     Ok(known.collect())
 }
 
 fn committed(description: &GroupDescription, tp: TopicPartition) -> i64 {
-    let at = description.committed.iter().find(|(topic, no, _)| (*topic, *no) == (tp.topic, tp.partition));
+    let at = description
+        .committed
+        .iter()
+        .find(|(topic, no, _)| (*topic, *no) == (tp.topic, tp.partition));
     at.map_or(-1, |(_, _, offset)| *offset)
 }
 

@@ -38,8 +38,12 @@ impl Service {
             return Err(GroupError::Unavailable.into());
         };
         let mut active: BTreeMap<_, _> = active.into_iter().collect();
-        let groups = groups.into_iter().filter(|group| cx.lists_group(group.as_str()));
-        Ok(groups.map(|group| (group.clone(), active.remove(&group))).collect())
+        let groups = groups
+            .into_iter()
+            .filter(|group| cx.lists_group(group.as_str()));
+        Ok(groups
+            .map(|group| (group.clone(), active.remove(&group)))
+            .collect())
     }
 
     /// Returns a group, if it exists, without the topics that the caller may not see; and an image that has the others.
@@ -49,7 +53,8 @@ impl Service {
         group: &str,
         details: bool,
     ) -> Result<(Option<GroupDescription>, Arc<Image>), Refused> {
-        cx.may_describe_group(group).map_err(forbidden_as(Refused::Forbidden))?;
+        cx.may_describe_group(group)
+            .map_err(forbidden_as(Refused::Forbidden))?;
         let group = GroupId::try_from(group).map_err(|_| Refused::InvalidGroup)?;
         let described = ask(&self.broker, GroupRequest::Describe { group, details }).await;
         let image = self.broker.image().ok_or(GroupError::Unavailable)?;
@@ -72,7 +77,9 @@ impl Service {
         partitions: &[(&str, u32)],
     ) -> Result<Vec<Result<(), Refused>>, Refused> {
         const ACTION: &str = "group.delete_offsets";
-        let may_manage = cx.audit_if_forbidden(ACTION, group, async { cx.may_manage_group(group) }).await;
+        let may_manage = cx
+            .audit_if_forbidden(ACTION, group, async { cx.may_manage_group(group) })
+            .await;
         may_manage.map_err(|_| Refused::Forbidden)?;
         let id = GroupId::try_from(group).map_err(|_| Refused::InvalidGroup)?;
         let place = |(name, partition): &(&str, u32)| -> ServiceResult<_> {
@@ -80,11 +87,22 @@ impl Service {
             self.topic_to_describe(cx, name)?.partition(*partition)
         };
         let places: Vec<_> = partitions.iter().map(place).collect();
-        let operation =
-            Operation::DeleteOffsets(places.iter().flatten().map(|at| (at.topic, at.partition)).collect());
+        let operation = Operation::DeleteOffsets(
+            places
+                .iter()
+                .flatten()
+                .map(|at| (at.topic, at.partition))
+                .collect(),
+        );
         let outcome = self.send_operation(id, operation).await;
-        cx.audit(ACTION, group, outcome.as_ref().err().map(group_error).as_ref());
-        let Outcome::InUse(in_use) = outcome? else { return Err(GroupError::Unavailable.into()) };
+        cx.audit(
+            ACTION,
+            group,
+            outcome.as_ref().err().map(group_error).as_ref(),
+        );
+        let Outcome::InUse(in_use) = outcome? else {
+            return Err(GroupError::Unavailable.into());
+        };
         let results = places.into_iter().map(|place| match place {
             Ok(at) if in_use.contains(&at.topic) => Err(Refused::Subscribed),
             place => place.map(drop).map_err(Refused::Topic),

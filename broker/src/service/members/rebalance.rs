@@ -23,7 +23,10 @@ impl Service {
         join: Join,
     ) -> Result<Generation, Refused> {
         let again = Operation::AwaitJoin(join.profile.id.clone());
-        match self.await_outcome(cx, group, Operation::Join(join), again).await? {
+        match self
+            .await_outcome(cx, group, Operation::Join(join), again)
+            .await?
+        {
             Outcome::Joined(generation) => Ok(generation),
             _ => Err(GroupError::Unavailable.into()),
         }
@@ -51,7 +54,12 @@ impl Service {
         });
         let first = Operation::Sync(id.clone(), member.generation, shares.collect());
         match self
-            .await_outcome(cx, &member.group, first, Operation::Sync(id, member.generation, Vec::new()))
+            .await_outcome(
+                cx,
+                &member.group,
+                first,
+                Operation::Sync(id, member.generation, Vec::new()),
+            )
             .await?
         {
             Outcome::Synced(kind, protocol, share) => Ok((kind, protocol, share)),

@@ -23,20 +23,32 @@ impl Service {
         changed: (bool, bool),
     ) -> Result<Outcome, Refused> {
         if heartbeat.epoch > 0 && changed != (true, true) {
-            let stored =
-                self.coordinate(cx, group, Operation::Subscription(heartbeat.profile.id.clone())).await?;
-            let Outcome::Subscription(stored) = stored else { return Err(GroupError::Unavailable.into()) };
+            let stored = self
+                .coordinate(
+                    cx,
+                    group,
+                    Operation::Subscription(heartbeat.profile.id.clone()),
+                )
+                .await?;
+            let Outcome::Subscription(stored) = stored else {
+                return Err(GroupError::Unavailable.into());
+            };
             let given = heartbeat.subscription;
             heartbeat.subscription = Subscription {
                 names: if changed.0 { given.names } else { stored.names },
-                pattern: if changed.1 { given.pattern } else { stored.pattern },
+                pattern: if changed.1 {
+                    given.pattern
+                } else {
+                    stored.pattern
+                },
             };
         }
         if heartbeat.epoch >= 0 {
             cx.may_use_group(group).map_err(|_| Refused::Forbidden)?;
             heartbeat.topics = self.resolve_subscription(cx, &heartbeat.subscription)?;
         }
-        self.coordinate(cx, group, Operation::ConsumerHeartbeat(heartbeat)).await
+        self.coordinate(cx, group, Operation::ConsumerHeartbeat(heartbeat))
+            .await
     }
 
     /// A named topic requires its grant. A pattern matches only topics that the member may read.
@@ -46,13 +58,14 @@ impl Service {
         subscription: &Subscription,
     ) -> Result<Vec<(TopicId, u32)>, Refused> {
         let mut topics = BTreeMap::new();
-        let mut add = |topic: Option<Topic>| topics.extend(topic.map(|topic| (topic.id, topic.partitions())));
+        let mut add =
+            |topic: Option<Topic>| topics.extend(topic.map(|topic| (topic.id, topic.partitions())));
         for name in &subscription.names {
             add(self.subscribed_topic(cx, name)?);
         }
         if !subscription.pattern.is_empty() {
-            let pattern =
-                whole_names(&subscription.pattern).map_err(|error| Refused::Pattern(error.to_string()))?;
+            let pattern = whole_names(&subscription.pattern)
+                .map_err(|error| Refused::Pattern(error.to_string()))?;
             let image = self.broker.image().ok_or(GroupError::Unavailable)?;
             let names = image.topics.values().map(|entry| entry.name.as_str());
             names
@@ -65,7 +78,11 @@ impl Service {
 
 /// Compiles a client's regular expression, which must match a whole name.
 pub(crate) fn whole_names(pattern: &str) -> Result<Regex, regex::Error> {
-    let compile = |pattern: &str| RegexBuilder::new(pattern).size_limit(PATTERN_BYTES_MAX).build();
+    let compile = |pattern: &str| {
+        RegexBuilder::new(pattern)
+            .size_limit(PATTERN_BYTES_MAX)
+            .build()
+    };
     // Alone first, so that its parentheses cannot close the group around it.
     compile(pattern).and_then(|_| compile(&format!("^(?:{pattern})$")))
 }

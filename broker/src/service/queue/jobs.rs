@@ -26,7 +26,9 @@ pub(crate) struct Job {
 
 impl Job {
     pub(crate) fn record(&self) -> Record<'_> {
-        self.page.record(self.receipt.offset).expect("a job is made from a page that has its record")
+        self.page
+            .record(self.receipt.offset)
+            .expect("a job is made from a page that has its record")
     }
 }
 
@@ -47,9 +49,18 @@ const REDELIVERED_PAGE_AGE_MAX: Duration = Duration::from_secs(2);
 pub(super) async fn read(taking: &Taking, taken: &[(Receipt, u32)]) -> (Vec<Job>, Verdicts, Lease) {
     let mut reserved = None;
     if !taken.is_empty() {
-        let (memory, batch_bytes) = (&taking.service.memory, taking.topic.entry.config.batch_bytes_max());
-        reserved =
-            memory.reserve(taking.cx.connection.as_ref(), batch_bytes, POLL_BYTES_MAX, Instant::now()).await;
+        let (memory, batch_bytes) = (
+            &taking.service.memory,
+            taking.topic.entry.config.batch_bytes_max(),
+        );
+        reserved = memory
+            .reserve(
+                taking.cx.connection.as_ref(),
+                batch_bytes,
+                POLL_BYTES_MAX,
+                Instant::now(),
+            )
+            .await;
     }
     // Without memory the limit is 0, and all records are released.
     let (lease, bytes_max) = reserved.unwrap_or_default();
@@ -58,11 +69,15 @@ pub(super) async fn read(taking: &Taking, taken: &[(Receipt, u32)]) -> (Vec<Job>
     let mut sorted = taken.to_vec();
     sorted.sort_unstable();
     for (receipt, attempt) in sorted {
-        partitions.entry(receipt.partition).or_default().push_back((receipt, attempt));
+        partitions
+            .entry(receipt.partition)
+            .or_default()
+            .push_back((receipt, attempt));
     }
     let (mut jobs, mut bytes, mut others) = (Vec::new(), 0, Verdicts::default());
     for wanted in partitions.values_mut() {
-        while let (Some(first), Some((last, _))) = (wanted.front().copied(), wanted.back().copied()) {
+        while let (Some(first), Some((last, _))) = (wanted.front().copied(), wanted.back().copied())
+        {
             if bytes >= bytes_max {
                 break;
             }
@@ -81,7 +96,11 @@ pub(super) async fn read(taking: &Taking, taken: &[(Receipt, u32)]) -> (Vec<Job>
                             + record.key.map_or(0, <[u8]>::len)
                             + record.headers.len()
                             + record.value.len();
-                        jobs.push(Job { receipt, attempt, page: Arc::clone(&page) });
+                        jobs.push(Job {
+                            receipt,
+                            attempt,
+                            page: Arc::clone(&page),
+                        });
                     }
                     None => others.gone.push(receipt),
                 }
@@ -91,11 +110,18 @@ pub(super) async fn read(taking: &Taking, taken: &[(Receipt, u32)]) -> (Vec<Job>
                 break;
             }
         }
-        others.back.extend(wanted.drain(..).map(|(receipt, _)| receipt));
+        others
+            .back
+            .extend(wanted.drain(..).map(|(receipt, _)| receipt));
     }
     lease.resize(page_bytes);
     let delivered = bytes - jobs.len() * (ENVELOPE_BYTES - FRAME_BYTES);
-    taking.service.charge(&taking.cx, taking.topic.name.as_str(), Rate::Read, delivered);
+    taking.service.charge(
+        &taking.cx,
+        taking.topic.name.as_str(),
+        Rate::Read,
+        delivered,
+    );
     (jobs, others, lease)
 }
 
@@ -107,14 +133,19 @@ async fn page(
     last: Offset,
     bytes_max: usize,
 ) -> Option<Arc<Indexed>> {
-    let place = TopicPartition { topic: taking.topic.id, partition: first.partition };
+    let place = TopicPartition {
+        topic: taking.topic.id,
+        partition: first.partition,
+    };
     let cached = taking.service.current_page(place, first.offset);
     if let Some(page) =
         cached.filter(|page| attempt <= 1 || page.read_at.elapsed() < REDELIVERED_PAGE_AGE_MAX)
     {
         return Some(page);
     }
-    let span = u32::try_from(last - first.offset).unwrap_or(u32::MAX).saturating_add(1);
+    let span = u32::try_from(last - first.offset)
+        .unwrap_or(u32::MAX)
+        .saturating_add(1);
     let (records_max, bytes_max) = match span {
         ..AHEAD_SPAN_MAX => (AHEAD_RECORDS, AHEAD_BYTES),
         _ => (span.min(POLL_RECORDS_MAX), bytes_max),
@@ -126,7 +157,9 @@ async fn page(
         ..Reading::of(&taking.service, &taking.topic, &taking.cx)
     };
     let cursor = Cursor::new(place, first.offset);
-    let page = Arc::new(Indexed::from(reading.page(cursor, Instant::now() + WAIT_MAX).await.ok()?));
+    let page = Arc::new(Indexed::from(
+        reading.page(cursor, Instant::now() + WAIT_MAX).await.ok()?,
+    ));
     if page.reach.end > last.saturating_add(1) {
         taking.service.pages.keep(place, &page);
     }

@@ -25,16 +25,38 @@ pub(crate) async fn list(
     group: GroupId,
     selection: Selection,
 ) -> ServiceResult<JobList> {
-    let Selection { topic, state, after, limit } = selection;
+    let Selection {
+        topic,
+        state,
+        after,
+        limit,
+    } = selection;
     cx.may_consume(&topic, Some(&group))?;
     let topic = service.user_topic(cx, &topic).await?;
-    service.require_level(JOB_CONTROL_LEVEL, "listing jobs").await?;
-    let operation = JobOperation::List { state, after, limit };
-    let request = GroupRequest::Jobs { group: group.clone(), topic: topic.id, operation };
-    let GroupReply::Jobs { jobs, more } = service.group(request, coordinator_deadline()).await? else {
+    service
+        .require_level(JOB_CONTROL_LEVEL, "listing jobs")
+        .await?;
+    let operation = JobOperation::List {
+        state,
+        after,
+        limit,
+    };
+    let request = GroupRequest::Jobs {
+        group: group.clone(),
+        topic: topic.id,
+        operation,
+    };
+    let GroupReply::Jobs { jobs, more } = service.group(request, coordinator_deadline()).await?
+    else {
         return Err(unexpected_reply());
     };
-    Ok(JobList::new(group.into(), topic.name.to_string(), jobs, more, crate::clock::trusted_ms()))
+    Ok(JobList::new(
+        group.into(),
+        topic.name.to_string(),
+        jobs,
+        more,
+        crate::clock::trusted_ms(),
+    ))
 }
 
 /// Ends the backoff of waiting jobs.
@@ -45,19 +67,30 @@ pub(crate) async fn retry(
     request: RetryRequest,
 ) -> ServiceResult<Retried> {
     const ACTION: &str = "group.retry";
-    let allowed =
-        async { cx.may_manage_group(group.as_str()).and_then(|()| cx.may_use_topic(&request.topic)) };
-    cx.audit_if_forbidden(ACTION, group.as_str(), allowed).await?;
+    let allowed = async {
+        cx.may_manage_group(group.as_str())
+            .and_then(|()| cx.may_use_topic(&request.topic))
+    };
+    cx.audit_if_forbidden(ACTION, group.as_str(), allowed)
+        .await?;
     let selected = request.jobs.as_deref().unwrap_or_default();
     if selected.len() > WORK_OPEN_MAX {
         let msg = format!("at most {WORK_OPEN_MAX} jobs are allowed per request");
         return Err(ServiceError::field("too_long", &["body", "jobs"], msg));
     }
     let topic = service.user_topic(cx, &request.topic).await?;
-    selected.iter().try_for_each(|job| topic.partition(job.partition).map(drop))?;
-    service.require_level(JOB_CONTROL_LEVEL, "retrying jobs on request").await?;
+    selected
+        .iter()
+        .try_for_each(|job| topic.partition(job.partition).map(drop))?;
+    service
+        .require_level(JOB_CONTROL_LEVEL, "retrying jobs on request")
+        .await?;
     let operation = JobOperation::Retry(request.jobs);
-    let request = GroupRequest::Jobs { group: group.clone(), topic: topic.id, operation };
+    let request = GroupRequest::Jobs {
+        group: group.clone(),
+        topic: topic.id,
+        operation,
+    };
     // The audit line is written even if the client disconnects.
     let (service, cx, name) = (service.clone(), cx.clone(), group.clone());
     let task = tokio::spawn(async move {
@@ -65,8 +98,13 @@ pub(crate) async fn retry(
         cx.audit(ACTION, name.as_str(), reply.as_ref().err());
         reply
     });
-    match task.await.map_err(|_| group_error(&GroupError::Unknown))?? {
-        GroupReply::Retried { count } => Ok(Retried::new(group.into(), topic.name.to_string(), count)),
+    match task
+        .await
+        .map_err(|_| group_error(&GroupError::Unknown))??
+    {
+        GroupReply::Retried { count } => {
+            Ok(Retried::new(group.into(), topic.name.to_string(), count))
+        }
         _ => Err(unexpected_reply()),
     }
 }

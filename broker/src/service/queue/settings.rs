@@ -14,7 +14,8 @@ use pubsub_core::group::work::jobs::JOB_CONTROL_LEVEL;
 use pubsub_core::group::work::{Begin, Condition, DeadLetters, SettingsChange};
 use pubsub_core::ids::{GroupId, TopicName};
 use pubsub_core::limits::{
-    WORK_ACK_WAIT_MS, WORK_ATTEMPTS_MAX, WORK_CONDITION_BYTES_MAX, WORK_CONDITIONS_MAX, WORK_DELAY_MS_MAX,
+    WORK_ACK_WAIT_MS, WORK_ATTEMPTS_MAX, WORK_CONDITION_BYTES_MAX, WORK_CONDITIONS_MAX,
+    WORK_DELAY_MS_MAX,
 };
 use pubsub_core::peer::Start;
 use pubsub_core::wire::work::{BeginAt, WorkSettings, WorkStatus};
@@ -32,7 +33,8 @@ pub(crate) async fn configure(
         let mut change = change(&request)?;
         if let Some(DeadLetters::Named(name)) = &change.dead_letter_topic {
             // Naming the default, as a restore does, needs no grant, and gains nothing without one.
-            let is_default = name.as_str().strip_suffix(DEAD_LETTERS) == Some(request.topic.as_str());
+            let is_default =
+                name.as_str().strip_suffix(DEAD_LETTERS) == Some(request.topic.as_str());
             match may_redirect(cx, &request.topic, &group, name.as_str()) {
                 Ok(()) => change.dead_letter_principal = cx.principal.to_store(),
                 Err(_) if is_default => {}
@@ -42,11 +44,16 @@ pub(crate) async fn configure(
         let topic = service.user_topic(cx, &request.topic).await?;
         service.allow_queues().await?;
         if request.dead_letters.is_some_and(|mode| !mode.is_own()) {
-            service.require_level(ALL_DEAD_LETTERS_LEVEL, "the setting dead_letters=all").await?;
+            service
+                .require_level(ALL_DEAD_LETTERS_LEVEL, "the setting dead_letters=all")
+                .await?;
         }
         if controls_delivery(&request) {
             service
-                .require_level(JOB_CONTROL_LEVEL, "the settings paused, max_in_flight and backoff")
+                .require_level(
+                    JOB_CONTROL_LEVEL,
+                    "the settings paused, max_in_flight and backoff",
+                )
                 .await?;
         }
         change.begin = match request.from {
@@ -58,15 +65,28 @@ pub(crate) async fn configure(
                 Some(Begin::Ends(try_join_all(ends).await?))
             }
         };
-        let configure = GroupRequest::Configure { group: group.clone(), topic: topic.id, change };
-        service.change_group(cx, "group.configure", &group, configure).await?;
-        let (description, image) = (service.describe_group(&group).await?, service.image().await?);
-        let working_on = description.working_on.iter().find(|working_on| working_on.topic == topic.id);
+        let configure = GroupRequest::Configure {
+            group: group.clone(),
+            topic: topic.id,
+            change,
+        };
+        service
+            .change_group(cx, "group.configure", &group, configure)
+            .await?;
+        let (description, image) = (
+            service.describe_group(&group).await?,
+            service.image().await?,
+        );
+        let working_on = description
+            .working_on
+            .iter()
+            .find(|working_on| working_on.topic == topic.id);
         working_on
             .and_then(|working_on| work_status(service, &image, &group, working_on))
             .ok_or_else(unexpected_reply)
     };
-    cx.audit_if_forbidden("group.configure", group.as_str(), configuration).await
+    cx.audit_if_forbidden("group.configure", group.as_str(), configuration)
+        .await
 }
 
 /// Returns whether a request has a setting that a coordinator of 0.2.0 would ignore.
@@ -80,8 +100,13 @@ fn controls_delivery(request: &WorkSettings) -> bool {
 }
 
 fn change(request: &WorkSettings) -> ServiceResult<SettingsChange> {
-    let fault = |name: &str, msg: String| Err(ServiceError::field("value_error", &["body", name], msg));
-    within("max_attempts", request.max_attempts.map(u64::from), (1, WORK_ATTEMPTS_MAX.into()))?;
+    let fault =
+        |name: &str, msg: String| Err(ServiceError::field("value_error", &["body", name], msg));
+    within(
+        "max_attempts",
+        request.max_attempts.map(u64::from),
+        (1, WORK_ATTEMPTS_MAX.into()),
+    )?;
     within("ack_wait_ms", request.ack_wait_ms, WORK_ACK_WAIT_MS)?;
     if request.dead_letter_topic.as_ref() == Some(&request.topic) {
         return fault(
@@ -91,15 +116,28 @@ fn change(request: &WorkSettings) -> ServiceResult<SettingsChange> {
     }
     let filter = request.filter.as_deref().unwrap_or_default();
     if filter.len() > WORK_CONDITIONS_MAX {
-        return fault("filter", format!("at most {WORK_CONDITIONS_MAX} conditions are allowed"));
+        return fault(
+            "filter",
+            format!("at most {WORK_CONDITIONS_MAX} conditions are allowed"),
+        );
     }
-    if filter.iter().any(|Condition { equals, prefix, .. }| equals.is_some() == prefix.is_some()) {
-        return fault("filter", "each condition must have either equals or prefix".to_owned());
+    if filter
+        .iter()
+        .any(|Condition { equals, prefix, .. }| equals.is_some() == prefix.is_some())
+    {
+        return fault(
+            "filter",
+            "each condition must have either equals or prefix".to_owned(),
+        );
     }
     let texts = |one: &Condition| {
         [&one.header, &one.equals, &one.prefix].map(|text| text.as_ref().map_or(0, String::len))
     };
-    if filter.iter().flat_map(texts).any(|length| length > WORK_CONDITION_BYTES_MAX) {
+    if filter
+        .iter()
+        .flat_map(texts)
+        .any(|length| length > WORK_CONDITION_BYTES_MAX)
+    {
         return fault(
             "filter",
             format!(
@@ -133,8 +171,16 @@ fn change(request: &WorkSettings) -> ServiceResult<SettingsChange> {
         dead_letters: request.dead_letters,
         paused: request.paused,
         max_in_flight: request.max_in_flight,
-        backoff_initial_ms: within("backoff_initial_ms", request.backoff_initial_ms, (0, WORK_DELAY_MS_MAX))?,
+        backoff_initial_ms: within(
+            "backoff_initial_ms",
+            request.backoff_initial_ms,
+            (0, WORK_DELAY_MS_MAX),
+        )?,
         backoff_multiplier: request.backoff_multiplier,
-        backoff_max_ms: within("backoff_max_ms", request.backoff_max_ms, (0, WORK_DELAY_MS_MAX))?,
+        backoff_max_ms: within(
+            "backoff_max_ms",
+            request.backoff_max_ms,
+            (0, WORK_DELAY_MS_MAX),
+        )?,
     })
 }

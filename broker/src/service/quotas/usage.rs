@@ -22,16 +22,21 @@ const DELAYED_WAIT: Duration = Duration::from_millis(EXCHANGE_MS / 2);
 impl Service {
     /// Returns what a tenant uses in the whole cluster, as of about a second ago; nothing for an unknown name. It checks no grants.
     pub(crate) fn tenant_usage(&self, name: &str) -> Usage {
-        let mut usage = self.with_accounts(|accounts| accounts.ledger.usage(name)).unwrap_or_default();
-        let partitions =
-            self.broker.image().and_then(|image| Some(image.tenant_partitions(image.tenants.get(name)?)));
+        let mut usage = self
+            .with_accounts(|accounts| accounts.ledger.usage(name))
+            .unwrap_or_default();
+        let partitions = self
+            .broker
+            .image()
+            .and_then(|image| Some(image.tenant_partitions(image.tenants.get(name)?)));
         usage.partitions = partitions.unwrap_or(0);
         usage
     }
 
     /// Returns what tenants use on this broker.
     pub(in crate::service) fn usage_report(&self) -> Report {
-        self.with_accounts(|accounts| accounts.ledger.report(accounts.now)).unwrap_or_default()
+        self.with_accounts(|accounts| accounts.ledger.report(accounts.now))
+            .unwrap_or_default()
     }
 
     /// Measures what tenants use here, and fetches the reports of the other brokers.
@@ -39,13 +44,19 @@ impl Service {
     /// # Cancel safety
     /// Safe.
     pub(crate) async fn exchange_usage(&self) {
-        let Some(image) = self.broker.image() else { return };
+        let Some(image) = self.broker.image() else {
+            return;
+        };
         let stored = self.stored_by_tenant(&image).await;
         self.with_accounts(|accounts| {
             let open = &mut *accounts.connections;
             open.retain(|_, token| holders(token) > 0);
-            let held =
-                |name: &str| (stored.get(name).copied().unwrap_or(0), open.get(name).map_or(0, holders));
+            let held = |name: &str| {
+                (
+                    stored.get(name).copied().unwrap_or(0),
+                    open.get(name).map_or(0, holders),
+                )
+            };
             accounts.ledger.measure(accounts.now, held);
         });
         // A tenant exists only at a feature level at which every broker knows this request.
@@ -73,26 +84,29 @@ impl Service {
         for (at, bytes) in self.broker.inner.store.sizes() {
             // A replica that is being moved must not take its tenant over the quota.
             let entry = image.partition(at);
-            if entry
-                .is_some_and(|entry| entry.replicas.contains(&self.id) && !entry.adding.contains(&self.id))
-            {
+            if entry.is_some_and(|entry| {
+                entry.replicas.contains(&self.id) && !entry.adding.contains(&self.id)
+            }) {
                 *topics.entry(at.topic).or_default() += bytes;
             }
         }
         if image.topic_by_name(delay_topic_name()).is_some() {
             for (at, waiting) in self.broker.inner.delayed.bytes_by_topic(DELAYED_WAIT).await {
-                let replicas = image
-                    .partition(at)
-                    .map_or(1, |entry| entry.replicas.len().saturating_sub(entry.adding.len()));
+                let replicas = image.partition(at).map_or(1, |entry| {
+                    entry.replicas.len().saturating_sub(entry.adding.len())
+                });
                 for (topic, bytes) in waiting {
-                    *topics.entry(topic).or_default() += bytes * u64::try_from(replicas).unwrap_or(1);
+                    *topics.entry(topic).or_default() +=
+                        bytes * u64::try_from(replicas).unwrap_or(1);
                 }
             }
         }
         let mut tenants = BTreeMap::new();
         for (topic, bytes) in topics {
-            if let Some((name, _)) =
-                image.topics.get(&topic).and_then(|topic| image.tenant_of(topic.name.as_str()))
+            if let Some((name, _)) = image
+                .topics
+                .get(&topic)
+                .and_then(|topic| image.tenant_of(topic.name.as_str()))
             {
                 *tenants.entry(name).or_default() += bytes;
             }
@@ -106,18 +120,29 @@ impl Service {
         metrics.tenant_usage.clear();
         metrics.tenant_quota.clear();
         metrics.tenant_throttled.clear();
-        let Some(image) = self.broker.image() else { return };
+        let Some(image) = self.broker.image() else {
+            return;
+        };
         let gauge = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
         for (name, tenant) in image.tenants.iter() {
             let usage = self.tenant_usage(name);
             for quota in Quota::ALL {
-                let label = QuotaLabel { tenant: name.clone(), quota: quota.name() };
-                metrics.tenant_usage.get_or_create(&label).set(gauge(quota.used(&usage)));
-                let Some(limit) = quota.limit(&tenant.quotas) else { continue };
+                let label = QuotaLabel {
+                    tenant: name.clone(),
+                    quota: quota.name(),
+                };
+                metrics
+                    .tenant_usage
+                    .get_or_create(&label)
+                    .set(gauge(quota.used(&usage)));
+                let Some(limit) = quota.limit(&tenant.quotas) else {
+                    continue;
+                };
                 metrics.tenant_quota.get_or_create(&label).set(gauge(limit));
                 // The controller refuses partitions, and the audit log has those refusals.
                 if quota != Quota::Partitions {
-                    let count = self.with_accounts(|accounts| accounts.ledger.throttled(name, quota));
+                    let count =
+                        self.with_accounts(|accounts| accounts.ledger.throttled(name, quota));
                     metrics
                         .tenant_throttled
                         .get_or_create(&label)

@@ -23,7 +23,13 @@ pub(super) struct Position {
 
 impl Position {
     pub(super) fn start(dead_letters: &Topic) -> Self {
-        Self { topic: dead_letters.id, partition: 0, offset: 0, ends: vec![], counted_ahead: 0 }
+        Self {
+            topic: dead_letters.id,
+            partition: 0,
+            offset: 0,
+            ends: vec![],
+            counted_ahead: 0,
+        }
     }
 
     /// Reads the parameter `after`, which is at `place` in the request.
@@ -36,8 +42,10 @@ impl Position {
         place: &str,
     ) -> ServiceResult<Option<Self>> {
         let Some(text) = text else { return Ok(None) };
-        let parsed =
-            URL_SAFE_NO_PAD.decode(text).ok().and_then(|json| serde_json::from_slice::<Self>(&json).ok());
+        let parsed = URL_SAFE_NO_PAD
+            .decode(text)
+            .ok()
+            .and_then(|json| serde_json::from_slice::<Self>(&json).ok());
         let fits = |position: &Self| dead_letters.is_some_and(|topic| topic.id == position.topic);
         parsed.filter(fits).map(Some).ok_or_else(|| invalid(place))
     }

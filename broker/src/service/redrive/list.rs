@@ -49,8 +49,11 @@ pub(crate) async fn list(
     group: &GroupId,
     request: &ListRequest,
 ) -> ServiceResult<Listing> {
-    let Located { topic, dead_letter_name, dead_letters } =
-        locate(service, cx, group, &request.topic).await?;
+    let Located {
+        topic,
+        dead_letter_name,
+        dead_letters,
+    } = locate(service, cx, group, &request.topic).await?;
     let after = Position::parse(request.after.as_deref(), dead_letters.as_ref(), "query")?;
     let mut listing = Listing {
         topic: topic.name.clone(),
@@ -60,17 +63,33 @@ pub(crate) async fn list(
         lease: Lease::default(),
         bytes: 0,
     };
-    let Some(dead_letters) = dead_letters else { return Ok(listing) };
+    let Some(dead_letters) = dead_letters else {
+        return Ok(listing);
+    };
     let mut position = after.unwrap_or_else(|| Position::start(&dead_letters));
-    let source = Source { service, cx, group, topic, dead_letters };
+    let source = Source {
+        service,
+        cx,
+        group,
+        topic,
+        dead_letters,
+    };
     let bounds = source.bounds(&[]).await?;
     // Nothing can have been redriven before that level.
-    let marks = if service.reaches(REDRIVE_LEVEL) { source.marks(vec![]).await? } else { BTreeMap::new() };
+    let marks = if service.reaches(REDRIVE_LEVEL) {
+        source.marks(vec![]).await?
+    } else {
+        BTreeMap::new()
+    };
     let (mut budget, unmarked) = (Budget::new(), Marks::default());
     while let Some(retained) = bounds.get(position.partition as usize) {
         let (partition, from) = (position.partition, position.offset.max(retained.start));
         let marks = marks.get(&partition).unwrap_or(&unmarked);
-        position.offset = if request.include_redriven { from } else { marks.skip(from) };
+        position.offset = if request.include_redriven {
+            from
+        } else {
+            marks.skip(from)
+        };
         if position.offset >= retained.end {
             (position.partition, position.offset) = (partition + 1, 0);
             continue;
@@ -81,7 +100,15 @@ pub(crate) async fn list(
         }
         let wants = |offset: Offset| request.include_redriven || !marks.contains(offset);
         let records_max = request.limit.max(READ_RECORDS_MIN);
-        let page = match source.read(partition, position.offset..retained.end, records_max, &wants).await {
+        let page = match source
+            .read(
+                partition,
+                position.offset..retained.end,
+                records_max,
+                &wants,
+            )
+            .await
+        {
             Ok(page) => page,
             // A read quota ends the page; failing it would fail every repeat at the same point.
             Err(error) if budget.is_used() && error.0.status == 429 => {
@@ -91,7 +118,9 @@ pub(crate) async fn list(
             Err(error) => return Err(error),
         };
         budget.spend(&page);
-        position.offset = listing.add(partition, page.letters, marks, request.limit).unwrap_or(page.next);
+        position.offset = listing
+            .add(partition, page.letters, marks, request.limit)
+            .unwrap_or(page.next);
         page.lease.resize(listing.bytes);
         listing.lease = page.lease;
     }
@@ -104,13 +133,23 @@ impl Listing {
     }
 
     /// Adds dead letters, and returns the offset of the first one that does not fit.
-    fn add(&mut self, partition: u32, letters: Vec<Letter>, marks: &Marks, limit: usize) -> Option<Offset> {
+    fn add(
+        &mut self,
+        partition: u32,
+        letters: Vec<Letter>,
+        marks: &Marks,
+        limit: usize,
+    ) -> Option<Offset> {
         for letter in letters {
             if self.is_full(limit) {
                 return Some(letter.offset());
             }
             self.bytes += letter.bytes();
-            self.entries.push(Entry { partition, redriven: marks.contains(letter.offset()), letter });
+            self.entries.push(Entry {
+                partition,
+                redriven: marks.contains(letter.offset()),
+                letter,
+            });
         }
         None
     }

@@ -21,44 +21,78 @@ impl Source<'_> {
     ///
     /// # Errors
     /// The intent may still be open, and is then completed by the next redrive.
-    pub(super) async fn complete(&self, intent: &Intent, known: &[Letter]) -> ServiceResult<Vec<Offset>> {
+    pub(super) async fn complete(
+        &self,
+        intent: &Intent,
+        known: &[Letter],
+    ) -> ServiceResult<Vec<Offset>> {
         if intent.topic != self.topic.id
-            || intent.batches.iter().any(|it| it.target >= self.topic.partitions())
+            || intent
+                .batches
+                .iter()
+                .any(|it| it.target >= self.topic.partitions())
         {
             let name = &self.topic.name;
             return Err(unavailable(format!(
                 "a change of topic {name} has not reached every broker yet; try again"
             )));
         }
-        let mut missing: BTreeSet<Offset> =
-            intent.batches.iter().flat_map(|it| &it.offsets).copied().collect();
+        let mut missing: BTreeSet<Offset> = intent
+            .batches
+            .iter()
+            .flat_map(|it| &it.offsets)
+            .copied()
+            .collect();
         for letter in known {
             missing.remove(&letter.offset());
         }
         let read = self.read_all(intent.partition, &missing).await?;
-        let (batches, offsets) =
-            batches(intent, known.iter().chain(&read).map(|it| (it.offset(), it)).collect())?;
+        let (batches, offsets) = batches(
+            intent,
+            known
+                .iter()
+                .chain(&read)
+                .map(|it| (it.offset(), it))
+                .collect(),
+        )?;
         let mut appends = Vec::new();
         for (partition, batches) in batches {
             appends.push(self.append(partition, batches));
         }
-        futures::stream::iter(appends).buffer_unordered(PARTITIONS_AT_ONCE).try_collect::<()>().await?;
+        futures::stream::iter(appends)
+            .buffer_unordered(PARTITIONS_AT_ONCE)
+            .try_collect::<()>()
+            .await?;
         if self.ask(Operation::Finish(intent.id)).await? != Outcome::Finished {
             return Ok(vec![]);
         }
-        self.service.broker.inner.metrics.dead_letters_redriven.inc_by(offsets.len() as u64);
+        self.service
+            .broker
+            .inner
+            .metrics
+            .dead_letters_redriven
+            .inc_by(offsets.len() as u64);
         Ok(offsets)
     }
 
     /// Returns the dead letters at these offsets, except for those that have been deleted.
-    async fn read_all(&self, partition: u32, offsets: &BTreeSet<Offset>) -> ServiceResult<Vec<Letter>> {
+    async fn read_all(
+        &self,
+        partition: u32,
+        offsets: &BTreeSet<Offset>,
+    ) -> ServiceResult<Vec<Letter>> {
         // The caller's page may have used up its read quota, which would refuse this read in every attempt.
-        let system = Source { cx: &SYSTEM, ..self.clone() };
+        let system = Source {
+            cx: &SYSTEM,
+            ..self.clone()
+        };
         let (mut letters, mut next) = (Vec::new(), 0);
         let end = offsets.last().map_or(0, |last| last + 1);
         let wants = |offset: Offset| offsets.contains(&offset);
         while let Some(from) = offsets.range(next..).next().copied() {
-            let mut page = system.read(partition, from..end, REDRIVE_STEP_LETTERS, &wants).await?;
+            let mut page = system
+                .read(partition, from..end, REDRIVE_STEP_LETTERS, &wants)
+                .await?;
             self.add_kafka_forms(partition, &mut page).await?;
             letters.append(&mut page.letters);
             next = page.next;
@@ -69,13 +103,19 @@ impl Source<'_> {
     /// Appends as the system, because the producer id must not depend on the caller's tenant. The caller is authorized.
     async fn append(&self, partition: u32, batches: Vec<Batch>) -> ServiceResult<()> {
         for batch in batches {
-            match self.service.append_internal(&self.topic, partition, batch, APPEND_TIMEOUT).await {
+            match self
+                .service
+                .append_internal(&self.topic, partition, batch, APPEND_TIMEOUT)
+                .await
+            {
                 Ok(_) => {}
                 // A later batch is appended only after this one is committed.
                 Err(error) if error.code() == ErrorCode::ProducerFenced => {}
                 // Another request has appended this batch with fewer records, and it may not be committed.
                 Err(error) if error.code() == ErrorCode::OutOfOrder => {
-                    return Err(unavailable("dead letters were deleted during the redrive; try again"));
+                    return Err(unavailable(
+                        "dead letters were deleted during the redrive; try again",
+                    ));
                 }
                 Err(error) => return Err(error),
             }
@@ -93,12 +133,20 @@ fn batches(
 ) -> ServiceResult<(BatchesByPartition, Vec<Offset>)> {
     let (mut batches, mut offsets) = (BatchesByPartition::new(), Vec::new());
     for planned in &intent.batches {
-        let found: Vec<&Letter> =
-            planned.offsets.iter().filter_map(|offset| letters.get(offset)).copied().collect();
+        let found: Vec<&Letter> = planned
+            .offsets
+            .iter()
+            .filter_map(|offset| letters.get(offset))
+            .copied()
+            .collect();
         if !found.is_empty() {
-            let producer = Producer { id: intent.producer, epoch: planned.epoch, first_sequence: 0 };
-            let batch =
-                Letter::copies(&found, producer).map_err(|error| internal("copying dead letters", &error))?;
+            let producer = Producer {
+                id: intent.producer,
+                epoch: planned.epoch,
+                first_sequence: 0,
+            };
+            let batch = Letter::copies(&found, producer)
+                .map_err(|error| internal("copying dead letters", &error))?;
             batches.entry(planned.target).or_default().push(batch);
             offsets.extend(found.iter().map(|letter| letter.offset()));
         }

@@ -44,17 +44,26 @@ pub(super) async fn locate(
 ) -> ServiceResult<Located> {
     cx.may_consume(topic, Some(group))?;
     let topic = service.user_topic(cx, topic).await?;
-    let queue =
-        service.describe_group(group).await?.working_on.into_iter().find(|queue| queue.topic == topic.id);
+    let queue = service
+        .describe_group(group)
+        .await?
+        .working_on
+        .into_iter()
+        .find(|queue| queue.topic == topic.id);
     let named = queue.and_then(|queue| queue.settings.dead_letter_topic);
-    let dead_letter_name = named.map_or_else(|| format!("{}{DEAD_LETTERS}", topic.name), String::from);
+    let dead_letter_name =
+        named.map_or_else(|| format!("{}{DEAD_LETTERS}", topic.name), String::from);
     cx.may_consume(&dead_letter_name, None)?;
     let dead_letters = match service.topic(cx, &dead_letter_name).await {
         Ok(found) => Some(found),
         Err(error) if error.code() == ErrorCode::TopicNotFound => None,
         Err(error) => return Err(error),
     };
-    Ok(Located { topic, dead_letter_name, dead_letters })
+    Ok(Located {
+        topic,
+        dead_letter_name,
+        dead_letters,
+    })
 }
 
 /// The dead letters of one queue, for one caller.
@@ -88,7 +97,11 @@ pub(super) struct Budget {
 
 impl Budget {
     pub(super) fn new() -> Self {
-        Self { until: Instant::now() + REQUEST_TIME, pages: 0, records: 0 }
+        Self {
+            until: Instant::now() + REQUEST_TIME,
+            pages: 0,
+            records: 0,
+        }
     }
 
     pub(super) fn spend(&mut self, page: &LetterPage) {
@@ -108,7 +121,10 @@ impl Budget {
 
 impl Source<'_> {
     fn partition(&self, partition: u32) -> TopicPartition {
-        TopicPartition { topic: self.dead_letters.id, partition }
+        TopicPartition {
+            topic: self.dead_letters.id,
+            partition,
+        }
     }
 
     /// Returns, for each partition of the dead-letter topic, an offset below which all acknowledged records are.
@@ -122,7 +138,10 @@ impl Source<'_> {
                 false,
             ));
         }
-        let views: Vec<_> = futures::stream::iter(views).buffered(PARTITIONS_AT_ONCE).try_collect().await?;
+        let views: Vec<_> = futures::stream::iter(views)
+            .buffered(PARTITIONS_AT_ONCE)
+            .try_collect()
+            .await?;
         Ok(views.iter().map(|view| view.ends().acked_end).collect())
     }
 
@@ -132,34 +151,56 @@ impl Source<'_> {
     /// 503 if a partition is offline, or its replica has not committed everything below its entry in `ends` yet.
     pub(super) async fn bounds(&self, ends: &[Offset]) -> ServiceResult<Vec<Range<Offset>>> {
         let partitions = 0..self.dead_letters.partitions();
-        let cursors =
-            partitions.map(|partition| Cursor::new(self.partition(partition), Offset::MAX)).collect();
+        let cursors = partitions
+            .map(|partition| Cursor::new(self.partition(partition), Offset::MAX))
+            .collect();
         let reading = Reading::of(self.service, &self.dead_letters, &SYSTEM);
         let mut found = reading.each(cursors, Instant::now()).await;
         if let Some((_, error)) = found.failed.pop() {
             return Err(error);
         }
         found.pages.sort_by_key(|(_, page)| page.partition);
-        if let Some(((_, page), _)) =
-            found.pages.iter().zip(ends).find(|((_, page), end)| page.high_watermark < **end)
+        if let Some(((_, page), _)) = found
+            .pages
+            .iter()
+            .zip(ends)
+            .find(|((_, page), end)| page.high_watermark < **end)
         {
             return Err(unread(page.partition));
         }
-        Ok(found.pages.iter().map(|(_, page)| page.log_start..page.readable_end).collect())
+        Ok(found
+            .pages
+            .iter()
+            .map(|(_, page)| page.log_start..page.readable_end)
+            .collect())
     }
 
     /// Sends an operation to the group's coordinator.
     pub(super) async fn ask(&self, operation: Operation) -> ServiceResult<Outcome> {
         let (group, topic) = (self.group.clone(), self.topic.name.clone());
-        let ledger = LedgerId { group, topic, dead_letter_topic: self.dead_letters.id };
-        match self.service.group(GroupRequest::Redrive { ledger, operation }, coordinator_deadline()).await? {
+        let ledger = LedgerId {
+            group,
+            topic,
+            dead_letter_topic: self.dead_letters.id,
+        };
+        match self
+            .service
+            .group(
+                GroupRequest::Redrive { ledger, operation },
+                coordinator_deadline(),
+            )
+            .await?
+        {
             GroupReply::Redrive { outcome } => Ok(outcome),
             _ => Err(unexpected_reply()),
         }
     }
 
     /// Returns what is redriven, by partition. The coordinator drops the marks below `log_starts`.
-    pub(super) async fn marks(&self, log_starts: Vec<Offset>) -> ServiceResult<BTreeMap<u32, Marks>> {
+    pub(super) async fn marks(
+        &self,
+        log_starts: Vec<Offset>,
+    ) -> ServiceResult<BTreeMap<u32, Marks>> {
         match self.ask(Operation::Read(log_starts)).await? {
             Outcome::Marks(marks) => Ok(marks.into_iter().collect()),
             Outcome::Open(_) | Outcome::Unneeded | Outcome::TooManyRanges | Outcome::Finished => {
@@ -187,33 +228,53 @@ impl Source<'_> {
             ..Reading::of(self.service, &self.dead_letters, self.cx)
         };
         let cursor = Cursor::new(self.partition(partition), offsets.start);
-        let (mut page, mut bytes_max, mut lease) = reading.leased_page(cursor, Instant::now()).await?;
+        let (mut page, mut bytes_max, mut lease) =
+            reading.leased_page(cursor, Instant::now()).await?;
         // A redrive marks what it passes, and a replica that is removed during a read can look empty once.
         if page.batches.is_empty() {
             (page, bytes_max, lease) = reading.leased_page(cursor, Instant::now()).await?;
         }
         // No batch means that every record up to the end was deleted.
-        let end = if page.batches.is_empty() { page.readable_end.max(page.log_start) } else { page.end() };
+        let end = if page.batches.is_empty() {
+            page.readable_end.max(page.log_start)
+        } else {
+            page.end()
+        };
         if end <= offsets.start || bytes_max == 0 {
             return Err(unread(partition));
         }
         let (next, bytes) = (end.min(offsets.end), page.bytes());
-        let mut found = LetterPage { letters: vec![], next, lease, records: 0, bytes };
-        for record in page.records().filter(|record| offsets.contains(&record.offset)) {
+        let mut found = LetterPage {
+            letters: vec![],
+            next,
+            lease,
+            records: 0,
+            bytes,
+        };
+        for record in page
+            .records()
+            .filter(|record| offsets.contains(&record.offset))
+        {
             if found.records == records_max {
                 found.next = record.offset;
                 break;
             }
             found.records += 1;
             if wants(record.offset) {
-                found.letters.extend(Letter::of(&record, self.group, &self.topic.name));
+                found
+                    .letters
+                    .extend(Letter::of(&record, self.group, &self.topic.name));
             }
         }
         Ok(found)
     }
 
     /// Reads the stored batches of a page's dead letters, for what only Kafka clients see of them.
-    pub(super) async fn add_kafka_forms(&self, partition: u32, page: &mut LetterPage) -> ServiceResult<()> {
+    pub(super) async fn add_kafka_forms(
+        &self,
+        partition: u32,
+        page: &mut LetterPage,
+    ) -> ServiceResult<()> {
         let topics = std::slice::from_ref(&self.dead_letters);
         let reading = Reading {
             bytes_max: page.bytes,
@@ -222,14 +283,24 @@ impl Source<'_> {
         };
         let mut done = 0;
         while let Some(from) = page.letters.get(done).map(Letter::offset) {
-            let stored = reading.page(Cursor::new(self.partition(partition), from), Instant::now()).await?;
+            let stored = reading
+                .page(Cursor::new(self.partition(partition), from), Instant::now())
+                .await?;
             let before = done;
-            for batch in stored.batches.iter().filter(|batch| batch.base_offset() < page.next) {
-                let forms = batch.kafka_forms(from..page.next).map_err(|_| unread(partition))?;
+            for batch in stored
+                .batches
+                .iter()
+                .filter(|batch| batch.base_offset() < page.next)
+            {
+                let forms = batch
+                    .kafka_forms(from..page.next)
+                    .map_err(|_| unread(partition))?;
                 let mut forms: BTreeMap<_, _> = forms.into_iter().collect();
                 let offsets = batch.base_offset()..batch.end_offset();
-                while let Some(letter) =
-                    page.letters.get_mut(done).filter(|it| offsets.contains(&it.offset()))
+                while let Some(letter) = page
+                    .letters
+                    .get_mut(done)
+                    .filter(|it| offsets.contains(&it.offset()))
                 {
                     letter.form = forms.remove(&letter.offset());
                     if batch.is_kafka() && letter.form.is_none() {
@@ -248,7 +319,9 @@ impl Source<'_> {
 }
 
 fn unread(partition: u32) -> ServiceError {
-    unavailable(format!("partition {partition} of the dead-letter topic cannot be read right now; try again"))
+    unavailable(format!(
+        "partition {partition} of the dead-letter topic cannot be read right now; try again"
+    ))
 }
 
 /// Returns the error for a redrive that others have kept waiting.

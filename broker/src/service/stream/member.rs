@@ -27,27 +27,53 @@ impl Follower {
     ) -> ServiceResult<(u64, Vec<Readable>)> {
         let partitions = self.topic.partitions();
         if self.wanted.who.reader == Reader::Anonymous {
-            let nothing = |partition| Readable { partition, committed: -1, by_other: false, is_set: false };
+            let nothing = |partition| Readable {
+                partition,
+                committed: -1,
+                by_other: false,
+                is_set: false,
+            };
             return Ok((0, (0..partitions).map(nothing).collect()));
         }
-        let join = self.wanted.who.join(&self.topic, true, held.is_none(), held);
+        let join = self
+            .wanted
+            .who
+            .join(&self.topic, true, held.is_none(), held);
         let reply = loop {
-            match self.cx.with_own_offsets(join.clone(), |join| self.service.group(join, until)).await {
+            match self
+                .cx
+                .with_own_offsets(join.clone(), |join| self.service.group(join, until))
+                .await
+            {
                 // Who joins twice is in once.
-                Err(error) if error.code() == ErrorCode::OutcomeUnknown && Instant::now() < until => {
+                Err(error)
+                    if error.code() == ErrorCode::OutcomeUnknown && Instant::now() < until =>
+                {
                     tokio::time::sleep(ASK_AGAIN).await;
                 }
                 answered => break answered?,
             }
         };
-        let GroupReply::Joined { member_epoch, partitions, by_others, positioned, .. } = reply else {
+        let GroupReply::Joined {
+            member_epoch,
+            partitions,
+            by_others,
+            positioned,
+            ..
+        } = reply
+        else {
             return Err(unexpected_reply());
         };
         let standing = |(partition, committed)| {
             let by_other = by_others.contains(&partition);
             // A coordinator of the version before does not name them all.
             let is_set = committed >= 0 || by_other || positioned.contains(&partition);
-            Readable { partition, committed, by_other, is_set }
+            Readable {
+                partition,
+                committed,
+                by_other,
+                is_set,
+            }
         };
         Ok((member_epoch, partitions.into_iter().map(standing).collect()))
     }
@@ -79,11 +105,15 @@ impl Follower {
             (
                 partition,
                 offset,
-                self.cx.with_own_offsets(request, |commit| self.service.group(commit, until)).await,
+                self.cx
+                    .with_own_offsets(request, |commit| self.service.group(commit, until))
+                    .await,
             )
         };
         let mut kept = vec![];
-        for (partition, offset, outcome) in join_all(self.stream.due().into_iter().map(commit)).await {
+        for (partition, offset, outcome) in
+            join_all(self.stream.due().into_iter().map(commit)).await
+        {
             match outcome {
                 Ok(_) => kept.push((partition, offset)),
                 Err(error) if error.code() == ErrorCode::MemberFenced => return Err(error),

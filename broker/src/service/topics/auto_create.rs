@@ -18,9 +18,14 @@ impl Service {
     pub(crate) async fn auto_create_topics(&self, cx: &Context, mut names: Vec<TopicName>) {
         // Names that are refused every time must not use up the limit.
         names.sort_by_cached_key(|name| !cx.topic_permissions(name.as_str()).manage);
-        let request = |name: &TopicName| CreateTopicRequest { name: name.to_string(), ..Default::default() };
+        let request = |name: &TopicName| CreateTopicRequest {
+            name: name.to_string(),
+            ..Default::default()
+        };
         let requests = names.iter().take(TOPICS_MAX).map(request);
-        let changes: Vec<_> = requests.flat_map(|request| creation(request, None, false, "body")).collect();
+        let changes: Vec<_> = requests
+            .flat_map(|request| creation(request, None, false, "body"))
+            .collect();
         // The audit log has each outcome. The client sees that a topic is still missing, and asks again.
         let _ = self.change_all(cx, &changes, Instant::now() + WAIT).await;
     }

@@ -28,7 +28,9 @@ impl Service {
         cx.is_authenticated()?;
         let (mut listed, image) = (self.transactions(all).await?, self.image().await?);
         listed.retain(|(id, _)| cx.lists_transaction(id.as_str()));
-        listed.iter_mut().for_each(|(_, it)| cx.hide_unseen_participants(&mut it.participants, &image));
+        listed
+            .iter_mut()
+            .for_each(|(_, it)| cx.hide_unseen_participants(&mut it.participants, &image));
         Ok(listed)
     }
 
@@ -64,11 +66,14 @@ impl Service {
         id: &str,
         producer: Option<ProducerEpoch>,
     ) -> ServiceResult<Option<Description>> {
-        cx.audit_if_forbidden(ABORT, id, async { cx.may_abort_transaction(id) }).await?;
+        cx.audit_if_forbidden(ABORT, id, async { cx.may_abort_transaction(id) })
+            .await?;
         let (service, cx, id) = (self.clone(), cx.clone(), id.to_owned());
         // The audit line is written even if the client disconnects.
         let task = tokio::spawn(async move {
-            let aborted = service.described(&cx, &id, Operation::Abort(producer)).await;
+            let aborted = service
+                .described(&cx, &id, Operation::Abort(producer))
+                .await;
             if !matches!(aborted, Ok(None)) {
                 cx.audit(ABORT, &id, aborted.as_ref().err());
             }
@@ -78,12 +83,16 @@ impl Service {
     }
 
     /// As [`Service::list_transactions`], for any caller.
-    pub(super) async fn transactions(&self, all: bool) -> ServiceResult<Vec<(TransactionalId, Description)>> {
+    pub(super) async fn transactions(
+        &self,
+        all: bool,
+    ) -> ServiceResult<Vec<(TransactionalId, Description)>> {
         self.image().await?;
         if !self.has_transactions() {
             return Ok(Vec::new());
         }
-        self.require_coordinators().map_err(|error| group_error(&error))?;
+        self.require_coordinators()
+            .map_err(|error| group_error(&error))?;
         let listed = ask_with(&self.broker, GroupRequest::ListTransactions, all).await;
         match listed.map_err(|error| group_error(&error))? {
             GroupReply::Transactions { all } => Ok(all),
@@ -114,9 +123,13 @@ impl Service {
                 Ok(Some(it))
             }
             Ok(_) => Err(unexpected_reply()),
-            Err(GroupError::Transaction { cause: TransactionError::UnknownId }) => Ok(None),
+            Err(GroupError::Transaction {
+                cause: TransactionError::UnknownId,
+            }) => Ok(None),
             // A request that timed out may still reach the coordinator.
-            Err(error @ GroupError::Unavailable) if is_abort => Err(group_error(&error).perhaps_done()),
+            Err(error @ GroupError::Unavailable) if is_abort => {
+                Err(group_error(&error).perhaps_done())
+            }
             Err(error) => Err(group_error(&error)),
         }
     }

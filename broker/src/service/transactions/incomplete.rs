@@ -43,14 +43,25 @@ impl Service {
             return Ok(list);
         }
         let listed = cx.listed_topics(&image, false);
-        let topics: BTreeMap<_, _> =
-            listed.filter(|(_, entry)| topic.is_none_or(|name| entry.name.as_str() == name)).collect();
-        let leaders = topics.values().flat_map(|entry| &entry.partitions).filter_map(|entry| entry.leader);
+        let topics: BTreeMap<_, _> = listed
+            .filter(|(_, entry)| topic.is_none_or(|name| entry.name.as_str() == name))
+            .collect();
+        let leaders = topics
+            .values()
+            .flat_map(|entry| &entry.partitions)
+            .filter_map(|entry| entry.leader);
         let (hanging, unreachable) = self.hanging(&leaders.collect()).await?;
-        let named = hanging.into_iter().filter_map(|(at, producer, first_offset)| {
-            let topic = topics.get(&at.topic)?.name.to_string();
-            Some(HangingTransaction::new(topic, at.partition, first_offset, producer))
-        });
+        let named = hanging
+            .into_iter()
+            .filter_map(|(at, producer, first_offset)| {
+                let topic = topics.get(&at.topic)?.name.to_string();
+                Some(HangingTransaction::new(
+                    topic,
+                    at.partition,
+                    first_offset,
+                    producer,
+                ))
+            });
         list.set_hanging(named.collect(), unreachable);
         Ok(list)
     }
@@ -59,10 +70,18 @@ impl Service {
     ///
     /// # Errors
     /// Also `CONFLICT` for an unknown id.
-    pub(crate) async fn abort_incomplete(&self, cx: &Context, id: &str) -> ServiceResult<TransactionDetail> {
+    pub(crate) async fn abort_incomplete(
+        &self,
+        cx: &Context,
+        id: &str,
+    ) -> ServiceResult<TransactionDetail> {
         let image = self.image().await?;
-        let unknown =
-            || ServiceError::new(ErrorCode::Conflict, format!("transactional id {id} does not exist"));
+        let unknown = || {
+            ServiceError::new(
+                ErrorCode::Conflict,
+                format!("transactional id {id} does not exist"),
+            )
+        };
         let aborted = self.abort_transaction(cx, id).await?.ok_or_else(unknown)?;
         Ok(TransactionDetail::new(id, &aborted, &image))
     }
@@ -77,21 +96,31 @@ impl Service {
         (name, partition): (&str, u32),
         first_offset: Offset,
     ) -> ServiceResult<HangingTransaction> {
-        cx.audit_if_forbidden(ABORT, name, async { cx.may_manage_topic(name) }).await?;
+        cx.audit_if_forbidden(ABORT, name, async { cx.may_manage_topic(name) })
+            .await?;
         let at = self.topic(cx, name).await?.partition(partition)?;
         let open = match self.leader(at) {
             _ if !self.has_transactions() => Vec::new(),
             Some(leader) => self.oldest_open_at(leader).await?,
             None => return Err(unavailable("the partition has no leader")),
         };
-        let Some((_, producer, _)) = open.into_iter().find(|open| (open.0, open.2) == (at, first_offset))
+        let Some((_, producer, _)) = open
+            .into_iter()
+            .find(|open| (open.0, open.2) == (at, first_offset))
         else {
-            let detail =
-                format!("{name}/{partition} is not blocked by a transaction at offset {first_offset}");
+            let detail = format!(
+                "{name}/{partition} is not blocked by a transaction at offset {first_offset}"
+            );
             return Err(ServiceError::new(ErrorCode::Conflict, detail));
         };
-        self.abort_in_partition(cx, (name, partition), producer).await?;
-        Ok(HangingTransaction::new(name.to_owned(), partition, first_offset, producer))
+        self.abort_in_partition(cx, (name, partition), producer)
+            .await?;
+        Ok(HangingTransaction::new(
+            name.to_owned(),
+            partition,
+            first_offset,
+            producer,
+        ))
     }
 
     /// Returns the oldest open transaction of each partition that this broker leads.
@@ -99,20 +128,29 @@ impl Service {
         let views = self.broker.inner.replicas.views();
         let led = views.iter().filter(|(_, view)| view.role == Role::Leader);
         led.filter_map(|(at, view)| {
-            let oldest = view.open_transactions().min_by_key(|open| open.first_offset)?;
+            let oldest = view
+                .open_transactions()
+                .min_by_key(|open| open.first_offset)?;
             Some((*at, oldest.producer, oldest.first_offset))
         })
         .collect()
     }
 
     /// Returns what hangs at these leaders, and those of them that did not respond.
-    async fn hanging(&self, leaders: &BTreeSet<BrokerId>) -> ServiceResult<(BTreeSet<Open>, Vec<BrokerId>)> {
+    async fn hanging(
+        &self,
+        leaders: &BTreeSet<BrokerId>,
+    ) -> ServiceResult<(BTreeSet<Open>, Vec<BrokerId>)> {
         let (mut open, unreachable) = self.oldest_open(leaders).await;
         if !open.is_empty() {
             let all = self.transactions(true).await?;
-            let known: BTreeMap<_, _> =
-                all.iter().map(|(_, it)| (it.producer.id, &it.participants)).collect();
-            open.retain(|(at, producer, _)| !known.get(&producer.id).is_some_and(|known| known.has(*at)));
+            let known: BTreeMap<_, _> = all
+                .iter()
+                .map(|(_, it)| (it.producer.id, &it.participants))
+                .collect();
+            open.retain(|(at, producer, _)| {
+                !known.get(&producer.id).is_some_and(|known| known.has(*at))
+            });
         }
         if open.is_empty() {
             return Ok((open, unreachable));
@@ -125,15 +163,22 @@ impl Service {
 
     async fn oldest_open(&self, leaders: &BTreeSet<BrokerId>) -> (BTreeSet<Open>, Vec<BrokerId>) {
         let responses = join_all(leaders.iter().map(|leader| self.oldest_open_at(*leader))).await;
-        let failed = leaders.iter().zip(&responses).filter(|(_, response)| response.is_err());
+        let failed = leaders
+            .iter()
+            .zip(&responses)
+            .filter(|(_, response)| response.is_err());
         let unreachable = failed.map(|(leader, _)| *leader).collect();
-        (responses.into_iter().flatten().flatten().collect(), unreachable)
+        (
+            responses.into_iter().flatten().flatten().collect(),
+            unreachable,
+        )
     }
 
     async fn oldest_open_at(&self, leader: BrokerId) -> ServiceResult<Vec<Open>> {
         if leader == self.id {
             return Ok(self.oldest_open_here());
         }
-        self.query_peer(leader, &Request::ListOpenTransactions, TIMEOUT).await
+        self.query_peer(leader, &Request::ListOpenTransactions, TIMEOUT)
+            .await
     }
 }

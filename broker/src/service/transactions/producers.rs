@@ -29,16 +29,28 @@ impl Service {
         forward: bool,
     ) -> ServiceResult<Vec<ActiveProducer>> {
         let at = self.topic_to_read(cx, topic)?.partition(partition)?;
-        if forward { self.producers_at_leader(at).await } else { self.producers_here(at).await }
+        if forward {
+            self.producers_at_leader(at).await
+        } else {
+            self.producers_here(at).await
+        }
     }
 
     pub(in crate::service) async fn producers_here(
         &self,
         at: TopicPartition,
     ) -> ServiceResult<Vec<ActiveProducer>> {
-        let last_batches = self.broker.inner.replicas.producers(at).await.ok_or_else(|| not_leader(at))?;
+        let last_batches = self
+            .broker
+            .inner
+            .replicas
+            .producers(at)
+            .await
+            .ok_or_else(|| not_leader(at))?;
         let view = self.broker.online_view(at).ok_or_else(|| not_leader(at))?;
-        let open = view.open_transactions().map(|open| (open.producer, open.first_offset));
+        let open = view
+            .open_transactions()
+            .map(|open| (open.producer, open.first_offset));
         Ok(ActiveProducer::all(last_batches, open))
     }
 
@@ -47,7 +59,8 @@ impl Service {
             Some(leader) if leader == self.id => self.producers_here(at).await,
             // An older broker cannot be asked.
             Some(leader) if self.has_transactions() => {
-                self.query_peer(leader, &Request::ListProducers(at), TIMEOUT).await
+                self.query_peer(leader, &Request::ListProducers(at), TIMEOUT)
+                    .await
             }
             _ => Err(not_leader(at)),
         }
@@ -64,11 +77,16 @@ impl Service {
         (name, partition): (&str, u32),
         producer: ProducerEpoch,
     ) -> ServiceResult<()> {
-        cx.audit_if_forbidden(ABORT, name, async { cx.may_manage_topic(name) }).await?;
+        cx.audit_if_forbidden(ABORT, name, async { cx.may_manage_topic(name) })
+            .await?;
         let topic = self.topic_to_describe(cx, name)?;
         let at = topic.partition(partition)?;
         let open = self.open_transaction(at, producer).await?;
-        let known = self.transactions(true).await?.into_iter().find(|(_, it)| it.producer.id == producer.id);
+        let known = self
+            .transactions(true)
+            .await?
+            .into_iter()
+            .find(|(_, it)| it.producer.id == producer.id);
         match known.map(|(id, it)| (id, it.state, it.producer == producer)) {
             Some((id, State::Ongoing, true)) if !cx.lists_transaction(id.as_str()) => {
                 // The usual refusal would name the id.
@@ -78,10 +96,13 @@ impl Service {
                 })
                 .await
             }
-            Some((id, State::Ongoing, true)) => self.abort(cx, id.as_str(), Some(producer)).await.map(drop),
-            Some((_, State::PrepareCommit, _)) => {
-                Err(ServiceError::new(ErrorCode::Conflict, "the transaction is being committed"))
+            Some((id, State::Ongoing, true)) => {
+                self.abort(cx, id.as_str(), Some(producer)).await.map(drop)
             }
+            Some((_, State::PrepareCommit, _)) => Err(ServiceError::new(
+                ErrorCode::Conflict,
+                "the transaction is being committed",
+            )),
             Some((_, State::PrepareAbort, _)) => Ok(()),
             // It hangs only if it was open before and after the coordinators disowned it.
             _ if open.is_some() && open == self.open_transaction(at, producer).await? => {
@@ -99,7 +120,10 @@ impl Service {
         producer: ProducerEpoch,
     ) -> ServiceResult<Option<Offset>> {
         let all = self.producers_at_leader(at).await?;
-        match all.into_iter().find(|it| it.producer.id == producer.id && it.open_since.is_some()) {
+        match all
+            .into_iter()
+            .find(|it| it.producer.id == producer.id && it.open_since.is_some())
+        {
             Some(it) if it.producer != producer => Err(other_epoch()),
             found => Ok(found.and_then(|it| it.open_since)),
         }
@@ -112,9 +136,20 @@ impl Service {
         partition: u32,
         producer: ProducerEpoch,
     ) -> ServiceResult<()> {
-        let marker = Marker { producer, commits: false, number: None }.batch(crate::clock::trusted_ms());
-        let appended = self.append_internal(&topic, partition, marker, TIMEOUT).await;
-        cx.audit(ABORT, &format!("{}/{partition}", topic.name), appended.as_ref().err());
+        let marker = Marker {
+            producer,
+            commits: false,
+            number: None,
+        }
+        .batch(crate::clock::trusted_ms());
+        let appended = self
+            .append_internal(&topic, partition, marker, TIMEOUT)
+            .await;
+        cx.audit(
+            ABORT,
+            &format!("{}/{partition}", topic.name),
+            appended.as_ref().err(),
+        );
         appended.map(drop)
     }
 }
@@ -124,5 +159,8 @@ fn not_leader(at: TopicPartition) -> ServiceError {
 }
 
 fn other_epoch() -> ServiceError {
-    ServiceError::new(ErrorCode::ProducerFenced, "the producer's open transaction has another epoch")
+    ServiceError::new(
+        ErrorCode::ProducerFenced,
+        "the producer's open transaction has another epoch",
+    )
 }

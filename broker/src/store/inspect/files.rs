@@ -8,7 +8,9 @@ use rusqlite::Connection;
 pub(super) fn verify(paths: &Paths, records: &Connection) -> Vec<OpenError> {
     let loaded = recover::load_verified(records, |_, row| row.data = Default::default());
     let mut results = vec![
-        loaded.map(drop).map_err(|error| OpenError::of_store(&paths.records, error)),
+        loaded
+            .map(drop)
+            .map_err(|error| OpenError::of_store(&paths.records, error)),
         verify_segments_are_known(paths, records),
     ];
 
@@ -16,7 +18,10 @@ pub(super) fn verify(paths: &Paths, records: &Connection) -> Vec<OpenError> {
         for path in [&paths.meta, &paths.meta_copy] {
             results.push(meta::verify(path).and_then(|state| match state {
                 Some((hard, known)) => identity::compare(paths, records, &hard, known).map(drop),
-                None => Err(OpenError::Torn { meta: path.clone(), records: paths.records.clone() }),
+                None => Err(OpenError::Torn {
+                    meta: path.clone(),
+                    records: paths.records.clone(),
+                }),
             }));
         }
         results.push(key_index::verify(&paths.key_index));
@@ -26,15 +31,22 @@ pub(super) fn verify(paths: &Paths, records: &Connection) -> Vec<OpenError> {
 
 fn verify_segments_are_known(paths: &Paths, records: &Connection) -> Result<(), OpenError> {
     let mut files = paths.segment_files()?;
-    for entry in
-        catalog::segments(records, None).map_err(|source| OpenError::sqlite(&paths.records, source))?
+    for entry in catalog::segments(records, None)
+        .map_err(|source| OpenError::sqlite(&paths.records, source))?
     {
         files.remove(&entry.id);
     }
 
     // A running broker may have deleted one meanwhile.
-    match files.into_iter().map(|id| paths.segment(id)).find(|path| path.exists()) {
-        Some(unknown) => Err(OpenError::OtherTimes { meta: unknown, records: paths.records.clone() }),
+    match files
+        .into_iter()
+        .map(|id| paths.segment(id))
+        .find(|path| path.exists())
+    {
+        Some(unknown) => Err(OpenError::OtherTimes {
+            meta: unknown,
+            records: paths.records.clone(),
+        }),
         None => Ok(()),
     }
 }

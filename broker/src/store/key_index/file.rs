@@ -28,7 +28,10 @@ CREATE TABLE entry(log INTEGER NOT NULL, hash BLOB NOT NULL, record INTEGER NOT 
     checksum INTEGER NOT NULL, PRIMARY KEY(log, hash)) WITHOUT ROWID;
 ";
 const TABLES: &Tables = &[
-    ("log", "id, topic_id, no, part, stable_end, last_offset, last_epoch"),
+    (
+        "log",
+        "id, topic_id, no, part, stable_end, last_offset, last_epoch",
+    ),
     ("entry", "log, hash, record, is_tombstone, checksum"),
 ];
 const SETTINGS: &str = "
@@ -77,11 +80,22 @@ impl IndexFile {
         // If it cannot be deleted now, the background task tries again and reports why.
         let is_broken = AtomicBool::new(is_broken && remove(&path, SQLITE_FILES).is_err());
         let [writer, reader] = [writer, reader].map(|connection| Arc::new(Mutex::new(connection)));
-        (Self { path, check, writer, reader, is_broken, verified: OnceCell::new() }, logs)
+        (
+            Self {
+                path,
+                check,
+                writer,
+                reader,
+                is_broken,
+                verified: OnceCell::new(),
+            },
+            logs,
+        )
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        let length = |suffix| std::fs::metadata(suffixed(&self.path, suffix)).map_or(0, |found| found.len());
+        let length =
+            |suffix| std::fs::metadata(suffixed(&self.path, suffix)).map_or(0, |found| found.len());
         length("") + length("-wal")
     }
 
@@ -104,7 +118,10 @@ impl IndexFile {
             delete(&path)?;
             let new = Connection::open(&path)?;
             new.execute_batch(SCHEMA)?;
-            new.execute("INSERT INTO identity VALUES (?1, ?2)", (check, digest::compute(&new, TABLES)?))?;
+            new.execute(
+                "INSERT INTO identity VALUES (?1, ?2)",
+                (check, digest::compute(&new, TABLES)?),
+            )?;
             new.execute_batch("COMMIT")?;
             let (writer, reader, _) = load(&path, check)?;
             *slot = Some(writer);
@@ -139,18 +156,32 @@ impl IndexFile {
         if self.is_broken() {
             return Err(corrupt("the key index has failed").into());
         }
-        self.verified.get_or_try_init(|| self.scrub()).await.copied()
+        self.verified
+            .get_or_try_init(|| self.scrub())
+            .await
+            .copied()
     }
 
     pub(super) async fn entry(&self, id: i64, hash: Hash) -> Result<Option<Entry>, StoreError> {
         self.await_verified().await?;
-        self.with(&self.reader, move |reader| reader.as_ref().map_or(Ok(None), |sql| find(sql, id, hash)))
-            .await
+        self.with(&self.reader, move |reader| {
+            reader.as_ref().map_or(Ok(None), |sql| find(sql, id, hash))
+        })
+        .await
     }
 
     /// Writes a log's row and some of its entries in one transaction.
-    pub(super) async fn save(&self, log: SavedLog, entries: Vec<(Hash, Entry)>) -> Result<(), StoreError> {
-        let SavedLog { id, partition, part, progress } = log;
+    pub(super) async fn save(
+        &self,
+        log: SavedLog,
+        entries: Vec<(Hash, Entry)>,
+    ) -> Result<(), StoreError> {
+        let SavedLog {
+            id,
+            partition,
+            part,
+            progress,
+        } = log;
         let (last, epoch) = progress.last.unwrap_or_default();
         let saved = self.write(move |sql| {
             sql.prepare_cached("INSERT OR REPLACE INTO log VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7)")?.execute(params![
@@ -182,10 +213,13 @@ impl IndexFile {
         start: Offset,
         tombstones_end: Offset,
     ) -> Result<(), StoreError> {
-        let bounds = [start, tombstones_end].map(|offset| i64::try_from(offset).unwrap_or(i64::MAX));
+        let bounds =
+            [start, tombstones_end].map(|offset| i64::try_from(offset).unwrap_or(i64::MAX));
         let mut next = Some(Vec::new());
         while let Some(from) = next {
-            next = self.write(move |sql| sweep_from(sql, id, &from, bounds)).await?;
+            next = self
+                .write(move |sql| sweep_from(sql, id, &from, bounds))
+                .await?;
         }
         Ok(())
     }
@@ -193,9 +227,11 @@ impl IndexFile {
     /// Deletes a log with its entries.
     pub(super) async fn remove(&self, id: i64) -> Result<(), StoreError> {
         // No replica has this id, so a broker that restarts in between discards the log again.
-        self.write(move |sql| sql.execute("UPDATE log SET part = -1 WHERE id = ?1", [id])).await?;
+        self.write(move |sql| sql.execute("UPDATE log SET part = -1 WHERE id = ?1", [id]))
+            .await?;
         self.sweep(id, Offset::MAX, 0).await?;
-        self.write(move |sql| sql.execute("DELETE FROM log WHERE id = ?1", [id]).map(drop)).await
+        self.write(move |sql| sql.execute("DELETE FROM log WHERE id = ?1", [id]).map(drop))
+            .await
     }
 
     /// Runs one transaction, if the file exists.
@@ -204,10 +240,15 @@ impl IndexFile {
         work: impl FnOnce(&Connection) -> rusqlite::Result<T> + Send + 'static,
     ) -> Result<T, StoreError> {
         let written = self.with(&self.writer, move |writer| {
-            let Some(sql) = writer else { return Ok(T::default()) };
+            let Some(sql) = writer else {
+                return Ok(T::default());
+            };
             let transaction = sql.transaction()?;
             let result = work(&transaction)?;
-            transaction.execute("UPDATE identity SET digest = ?1", [digest::tracked(&transaction)?])?;
+            transaction.execute(
+                "UPDATE identity SET digest = ?1",
+                [digest::tracked(&transaction)?],
+            )?;
             transaction.commit().map(|()| result)
         });
         written.await
@@ -219,8 +260,9 @@ impl IndexFile {
         work: impl FnOnce(&mut Option<Connection>) -> rusqlite::Result<T> + Send + 'static,
     ) -> Result<T, StoreError> {
         let mut slot = Arc::clone(slot).lock_owned().await;
-        let result =
-            tokio::task::spawn_blocking(move || work(&mut slot)).await.map_err(|_| StoreError::Closed)?;
+        let result = tokio::task::spawn_blocking(move || work(&mut slot))
+            .await
+            .map_err(|_| StoreError::Closed)?;
         if let Err(error) = &result
             && !is_passing(error)
             && !self.is_broken.swap(true, Ordering::Relaxed)
@@ -234,24 +276,44 @@ impl IndexFile {
 /// Returns the writing connection, the reading one, and the logs.
 fn load(path: &Path, check: Hash) -> rusqlite::Result<(Connection, Connection, Vec<SavedLog>)> {
     let connect = |flags: OpenFlags| -> rusqlite::Result<Connection> {
-        let connection = Connection::open_with_flags(path, flags | OpenFlags::SQLITE_OPEN_NO_MUTEX)?;
+        let connection =
+            Connection::open_with_flags(path, flags | OpenFlags::SQLITE_OPEN_NO_MUTEX)?;
         connection.execute_batch(SETTINGS)?;
         Ok(connection)
     };
     let writer = connect(OpenFlags::SQLITE_OPEN_READ_WRITE)?;
-    if writer.query_row("SELECT check_value FROM identity", [], |row| row.get::<_, Hash>(0))? != check {
-        return Err(io_error(&std::io::Error::other("it belongs to another storage key, volume or version")));
+    if writer.query_row("SELECT check_value FROM identity", [], |row| {
+        row.get::<_, Hash>(0)
+    })? != check
+    {
+        return Err(io_error(&std::io::Error::other(
+            "it belongs to another storage key, volume or version",
+        )));
     }
     digest::define_functions(&writer)?;
     digest::track(&writer, TABLES, stored_digest(&writer)?)?;
 
     let saved = |row: &rusqlite::Row<'_>| -> rusqlite::Result<SavedLog> {
-        let (stable_end, last) = (unsigned(row, 4)?, Some((unsigned(row, 5)?, LeaderEpoch(row.get(6)?))));
-        let progress = Progress { stable_end, plain_end: stable_end, last };
-        Ok(SavedLog { id: row.get(0)?, partition: partition_at(row, 1)?, part: row.get(3)?, progress })
+        let (stable_end, last) = (
+            unsigned(row, 4)?,
+            Some((unsigned(row, 5)?, LeaderEpoch(row.get(6)?))),
+        );
+        let progress = Progress {
+            stable_end,
+            plain_end: stable_end,
+            last,
+        };
+        Ok(SavedLog {
+            id: row.get(0)?,
+            partition: partition_at(row, 1)?,
+            part: row.get(3)?,
+            progress,
+        })
     };
-    let logs =
-        writer.prepare("SELECT * FROM log ORDER BY id")?.query_map([], saved)?.collect::<Result<_, _>>()?;
+    let logs = writer
+        .prepare("SELECT * FROM log ORDER BY id")?
+        .query_map([], saved)?
+        .collect::<Result<_, _>>()?;
     Ok((writer, connect(OpenFlags::SQLITE_OPEN_READ_ONLY)?, logs))
 }
 
@@ -283,7 +345,10 @@ fn find(sql: &Connection, id: i64, hash: Hash) -> rusqlite::Result<Option<Entry>
         let found = sql.prepare_cached(query)?.query_row((id, hash), |row| {
             digest::verify_row("entry", row)?;
             let key: (i64, Hash) = (row.get(0)?, row.get(1)?);
-            Ok((key == (id, hash)).then_some(Entry { offset: unsigned(row, 2)?, is_tombstone: row.get(3)? }))
+            Ok((key == (id, hash)).then_some(Entry {
+                offset: unsigned(row, 2)?,
+                is_tombstone: row.get(3)?,
+            }))
         });
         if let Some(entry) = found.optional()?.flatten() {
             return Ok(Some(entry));
@@ -314,6 +379,12 @@ fn sweep_from(
         "DELETE FROM entry WHERE log = ?1 AND hash >= ?2 AND hash < ?3
          AND (record < ?4 OR (is_tombstone AND record < ?5))",
     )?
-    .execute((id, from, next.as_deref().unwrap_or(&after_all), start, tombstones_end))?;
+    .execute((
+        id,
+        from,
+        next.as_deref().unwrap_or(&after_all),
+        start,
+        tombstones_end,
+    ))?;
     Ok(next)
 }

@@ -18,15 +18,24 @@ impl KeyIndex {
     ///
     /// # Errors
     /// SQLite's own; the next call continues.
-    pub(crate) async fn retain(&self, is_wanted: impl Fn(TopicPartition) -> bool) -> Result<(), StoreError> {
+    pub(crate) async fn retain(
+        &self,
+        is_wanted: impl Fn(TopicPartition) -> bool,
+    ) -> Result<(), StoreError> {
         // The file remembers its failure.
         let _ = self.file.await_verified().await;
         let is_broken = self.file.is_broken();
         let (is_empty, discarded) = {
             let mut state = self.state.lock().await;
-            let unwanted: Vec<_> =
-                state.logs.keys().copied().filter(|at| is_broken || !is_wanted(*at)).collect();
-            unwanted.into_iter().for_each(|partition| state.discard(partition));
+            let unwanted: Vec<_> = state
+                .logs
+                .keys()
+                .copied()
+                .filter(|at| is_broken || !is_wanted(*at))
+                .collect();
+            unwanted
+                .into_iter()
+                .for_each(|partition| state.discard(partition));
             (state.logs.is_empty(), state.discarded.clone())
         };
         if is_broken || (is_empty && self.file.exists().await) {
@@ -74,9 +83,11 @@ impl KeyIndex {
     ) -> Result<(), StoreError> {
         let (id, tombstones_end, sweeps) = {
             let state = self.state.lock().await;
-            let Some(log) = state.logs.get(&partition) else { return Ok(()) };
-            let [deleted, indexed] =
-                [log_start, log.mark.progress.plain_end].map(|end| end.saturating_sub(log.swept_start));
+            let Some(log) = state.logs.get(&partition) else {
+                return Ok(());
+            };
+            let [deleted, indexed] = [log_start, log.mark.progress.plain_end]
+                .map(|end| end.saturating_sub(log.swept_start));
             let sweeps = log.tombstones_end.is_some() || deleted > indexed / SWEEP_FRACTION;
             if !sweeps && log.saved.is_some() {
                 return Ok(());
@@ -85,10 +96,13 @@ impl KeyIndex {
         };
         self.save(partition).await?;
         if sweeps {
-            self.file.sweep(id, log_start, tombstones_end.unwrap_or(0)).await?;
+            self.file
+                .sweep(id, log_start, tombstones_end.unwrap_or(0))
+                .await?;
             if let Some(log) = self.state.lock().await.log(partition, id) {
                 log.swept_start = log_start;
-                log.tombstones_end.take_if(|end| Some(*end) == tombstones_end);
+                log.tombstones_end
+                    .take_if(|end| Some(*end) == tombstones_end);
             }
         }
         Ok(())
@@ -98,14 +112,28 @@ impl KeyIndex {
         let (mark, saved, entries) = {
             let state = self.state.lock().await;
             let is_changed = |log: &&super::Log| log.saved.unwrap_or_default() != log.mark.progress;
-            let Some(log) = state.logs.get(&partition).filter(is_changed) else { return Ok(()) };
-            let entries: Vec<_> = log.unsaved.iter().map(|(hash, entry)| (*hash, *entry)).collect();
+            let Some(log) = state.logs.get(&partition).filter(is_changed) else {
+                return Ok(());
+            };
+            let entries: Vec<_> = log
+                .unsaved
+                .iter()
+                .map(|(hash, entry)| (*hash, *entry))
+                .collect();
             (log.mark, log.saved.unwrap_or_default(), entries)
         };
         self.file.create().await?;
-        let row = |progress| SavedLog { id: mark.id, partition, part: mark.part, progress };
+        let row = |progress| SavedLog {
+            id: mark.id,
+            partition,
+            part: mark.part,
+            progress,
+        };
         // Until all entries are written, a restart must read their records again, and check that the log still has them.
-        let partial = Progress { last: mark.progress.last, ..saved };
+        let partial = Progress {
+            last: mark.progress.last,
+            ..saved
+        };
         let mut rest = &entries[..];
         while let Some((some, others)) = rest.split_at_checked(SAVE_ENTRIES) {
             self.file.save(row(partial), some.to_vec()).await?;
@@ -114,7 +142,9 @@ impl KeyIndex {
         self.file.save(row(mark.progress), rest.to_vec()).await?;
 
         let mut state = self.state.lock().await;
-        let Some(log) = state.log(partition, mark.id) else { return Ok(()) };
+        let Some(log) = state.log(partition, mark.id) else {
+            return Ok(());
+        };
         let before = log.unsaved.len();
         if log.mark.progress == mark.progress {
             log.unsaved.clear();
@@ -122,7 +152,9 @@ impl KeyIndex {
             // Both are sorted, and memory still has every key that was saved.
             let mut written = entries.iter().peekable();
             log.unsaved.retain(|hash, entry| {
-                written.next_if(|(saved, _)| saved == hash).is_none_or(|(_, saved)| saved != entry)
+                written
+                    .next_if(|(saved, _)| saved == hash)
+                    .is_none_or(|(_, saved)| saved != entry)
             });
         }
         log.saved = Some(mark.progress);

@@ -27,25 +27,47 @@ impl Copies {
     }
 
     fn states(&self) -> impl Iterator<Item = &State> {
-        self.0.iter().flatten().filter_map(|file| file.state.as_ref())
+        self.0
+            .iter()
+            .flatten()
+            .filter_map(|file| file.state.as_ref())
     }
 
     /// Returns the newer state, preferring one of this volume, and which start `pubsub.sqlite` had counted then.
     ///
     /// Releases with one copy count starts too, so a copy that they left behind is the older one.
-    pub(in crate::store) fn newest(&self, volume: Option<StorageId>) -> Option<(Hard, Option<i64>)> {
-        let rank =
-            |state: &&State| (Some(state.hard.storage_id) == volume, state.hard.boot, state.generation);
-        self.states().max_by_key(rank).map(|state| (state.hard.clone(), state.counted))
+    pub(in crate::store) fn newest(
+        &self,
+        volume: Option<StorageId>,
+    ) -> Option<(Hard, Option<i64>)> {
+        let rank = |state: &&State| {
+            (
+                Some(state.hard.storage_id) == volume,
+                state.hard.boot,
+                state.generation,
+            )
+        };
+        self.states()
+            .max_by_key(rank)
+            .map(|state| (state.hard.clone(), state.counted))
     }
 
     /// Returns both files, after replacing one that is corrupt or of another volume by an empty one.
-    pub(super) fn into_files(self, paths: &Paths, volume: StorageId) -> Result<[MetaFile; 2], OpenError> {
+    pub(super) fn into_files(
+        self,
+        paths: &Paths,
+        volume: StorageId,
+    ) -> Result<[MetaFile; 2], OpenError> {
         let is_founded = self.states().next().is_some();
         let sync = || sync_directory(&paths.dir).map_err(io("sync", &paths.dir));
         let usable = |found: Result<MetaFile, OpenError>, path: &Path| {
             match found {
-                Ok(file) if file.state.as_ref().is_none_or(|state| state.hard.storage_id == volume) => {
+                Ok(file)
+                    if file
+                        .state
+                        .as_ref()
+                        .is_none_or(|state| state.hard.storage_id == volume) =>
+                {
                     return Ok(file);
                 }
                 unusable => drop(unusable),
@@ -58,7 +80,10 @@ impl Copies {
         };
 
         let [first, second] = self.0;
-        let files = [usable(first, &paths.meta)?, usable(second, &paths.meta_copy)?];
+        let files = [
+            usable(first, &paths.meta)?,
+            usable(second, &paths.meta_copy)?,
+        ];
         if is_founded && files[0].state.is_none() {
             events::skip_lost(&files[0].connection)
                 .map_err(|source| OpenError::sqlite(&paths.meta, source))?;
@@ -68,24 +93,32 @@ impl Copies {
 
     /// Leaves the newer state in `meta.sqlite` alone, with schema 4.
     pub(in crate::store) fn downgrade(self, paths: &Paths) -> Result<(), OpenError> {
-        let torn = || OpenError::Torn { meta: paths.meta.clone(), records: paths.records.clone() };
+        let torn = || OpenError::Torn {
+            meta: paths.meta.clone(),
+            records: paths.records.clone(),
+        };
         let state = self
             .states()
             .max_by_key(|state| (state.hard.boot, state.generation))
             .cloned()
             .ok_or_else(torn)?;
-        if self.states().any(|other| other.hard.storage_id != state.hard.storage_id) {
+        if self
+            .states()
+            .any(|other| other.hard.storage_id != state.hard.storage_id)
+        {
             return Err(torn());
         }
 
         let [mut file, copy] = self.into_files(paths, state.hard.storage_id)?;
-        file.write(&state).map_err(|error| OpenError::of_store(&paths.meta, error))?;
+        file.write(&state)
+            .map_err(|error| OpenError::of_store(&paths.meta, error))?;
         drop(copy);
         remove(&paths.meta_copy, SQLITE_FILES)?;
         sync_directory(&paths.dir).map_err(io("sync", &paths.dir))?;
 
-        let lowered =
-            file.connection.execute_batch("BEGIN; DROP TABLE last_write; PRAGMA user_version=4; COMMIT");
+        let lowered = file
+            .connection
+            .execute_batch("BEGIN; DROP TABLE last_write; PRAGMA user_version=4; COMMIT");
         lowered
             .and_then(|()| checkpoint::finish(&file.connection))
             .map_err(|source| OpenError::sqlite(&paths.meta, source))?;

@@ -32,18 +32,32 @@ impl MetaFile {
     pub(super) fn open(path: &Path) -> Result<Self, OpenError> {
         let connection = schema::open_writer(path, &schema::META)?;
         let (state, digest) = read_verified(&connection, path)?;
-        digest::track(&connection, META_TABLES, digest).map_err(|source| OpenError::sqlite(path, source))?;
-        Ok(Self { connection, log: LogKeeper::of_promises(), state })
+        digest::track(&connection, META_TABLES, digest)
+            .map_err(|source| OpenError::sqlite(path, source))?;
+        Ok(Self {
+            connection,
+            log: LogKeeper::of_promises(),
+            state,
+        })
     }
 
     /// Writes what differs, and syncs it.
     pub(super) fn write(&mut self, state: &State) -> Result<(), StoreError> {
         let transaction = self.connection.transaction()?;
-        let before = self.state.as_ref().and_then(|old| old.hard.accepted.as_deref());
-        if self.state.as_ref().is_none_or(|old| old.hard.boot != state.hard.boot) {
+        let before = self
+            .state
+            .as_ref()
+            .and_then(|old| old.hard.accepted.as_deref());
+        if self
+            .state
+            .as_ref()
+            .is_none_or(|old| old.hard.boot != state.hard.boot)
+        {
             before.map_or(Ok(()), |image| metadata::split(&transaction, image))?;
-            transaction
-                .execute("INSERT OR REPLACE INTO records_file(one, boot) VALUES (1, ?1)", [state.counted])?;
+            transaction.execute(
+                "INSERT OR REPLACE INTO records_file(one, boot) VALUES (1, ?1)",
+                [state.counted],
+            )?;
         }
         if let Some(image) = &state.hard.accepted
             && before.is_none_or(|old| (old.at, old.hash) != (image.at, image.hash))
@@ -54,7 +68,10 @@ impl MetaFile {
 
         transaction
             .prepare_cached("UPDATE last_write SET generation = ?1, digest = ?2")?
-            .execute([state.generation, digest::tracked(&transaction)? ^ state.generation])?;
+            .execute([
+                state.generation,
+                digest::tracked(&transaction)? ^ state.generation,
+            ])?;
         transaction.commit()?;
         self.state = Some(state.clone());
         Ok(())
@@ -74,13 +91,22 @@ fn read_verified(connection: &Connection, path: &Path) -> Result<(Option<State>,
     digest::verify_pages(&sql).map_err(failed)?;
 
     let (generation, stored): (i64, i64) = sql
-        .query_row("SELECT generation, digest FROM last_write", [], |row| row.try_into())
+        .query_row("SELECT generation, digest FROM last_write", [], |row| {
+            row.try_into()
+        })
         .map_err(failed)?;
     let computed = digest::compute(&sql, META_TABLES).map_err(failed)?;
     digest::verify(computed ^ generation, stored).map_err(failed)?;
 
     let counted = read_counted(&sql, path)?;
-    Ok((read_hard(&sql, path)?.map(|hard| State { hard, counted, generation }), computed))
+    Ok((
+        read_hard(&sql, path)?.map(|hard| State {
+            hard,
+            counted,
+            generation,
+        }),
+        computed,
+    ))
 }
 
 fn write_volume(connection: &Connection, hard: &Hard) -> Result<(), StoreError> {
@@ -105,8 +131,12 @@ fn write_volume(connection: &Connection, hard: &Hard) -> Result<(), StoreError> 
 
 /// Reads which start the records' file had counted when it was opened last; `None` where that is not known.
 fn read_counted(connection: &Connection, path: &Path) -> Result<Option<i64>, OpenError> {
-    let read = connection.query_row("SELECT boot FROM records_file", [], |row| row.get(0)).optional();
-    Ok(read.map_err(|source| OpenError::sqlite(path, source))?.flatten())
+    let read = connection
+        .query_row("SELECT boot FROM records_file", [], |row| row.get(0))
+        .optional();
+    Ok(read
+        .map_err(|source| OpenError::sqlite(path, source))?
+        .flatten())
 }
 
 /// Reads the promises back; `None` if the volume was never founded.

@@ -19,11 +19,17 @@ const BUSY_FRACTION: u64 = 8;
 impl Rewriter {
     /// Flushes a table if one is due, and returns whether it did.
     pub(super) fn flush(&mut self) -> Result<bool, StoreError> {
-        let Some(table) = self.freeze()? else { return Ok(false) };
+        let Some(table) = self.freeze()? else {
+            return Ok(false);
+        };
         let mut frozen: Vec<(TopicPartition, i64, Vec<Arc<HeadRow>>)> = Vec::new();
         for (partition, log) in self.shared.logs().iter() {
-            let rows: Vec<_> =
-                log.rows.iter().take_while(|stored| stored.table() == table).cloned().collect();
+            let rows: Vec<_> = log
+                .rows
+                .iter()
+                .take_while(|stored| stored.table() == table)
+                .cloned()
+                .collect();
             if !rows.is_empty() {
                 frozen.push((*partition, log.part.id, rows));
             }
@@ -42,13 +48,18 @@ impl Rewriter {
         let bytes = topics.values().sum();
         self.prepare(
             true,
-            &topics.into_iter().map(|(topic, bytes)| (topic, bytes >= busy_bytes)).collect(),
+            &topics
+                .into_iter()
+                .map(|(topic, bytes)| (topic, bytes >= busy_bytes))
+                .collect(),
             bytes,
         )?;
         let appended = self.flushed.append(&self.shared, &self.sql, &runs)?;
         self.flushed.release_memory();
-        let has_stale_key =
-            runs.iter().flat_map(|run| &run.rows).any(|row| self.shared.sealer.is_stale(row.seal));
+        let has_stale_key = runs
+            .iter()
+            .flat_map(|run| &run.rows)
+            .any(|row| self.shared.sealer.is_stale(row.seal));
         self.turns.with(|committer| {
             committer.transact(|transaction, _| {
                 for (run, extents) in runs.iter().zip(&appended.extents) {
@@ -58,8 +69,13 @@ impl Rewriter {
                         Ok(true)
                     })?;
                 }
-                appended.usage.iter().try_for_each(|usage| catalog::record(transaction.sql, usage))?;
-                Ok(transaction.head.clear_frozen(transaction.sql, has_stale_key)?)
+                appended
+                    .usage
+                    .iter()
+                    .try_for_each(|usage| catalog::record(transaction.sql, usage))?;
+                Ok(transaction
+                    .head
+                    .clear_frozen(transaction.sql, has_stale_key)?)
             })?;
             committer.flushed = Some(Instant::now());
             committer.after_commit()
@@ -69,7 +85,11 @@ impl Rewriter {
 
     /// Returns the table to be flushed, after directing new batches to the other one.
     fn freeze(&mut self) -> Result<Option<usize>, StoreError> {
-        let bytes_min = if self.must_flush { 1 } else { self.shared.tuning.head_bytes() };
+        let bytes_min = if self.must_flush {
+            1
+        } else {
+            self.shared.tuning.head_bytes()
+        };
         if self.turns.head_bytes.load(Ordering::Relaxed) == 0 {
             self.must_flush = false;
             return Ok(None);
@@ -79,7 +99,8 @@ impl Rewriter {
                 if committer.head.bytes[committer.head.active] < bytes_min {
                     return Ok(None);
                 }
-                committer.transact(|transaction, _| Ok(transaction.head.freeze(transaction.sql)?))?;
+                committer
+                    .transact(|transaction, _| Ok(transaction.head.freeze(transaction.sql)?))?;
                 self.must_flush = false;
             }
             Ok(Some(1 - committer.head.active))
@@ -90,11 +111,16 @@ impl Rewriter {
 /// Takes a table's rows out of a log's head, and returns the parts of `extents` that hold them. Since the copy was made, the rows may
 /// have been trimmed, truncated or moved, but not replaced.
 fn take_flushed(draft: &mut Draft<'_>, table: usize, extents: &[Extent]) -> Vec<Extent> {
-    let mut rows =
-        draft.rows().take_while(|stored| stored.table() == table).map(|stored| &stored.row).peekable();
+    let mut rows = draft
+        .rows()
+        .take_while(|stored| stored.table() == table)
+        .map(|stored| &stored.row)
+        .peekable();
     let (mut kept, mut count) = (Vec::new(), 0);
     for extent in extents {
-        let Some(start) = rows.peek().map(|row| row.header.base) else { break };
+        let Some(start) = rows.peek().map(|row| row.header.base) else {
+            break;
+        };
         let (mut end, mut bytes) = (start, 0);
         while let Some(row) = rows.next_if(|row| row.header.end() <= extent.end) {
             (end, bytes, count) = (row.header.end(), bytes + row.bytes, count + 1);

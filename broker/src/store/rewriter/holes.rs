@@ -44,11 +44,13 @@ impl Holes {
             catalog::verify_live_bytes(&snapshot, MIGRATED)?;
             let extents = catalog::extents_in(&snapshot, MIGRATED, usize::MAX)?;
             drop(snapshot);
-            let live: Vec<_> =
-                extents.iter().map(|(_, extent)| (extent.first_row, extent.row_of(extent.end))).collect();
-            match segments
-                .with(MIGRATED, |file| delete_dead(file, &live, || segments.create_journal(MIGRATED)))
-            {
+            let live: Vec<_> = extents
+                .iter()
+                .map(|(_, extent)| (extent.first_row, extent.row_of(extent.end)))
+                .collect();
+            match segments.with(MIGRATED, |file| {
+                delete_dead(file, &live, || segments.create_journal(MIGRATED))
+            }) {
                 Ok(false) => return Ok(Some(false)),
                 Ok(true) => {}
                 Err(error) if is_corruption(&error) => {
@@ -60,7 +62,11 @@ impl Holes {
         // Closing any descriptor of a file drops this process's locks on it, so SQLite must hold none meanwhile.
         let path = segments.paths.segment(MIGRATED);
         let punch = |_: &Connection| {
-            Ok(File::options().read(true).write(true).open(path).and_then(|file| self.walk(&file)))
+            Ok(File::options()
+                .read(true)
+                .write(true)
+                .open(path)
+                .and_then(|file| self.walk(&file)))
         };
         let punched = match segments.with(MIGRATED, punch) {
             Err(error) if is_corruption(&error) => return Ok(self.give_up(&error)),
@@ -88,8 +94,10 @@ impl Holes {
         let number = |bytes: &[u8]| u32::from_be_bytes(bytes[..4].try_into().expect("four bytes"));
         let mut header = [0; 100];
         file.read_exact_at(&mut header, 0)?;
-        let (page_bytes, pages) =
-            (usize::from(u16::from_be_bytes([header[16], header[17]])), number(&header[28..]));
+        let (page_bytes, pages) = (
+            usize::from(u16::from_be_bytes([header[16], header[17]])),
+            number(&header[28..]),
+        );
         if self.next == 0 {
             (self.last, self.first, self.has_walked) = (self.first, number(&header[32..]), true);
             self.next = self.first;
@@ -109,7 +117,11 @@ impl Holes {
         for run in leaves.chunk_by(|page, next| page + 1 == *next) {
             punch(file, position(run[0]), (run.len() * page_bytes) as u64)?;
         }
-        self.next = if self.next == self.last { 0 } else { number(&trunk) };
+        self.next = if self.next == self.last {
+            0
+        } else {
+            number(&trunk)
+        };
         Ok(())
     }
 }
@@ -121,23 +133,31 @@ fn delete_dead(
     create_journal: impl Fn() -> rusqlite::Result<()>,
 ) -> rusqlite::Result<bool> {
     let transaction = file.unchecked_transaction()?;
-    let (starts, ends) = (live.iter().map(|range| range.0), live.iter().map(|range| range.1));
+    let (starts, ends) = (
+        live.iter().map(|range| range.0),
+        live.iter().map(|range| range.1),
+    );
     let (mut bytes, mut has_journal) = (0, false);
     for (low, high) in [0].into_iter().chain(ends).zip(starts.chain([i64::MAX])) {
-        let mut statement =
-            file.prepare_cached("SELECT id, length(data) FROM batch WHERE id >= ?1 AND id < ?2 ORDER BY id")?;
+        let mut statement = file.prepare_cached(
+            "SELECT id, length(data) FROM batch WHERE id >= ?1 AND id < ?2 ORDER BY id",
+        )?;
         let (mut rows, mut end) = (statement.query([low, high])?, low);
         while bytes < DELETED_BYTES_MAX
             && let Some(row) = rows.next()?
         {
-            (end, bytes) = (row.get::<_, i64>(0)? + 1, bytes + row.get::<_, i64>(1)?.max(1));
+            (end, bytes) = (
+                row.get::<_, i64>(0)? + 1,
+                bytes + row.get::<_, i64>(1)?.max(1),
+            );
         }
         drop(rows);
         if end > low {
             if !std::mem::replace(&mut has_journal, true) {
                 create_journal()?;
             }
-            file.prepare_cached("DELETE FROM batch WHERE id >= ?1 AND id < ?2")?.execute([low, end])?;
+            file.prepare_cached("DELETE FROM batch WHERE id >= ?1 AND id < ?2")?
+                .execute([low, end])?;
         }
         if bytes >= DELETED_BYTES_MAX {
             break;
@@ -149,7 +169,12 @@ fn delete_dead(
 #[cfg(target_os = "linux")]
 fn punch(file: &File, position: u64, bytes: u64) -> io::Result<()> {
     use rustix::fs::{FallocateFlags, fallocate};
-    Ok(fallocate(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, position, bytes)?)
+    Ok(fallocate(
+        file,
+        FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE,
+        position,
+        bytes,
+    )?)
 }
 
 #[cfg(not(target_os = "linux"))]

@@ -42,14 +42,27 @@ impl Reclaim {
 
     /// Removes some dead extents and empty segments, and chooses a segment to rewrite among those that have not shrunk for the time
     /// `settled`. Returns whether it changed anything.
-    pub(super) fn delete(&mut self, rewriter: &mut Rewriter, settled: Duration) -> Result<bool, StoreError> {
+    pub(super) fn delete(
+        &mut self,
+        rewriter: &mut Rewriter,
+        settled: Duration,
+    ) -> Result<bool, StoreError> {
         let has_removed = rewriter.remove_dropped()? | rewriter.remove_trimmed()?;
         let entries = catalog::segments(&rewriter.sql, rewriter.shared.sealer.key_id().as_deref())?;
         let file_bytes = entries.iter().map(|entry| entry.file_bytes).sum();
-        rewriter.shared.counts.segment_bytes.store(file_bytes, Ordering::Relaxed);
-        let empty = entries.iter().filter(|entry| entry.live_bytes == 0).take(DELETIONS_MAX);
+        rewriter
+            .shared
+            .counts
+            .segment_bytes
+            .store(file_bytes, Ordering::Relaxed);
+        let empty = entries
+            .iter()
+            .filter(|entry| entry.live_bytes == 0)
+            .take(DELETIONS_MAX);
         let has_deleted = rewriter.delete_segments(empty.map(|entry| entry.id).collect())?;
-        let current = self.source.and_then(|source| entries.iter().find(|entry| entry.id == source.id));
+        let current = self
+            .source
+            .and_then(|source| entries.iter().find(|entry| entry.id == source.id));
         self.source = current.copied().filter(|entry| entry.live_bytes > 0);
         if self.source.is_none() && !has_removed {
             self.source = self.choose(rewriter, &entries, settled);
@@ -61,7 +74,12 @@ impl Reclaim {
         Ok(has_removed || has_deleted)
     }
 
-    fn choose(&mut self, rewriter: &Rewriter, entries: &[Entry], settled: Duration) -> Option<Entry> {
+    fn choose(
+        &mut self,
+        rewriter: &Rewriter,
+        entries: &[Entry],
+        settled: Duration,
+    ) -> Option<Entry> {
         let now = Instant::now();
         self.postponed.retain(|_, until| now < *until);
         let before = std::mem::take(&mut self.shrinking);
@@ -71,14 +89,19 @@ impl Reclaim {
             let is_worthwhile = dead >= rewriter.shared.tuning.extent_bytes();
             // Retention usually empties a segment within seconds of reaching it.
             let has_settled = is_worthwhile && dead >= entry.live_bytes && {
-                let known = before.get(&entry.id).filter(|(live, _)| *live == entry.live_bytes);
+                let known = before
+                    .get(&entry.id)
+                    .filter(|(live, _)| *live == entry.live_bytes);
                 let since = known.map_or(now, |(_, since)| *since);
                 self.shrinking.insert(entry.id, (entry.live_bytes, since));
                 now - since >= settled
             };
-            let is_overdue = entry.dead_seconds.is_some_and(|seconds| seconds >= DEAD_SECONDS_MAX);
+            let is_overdue = entry
+                .dead_seconds
+                .is_some_and(|seconds| seconds >= DEAD_SECONDS_MAX);
             let fits = rewriter.has_space(entry.live_bytes);
-            let is_due = has_settled || (is_worthwhile && is_pressed) || is_overdue || entry.has_stale_key;
+            let is_due =
+                has_settled || (is_worthwhile && is_pressed) || is_overdue || entry.has_stale_key;
             entry.live_bytes > 0
                 && !self.postponed.contains_key(&entry.id)
                 && (entry.id == MIGRATED || (is_due && fits))
@@ -87,13 +110,20 @@ impl Reclaim {
         entries
             .iter()
             .filter(is_due)
-            .min_by_key(|entry| (entry.id == MIGRATED, entry.live_bytes * 100 / entry.bytes.max(1)))
+            .min_by_key(|entry| {
+                (
+                    entry.id == MIGRATED,
+                    entry.live_bytes * 100 / entry.bytes.max(1),
+                )
+            })
             .copied()
     }
 
     /// Moves some batches out of the chosen segment. Returns whether it made progress.
     pub(super) fn copy(&mut self, rewriter: &mut Rewriter) -> Result<bool, StoreError> {
-        let Some(source) = self.source else { return Ok(false) };
+        let Some(source) = self.source else {
+            return Ok(false);
+        };
         let copied = self.copy_from(rewriter, source);
         if let Err(error) = &copied {
             rewriter.shared.corruption.note(error);
@@ -103,18 +133,32 @@ impl Reclaim {
             self.source = None;
         }
         if !matches!(copied, Ok(Progress::Some | Progress::Finished)) {
-            self.postponed.insert(source.id, Instant::now() + rewriter.shared.tuning.scaled(RETRY_PAUSE));
+            self.postponed.insert(
+                source.id,
+                Instant::now() + rewriter.shared.tuning.scaled(RETRY_PAUSE),
+            );
         }
         Ok(copied? != Progress::NoSpace)
     }
 
-    fn copy_from(&mut self, rewriter: &mut Rewriter, source: Entry) -> Result<Progress, StoreError> {
+    fn copy_from(
+        &mut self,
+        rewriter: &mut Rewriter,
+        source: Entry,
+    ) -> Result<Progress, StoreError> {
         let step_bytes = rewriter.shared.tuning.step_bytes();
         // A migrated file may fill most of the volume. If there is no space for a copy, it must shrink while it is copied.
         if source.id == MIGRATED
-            && !rewriter.has_space(source.live_bytes.saturating_add(rewriter.space.free_bytes_min()))
+            && !rewriter.has_space(
+                source
+                    .live_bytes
+                    .saturating_add(rewriter.space.free_bytes_min()),
+            )
         {
-            match self.holes.punch_some(&rewriter.shared.segments, &rewriter.sql)? {
+            match self
+                .holes
+                .punch_some(&rewriter.shared.segments, &rewriter.sql)?
+            {
                 Some(true) => return Ok(Progress::Some),
                 Some(false) if rewriter.has_space(step_bytes) => {}
                 None if rewriter.has_space(source.live_bytes) => {}
@@ -125,7 +169,8 @@ impl Reclaim {
         let (mut rewrites, mut bytes) = (Vec::<Rewrite>::new(), 0);
         for (partition, extent) in catalog::extents_in(&rewriter.sql, source.id, EXTENTS_MAX)? {
             let continues = |last: &Rewrite| {
-                last.part == extent.part && last.old.last().is_some_and(|old| old.end == extent.start)
+                last.part == extent.part
+                    && last.old.last().is_some_and(|old| old.end == extent.start)
             };
             let copy = match rewriter.read(partition, extent, step_bytes - bytes) {
                 Ok(copy) => copy,
@@ -165,21 +210,40 @@ enum Progress {
 
 impl Rewriter {
     /// Returns the rewrite of an extent's first live batches, encrypted with the current key.
-    fn read(&self, partition: TopicPartition, extent: Extent, bytes_max: u64) -> Result<Rewrite, StoreError> {
+    fn read(
+        &self,
+        partition: TopicPartition,
+        extent: Extent,
+        bytes_max: u64,
+    ) -> Result<Rewrite, StoreError> {
         let (segments, sealer) = (&self.shared.segments, &self.shared.sealer);
         let log_start = self.shared.part(partition).map_or(0, |part| part.log_start);
-        let mut rewrite = Rewrite { old: vec![extent], ..Rewrite::new(partition, extent.part) };
-        for row in segments.rows(partition, &extent, log_start..extent.end, (Columns::All, bytes_max))? {
+        let mut rewrite = Rewrite {
+            old: vec![extent],
+            ..Rewrite::new(partition, extent.part)
+        };
+        for row in segments.rows(
+            partition,
+            &extent,
+            log_start..extent.end,
+            (Columns::All, bytes_max),
+        )? {
             // The new extent's timestamps come from these rows, and would give a corrupt one a valid checksum.
             rewrite.rows.push(match row.open(partition, sealer) {
                 Ok(batch) if sealer.is_stale(row.seal) => Row::new(partition, &batch, sealer),
                 // A migrated file did not record producers' timestamps.
-                Ok(batch) => Row { producer_ts: batch.max_producer_timestamp_ms(), ..row },
+                Ok(batch) => Row {
+                    producer_ts: batch.max_producer_timestamp_ms(),
+                    ..row
+                },
                 Err(error) if rewrite.rows.is_empty() => return Err(error),
                 Err(_) => break,
             });
         }
-        let end = rewrite.rows.last().map_or(extent.end, |last| last.header.end());
+        let end = rewrite
+            .rows
+            .last()
+            .map_or(extent.end, |last| last.header.end());
         rewrite.new.extend(self.rest(partition, &extent, end)?);
         Ok(rewrite)
     }
@@ -196,13 +260,23 @@ impl Rewriter {
         }
         let detail = "it overlaps the batch before it".to_owned();
         let halves = self.shared.segments.split(partition, extent, from)?;
-        Ok(Some(halves.ok_or(StoreError::Corrupt { partition, base_offset: from, detail })?[1]))
+        Ok(Some(
+            halves.ok_or(StoreError::Corrupt {
+                partition,
+                base_offset: from,
+                detail,
+            })?[1],
+        ))
     }
 
     /// Removes some extents of deleted replicas.
     fn remove_dropped(&mut self) -> Result<bool, StoreError> {
-        let mut statement = self.sql.prepare_cached("SELECT part FROM dropped LIMIT 1000")?;
-        let parts: Vec<i64> = statement.query_map([], |row| row.get(0))?.collect::<Result<_, _>>()?;
+        let mut statement = self
+            .sql
+            .prepare_cached("SELECT part FROM dropped LIMIT 1000")?;
+        let parts: Vec<i64> = statement
+            .query_map([], |row| row.get(0))?
+            .collect::<Result<_, _>>()?;
         if parts.is_empty() {
             return Ok(false);
         }
@@ -210,15 +284,22 @@ impl Rewriter {
             let mut budget = EXTENTS_MAX;
             for part in parts {
                 if parts::saved(transaction.sql, part)?.is_some() {
-                    return Err(corrupt("the table dropped names a replica that was not deleted").into());
+                    return Err(
+                        corrupt("the table dropped names a replica that was not deleted").into(),
+                    );
                 }
                 let extents = catalog::extents(transaction.sql, part, 0..Offset::MAX, budget)?;
-                extents.iter().try_for_each(|extent| catalog::remove(transaction.sql, extent))?;
+                extents
+                    .iter()
+                    .try_for_each(|extent| catalog::remove(transaction.sql, extent))?;
                 budget -= extents.len();
                 if budget == 0 {
                     break;
                 }
-                transaction.sql.prepare_cached("DELETE FROM dropped WHERE part = ?1")?.execute([part])?;
+                transaction
+                    .sql
+                    .prepare_cached("DELETE FROM dropped WHERE part = ?1")?
+                    .execute([part])?;
             }
             Ok(true)
         })
@@ -226,21 +307,26 @@ impl Rewriter {
 
     /// Removes some extents below log starts, and narrows those that hold one. Returns whether there may be more.
     fn remove_trimmed(&mut self) -> Result<bool, StoreError> {
-        let mut waiting = self.turns.with(|committer| Ok(std::mem::take(&mut committer.trimmed)))?;
+        let mut waiting = self
+            .turns
+            .with(|committer| Ok(std::mem::take(&mut committer.trimmed)))?;
         let (mut rewrites, mut unfinished, mut budget) = (Vec::new(), Vec::new(), EXTENTS_MAX);
         let began = Instant::now();
         while budget > 0
             && began.elapsed() < Duration::from_millis(100)
             && let Some(partition) = waiting.pop_first()
         {
-            let Some(part) = self.shared.part(partition) else { continue };
+            let Some(part) = self.shared.part(partition) else {
+                continue;
+            };
             let mut rewrite = Rewrite::new(partition, part.id);
             rewrite.old = catalog::extents(&self.sql, part.id, 0..part.log_start, budget)?;
             budget -= rewrite.old.len();
             let mut is_finished = budget > 0;
             // The batch that holds the log start stays whole. If it is unreadable, so does its extent.
             if let Some(last) = rewrite.old.pop_if(|last| last.end > part.log_start)
-                && let Ok(Some((rest, reaches_start))) = self.narrow(partition, &last, part.log_start)
+                && let Ok(Some((rest, reaches_start))) =
+                    self.narrow(partition, &last, part.log_start)
             {
                 rewrite.old.push(last);
                 rewrite.new.push(rest);
@@ -251,7 +337,11 @@ impl Rewriter {
         }
         let has_more = !waiting.is_empty() || !unfinished.is_empty();
         let started: Vec<_> = rewrites.iter().map(|rewrite| rewrite.partition).collect();
-        let applied = if rewrites.is_empty() { Ok(()) } else { self.apply(rewrites) };
+        let applied = if rewrites.is_empty() {
+            Ok(())
+        } else {
+            self.apply(rewrites)
+        };
         if applied.as_ref().is_err_and(|error| !error.is_passing()) {
             return applied.map(|()| false);
         }
@@ -273,12 +363,17 @@ impl Rewriter {
         log_start: Offset,
     ) -> Result<Option<(Extent, bool)>, StoreError> {
         let (mut start, mut bytes, bytes_max) = (extent.start, 0, self.shared.tuning.segment_bytes);
-        self.shared.segments.walk(partition, extent, (start..log_start, Columns::Header), |row| {
-            if row.header.end() <= log_start {
-                (start, bytes) = (row.header.end(), bytes + row.bytes);
-            }
-            bytes < bytes_max
-        })?;
+        self.shared.segments.walk(
+            partition,
+            extent,
+            (start..log_start, Columns::Header),
+            |row| {
+                if row.header.end() <= log_start {
+                    (start, bytes) = (row.header.end(), bytes + row.bytes);
+                }
+                bytes < bytes_max
+            },
+        )?;
         let rest = extent.narrowed(start..extent.end, extent.bytes.saturating_sub(bytes).max(1));
         Ok((start > extent.start).then_some((rest, bytes < bytes_max)))
     }
@@ -298,7 +393,10 @@ impl Rewriter {
         let mut deleted = Vec::new();
         for id in ids {
             if !self.close(id)? {
-                self.shared.segments.delete(id).map_err(|error| io_error(&error))?;
+                self.shared
+                    .segments
+                    .delete(id)
+                    .map_err(|error| io_error(&error))?;
                 deleted.push(id);
             }
         }
@@ -307,7 +405,9 @@ impl Rewriter {
         }
         sync_directory(&self.shared.segments.paths.segments).map_err(|error| io_error(&error))?;
         self.turns.transact(|transaction| {
-            deleted.iter().try_for_each(|id| catalog::unregister(transaction.sql, *id))?;
+            deleted
+                .iter()
+                .try_for_each(|id| catalog::unregister(transaction.sql, *id))?;
             Ok(true)
         })
     }

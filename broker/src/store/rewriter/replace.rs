@@ -27,11 +27,22 @@ impl Rewriter {
     /// Applies the changes, unless one of the old batches is gone or different. Returns whether it did.
     pub(super) fn replace(&mut self, replace: &Replace) -> Result<bool, StoreError> {
         let partition = replace.partition;
-        let found = self.shared.logs().get(&partition).map(|log| (log.part.id, log.head_start()));
-        let Some((part, head_start)) = found else { return Ok(false) };
-        let (moved, in_head) =
-            replace.changes.split_at(replace.changes.partition_point(|(old, _)| old.base < head_start));
-        let Some(rewrite) = self.plan(Rewrite::new(partition, part), moved)? else { return Ok(false) };
+        let found = self
+            .shared
+            .logs()
+            .get(&partition)
+            .map(|log| (log.part.id, log.head_start()));
+        let Some((part, head_start)) = found else {
+            return Ok(false);
+        };
+        let (moved, in_head) = replace.changes.split_at(
+            replace
+                .changes
+                .partition_point(|(old, _)| old.base < head_start),
+        );
+        let Some(rewrite) = self.plan(Rewrite::new(partition, part), moved)? else {
+            return Ok(false);
+        };
         let mut rewrites = [rewrite];
         let usage = self.write(&mut rewrites)?;
         self.turns.transact(|transaction| {
@@ -48,7 +59,9 @@ impl Rewriter {
                 draft.part.high_watermark = draft.part.high_watermark.max(replace.high_watermark);
                 Ok(true)
             })?;
-            usage.iter().try_for_each(|usage| catalog::record(transaction.sql, usage))?;
+            usage
+                .iter()
+                .try_for_each(|usage| catalog::record(transaction.sql, usage))?;
             Ok(is_applied)
         })
     }
@@ -58,10 +71,23 @@ impl Rewriter {
         let (Some((first, _)), Some((last, _))) = (changes.first(), changes.last()) else {
             return Ok(Some(rewrite));
         };
-        let (segments, partition, range) = (&self.shared.segments, rewrite.partition, first.base..last.end());
+        let (segments, partition, range) = (
+            &self.shared.segments,
+            rewrite.partition,
+            first.base..last.end(),
+        );
         rewrite.old = catalog::extents(&self.sql, rewrite.part, range.clone(), usize::MAX)?;
-        let keeps_some = changes.windows(2).any(|pair| pair[0].0.end() != pair[1].0.base);
-        let (columns, mut rows) = (if keeps_some { Columns::All } else { Columns::Header }, Vec::new());
+        let keeps_some = changes
+            .windows(2)
+            .any(|pair| pair[0].0.end() != pair[1].0.base);
+        let (columns, mut rows) = (
+            if keeps_some {
+                Columns::All
+            } else {
+                Columns::Header
+            },
+            Vec::new(),
+        );
         for extent in &rewrite.old {
             segments.walk(partition, extent, (range.clone(), columns), |row| {
                 rows.push(row);
@@ -72,13 +98,19 @@ impl Rewriter {
             return Ok(None);
         };
         if keeps_some {
-            rows.iter().try_for_each(|row| row.open(partition, &self.shared.sealer).map(drop))?;
+            rows.iter()
+                .try_for_each(|row| row.open(partition, &self.shared.sealer).map(drop))?;
         }
         rewrite.rows = rows;
-        let ends = [(rewrite.old.first(), range.start, 0), (rewrite.old.last(), range.end, 1)];
+        let ends = [
+            (rewrite.old.first(), range.start, 0),
+            (rewrite.old.last(), range.end, 1),
+        ];
         for (extent, at, side) in ends {
             if let Some(extent) = extent.filter(|extent| extent.start < at && at < extent.end) {
-                let Some(halves) = segments.split(partition, extent, at)? else { return Ok(None) };
+                let Some(halves) = segments.split(partition, extent, at)? else {
+                    return Ok(None);
+                };
                 rewrite.new.push(halves[side]);
             }
         }
@@ -86,11 +118,21 @@ impl Rewriter {
     }
 }
 
-fn can_replace_in_head(transaction: &Transaction<'_>, draft: &Draft<'_>, changes: &Changes) -> bool {
+fn can_replace_in_head(
+    transaction: &Transaction<'_>,
+    draft: &Draft<'_>,
+    changes: &Changes,
+) -> bool {
     // New rows go into the active table, and must not come before rows of a frozen one.
     changes.is_empty()
         || (!transaction.head.has_frozen()
-            && changed(draft.rows(), changes, |stored| stored.row.header, |_, _| None).is_some())
+            && changed(
+                draft.rows(),
+                changes,
+                |stored| stored.row.header,
+                |_, _| None,
+            )
+            .is_some())
 }
 
 fn replace_in_head(
@@ -109,9 +151,17 @@ fn replace_in_head(
         |old, new| {
             replaced.push(old);
             // The replica was saved, so its producers no longer depend on these rows.
-            new.map(|row| Arc::new(transaction.head.admit(draft.part.id, detached(row), Box::default())))
+            new.map(|row| {
+                Arc::new(
+                    transaction
+                        .head
+                        .admit(draft.part.id, detached(row), Box::default()),
+                )
+            })
         },
     );
     draft.added = rows.expect("the changes were checked");
-    replaced.iter().try_for_each(|stored| transaction.delete_row(stored))
+    replaced
+        .iter()
+        .try_for_each(|stored| transaction.delete_row(stored))
 }

@@ -24,8 +24,17 @@ pub(in crate::store) struct Restore {
 impl Rewriter {
     /// Installs the rows, unless the extent has changed. Returns whether it did.
     pub(super) fn restore(&mut self, restore: Restore) -> Result<bool, StoreError> {
-        let Restore { partition, extent, offsets, rows, high_watermark, resets_compaction } = restore;
-        let Some(part) = self.shared.part(partition) else { return Ok(false) };
+        let Restore {
+            partition,
+            extent,
+            offsets,
+            rows,
+            high_watermark,
+            resets_compaction,
+        } = restore;
+        let Some(part) = self.shared.part(partition) else {
+            return Ok(false);
+        };
         // The copy must not go into the corrupt file.
         self.close(extent.segment)?;
 
@@ -33,8 +42,13 @@ impl Rewriter {
         let new = sides
             .filter(|side| !side.is_empty() && side.end > part.log_start)
             .map(|side| extent.estimated(side));
-        let mut rewrites =
-            [Rewrite { partition, part: extent.part, old: vec![extent], new: new.collect(), rows }];
+        let mut rewrites = [Rewrite {
+            partition,
+            part: extent.part,
+            old: vec![extent],
+            new: new.collect(),
+            rows,
+        }];
         let usage = self.write(&mut rewrites)?;
 
         self.turns.transact(|transaction| {
@@ -48,7 +62,9 @@ impl Rewriter {
                 draft.part.high_watermark = draft.part.high_watermark.max(high_watermark);
                 Ok(true)
             })?;
-            usage.iter().try_for_each(|usage| catalog::record(transaction.sql, usage))?;
+            usage
+                .iter()
+                .try_for_each(|usage| catalog::record(transaction.sql, usage))?;
             Ok(is_installed)
         })
     }

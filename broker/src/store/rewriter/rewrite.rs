@@ -24,12 +24,22 @@ pub(super) struct Rewrite {
 
 impl Rewrite {
     pub(super) fn new(partition: TopicPartition, part: i64) -> Self {
-        Self { partition, part, old: Vec::new(), new: Vec::new(), rows: Vec::new() }
+        Self {
+            partition,
+            part,
+            old: Vec::new(),
+            new: Vec::new(),
+            rows: Vec::new(),
+        }
     }
 
     /// Swaps the extents, unless a truncation has changed the old ones. Segment numbers and row ids are never reused, so equal
     /// extents hold equal batches.
-    pub(super) fn install(&self, sql: &Connection, draft: &mut Draft<'_>) -> Result<bool, StoreError> {
+    pub(super) fn install(
+        &self,
+        sql: &Connection,
+        draft: &mut Draft<'_>,
+    ) -> Result<bool, StoreError> {
         if let (Some(first), Some(last)) = (self.old.first(), self.old.last())
             && catalog::extents(sql, self.part, first.start..last.end, self.old.len())? != self.old
         {
@@ -45,19 +55,27 @@ impl Rewriter {
     pub(super) fn write(&mut self, rewrites: &mut [Rewrite]) -> Result<Vec<Usage>, StoreError> {
         let mut topics = BTreeMap::new();
         for rewrite in rewrites.iter().filter(|rewrite| !rewrite.rows.is_empty()) {
-            topics.entry(rewrite.partition.topic).or_insert_with(|| self.is_large(rewrite.partition.topic));
+            topics
+                .entry(rewrite.partition.topic)
+                .or_insert_with(|| self.is_large(rewrite.partition.topic));
         }
         self.prepare(
             false,
             &topics,
-            rewrites.iter().flat_map(|rewrite| &rewrite.rows).map(|row| row.bytes).sum(),
+            rewrites
+                .iter()
+                .flat_map(|rewrite| &rewrite.rows)
+                .map(|row| row.bytes)
+                .sum(),
         )?;
         let runs = rewrites.iter().map(|rewrite| Run {
             partition: rewrite.partition,
             part: rewrite.part,
             rows: rewrite.rows.iter().collect(),
         });
-        let appended = self.rewritten.append(&self.shared, &self.sql, &runs.collect::<Vec<_>>())?;
+        let appended = self
+            .rewritten
+            .append(&self.shared, &self.sql, &runs.collect::<Vec<_>>())?;
         self.rewritten.release_memory();
         for (rewrite, extents) in rewrites.iter_mut().zip(appended.extents) {
             rewrite.new.extend(extents);
@@ -70,17 +88,30 @@ impl Rewriter {
         let usage = self.write(&mut rewrites)?;
         self.turns.transact(|transaction| {
             for rewrite in &rewrites {
-                transaction
-                    .edit(rewrite.partition, rewrite.part, |this, draft| rewrite.install(this.sql, draft))?;
+                transaction.edit(rewrite.partition, rewrite.part, |this, draft| {
+                    rewrite.install(this.sql, draft)
+                })?;
             }
-            Ok(usage.iter().try_for_each(|usage| catalog::record(transaction.sql, usage))?)
+            Ok(usage
+                .iter()
+                .try_for_each(|usage| catalog::record(transaction.sql, usage))?)
         })
     }
 
     /// Returns whether a topic has enough bytes here for segments of its own.
     fn is_large(&self, topic: TopicId) -> bool {
-        let all = TopicPartition { topic, partition: 0 }..=TopicPartition { topic, partition: u32::MAX };
-        self.shared.logs().range(all).map(|(_, log)| Log::bytes(log)).sum::<u64>()
+        let all = TopicPartition {
+            topic,
+            partition: 0,
+        }..=TopicPartition {
+            topic,
+            partition: u32::MAX,
+        };
+        self.shared
+            .logs()
+            .range(all)
+            .map(|(_, log)| Log::bytes(log))
+            .sum::<u64>()
             >= self.shared.tuning.segment_bytes / 4
     }
 }

@@ -43,9 +43,14 @@ impl Rewriter {
         if bytes > 0 && !self.has_space(bytes) {
             return Err(StoreError::DiskFull);
         }
-        let appender = if is_flush { &mut self.flushed } else { &mut self.rewritten };
+        let appender = if is_flush {
+            &mut self.flushed
+        } else {
+            &mut self.rewritten
+        };
         appender.prepare(&self.shared, topics, || {
-            self.turns.transact(|transaction| Ok(catalog::register(transaction.sql)?))
+            self.turns
+                .transact(|transaction| Ok(catalog::register(transaction.sql)?))
         })
     }
 }

@@ -20,8 +20,14 @@ pub(in crate::store) const ADDED_COLUMNS: [(&str, &str); 8] = [
 /// `topic_name` is only for people.
 pub(in crate::store) const RECORDS_TABLES: &Tables = &[
     ("epoch", "part, leader_epoch, start_offset"),
-    ("producer_batch", "part, pid, base_offset, pepoch, first_seq, count, ts"),
-    ("compaction", "part, clean_end, records, settling_end, settling_since"),
+    (
+        "producer_batch",
+        "part, pid, base_offset, pepoch, first_seq, count, ts",
+    ),
+    (
+        "compaction",
+        "part, clean_end, records, settling_end, settling_since",
+    ),
     (
         "part",
         "id, topic_id, no, leader_epoch, log_start, log_end, hw, bytes, verified_epoch, verified_end, checksum",
@@ -35,7 +41,10 @@ pub(in crate::store) const RECORDS_TABLES: &Tables = &[
     ("dropped", "part"),
     ("key", "seal, key_id, salt, check_value"),
     ("receipt", "id, topic_id, no, until_ms, seal, data"),
-    ("transaction_batch", "part, base_offset, end_offset, pid, pepoch, kind"),
+    (
+        "transaction_batch",
+        "part, base_offset, end_offset, pid, pepoch, kind",
+    ),
 ];
 
 /// Those of them that a running broker reads for one replica at a time.
@@ -57,7 +66,10 @@ pub(super) fn add_to_records(sql: &Connection) -> rusqlite::Result<()> {
     add_columns(sql, &ADDED_COLUMNS)?;
     for (table, columns) in RECORDS_TABLES {
         if let Some(covered) = columns.strip_suffix(", checksum") {
-            sql.execute(&format!("UPDATE {table} SET checksum = checksum({covered})"), [])?;
+            sql.execute(
+                &format!("UPDATE {table} SET checksum = checksum({covered})"),
+                [],
+            )?;
         }
     }
 
@@ -76,7 +88,11 @@ pub(in crate::store) fn reset_digest(sql: &Connection) -> rusqlite::Result<()> {
 
 /// Gives `meta.sqlite` its first digest.
 pub(super) fn add_to_meta(sql: &Connection) -> rusqlite::Result<()> {
-    sql.execute("INSERT INTO last_write VALUES (0, ?1)", [digest::compute(sql, META_TABLES)?]).map(drop)
+    sql.execute(
+        "INSERT INTO last_write VALUES (0, ?1)",
+        [digest::compute(sql, META_TABLES)?],
+    )
+    .map(drop)
 }
 
 pub(in crate::store) fn add_columns(sql: &Connection, columns: &Tables) -> rusqlite::Result<()> {
@@ -104,7 +120,9 @@ pub(super) fn emulate(sql: &Connection) -> rusqlite::Result<()> {
         let mut query = format!("SELECT * FROM main.{table}");
         for (_, column) in added {
             query = match covered.filter(|_| *column == "checksum") {
-                Some(covered) => format!("SELECT *, checksum({covered}) AS checksum FROM ({query})"),
+                Some(covered) => {
+                    format!("SELECT *, checksum({covered}) AS checksum FROM ({query})")
+                }
                 None => format!("SELECT *, NULL AS {column} FROM ({query})"),
             };
         }

@@ -23,7 +23,12 @@ fn little_endian(hex: &str, at: u32, bytes: u32) -> String {
     let digit = |position: u32| format!("instr('123456789ABCDEF', substr({hex}, {position}, 1))");
     let byte = |index: u32| {
         let high = 2 * (at + index) + 1;
-        format!("({} * 16 + {}) * {}", digit(high), digit(high + 1), 1_u64 << (8 * index))
+        format!(
+            "({} * 16 + {}) * {}",
+            digit(high),
+            digit(high + 1),
+            1_u64 << (8 * index)
+        )
     };
     format!("({})", (0..bytes).map(byte).collect::<Vec<_>>().join(" + "))
 }
@@ -31,9 +36,13 @@ fn little_endian(hex: &str, at: u32, bytes: u32) -> String {
 /// Returns the statements that make all views of `pubsub.sqlite` anew.
 pub(super) fn records() -> String {
     let topic_id = uuid("p.topic_id");
-    let (topic, named) =
-        (format!("coalesce(n.name, {topic_id})"), "part p LEFT JOIN topic_name n ON n.topic_id = p.topic_id");
-    let both = |columns: &str| format!("SELECT {columns} FROM head_0 UNION ALL SELECT {columns} FROM head_1");
+    let (topic, named) = (
+        format!("coalesce(n.name, {topic_id})"),
+        "part p LEFT JOIN topic_name n ON n.topic_id = p.topic_id",
+    );
+    let both = |columns: &str| {
+        format!("SELECT {columns} FROM head_0 UNION ALL SELECT {columns} FROM head_1")
+    };
     let sizes = both("part, base_offset + count AS end_offset, length(data) AS bytes");
     let batches = both(
         "part, base_offset, count, leader_epoch, base_ts, max_ts, flags, seal, length(data) AS bytes, NULL AS file, data",

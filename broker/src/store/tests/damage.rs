@@ -66,14 +66,17 @@ async fn damage_is_detected_or_harmless() {
         };
         match &damage {
             Damage::Column(column) => assert!(column.flip(dir.path(), &mut rng), "{column:?}"),
-            Damage::File(name, how) => how.inflict(dir.path(), name, fixture.older.path(), &mut rng),
+            Damage::File(name, how) => {
+                how.inflict(dir.path(), name, fixture.older.path(), &mut rng)
+            }
         }
 
         match judge(fixture, dir.path(), running, &damage).await {
             Ok(outcome) => *outcomes.entry(outcome).or_default() += 1,
-            Err(error) => {
-                failures.push(format!("PUBSUB_TEST_DAMAGE_SEEDS={seed}..{}, {damage:?}: {error:#}", seed + 1))
-            }
+            Err(error) => failures.push(format!(
+                "PUBSUB_TEST_DAMAGE_SEEDS={seed}..{}, {damage:?}: {error:#}",
+                seed + 1
+            )),
         }
     }
     eprintln!("{} columns; {outcomes:?}", columns.len());
@@ -82,13 +85,26 @@ async fn damage_is_detected_or_harmless() {
 
 fn all_columns(fixture: &Fixture) -> Vec<Column> {
     let dir = copy(fixture.volumes[0].path());
-    let files = ["pubsub", "segments/00000001", "meta", "meta-copy", "key-index"];
-    let columns: Vec<_> =
-        files.iter().flat_map(|name| inflict::columns(dir.path(), &format!("{name}.sqlite"))).collect();
+    let files = [
+        "pubsub",
+        "segments/00000001",
+        "meta",
+        "meta-copy",
+        "key-index",
+    ];
+    let columns: Vec<_> = files
+        .iter()
+        .flat_map(|name| inflict::columns(dir.path(), &format!("{name}.sqlite")))
+        .collect();
 
     // The table `dropped` has rows only for a moment, so it has a test of its own.
-    let mut tables = schema::checksums::RECORDS_TABLES.iter().filter(|(table, _)| *table != "dropped");
-    assert_eq!(tables.find(|(table, _)| !columns.iter().any(|column| column.table == *table)), None);
+    let mut tables = schema::checksums::RECORDS_TABLES
+        .iter()
+        .filter(|(table, _)| *table != "dropped");
+    assert_eq!(
+        tables.find(|(table, _)| !columns.iter().any(|column| column.table == *table)),
+        None
+    );
     columns
 }
 
@@ -109,12 +125,21 @@ async fn judge(
         Ok(opened) => opened,
         Err(error) => {
             let (Damage::Column(Column { file, .. }) | Damage::File(file, _)) = damage;
-            ensure!(file.starts_with("pubsub") && error.is_corruption(), "the start failed: {error:?}");
+            ensure!(
+                file.starts_with("pubsub") && error.is_corruption(),
+                "the start failed: {error:?}"
+            );
             ensure!(!passes_inspection, "the inspector missed that {error}");
             return Ok(Outcome::Refused);
         }
     };
-    ensure!(Hard { boot: fixture.hard.boot, ..opened.hard.clone() } == fixture.hard, "a promise was lost");
+    ensure!(
+        Hard {
+            boot: fixture.hard.boot,
+            ..opened.hard.clone()
+        } == fixture.hard,
+        "a promise was lost"
+    );
 
     let found = replicas(&opened);
     let expected = fixture
@@ -123,12 +148,23 @@ async fn judge(
         .find(|state| state.replicas == found)
         .context("no commit left these replicas")?;
     if found != newest.replicas {
-        ensure!(matches!(damage, Damage::File(name, _) if name.starts_with("pubsub")), "commits were lost");
+        ensure!(
+            matches!(damage, Damage::File(name, _) if name.starts_with("pubsub")),
+            "commits were lost"
+        );
         outcome = outcome.max(Outcome::Outdated);
     }
-    let restarted = use_and_close(opened, expected).await.context("after a start")?;
-    ensure!(restarted != Outcome::Refused, "the start missed a corrupt catalog");
-    ensure!(restarted == Outcome::Harmless || !passes_inspection, "the inspector missed a corrupt batch");
+    let restarted = use_and_close(opened, expected)
+        .await
+        .context("after a start")?;
+    ensure!(
+        restarted != Outcome::Refused,
+        "the start missed a corrupt catalog"
+    );
+    ensure!(
+        restarted == Outcome::Harmless || !passes_inspection,
+        "the inspector missed a corrupt batch"
+    );
     Ok(outcome.max(restarted))
 }
 
@@ -136,7 +172,8 @@ fn passes_inspection(dir: &Path) -> bool {
     Inspector::open(dir, &[key(KEY_1)]).is_ok_and(|inspector| {
         let replicas = inspector.verify(|_, _| true);
         let is_intact = |replica: &Verified| replica.problems.is_empty() && replica.encrypted == 0;
-        inspector.verify_files().is_empty() && replicas.is_ok_and(|replicas| replicas.iter().all(is_intact))
+        inspector.verify_files().is_empty()
+            && replicas.is_ok_and(|replicas| replicas.iter().all(is_intact))
     })
 }
 
@@ -148,7 +185,11 @@ async fn use_and_close(opened: Opened, expected: &Expected) -> anyhow::Result<Ou
     drop(opened.meta);
     let closed = opened.store.close(WAIT_MAX).await;
 
-    for (question, answer) in before.iter().chain(&after).filter(|(_, answer)| answer.is_some()) {
+    for (question, answer) in before
+        .iter()
+        .chain(&after)
+        .filter(|(_, answer)| answer.is_some())
+    {
         // Until an outdated catalog is detected, retention may delete too little.
         if question.starts_with("Kept") && closed.is_err() && *answer < expected.answers[question] {
             continue;
@@ -160,7 +201,10 @@ async fn use_and_close(opened: Opened, expected: &Expected) -> anyhow::Result<Ou
         );
     }
     if let Err(error) = closed {
-        ensure!(matches!(*error, StoreError::CorruptCatalog { .. }), "the store failed: {error:?}");
+        ensure!(
+            matches!(*error, StoreError::CorruptCatalog { .. }),
+            "the store failed: {error:?}"
+        );
         return Ok(Outcome::Refused);
     }
     let outcome = healed?;
@@ -183,8 +227,13 @@ async fn heal(store: &Store, expected: &Expected) -> anyhow::Result<Outcome> {
     let mut outcome = Outcome::Harmless;
     while let Some((partition, offset)) = store.corruption().offsets().pop() {
         if store.recheck(partition, offset).await? {
-            let is_repaired = store.repair_from(partition, offset, &expected.batches[&partition]).await;
-            ensure!(is_repaired, "offset {offset} of {partition} was not repaired");
+            let is_repaired = store
+                .repair_from(partition, offset, &expected.batches[&partition])
+                .await;
+            ensure!(
+                is_repaired,
+                "offset {offset} of {partition} was not repaired"
+            );
             outcome = Outcome::Repaired;
         }
     }
@@ -195,14 +244,21 @@ async fn heal(store: &Store, expected: &Expected) -> anyhow::Result<Outcome> {
 async fn a_replica_that_is_wrongly_listed_as_dropped_keeps_its_segments() {
     let dir = scratch();
     let opened = open_small(config(dir.path())).unwrap();
-    write(&opened.store, vec![begin(A, vec![large(0, 20_000)])]).await.unwrap();
+    write(&opened.store, vec![begin(A, vec![large(0, 20_000)])])
+        .await
+        .unwrap();
 
     inflict::connect(&dir.path().join("pubsub.sqlite"))
         .execute_batch("INSERT INTO dropped VALUES (1)")
         .unwrap();
 
-    let error = tokio::time::timeout(WAIT_MAX, opened.store.failed()).await.unwrap();
-    assert!(matches!(*error, StoreError::CorruptCatalog { .. }), "{error}");
+    let error = tokio::time::timeout(WAIT_MAX, opened.store.failed())
+        .await
+        .unwrap();
+    assert!(
+        matches!(*error, StoreError::CorruptCatalog { .. }),
+        "{error}"
+    );
     drop(opened);
     assert!(open_small(config(dir.path())).unwrap_err().is_corruption());
     assert!(Paths::new(dir.path()).segment(1).exists());

@@ -40,11 +40,21 @@ impl Rig {
     async fn new(workload: Workload) -> Self {
         let (volume, library) = (scratch(), TempDir::new().unwrap());
         workload.prepare(volume.path()).await;
-        std::fs::write(library.path().join("trace.c"), include_str!("faults/trace.c")).unwrap();
+        std::fs::write(
+            library.path().join("trace.c"),
+            include_str!("faults/trace.c"),
+        )
+        .unwrap();
         let mut cc = Command::new("cc");
-        cc.args(["-shared", "-fPIC", "-pthread", "-o", "trace.so", "trace.c"]).current_dir(library.path());
+        cc.args(["-shared", "-fPIC", "-pthread", "-o", "trace.so", "trace.c"])
+            .current_dir(library.path());
         assert!(cc.status().unwrap().success());
-        Self { workload, plan: workload.plan(), before: read_image(volume.path()), library }
+        Self {
+            workload,
+            plan: workload.plan(),
+            before: read_image(volume.path()),
+            library,
+        }
     }
 
     /// Runs the workload in a child process, with some of the variables of `trace.c`.
@@ -64,16 +74,33 @@ impl Rig {
             .envs(faults.iter().map(|(name, value)| (name, value.to_string())))
             .output()
             .unwrap();
-        assert!(output.status.success(), "{faults:?}: {}", String::from_utf8_lossy(&output.stderr));
+        assert!(
+            output.status.success(),
+            "{faults:?}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         let trace = Trace::parse(&self.before, std::fs::read(file).unwrap().into());
         let is_complete = trace.image(trace.events.len(), Survivors::All) == read_image(&dir);
-        assert!(is_complete, "{faults:?}: the store changed a file with a call that trace.c does not record");
+        assert!(
+            is_complete,
+            "{faults:?}: the store changed a file with a call that trace.c does not record"
+        );
         trace
     }
 
     /// Checks the recovery from a power failure after `count` events.
-    async fn recovers(&self, trace: &Trace, count: usize, survivors: Survivors) -> anyhow::Result<()> {
-        let notes = |text| trace.events[..count].iter().filter(|event| is_note(event, text)).count();
+    async fn recovers(
+        &self,
+        trace: &Trace,
+        count: usize,
+        survivors: Survivors,
+    ) -> anyhow::Result<()> {
+        let notes = |text| {
+            trace.events[..count]
+                .iter()
+                .filter(|event| is_note(event, text))
+                .count()
+        };
         let allowed = &self.plan.states[notes("acknowledged")..=notes("begun")];
         let dir = scratch();
         write_image(&trace.image(count, survivors), dir.path());
@@ -94,17 +121,34 @@ impl Rig {
             summary(&state),
             summary(&allowed[0])
         );
-        let (log_start, log_end) =
-            state.get(&A).map_or((0, 0), |(found, _)| (found.log_start, found.log_end));
+        let (log_start, log_end) = state
+            .get(&A)
+            .map_or((0, 0), |(found, _)| (found.log_start, found.log_end));
         let further = append(A, log_start, vec![batch(log_end, 1, 9)]);
-        let further = ReplicaWrite { leader_epoch: LeaderEpoch(9), ..further };
+        let further = ReplicaWrite {
+            leader_epoch: LeaderEpoch(9),
+            ..further
+        };
         workload::apply(&mut state, &further);
         write(store, vec![further]).await.context("writing")?;
-        Step::Drain(false).run(store, || ()).await.context("finishing background work")?;
+        Step::Drain(false)
+            .run(store, || ())
+            .await
+            .context("finishing background work")?;
         let after = read_state(store, state.values().map(|(replica, _)| replica)).await?;
-        ensure!(after == state, "background work turned {:?} into {:?}", summary(&state), summary(&after));
         ensure!(
-            !store.shared.segments.paths.segment(schema::MIGRATED).exists(),
+            after == state,
+            "background work turned {:?} into {:?}",
+            summary(&state),
+            summary(&after)
+        );
+        ensure!(
+            !store
+                .shared
+                .segments
+                .paths
+                .segment(schema::MIGRATED)
+                .exists(),
             "the migration is unfinished"
         );
         let mut keys = store.bytes_by_key().await?;
@@ -129,7 +173,10 @@ impl Rig {
 
     /// Checks power failures at the end of a trace, and soon after its fault. `turn` chooses among them.
     async fn assert_recovers_after(&self, trace: &Trace, fault: usize, turn: usize) {
-        let soon = crash_points(trace).into_iter().filter(|count| *count > fault).take(8);
+        let soon = crash_points(trace)
+            .into_iter()
+            .filter(|count| *count > fault)
+            .take(8);
         let mut cases = cases([trace.events.len()].into_iter().chain(soon));
         if !is_exhaustive() {
             cases = vec![cases[turn % 4], cases[(turn * 7 + 5) % cases.len()]];
@@ -140,17 +187,26 @@ impl Rig {
     }
 }
 
-async fn read_state(store: &Store, replicas: impl Iterator<Item = &StoredReplica>) -> anyhow::Result<State> {
+async fn read_state(
+    store: &Store,
+    replicas: impl Iterator<Item = &StoredReplica>,
+) -> anyhow::Result<State> {
     let mut state = State::new();
     for replica in replicas {
-        let batches = store.read(replica.partition, 0, u64::MAX, usize::MAX).await.context("reading")?;
+        let batches = store
+            .read(replica.partition, 0, u64::MAX, usize::MAX)
+            .await
+            .context("reading")?;
         state.insert(replica.partition, (replica.clone(), batches));
     }
     Ok(state)
 }
 
 fn summary(state: &State) -> Vec<impl std::fmt::Debug> {
-    state.values().map(|(replica, batches)| (replica.clone(), spans(batches))).collect()
+    state
+        .values()
+        .map(|(replica, batches)| (replica.clone(), spans(batches)))
+        .collect()
 }
 
 fn is_note(event: &Event, start: &str) -> bool {
@@ -160,22 +216,37 @@ fn is_note(event: &Event, start: &str) -> bool {
 /// Returns the last events before `count`, without the writes.
 fn story(trace: &Trace, count: usize) -> String {
     let is_notable = |line: &&str| !line.starts_with("write") && *line != "allocate";
-    let lines: Vec<_> = trace.lines[..count].iter().map(String::as_str).filter(is_notable).collect();
+    let lines: Vec<_> = trace.lines[..count]
+        .iter()
+        .map(String::as_str)
+        .filter(is_notable)
+        .collect();
     lines[lines.len().saturating_sub(40)..].join("\n")
 }
 
 /// Returns the moments before each sync, and the end. What a power failure can leave at any other moment, it can also leave at the
 /// next of these, when no less is acknowledged.
 fn crash_points(trace: &Trace) -> Vec<usize> {
-    let is_point = |count: &usize| matches!(trace.events.get(*count), None | Some(Event::Sync { .. }));
+    let is_point =
+        |count: &usize| matches!(trace.events.get(*count), None | Some(Event::Sync { .. }));
     (0..=trace.events.len()).filter(is_point).collect()
 }
 
 /// Returns four cases for each moment.
 fn cases(points: impl IntoIterator<Item = usize>) -> Vec<(usize, Survivors)> {
     let seeded = |count: usize, index: u64| Survivors::Seeded(count as u64 * 2 + index);
-    let survivors = |count| [Survivors::None, seeded(count, 0), Survivors::All, seeded(count, 1)];
-    points.into_iter().flat_map(|count| survivors(count).map(|survivors| (count, survivors))).collect()
+    let survivors = |count| {
+        [
+            Survivors::None,
+            seeded(count, 0),
+            Survivors::All,
+            seeded(count, 1),
+        ]
+    };
+    points
+        .into_iter()
+        .flat_map(|count| survivors(count).map(|survivors| (count, survivors)))
+        .collect()
 }
 
 async fn power_failures(workload: Workload) {
@@ -187,16 +258,35 @@ async fn power_failures(workload: Workload) {
         story(&trace, trace.events.len())
     );
     let has_line = |start: &str, part: &str| {
-        trace.lines.iter().any(|line| line.starts_with(start) && line.contains(part))
+        trace
+            .lines
+            .iter()
+            .any(|line| line.starts_with(start) && line.contains(part))
     };
     assert!(has_line("unlink segments/", ".sqlite"));
-    assert_eq!(has_line("hole", "00000000.sqlite"), workload == Workload::Punching);
+    assert_eq!(
+        has_line("hole", "00000000.sqlite"),
+        workload == Workload::Punching
+    );
     // With four cases for each sync, this stride still visits every sync.
-    let mut cases: Vec<_> = cases(crash_points(&trace)).into_iter().step_by(stride(3)).collect();
+    let mut cases: Vec<_> = cases(crash_points(&trace))
+        .into_iter()
+        .step_by(stride(3))
+        .collect();
     // A killed process, after each rename and unlink, or after every change.
     for (index, event) in trace.events.iter().enumerate() {
-        let Event::Change(change) = event else { continue };
-        if is_exhaustive() || matches!(change, disk::Change::Entry { removed: Some(_), .. }) {
+        let Event::Change(change) = event else {
+            continue;
+        };
+        if is_exhaustive()
+            || matches!(
+                change,
+                disk::Change::Entry {
+                    removed: Some(_),
+                    ..
+                }
+            )
+        {
             cases.push((index + 1, Survivors::All));
         }
     }
@@ -235,12 +325,15 @@ async fn a_failed_sync_stops_the_store_and_loses_nothing() {
             let trace = rig.run(&[("FAULT_SYNC", sync)]);
             // The number of syncs varies a little with the timing of background work.
             let is_fault = |event: &Event| matches!(event, Event::FailedSync { .. });
-            let Some(fault) = trace.events.iter().position(is_fault) else { continue };
+            let Some(fault) = trace.events.iter().position(is_fault) else {
+                continue;
+            };
             match stops(&rig.plan, &trace, fault) {
                 Ok(()) => rig.assert_recovers_after(&trace, fault, turn).await,
-                Err(error) => {
-                    ignored.push(format!("{workload:?}, sync {sync}: {error}\n{}", story(&trace, fault + 1)))
-                }
+                Err(error) => ignored.push(format!(
+                    "{workload:?}, sync {sync}: {error}\n{}",
+                    story(&trace, fault + 1)
+                )),
             }
         }
     }
@@ -250,25 +343,38 @@ async fn a_failed_sync_stops_the_store_and_loses_nothing() {
 /// Checks that a failed sync is reported, and that nothing is acknowledged after it.
 fn stops(plan: &Plan, trace: &Trace, fault: usize) -> anyhow::Result<()> {
     let (before, after) = trace.events.split_at(fault);
-    let Event::FailedSync { path, caller, .. } = &after[0] else { unreachable!() };
+    let Event::FailedSync { path, caller, .. } = &after[0] else {
+        unreachable!()
+    };
     let notes = |events: &[Event], text| events.iter().filter(|event| is_note(event, text)).count();
     if caller == "unchecked" || notes(before, "closed") > 0 {
         return Ok(());
     }
-    ensure!(notes(after, "failed") + notes(after, "not opened") == 1, "the failure was not reported");
-    ensure!(notes(after, "failed Closed") == 0, "the failure was reported as a regular close");
+    ensure!(
+        notes(after, "failed") + notes(after, "not opened") == 1,
+        "the failure was not reported"
+    );
+    ensure!(
+        notes(after, "failed Closed") == 0,
+        "the failure was reported as a regular close"
+    );
     let acknowledged = notes(before, "acknowledged");
     for index in acknowledged..acknowledged + notes(after, "acknowledged") {
         // The other thread may finish its step. The writer also continues until it learns of a failure in the rewriter's own files,
         // on which no write depends.
-        let (is_write, is_in_flight) =
-            (matches!(plan.steps[index], Step::Write(_)), index < notes(before, "begun"));
+        let (is_write, is_in_flight) = (
+            matches!(plan.steps[index], Step::Write(_)),
+            index < notes(before, "begun"),
+        );
         let is_concurrent = match caller.as_str() {
             "store-rewriter" => is_in_flight || (is_write && path.starts_with("segments")),
             "store-writer" => !is_write,
             _ => false,
         };
-        ensure!(is_concurrent, "step {index} was acknowledged after the failure");
+        ensure!(
+            is_concurrent,
+            "step {index} was acknowledged after the failure"
+        );
     }
     Ok(())
 }
@@ -279,14 +385,22 @@ async fn a_full_disk_is_waited_for_and_loses_nothing() {
     const THREADS: usize = 8;
     for workload in Workload::ALL {
         let rig = Rig::new(workload).await;
-        let calls = rig.run(&[]).events.iter().filter(|event| matches!(event, Event::Allocate(_))).count();
+        let calls = rig
+            .run(&[])
+            .events
+            .iter()
+            .filter(|event| matches!(event, Event::Allocate(_)))
+            .count();
         eprintln!("{workload:?}: {calls} allocations");
         let cases = (0..calls).step_by(stride(17)).enumerate();
         std::thread::scope(|scope| {
             for thread in 0..THREADS {
                 let (rig, cases) = (&rig, cases.clone().skip(thread).step_by(THREADS));
                 scope.spawn(move || {
-                    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+                    let runtime = tokio::runtime::Builder::new_current_thread()
+                        .enable_all()
+                        .build()
+                        .unwrap();
                     cases.for_each(|(turn, call)| runtime.block_on(disk_fills(rig, call, turn)));
                 });
             }
@@ -295,11 +409,20 @@ async fn a_full_disk_is_waited_for_and_loses_nothing() {
 }
 
 async fn disk_fills(rig: &Rig, call: usize, turn: usize) {
-    let trace = rig.run(&[("FAULT_SPACE", call), ("FAULT_SPACE_CALLS", [2, 3, 5][turn % 3])]);
+    let trace = rig.run(&[
+        ("FAULT_SPACE", call),
+        ("FAULT_SPACE_CALLS", [2, 3, 5][turn % 3]),
+    ]);
     let is_fault = |event: &Event| matches!(event, Event::Allocate(false));
-    let Some(fault) = trace.events.iter().position(is_fault) else { return };
+    let Some(fault) = trace.events.iter().position(is_fault) else {
+        return;
+    };
     // A start may be refused. A drain, which only tests request, does not postpone its work as the rewriter does.
-    let begun = trace.events.iter().filter(|event| is_note(event, "begun")).count();
+    let begun = trace
+        .events
+        .iter()
+        .filter(|event| is_note(event, "begun"))
+        .count();
     let is_draining = begun > 0 && matches!(rig.plan.steps[begun - 1], Step::Drain(_));
     let is_expected = |event: &Event| {
         is_note(event, "closed")
@@ -307,7 +430,10 @@ async fn disk_fills(rig: &Rig, call: usize, turn: usize) {
             || (is_draining && is_note(event, "failed for now"))
     };
     let (workload, story) = (rig.workload, story(&trace, trace.events.len()));
-    assert!(trace.events.iter().any(is_expected), "{workload:?}, call {call}: the store failed\n{story}");
+    assert!(
+        trace.events.iter().any(is_expected),
+        "{workload:?}, call {call}: the store failed\n{story}"
+    );
     rig.assert_recovers_after(&trace, fault, turn).await;
 }
 
@@ -323,18 +449,33 @@ async fn a_missing_sync_is_noticed() {
     let rig = Rig::new(Workload::Commits).await;
     for (index, is_omitted) in omissions.into_iter().enumerate() {
         let mut trace = rig.run(&[]);
-        trace.events.retain(|event| !matches!(event, Event::Sync { path, node } if is_omitted(path, *node)));
-        let count = trace.events.iter().rposition(|event| is_note(event, "acknowledged")).unwrap() + 1;
+        trace.events.retain(
+            |event| !matches!(event, Event::Sync { path, node } if is_omitted(path, *node)),
+        );
+        let count = trace
+            .events
+            .iter()
+            .rposition(|event| is_note(event, "acknowledged"))
+            .unwrap()
+            + 1;
         rig.recovers(&trace, count, Survivors::All).await.unwrap();
-        assert!(rig.recovers(&trace, count, Survivors::None).await.is_err(), "omission {index}");
+        assert!(
+            rig.recovers(&trace, count, Survivors::None).await.is_err(),
+            "omission {index}"
+        );
     }
 }
 
 #[tokio::test]
 #[ignore = "the child process of the other tests in this module"]
 async fn child() {
-    let Ok(name) = std::env::var("FAULT_WORKLOAD") else { return };
-    let workload = Workload::ALL.into_iter().find(|workload| format!("{workload:?}") == name).unwrap();
+    let Ok(name) = std::env::var("FAULT_WORKLOAD") else {
+        return;
+    };
+    let workload = Workload::ALL
+        .into_iter()
+        .find(|workload| format!("{workload:?}") == name)
+        .unwrap();
     let dir = PathBuf::from(std::env::var_os("FAULT_DIR").unwrap());
     let opened = match open_small(workload.config(&dir)) {
         Ok(opened) => opened,
@@ -356,7 +497,11 @@ async fn child() {
 
 /// Appends a line to the trace, in order with the file operations.
 fn note(text: &str) {
-    let mut trace =
-        std::fs::File::options().append(true).open(std::env::var_os("FAULT_TRACE").unwrap()).unwrap();
-    trace.write_all(format!("note {text}\n").as_bytes()).unwrap();
+    let mut trace = std::fs::File::options()
+        .append(true)
+        .open(std::env::var_os("FAULT_TRACE").unwrap())
+        .unwrap();
+    trace
+        .write_all(format!("note {text}\n").as_bytes())
+        .unwrap();
 }

@@ -6,15 +6,26 @@ use std::sync::atomic::AtomicBool;
 /// Returns writes of 1 MiB in all, spread over so many partitions of a topic that they go to the head.
 fn through_head(of: TopicPartition, base: Offset) -> Vec<ReplicaWrite> {
     (0..64)
-        .map(|partition| append(TopicPartition { partition, ..of }, 0, vec![large(base, 16 << 10)]))
+        .map(|partition| {
+            append(
+                TopicPartition { partition, ..of },
+                0,
+                vec![large(base, 16 << 10)],
+            )
+        })
         .collect()
 }
 
 /// Reads the file such that at each moment somebody has a view of it, none for longer than some milliseconds.
 fn read_in_turns(file: &Path, stop: &AtomicBool) {
-    let readers = [Connection::open(file).unwrap(), Connection::open(file).unwrap()];
+    let readers = [
+        Connection::open(file).unwrap(),
+        Connection::open(file).unwrap(),
+    ];
     let begin = |reader: &Connection| {
-        reader.execute_batch("BEGIN; SELECT count(*) FROM part").unwrap();
+        reader
+            .execute_batch("BEGIN; SELECT count(*) FROM part")
+            .unwrap();
         std::thread::sleep(Duration::from_millis(3));
     };
     begin(&readers[0]);
@@ -44,7 +55,10 @@ async fn readers_that_overlap_do_not_make_the_log_grow() {
     stop.store(true, Ordering::Relaxed);
     reading.join().unwrap();
     // About 16 MiB, and as much again for each time that a reader was held up by a busy machine.
-    assert!(longest < 64 << 20, "{longest} bytes of log for 96 MiB of records");
+    assert!(
+        longest < 64 << 20,
+        "{longest} bytes of log for 96 MiB of records"
+    );
     close(opened).await;
 }
 
@@ -53,7 +67,9 @@ async fn one_who_reads_for_long_holds_nobody_up_and_the_log_is_short_again_after
     let dir = TempDir::new().unwrap();
     let opened = open(config(dir.path())).unwrap();
     let reader = Connection::open(dir.path().join("pubsub.sqlite")).unwrap();
-    reader.execute_batch("BEGIN; SELECT count(*) FROM part").unwrap();
+    reader
+        .execute_batch("BEGIN; SELECT count(*) FROM part")
+        .unwrap();
     let started = std::time::Instant::now();
     for base in 0..40 {
         write(&opened.store, through_head(A, base)).await.unwrap();
@@ -64,7 +80,11 @@ async fn one_who_reads_for_long_holds_nobody_up_and_the_log_is_short_again_after
     for base in 40..44 {
         write(&opened.store, through_head(A, base)).await.unwrap();
     }
-    assert!(opened.store.stats().wal_bytes <= 33 << 20, "{:?}", opened.store.stats());
+    assert!(
+        opened.store.stats().wal_bytes <= 33 << 20,
+        "{:?}",
+        opened.store.stats()
+    );
     close(opened).await;
 }
 
@@ -78,7 +98,10 @@ async fn a_failure_while_the_log_is_brought_in_ends_the_writer() {
     close(opened).await;
     let opened = open(config(dir.path())).unwrap();
     // SQLite notices that a good part of the file is missing before it brings anything in, but not when it commits.
-    let file = std::fs::OpenOptions::new().write(true).open(dir.path().join("pubsub.sqlite")).unwrap();
+    let file = std::fs::OpenOptions::new()
+        .write(true)
+        .open(dir.path().join("pubsub.sqlite"))
+        .unwrap();
     file.set_len(1 << 20).unwrap();
     let mut last = Ok(());
     for base in 32..48 {
@@ -87,7 +110,9 @@ async fn a_failure_while_the_log_is_brought_in_ends_the_writer() {
             break;
         }
     }
-    let why = tokio::time::timeout(WAIT_MAX, opened.store.failed()).await.unwrap();
+    let why = tokio::time::timeout(WAIT_MAX, opened.store.failed())
+        .await
+        .unwrap();
     assert!(matches!(*why, StoreError::CorruptCatalog { .. }), "{why}");
     assert!(last.is_err(), "what came later is not answered for");
 }
@@ -96,8 +121,15 @@ async fn a_failure_while_the_log_is_brought_in_ends_the_writer() {
 async fn what_a_closed_volume_holds_lies_in_its_two_files() {
     let dir = TempDir::new().unwrap();
     let opened = open(config(dir.path())).unwrap();
-    write(&opened.store, vec![append(A, 0, vec![batch(0, 3, 1)])]).await.unwrap();
-    let Opened { meta, store, events, .. } = opened;
+    write(&opened.store, vec![append(A, 0, vec![batch(0, 3, 1)])])
+        .await
+        .unwrap();
+    let Opened {
+        meta,
+        store,
+        events,
+        ..
+    } = opened;
     drop(events);
     drop(meta);
     store.close(WAIT_MAX).await.unwrap();
@@ -117,8 +149,10 @@ async fn records_that_the_disk_does_not_give_back_are_damaged_and_others_are_rea
     close(opened).await;
     let opened = open(config(dir.path())).unwrap();
     let ends = |batches: Vec<Batch>| batches.last().unwrap().end_offset();
-    let file =
-        std::fs::OpenOptions::new().write(true).open(dir.path().join("segments/00000001.sqlite")).unwrap();
+    let file = std::fs::OpenOptions::new()
+        .write(true)
+        .open(dir.path().join("segments/00000001.sqlite"))
+        .unwrap();
     let pages = [0xff; 3 * 16_384];
     std::os::unix::fs::FileExt::write_all_at(
         &file,
@@ -126,29 +160,51 @@ async fn records_that_the_disk_does_not_give_back_are_damaged_and_others_are_rea
         file.metadata().unwrap().len() - pages.len() as u64,
     )
     .unwrap();
-    assert_eq!(ends(opened.store.read(A, 0, 4, usize::MAX).await.unwrap()), 3);
+    assert_eq!(
+        ends(opened.store.read(A, 0, 4, usize::MAX).await.unwrap()),
+        3
+    );
     let damaged = opened.store.read(A, 3, 4, usize::MAX).await;
-    assert!(matches!(damaged, Err(StoreError::Corrupt { partition: A, base_offset: 3, .. })), "{damaged:?}");
+    assert!(
+        matches!(
+            damaged,
+            Err(StoreError::Corrupt {
+                partition: A,
+                base_offset: 3,
+                ..
+            })
+        ),
+        "{damaged:?}"
+    );
     assert!(opened.store.repair_from(A, 3, &[large(3, 100_000)]).await);
-    assert_eq!(ends(opened.store.read(A, 0, 4, usize::MAX).await.unwrap()), 4);
+    assert_eq!(
+        ends(opened.store.read(A, 0, 4, usize::MAX).await.unwrap()),
+        4
+    );
     close(opened).await;
 }
 
 #[tokio::test]
 async fn a_damaged_batch_is_replaced_by_the_same_one_and_by_no_other() {
-    for (flushes, file, table) in
-        [(false, "pubsub.sqlite", "head_0"), (true, "segments/00000001.sqlite", "batch")]
-    {
+    for (flushes, file, table) in [
+        (false, "pubsub.sqlite", "head_0"),
+        (true, "segments/00000001.sqlite", "batch"),
+    ] {
         let dir = TempDir::new().unwrap();
         let opened = open(config(dir.path())).unwrap();
         let all = vec![batch(0, 2, 1), batch(2, 3, 1), batch(5, 1, 1)];
-        write(&opened.store, vec![begin(A, all.clone())]).await.unwrap();
+        write(&opened.store, vec![begin(A, all.clone())])
+            .await
+            .unwrap();
         opened.store.drain(flushes).await;
         close(opened).await;
         flip(&dir.path().join(file), table, 2, 90);
         let opened = open(config(dir.path())).unwrap();
         let damaged = opened.store.read(A, 2, 5, 1).await;
-        assert!(matches!(damaged, Err(StoreError::Corrupt { base_offset: 2, .. })), "{damaged:?}");
+        assert!(
+            matches!(damaged, Err(StoreError::Corrupt { base_offset: 2, .. })),
+            "{damaged:?}"
+        );
         assert_eq!(opened.store.corruption().offsets(), [(A, 2)]);
         for other in [batch(2, 3, 2), batch(2, 2, 1), batch(3, 3, 1)] {
             assert!(!opened.store.repair_from(A, 2, &[other]).await);

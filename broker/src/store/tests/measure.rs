@@ -19,7 +19,11 @@ async fn rate(label: &str, config: StoreConfig, batches: u64, records: u64, in_f
         let permit = Arc::clone(&permits).acquire_owned().await.unwrap();
         let batch = blank.placed(index * records, LeaderEpoch(1), 1);
         let done = move |_| drop(permit);
-        opened.store.write(WriteId(index), vec![append(A, 0, vec![batch])], done).await.unwrap();
+        opened
+            .store
+            .write(WriteId(index), vec![append(A, 0, vec![batch])], done)
+            .await
+            .unwrap();
     }
     let all = u32::try_from(in_flight).unwrap();
     drop(permits.acquire_many(all).await.unwrap());
@@ -27,7 +31,10 @@ async fn rate(label: &str, config: StoreConfig, batches: u64, records: u64, in_f
     let stats = opened.store.stats();
     let commits = f64::from(u32::try_from(stats.commits).unwrap()) / took;
     let written = f64::from(u32::try_from(stats.records).unwrap()) / took;
-    println!("{label}: {commits:.0} commits/s, {written:.0} records/s, wal {} KiB", stats.wal_bytes >> 10);
+    println!(
+        "{label}: {commits:.0} commits/s, {written:.0} records/s, wal {} KiB",
+        stats.wal_bytes >> 10
+    );
     close(opened).await;
 }
 
@@ -38,9 +45,37 @@ async fn measure_commits() {
     for round in 0..2 {
         let dirs = [fresh(), fresh(), fresh(), fresh()];
         println!("round {round}");
-        rate("1 x 100 B, one in flight", config(dirs[0].path()), 4_000, 1, 1).await;
-        rate("1 x 100 B, 64 in flight", config(dirs[1].path()), 60_000, 1, 64).await;
-        rate("1000 x 100 B, one in flight", config(dirs[2].path()), 2_000, 1_000, 1).await;
-        rate("1000 x 100 B, sealed", with_key(dirs[3].path(), KEY_1), 2_000, 1_000, 1).await;
+        rate(
+            "1 x 100 B, one in flight",
+            config(dirs[0].path()),
+            4_000,
+            1,
+            1,
+        )
+        .await;
+        rate(
+            "1 x 100 B, 64 in flight",
+            config(dirs[1].path()),
+            60_000,
+            1,
+            64,
+        )
+        .await;
+        rate(
+            "1000 x 100 B, one in flight",
+            config(dirs[2].path()),
+            2_000,
+            1_000,
+            1,
+        )
+        .await;
+        rate(
+            "1000 x 100 B, sealed",
+            with_key(dirs[3].path(), KEY_1),
+            2_000,
+            1_000,
+            1,
+        )
+        .await;
     }
 }

@@ -60,19 +60,31 @@ impl Model {
     fn plan(&mut self, partition: TopicPartition, step: &Step) -> ReplicaWrite {
         let mut write = bare(partition, 0, 0);
         match step {
-            Step::Append(counts) => counts.iter().for_each(|count| self.append(&mut write, *count)),
+            Step::Append(counts) => counts
+                .iter()
+                .for_each(|count| self.append(&mut write, *count)),
             Step::Produce(counts, who) => {
                 write.forgotten = vec![(uuid::Uuid::from_u128((*who).into()), self.log_end)];
                 for count in counts {
-                    self.take(&mut write, produced(self.log_end, *count, self.leader_epoch));
+                    self.take(
+                        &mut write,
+                        produced(self.log_end, *count, self.leader_epoch),
+                    );
                 }
             }
             Step::Truncate(cut) => {
                 let kept = self.batches.len() - (*cut).min(self.batches.len());
-                let end = self.batches.get(kept).map_or(self.log_end, Batch::base_offset).max(self.log_start);
+                let end = self
+                    .batches
+                    .get(kept)
+                    .map_or(self.log_end, Batch::base_offset)
+                    .max(self.log_start);
                 // The batch that holds the log start is kept unless the cut is at its very beginning.
                 self.batches.retain(|batch| batch.base_offset() < end);
-                let end = self.batches.last().map_or(end, |batch| batch.end_offset().max(end));
+                let end = self
+                    .batches
+                    .last()
+                    .map_or(end, |batch| batch.end_offset().max(end));
                 self.epochs.retain(|(_, start)| *start < end);
                 self.log_end = end;
                 write.truncate_to = Some(end);
@@ -94,7 +106,8 @@ impl Model {
             }
             Step::Trim(by) => {
                 self.log_start = (self.log_start + by).min(self.log_end);
-                self.batches.retain(|batch| batch.end_offset() > self.log_start);
+                self.batches
+                    .retain(|batch| batch.end_offset() > self.log_start);
             }
             Step::Delete => {
                 *self = Self::default();
@@ -102,8 +115,11 @@ impl Model {
                 return write;
             }
             Step::Large(bytes) => {
-                let batch =
-                    large(self.log_end, *bytes).placed(self.log_end, LeaderEpoch(self.leader_epoch), 5);
+                let batch = large(self.log_end, *bytes).placed(
+                    self.log_end,
+                    LeaderEpoch(self.leader_epoch),
+                    5,
+                );
                 self.take(&mut write, batch);
             }
             Step::Crash | Step::Close | Step::Drain(_) | Step::Compact(..) => {}
@@ -131,8 +147,17 @@ impl Model {
     fn compact(&self, first: usize, count: usize) -> Vec<Change> {
         let first = first % self.batches.len().max(1);
         let mut changes = Vec::<Change>::new();
-        for old in self.batches.iter().skip(first).take(count).filter(|old| old.base_offset() % 5 != 4) {
-            let before = changes.iter_mut().rev().find_map(|change| change.new.as_mut());
+        for old in self
+            .batches
+            .iter()
+            .skip(first)
+            .take(count)
+            .filter(|old| old.base_offset() % 5 != 4)
+        {
+            let before = changes
+                .iter_mut()
+                .rev()
+                .find_map(|change| change.new.as_mut());
             let before = before.filter(|gap| gap.end_offset() == old.base_offset());
             let gap = old.gap_after(before.as_deref());
             let new = match before.filter(|_| gap.base_offset() < old.base_offset()) {
@@ -142,7 +167,10 @@ impl Model {
                 }
                 None => Some(gap),
             };
-            changes.push(Change { old: old.clone(), new });
+            changes.push(Change {
+                old: old.clone(),
+                new,
+            });
         }
         changes
     }
@@ -170,13 +198,23 @@ async fn compare(store: &Store, partition: TopicPartition, model: &Model, from: 
         return;
     }
     let from = from.max(model.log_start);
-    let expected: Vec<&Batch> = model.batches.iter().filter(|batch| batch.end_offset() > from).collect();
+    let expected: Vec<&Batch> = model
+        .batches
+        .iter()
+        .filter(|batch| batch.end_offset() > from)
+        .collect();
     assert_eq!(read.unwrap().iter().collect::<Vec<_>>(), expected);
 }
 
 async fn run(steps: Vec<(bool, Step)>, sealed: bool, segment_bytes: u64) {
     let open = |config| open_tuned(config, Tuning { segment_bytes });
-    let config_of = |dir: &Path| if sealed { with_key(dir, KEY_1) } else { config(dir) };
+    let config_of = |dir: &Path| {
+        if sealed {
+            with_key(dir, KEY_1)
+        } else {
+            config(dir)
+        }
+    };
     let mut dirs = vec![TempDir::new().unwrap()];
     let mut opened = open(config_of(dirs[0].path())).unwrap();
     let mut models = [(A, Model::default()), (B, Model::default())];
@@ -190,24 +228,37 @@ async fn run(steps: Vec<(bool, Step)>, sealed: bool, segment_bytes: u64) {
                 close(before).await;
             }
             opened = open(config_of(dirs[dirs.len() - 1].path())).unwrap();
-            let expected: Vec<_> =
-                models.iter().filter_map(|(partition, model)| model.as_stored(*partition)).collect();
+            let expected: Vec<_> = models
+                .iter()
+                .filter_map(|(partition, model)| model.as_stored(*partition))
+                .collect();
             assert_eq!(opened.replicas, expected);
         } else if let Step::Drain(flushes) = step {
             opened.store.drain(flushes).await;
             let sizes = opened.store.sizes();
             for (partition, model) in models.iter().filter(|(_, model)| model.stored) {
-                let bytes =
-                    model.batches.iter().map(|batch| batch.bytes().len() + if sealed { 28 } else { 0 });
+                let bytes = model
+                    .batches
+                    .iter()
+                    .map(|batch| batch.bytes().len() + if sealed { 28 } else { 0 });
                 assert_eq!(sizes[partition], bytes.sum::<usize>() as u64);
             }
         } else if let Step::Compact(first, count) = step {
             let (partition, model) = &mut models[usize::from(second)];
             let changes = model.compact(first, count);
             // A flush that is under way may refuse it.
-            if opened.store.compact(*partition, 0, changes.clone(), None).await.unwrap() {
-                model.batches.retain(|batch| changes.iter().all(|change| change.old != *batch));
-                model.batches.extend(changes.into_iter().filter_map(|change| change.new));
+            if opened
+                .store
+                .compact(*partition, 0, changes.clone(), None)
+                .await
+                .unwrap()
+            {
+                model
+                    .batches
+                    .retain(|batch| changes.iter().all(|change| change.old != *batch));
+                model
+                    .batches
+                    .extend(changes.into_iter().filter_map(|change| change.new));
                 model.batches.sort_by_key(Batch::base_offset);
             }
         } else {
@@ -217,7 +268,13 @@ async fn run(steps: Vec<(bool, Step)>, sealed: bool, segment_bytes: u64) {
         }
         for (partition, model) in &models {
             compare(&opened.store, *partition, model, 0).await;
-            compare(&opened.store, *partition, model, (model.log_start + model.log_end) / 2).await;
+            compare(
+                &opened.store,
+                *partition,
+                model,
+                (model.log_start + model.log_end) / 2,
+            )
+            .await;
         }
     }
     close(opened).await;

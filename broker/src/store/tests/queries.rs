@@ -10,8 +10,15 @@ fn sent_at(base: Offset, ms: i64) -> Batch {
     for _ in 0..3 {
         builder.push(None, b"", ValueKind::Bytes, &[b'x'; 100]);
     }
-    let sent = builder.build(0, LeaderEpoch(1), ms).unwrap().to_kafka().unwrap();
-    Batch::of_kafka(&sent).unwrap().0.placed(base, LeaderEpoch(1), 1_700_000_000_000)
+    let sent = builder
+        .build(0, LeaderEpoch(1), ms)
+        .unwrap()
+        .to_kafka()
+        .unwrap();
+    Batch::of_kafka(&sent)
+        .unwrap()
+        .0
+        .placed(base, LeaderEpoch(1), 1_700_000_000_000)
 }
 
 /// Writes one batch for each timestamp. The last twenty stay in the head.
@@ -21,13 +28,26 @@ async fn filled(dir: &Path, timestamps: &[i64]) -> Opened {
         if index + 20 == timestamps.len() {
             opened.store.drain(true).await;
         }
-        write(&opened.store, vec![append(A, 0, vec![sent_at(3 * index as u64, *ms)])]).await.unwrap();
+        write(
+            &opened.store,
+            vec![append(A, 0, vec![sent_at(3 * index as u64, *ms)])],
+        )
+        .await
+        .unwrap();
     }
     opened
 }
 
-async fn search(store: &Store, offsets: std::ops::Range<Offset>, query: TimeQuery) -> Option<(Offset, i64)> {
-    store.search_time(A, offsets, query).await.unwrap().map(|found| (found.offset, found.timestamp_ms))
+async fn search(
+    store: &Store,
+    offsets: std::ops::Range<Offset>,
+    query: TimeQuery,
+) -> Option<(Offset, i64)> {
+    store
+        .search_time(A, offsets, query)
+        .await
+        .unwrap()
+        .map(|found| (found.offset, found.timestamp_ms))
 }
 
 #[tokio::test]
@@ -36,7 +56,9 @@ async fn a_search_by_time_agrees_with_reading_every_record() {
     let timestamps: Vec<i64> = (0..80).map(|index| index * 37 % 23 + index / 10).collect();
     let opened = filled(dir.path(), &timestamps).await;
     for offsets in [0..240, 1..2, 7..100, 50..185, 179..181, 200..239, 9..9] {
-        let records = offsets.clone().map(|offset| (offset, timestamps[offset as usize / 3]));
+        let records = offsets
+            .clone()
+            .map(|offset| (offset, timestamps[offset as usize / 3]));
         let greatest = records.clone().min_by_key(|(_, ms)| -ms);
         assert_eq!(
             search(&opened.store, offsets.clone(), TimeQuery::Greatest).await,
@@ -45,7 +67,11 @@ async fn a_search_by_time_agrees_with_reading_every_record() {
         );
         for ms in 0..32 {
             let found = search(&opened.store, offsets.clone(), TimeQuery::AtOrAfter(ms)).await;
-            assert_eq!(found, records.clone().find(|record| record.1 >= ms), "{ms} in {offsets:?}");
+            assert_eq!(
+                found,
+                records.clone().find(|record| record.1 >= ms),
+                "{ms} in {offsets:?}"
+            );
         }
     }
     close(opened).await;
@@ -57,14 +83,33 @@ async fn a_search_by_time_does_not_read_extents_that_cannot_match() {
     close(filled(dir.path(), &Vec::from_iter(0..80)).await).await;
     for segment in std::fs::read_dir(dir.path().join("segments")).unwrap() {
         let sql = Connection::open(segment.unwrap().path()).unwrap();
-        sql.execute("UPDATE batch SET data = zeroblob(length(data)) WHERE base_offset < 90", []).unwrap();
+        sql.execute(
+            "UPDATE batch SET data = zeroblob(length(data)) WHERE base_offset < 90",
+            [],
+        )
+        .unwrap();
     }
     let opened = open_small(config(dir.path())).unwrap();
-    assert_eq!(search(&opened.store, 0..240, TimeQuery::AtOrAfter(50)).await, Some((150, 50)));
-    assert_eq!(search(&opened.store, 0..240, TimeQuery::Greatest).await, Some((237, 79)));
-    assert_eq!(search(&opened.store, 0..170, TimeQuery::Greatest).await, Some((168, 56)));
-    let corrupt = opened.store.search_time(A, 0..240, TimeQuery::AtOrAfter(5)).await;
-    assert!(matches!(corrupt, Err(StoreError::Corrupt { .. })), "{corrupt:?}");
+    assert_eq!(
+        search(&opened.store, 0..240, TimeQuery::AtOrAfter(50)).await,
+        Some((150, 50))
+    );
+    assert_eq!(
+        search(&opened.store, 0..240, TimeQuery::Greatest).await,
+        Some((237, 79))
+    );
+    assert_eq!(
+        search(&opened.store, 0..170, TimeQuery::Greatest).await,
+        Some((168, 56))
+    );
+    let corrupt = opened
+        .store
+        .search_time(A, 0..240, TimeQuery::AtOrAfter(5))
+        .await;
+    assert!(
+        matches!(corrupt, Err(StoreError::Corrupt { .. })),
+        "{corrupt:?}"
+    );
     close(opened).await;
 }
 
@@ -77,8 +122,16 @@ async fn a_search_by_time_skips_records_that_compaction_removed() {
     let (Thinned::Some(rest), _) = thinned.thinned(|record| record.offset == 8).unwrap() else {
         panic!("one is kept")
     };
-    let changes =
-        vec![Change { new: Some(emptied.emptied()), old: emptied }, Change { old: thinned, new: Some(rest) }];
+    let changes = vec![
+        Change {
+            new: Some(emptied.emptied()),
+            old: emptied,
+        },
+        Change {
+            old: thinned,
+            new: Some(rest),
+        },
+    ];
     assert!(opened.store.compact(A, 120, changes, None).await.unwrap());
     for query in [TimeQuery::Greatest, TimeQuery::AtOrAfter(2)] {
         assert_eq!(search(&opened.store, 0..120, query).await, Some((8, 800)));

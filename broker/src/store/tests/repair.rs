@@ -6,7 +6,9 @@ use super::*;
 async fn volume(batches: &[Batch]) -> (TempDir, Opened) {
     let dir = scratch();
     let opened = open_small(config(dir.path())).unwrap();
-    write(&opened.store, vec![begin(A, batches.to_vec())]).await.unwrap();
+    write(&opened.store, vec![begin(A, batches.to_vec())])
+        .await
+        .unwrap();
     opened.store.drain(true).await;
     (dir, opened)
 }
@@ -16,7 +18,13 @@ fn larges(count: u64) -> Vec<Batch> {
 }
 
 fn change_segment(dir: &TempDir, statement: &str) {
-    assert!(Connection::open(Paths::new(dir.path()).segment(1)).unwrap().execute(statement, []).unwrap() > 0);
+    assert!(
+        Connection::open(Paths::new(dir.path()).segment(1))
+            .unwrap()
+            .execute(statement, [])
+            .unwrap()
+            > 0
+    );
 }
 
 async fn all(store: &Store) -> Vec<Batch> {
@@ -29,11 +37,25 @@ async fn a_value_goes_with_its_tombstone_if_the_other_replica_has_removed_both()
     let (dir, opened) = volume(&batches).await;
     change_segment(&dir, "DELETE FROM batch WHERE base_offset = 2");
 
-    let gap = batches[..3].iter().fold(None, |gap, batch| Some(batch.gap_after(gap.as_ref()))).unwrap();
-    assert!(opened.store.repair_from(A, 2, &[gap, batches[3].clone()]).await);
+    let gap = batches[..3]
+        .iter()
+        .fold(None, |gap, batch| Some(batch.gap_after(gap.as_ref())))
+        .unwrap();
+    assert!(
+        opened
+            .store
+            .repair_from(A, 2, &[gap, batches[3].clone()])
+            .await
+    );
 
     let found = all(&opened.store).await;
-    assert_eq!(found.iter().filter(|batch| !batch.is_gap()).collect::<Vec<_>>(), [&batches[3]]);
+    assert_eq!(
+        found
+            .iter()
+            .filter(|batch| !batch.is_gap())
+            .collect::<Vec<_>>(),
+        [&batches[3]]
+    );
     opened.store.scrub_catalog().await.unwrap();
     close(opened).await;
 }
@@ -41,11 +63,28 @@ async fn a_value_goes_with_its_tombstone_if_the_other_replica_has_removed_both()
 #[tokio::test]
 async fn a_tombstone_returns_with_its_value_if_the_other_replica_has_removed_neither() {
     let batches: Vec<_> = (0..4).map(|base| large(base, 3_000)).collect();
-    let compacted =
-        [batches[0].gap_after(None), batches[1].clone(), batches[2].gap_after(None), batches[3].clone()];
+    let compacted = [
+        batches[0].gap_after(None),
+        batches[1].clone(),
+        batches[2].gap_after(None),
+        batches[3].clone(),
+    ];
     let (dir, opened) = volume(&compacted).await;
     assert!(
-        opened.store.compact(A, 4, vec![], Some(Clean { end: 3, records: 1, settling: None })).await.unwrap()
+        opened
+            .store
+            .compact(
+                A,
+                4,
+                vec![],
+                Some(Clean {
+                    end: 3,
+                    records: 1,
+                    settling: None
+                })
+            )
+            .await
+            .unwrap()
     );
     change_segment(&dir, "DELETE FROM batch WHERE base_offset = 0");
 
@@ -62,7 +101,15 @@ async fn a_log_is_truncated_inside_a_corrupt_extent_and_then_repaired() {
     let (dir, opened) = volume(&batches).await;
     change_segment(&dir, "DELETE FROM batch");
 
-    write(&opened.store, vec![ReplicaWrite { truncate_to: Some(3), ..bare(A, 0, 3) }]).await.unwrap();
+    write(
+        &opened.store,
+        vec![ReplicaWrite {
+            truncate_to: Some(3),
+            ..bare(A, 0, 3)
+        }],
+    )
+    .await
+    .unwrap();
 
     assert_eq!(opened.store.corruption().offsets(), [(A, 2)]);
     assert!(opened.store.repair_from(A, 2, &batches).await);
@@ -76,22 +123,37 @@ async fn a_corrupt_timestamp_deletes_no_batch() {
     let (dir, opened) = volume(&[at(0, 1_000), at(1, 3_000), at(2, 4_000)]).await;
     change_segment(&dir, "UPDATE batch SET max_ts = 952 WHERE base_offset = 1");
 
-    let expired = opened.store.expired(A, Kept { since_ms: Some(2_000), ..Kept::default() }).await;
+    let expired = opened
+        .store
+        .expired(
+            A,
+            Kept {
+                since_ms: Some(2_000),
+                ..Kept::default()
+            },
+        )
+        .await;
 
-    assert!(matches!(expired, Err(StoreError::Corrupt { base_offset: 1, .. })), "{expired:?}");
+    assert!(
+        matches!(expired, Err(StoreError::Corrupt { base_offset: 1, .. })),
+        "{expired:?}"
+    );
     close(opened).await;
 }
 
 #[tokio::test]
 async fn writes_continue_when_their_segment_is_deleted_or_overwritten() {
-    let faults: [fn(PathBuf) -> std::io::Result<()>; 2] =
-        [std::fs::remove_file, |path| std::fs::write(path, [7; 50_000])];
+    let faults: [fn(PathBuf) -> std::io::Result<()>; 2] = [std::fs::remove_file, |path| {
+        std::fs::write(path, [7; 50_000])
+    }];
     for fault in faults {
         let batches = [large(0, 20_000), large(1, 20_000)];
         let (dir, opened) = volume(&batches[..1]).await;
         fault(Paths::new(dir.path()).segment(1)).unwrap();
 
-        write(&opened.store, vec![append(A, 0, batches[1..].to_vec())]).await.unwrap();
+        write(&opened.store, vec![append(A, 0, batches[1..].to_vec())])
+            .await
+            .unwrap();
 
         assert!(opened.store.recheck(A, 0).await.unwrap());
         assert!(opened.store.repair_from(A, 0, &batches).await);
@@ -108,14 +170,22 @@ async fn a_start_finishes_moving_a_corrupt_volume_away() {
     let old_id = opened.hard.storage_id;
     close(opened).await;
     std::fs::create_dir(dir.path().join("corrupt.partial")).unwrap();
-    std::fs::rename(dir.path().join("segments"), dir.path().join("corrupt.partial/segments")).unwrap();
+    std::fs::rename(
+        dir.path().join("segments"),
+        dir.path().join("corrupt.partial/segments"),
+    )
+    .unwrap();
 
     let opened = open_small(config(dir.path())).unwrap();
     assert!(opened.replicas.is_empty() && opened.hard.storage_id != old_id);
     close(opened).await;
 
-    let mut entries = std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path());
-    let moved = entries.find(|path| path.join("meta.sqlite").exists()).unwrap();
+    let mut entries = std::fs::read_dir(dir.path())
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
+    let moved = entries
+        .find(|path| path.join("meta.sqlite").exists())
+        .unwrap();
     let opened = open_small(config(&moved)).unwrap();
     assert_eq!(all(&opened.store).await, larges(2));
     close(opened).await;
@@ -125,11 +195,19 @@ async fn a_start_finishes_moving_a_corrupt_volume_away() {
 async fn a_small_commit_writes_one_page() {
     let dir = scratch();
     let opened = open(config(dir.path())).unwrap();
-    write(&opened.store, vec![begin(A, vec![produced(0, 1, 1)])]).await.unwrap();
+    write(&opened.store, vec![begin(A, vec![produced(0, 1, 1)])])
+        .await
+        .unwrap();
     let before = opened.store.stats().wal_bytes;
 
-    write(&opened.store, vec![append(A, 0, vec![produced(1, 1, 1)])]).await.unwrap();
+    write(&opened.store, vec![append(A, 0, vec![produced(1, 1, 1)])])
+        .await
+        .unwrap();
 
-    assert_eq!(opened.store.stats().wal_bytes - before, 8_192 + 24, "a page and its frame header");
+    assert_eq!(
+        opened.store.stats().wal_bytes - before,
+        8_192 + 24,
+        "a page and its frame header"
+    );
     close(opened).await;
 }

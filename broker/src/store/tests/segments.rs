@@ -6,19 +6,33 @@ use super::*;
 async fn fill(store: &Store, partitions: &[TopicPartition], offsets: std::ops::Range<Offset>) {
     for bases in offsets.collect::<Vec<_>>().chunks(2) {
         let batches = || bases.iter().map(|base| large(*base, 100)).collect();
-        write(store, partitions.iter().map(|partition| append(*partition, 0, batches())).collect())
-            .await
-            .unwrap();
+        write(
+            store,
+            partitions
+                .iter()
+                .map(|partition| append(*partition, 0, batches()))
+                .collect(),
+        )
+        .await
+        .unwrap();
     }
 }
 
 fn segment_files(dir: &Path) -> Vec<PathBuf> {
     let paths = Paths::new(dir);
-    paths.segment_files().unwrap().into_iter().map(|id| paths.segment(id)).collect()
+    paths
+        .segment_files()
+        .unwrap()
+        .into_iter()
+        .map(|id| paths.segment(id))
+        .collect()
 }
 
 fn number(dir: &Path, sql: &str) -> i64 {
-    Connection::open(dir.join("pubsub.sqlite")).unwrap().query_row(sql, [], |row| row.get(0)).unwrap()
+    Connection::open(dir.join("pubsub.sqlite"))
+        .unwrap()
+        .query_row(sql, [], |row| row.get(0))
+        .unwrap()
 }
 
 #[tokio::test]
@@ -43,7 +57,12 @@ async fn the_head_stays_bounded_and_readers_see_every_batch_while_it_moves() {
         for round in 1..400 {
             fill(&store, &[A, B], round * 3..round * 3 + 3).await;
             if round % 50 == 0 {
-                write(&store, vec![append(C, 0, vec![large(round / 50 - 1, 5_000)])]).await.unwrap();
+                write(
+                    &store,
+                    vec![append(C, 0, vec![large(round / 50 - 1, 5_000)])],
+                )
+                .await
+                .unwrap();
             }
             written.set(round * 3 + 3);
         }
@@ -52,13 +71,19 @@ async fn the_head_stays_bounded_and_readers_see_every_batch_while_it_moves() {
         while written.get() < 1_200 {
             let (end, from) = (written.get(), written.get().saturating_sub(400));
             let read = store.read(A, from, end, usize::MAX).await.unwrap();
-            assert_eq!(spans(&read), (from..end).map(|base| (base, base + 1)).collect::<Vec<_>>());
+            assert_eq!(
+                spans(&read),
+                (from..end).map(|base| (base, base + 1)).collect::<Vec<_>>()
+            );
         }
     };
     tokio::join!(writing, reading);
     let in_head = "SELECT (SELECT count(*) FROM head_0) + (SELECT count(*) FROM head_1)";
     assert!(number(dir.path(), in_head) * 349 <= SMALL as i64 + 6 * 349);
-    assert_eq!(store.sizes()[&A], 1_200 * large(0, 100).bytes().len() as u64);
+    assert_eq!(
+        store.sizes()[&A],
+        1_200 * large(0, 100).bytes().len() as u64
+    );
     close(opened).await;
 }
 
@@ -69,7 +94,10 @@ async fn a_deleted_topic_takes_its_files_along_without_being_read() {
     for base in 0..40 {
         write(
             &opened.store,
-            vec![append(A, 0, vec![large(base, 20_000)]), append(B, 0, vec![large(base, 20_000)])],
+            vec![
+                append(A, 0, vec![large(base, 20_000)]),
+                append(B, 0, vec![large(base, 20_000)]),
+            ],
         )
         .await
         .unwrap();
@@ -88,33 +116,62 @@ async fn a_deleted_topic_takes_its_files_along_without_being_read() {
         std::fs::write(path, vec![0xff; std::fs::read(path).unwrap().len()]).unwrap();
     }
     let opened = open_small(config(dir.path())).unwrap();
-    write(&opened.store, vec![ReplicaWrite { delete: true, ..bare(A, 0, 0) }]).await.unwrap();
+    write(
+        &opened.store,
+        vec![ReplicaWrite {
+            delete: true,
+            ..bare(A, 0, 0)
+        }],
+    )
+    .await
+    .unwrap();
     opened.store.drain(false).await;
     assert_eq!(segment_files(dir.path()), kept);
-    assert_eq!(opened.store.read(B, 0, 40, usize::MAX).await.unwrap().len(), 40);
+    assert_eq!(
+        opened.store.read(B, 0, 40, usize::MAX).await.unwrap().len(),
+        40
+    );
     close(opened).await;
 }
 
 #[tokio::test]
 async fn deleted_records_leave_a_shared_segment_when_it_is_half_dead_or_old_or_vacuumed() {
-    let quiet: Vec<_> =
-        (1..=30).map(|id| TopicPartition { topic: TopicId(Uuid::from_u128(id)), partition: 0 }).collect();
+    let quiet: Vec<_> = (1..=30)
+        .map(|id| TopicPartition {
+            topic: TopicId(Uuid::from_u128(id)),
+            partition: 0,
+        })
+        .collect();
     let dead = "SELECT sum(bytes - live_bytes) FROM segment";
-    for (deleted, age_seconds, vacuum, is_rewritten) in
-        [(20, 0, false, true), (5, 0, false, false), (5, 86_400, false, true), (5, 0, true, true)]
-    {
+    for (deleted, age_seconds, vacuum, is_rewritten) in [
+        (20, 0, false, true),
+        (5, 0, false, false),
+        (5, 86_400, false, true),
+        (5, 0, true, true),
+    ] {
         let dir = TempDir::new().unwrap();
         let opened = open_small(config(dir.path())).unwrap();
         fill(&opened.store, &quiet, 0..12).await;
         opened.store.drain(true).await;
-        let deletions = quiet[..deleted].iter().map(|at| ReplicaWrite { delete: true, ..bare(*at, 0, 0) });
+        let deletions = quiet[..deleted].iter().map(|at| ReplicaWrite {
+            delete: true,
+            ..bare(*at, 0, 0)
+        });
         write(&opened.store, deletions.collect()).await.unwrap();
         opened.store.drain(false).await;
         close(opened).await;
         let file = Connection::open(dir.path().join("pubsub.sqlite")).unwrap();
-        file.execute("UPDATE segment SET dead_since = dead_since - ?1", [age_seconds]).unwrap();
+        file.execute(
+            "UPDATE segment SET dead_since = dead_since - ?1",
+            [age_seconds],
+        )
+        .unwrap();
         schema::checksums::reset_digest(&file).unwrap();
-        let opened = open_small(StoreConfig { vacuum, ..config(dir.path()) }).unwrap();
+        let opened = open_small(StoreConfig {
+            vacuum,
+            ..config(dir.path())
+        })
+        .unwrap();
         opened.store.drain(false).await;
         assert_eq!(
             number(dir.path(), dead) == 0,
@@ -122,7 +179,15 @@ async fn deleted_records_leave_a_shared_segment_when_it_is_half_dead_or_old_or_v
             "{deleted} deleted, {age_seconds} s, vacuum {vacuum}"
         );
         for partition in &quiet[deleted..] {
-            assert_eq!(opened.store.read(*partition, 0, 12, usize::MAX).await.unwrap().len(), 12);
+            assert_eq!(
+                opened
+                    .store
+                    .read(*partition, 0, 12, usize::MAX)
+                    .await
+                    .unwrap()
+                    .len(),
+                12
+            );
         }
         close(opened).await;
     }
@@ -132,14 +197,23 @@ async fn deleted_records_leave_a_shared_segment_when_it_is_half_dead_or_old_or_v
 async fn a_program_that_reads_the_open_segment_holds_no_write_up() {
     let dir = TempDir::new().unwrap();
     let opened = open_small(config(dir.path())).unwrap();
-    write(&opened.store, vec![append(A, 0, vec![large(0, 9_000)])]).await.unwrap();
+    write(&opened.store, vec![append(A, 0, vec![large(0, 9_000)])])
+        .await
+        .unwrap();
     let reader = Connection::open(&segment_files(dir.path())[0]).unwrap();
-    reader.execute_batch("BEGIN; SELECT count(*) FROM batch").unwrap();
+    reader
+        .execute_batch("BEGIN; SELECT count(*) FROM batch")
+        .unwrap();
     for base in 1..4 {
-        write(&opened.store, vec![append(A, 0, vec![large(base, 9_000)])]).await.unwrap();
+        write(&opened.store, vec![append(A, 0, vec![large(base, 9_000)])])
+            .await
+            .unwrap();
     }
     assert_eq!(segment_files(dir.path()).len(), 2);
-    assert_eq!(opened.store.read(A, 0, 4, usize::MAX).await.unwrap().len(), 4);
+    assert_eq!(
+        opened.store.read(A, 0, 4, usize::MAX).await.unwrap().len(),
+        4
+    );
     close(opened).await;
 }
 
@@ -148,7 +222,9 @@ async fn a_missing_or_short_segment_is_reported_at_once_and_a_foreign_one_is_not
     let volume = async || {
         let dir = TempDir::new().unwrap();
         let opened = open_small(config(dir.path())).unwrap();
-        write(&opened.store, vec![append(A, 0, vec![large(0, 50_000)])]).await.unwrap();
+        write(&opened.store, vec![append(A, 0, vec![large(0, 50_000)])])
+            .await
+            .unwrap();
         close(opened).await;
         let segment = segment_files(dir.path()).remove(0);
         (dir, segment)
@@ -157,7 +233,10 @@ async fn a_missing_or_short_segment_is_reported_at_once_and_a_foreign_one_is_not
     let assert_reported = async || {
         let opened = open_small(config(dir.path())).unwrap();
         assert_eq!(opened.store.corruption().partitions(), [A]);
-        assert!(matches!(opened.store.read(A, 0, 1, 1).await, Err(StoreError::Corrupt { .. })));
+        assert!(matches!(
+            opened.store.read(A, 0, 1, 1).await,
+            Err(StoreError::Corrupt { .. })
+        ));
         close(opened).await;
     };
     let content = std::fs::read(&segment).unwrap();
@@ -167,7 +246,15 @@ async fn a_missing_or_short_segment_is_reported_at_once_and_a_foreign_one_is_not
     assert_reported().await;
     std::fs::copy(foreign, &segment).unwrap();
     let opened = open_small(config(dir.path())).unwrap();
-    assert!(opened.store.read(A, 0, 1, 1).await.unwrap_err().to_string().contains("another volume"));
+    assert!(
+        opened
+            .store
+            .read(A, 0, 1, 1)
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("another volume")
+    );
     close(opened).await;
 }
 
@@ -175,13 +262,27 @@ async fn a_missing_or_short_segment_is_reported_at_once_and_a_foreign_one_is_not
 async fn an_older_catalog_deletes_no_segment() {
     let dir = TempDir::new().unwrap();
     let opened = open_small(config(dir.path())).unwrap();
-    write(&opened.store, vec![append(A, 0, vec![batch(0, 1, 1)])]).await.unwrap();
+    write(&opened.store, vec![append(A, 0, vec![batch(0, 1, 1)])])
+        .await
+        .unwrap();
     let older = copy_of(&opened.store).await;
-    write(&opened.store, vec![append(A, 0, vec![large(1, 50_000)])]).await.unwrap();
+    write(&opened.store, vec![append(A, 0, vec![large(1, 50_000)])])
+        .await
+        .unwrap();
     close(opened).await;
     let newer = segment_files(dir.path()).remove(0);
-    std::fs::copy(&newer, older.path().join("segments").join(newer.file_name().unwrap())).unwrap();
-    assert!(matches!(open_small(config(older.path())), Err(OpenError::OtherTimes { .. })));
+    std::fs::copy(
+        &newer,
+        older
+            .path()
+            .join("segments")
+            .join(newer.file_name().unwrap()),
+    )
+    .unwrap();
+    assert!(matches!(
+        open_small(config(older.path())),
+        Err(OpenError::OtherTimes { .. })
+    ));
     assert_eq!(segment_files(older.path()).len(), 1);
 }
 
@@ -189,12 +290,21 @@ async fn an_older_catalog_deletes_no_segment() {
 async fn the_catalog_has_the_timestamps_of_kafka_producers() {
     let dir = TempDir::new().unwrap();
     let opened = open(config(dir.path())).unwrap();
-    let sent = batch(0, 2, 1).placed(0, LeaderEpoch(1), 777).to_kafka().unwrap();
-    let stored = Batch::of_kafka(&sent).unwrap().0.placed(0, LeaderEpoch(1), 5_000);
-    write(&opened.store, vec![append(A, 0, vec![stored])]).await.unwrap();
+    let sent = batch(0, 2, 1)
+        .placed(0, LeaderEpoch(1), 777)
+        .to_kafka()
+        .unwrap();
+    let stored = Batch::of_kafka(&sent)
+        .unwrap()
+        .0
+        .placed(0, LeaderEpoch(1), 5_000);
+    write(&opened.store, vec![append(A, 0, vec![stored])])
+        .await
+        .unwrap();
     opened.store.drain(true).await;
     assert_eq!(
-        ["max_ts", "producer_ts"].map(|name| number(dir.path(), &format!("SELECT {name} FROM extent"))),
+        ["max_ts", "producer_ts"]
+            .map(|name| number(dir.path(), &format!("SELECT {name} FROM extent"))),
         [5_000, 777]
     );
     close(opened).await;

@@ -4,12 +4,17 @@ use super::*;
 use pubsub_core::record::transaction::{Marker, ProducerEpoch};
 
 pub(super) fn marker(offset: Offset) -> Batch {
-    let producer = ProducerEpoch { id: u64::MAX >> 1, epoch: 3 };
-    Marker { producer, commits: offset.is_multiple_of(2), number: None }.batch(0).placed(
-        offset,
-        LeaderEpoch(1),
-        0,
-    )
+    let producer = ProducerEpoch {
+        id: u64::MAX >> 1,
+        epoch: 3,
+    };
+    Marker {
+        producer,
+        commits: offset.is_multiple_of(2),
+        number: None,
+    }
+    .batch(0)
+    .placed(offset, LeaderEpoch(1), 0)
 }
 
 #[tokio::test]
@@ -17,10 +22,19 @@ async fn rows_of_transactions_are_added_resolved_truncated_trimmed_and_reset_as_
     let (dir, mut expected) = (TempDir::new().unwrap(), Vec::new());
     let writes = [
         append(A, 0, (0..6).map(marker).collect()),
-        ReplicaWrite { resolved: vec![2], ..bare(A, 0, 6) },
-        ReplicaWrite { truncate_to: Some(4), ..append(A, 0, vec![batch(4, 1, 1), marker(5)]) },
+        ReplicaWrite {
+            resolved: vec![2],
+            ..bare(A, 0, 6)
+        },
+        ReplicaWrite {
+            truncate_to: Some(4),
+            ..append(A, 0, vec![batch(4, 1, 1), marker(5)])
+        },
         bare(A, 1, 6),
-        ReplicaWrite { reset_to: Some(9), ..append(A, 9, vec![marker(9)]) },
+        ReplicaWrite {
+            reset_to: Some(9),
+            ..append(A, 9, vec![marker(9)])
+        },
     ];
     for (next, rows) in writes.into_iter().zip([6, 5, 4, 3, 1]) {
         next.remember_transactions(&mut expected);
@@ -28,7 +42,10 @@ async fn rows_of_transactions_are_added_resolved_truncated_trimmed_and_reset_as_
         write(&opened.store, vec![next]).await.unwrap();
         close(opened).await;
         let opened = open(config(dir.path())).unwrap();
-        assert_eq!((&opened.replicas[0].transactions, expected.len()), (&expected, rows));
+        assert_eq!(
+            (&opened.replicas[0].transactions, expected.len()),
+            (&expected, rows)
+        );
         close(opened).await;
     }
 }
@@ -37,12 +54,27 @@ async fn rows_of_transactions_are_added_resolved_truncated_trimmed_and_reset_as_
 async fn the_high_watermark_is_stored_with_the_rows_that_it_resolves() {
     let dir = TempDir::new().unwrap();
     let opened = open(config(dir.path())).unwrap();
-    write(&opened.store, vec![append(A, 0, vec![marker(0), batch(1, 1, 1)])]).await.unwrap();
-    let resolving = ReplicaWrite { resolved: vec![0], high_watermark: 2, ..bare(A, 0, 2) };
+    write(
+        &opened.store,
+        vec![append(A, 0, vec![marker(0), batch(1, 1, 1)])],
+    )
+    .await
+    .unwrap();
+    let resolving = ReplicaWrite {
+        resolved: vec![0],
+        high_watermark: 2,
+        ..bare(A, 0, 2)
+    };
     write(&opened.store, vec![resolving]).await.unwrap();
     let crashed = copy_of(&opened.store).await;
     let again = open(config(crashed.path())).unwrap();
-    assert_eq!((again.replicas[0].high_watermark, again.replicas[0].transactions.len()), (2, 0));
+    assert_eq!(
+        (
+            again.replicas[0].high_watermark,
+            again.replicas[0].transactions.len()
+        ),
+        (2, 0)
+    );
     close(again).await;
     close(opened).await;
 }

@@ -41,18 +41,31 @@ impl Delivery {
 
     /// Returns where the records are stored; `None` if they were dropped.
     async fn publish(&self) -> Result<Option<Stored>, Outcome> {
-        let Self { service, led, term, claim } = self;
+        let Self {
+            service,
+            led,
+            term,
+            claim,
+        } = self;
         let broker = service.cluster_layer();
         let _admitted = match Topic::of(&*broker.image().ok_or(Outcome::Failed)?, claim.to.topic) {
             Some(topic) => service.memory.admit_copy(&topic.entry.config).await,
             None => None,
         };
-        let waiting = read(broker, led.0, &claim.offsets).await.ok_or(Outcome::Failed)?;
-        let records: u64 = waiting.iter().map(|waiting| u64::from(waiting.records.count())).sum();
+        let waiting = read(broker, led.0, &claim.offsets)
+            .await
+            .ok_or(Outcome::Failed)?;
+        let records: u64 = waiting
+            .iter()
+            .map(|waiting| u64::from(waiting.records.count()))
+            .sum();
         let image = broker.image().ok_or(Outcome::Failed)?;
         let Some(topic) = Topic::of(&image, claim.to.topic) else {
             // This broker may not have heard of the topic yet.
-            if waiting.iter().all(|waiting| waiting.wait.known_at > image.at) {
+            if waiting
+                .iter()
+                .all(|waiting| waiting.wait.known_at > image.at)
+            {
                 return Err(Outcome::Failed);
             }
             broker.inner.metrics.delayed_dropped.inc_by(records);
@@ -79,19 +92,35 @@ impl Delivery {
             }
         }
         broker.inner.metrics.delayed_published.inc_by(records);
-        Ok(Some(Stored { topic: topic.id, offset }))
+        Ok(Some(Stored {
+            topic: topic.id,
+            offset,
+        }))
     }
 
     /// Does not give up while this broker leads the partition. It also tries with a successor, because one of release 0.2.0 ignores
     /// the intent.
     async fn log_done(&self, stored: Option<Stored>) {
-        let Self { service, led, term, claim } = self;
+        let Self {
+            service,
+            led,
+            term,
+            claim,
+        } = self;
         let mut attempts_left = DONE_ATTEMPTS_AFTER_TERM;
         while attempts_left > 0 {
-            let topic = service.cluster_layer().image().and_then(|image| Topic::of(&image, led.0.topic));
+            let topic = service
+                .cluster_layer()
+                .image()
+                .and_then(|image| Topic::of(&image, led.0.topic));
             if let Some(topic) = topic
                 && service
-                    .append_internal(&topic, led.0.partition, done(&claim.offsets, stored), PUBLISH)
+                    .append_internal(
+                        &topic,
+                        led.0.partition,
+                        done(&claim.offsets, stored),
+                        PUBLISH,
+                    )
                     .await
                     .is_ok()
             {

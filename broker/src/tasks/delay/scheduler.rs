@@ -30,12 +30,18 @@ const APPEND: Duration = Duration::from_secs(6);
 ///
 /// # Cancel safety
 /// Deliveries in flight continue.
-pub(super) async fn schedule(service: Service, partition: TopicPartition, leader_epoch: LeaderEpoch) {
+pub(super) async fn schedule(
+    service: Service,
+    partition: TopicPartition,
+    leader_epoch: LeaderEpoch,
+) {
     // A new machine does not know which deliveries the previous one has in flight.
     let under_way = TaskTracker::new();
     under_way.close();
     loop {
-        if let Some(mut scheduler) = Scheduler::load(&service, (partition, leader_epoch), &under_way).await {
+        if let Some(mut scheduler) =
+            Scheduler::load(&service, (partition, leader_epoch), &under_way).await
+        {
             scheduler.run().await;
         }
         under_way.wait().await;
@@ -67,7 +73,11 @@ impl Scheduler {
     async fn load(service: &Service, led: Led, under_way: &TaskTracker) -> Option<Self> {
         let (partition, leader_epoch) = led;
         let mut view = service.cluster_layer().view(partition)?;
-        let log_start = view.wait_for(|view| leads(view, leader_epoch)).await.ok()?.log_start;
+        let log_start = view
+            .wait_for(|view| leads(view, leader_epoch))
+            .await
+            .ok()?
+            .log_start;
         let end = append(service.cluster_layer(), led, barrier()).await.ok()?;
         let (to_self, ended) = mpsc::channel(DELAY_DELIVERIES_MAX);
         let term = CancellationToken::new();
@@ -100,8 +110,12 @@ impl Scheduler {
     /// Learns what is committed below `end`.
     async fn learn(&mut self, end: Offset, inherited: bool) -> Option<()> {
         while self.learned < end {
-            let batches =
-                self.service.cluster_layer().read(self.led.0, self.learned, end, READ_BYTES).await.ok()?;
+            let batches = self
+                .service
+                .cluster_layer()
+                .read(self.led.0, self.learned, end, READ_BYTES)
+                .await
+                .ok()?;
             // In this order, a pause between the two makes records late and not early.
             let wall_ms = crate::clock::trusted_ms();
             let now = self.now();
@@ -138,7 +152,12 @@ impl Scheduler {
                     Action::Deliver(claim) => self.deliver(claim),
                     Action::Claim(claims) => self.commit_or_pause(intents(&claims)).await?,
                     Action::Move(moves) => self.move_to_end(&moves).await?,
-                    Action::Trim(to) => self.service.cluster_layer().trim(self.led.0, self.led.1, to).await,
+                    Action::Trim(to) => {
+                        self.service
+                            .cluster_layer()
+                            .trim(self.led.0, self.led.1, to)
+                            .await
+                    }
                 }
             }
             self.wait().await?;
@@ -147,7 +166,10 @@ impl Scheduler {
 
     /// Waits until the next step is needed.
     async fn wait(&mut self) -> Option<()> {
-        let due = self.delays.deadline().map(|due| self.started + Duration::from_millis(due));
+        let due = self
+            .delays
+            .deadline()
+            .map(|due| self.started + Duration::from_millis(due));
         let is_due = async {
             match due {
                 Some(due) => tokio::time::sleep_until(due).await,
@@ -177,11 +199,19 @@ impl Scheduler {
             match question {
                 Question::Count(topic, reply) => _ = reply.send(pending.publishes_for(topic)),
                 Question::Bytes(reply) => _ = reply.send(pending.bytes_by_topic()),
-                Question::List { topic, from, limit, reply } => {
-                    _ = reply.send(pending.summary(topic, from, limit))
-                }
-                Question::Locate { topic, origins, reply } => {
-                    let located = |origin: Offset| Some((origin, pending.offset_of(topic, origin)?));
+                Question::List {
+                    topic,
+                    from,
+                    limit,
+                    reply,
+                } => _ = reply.send(pending.summary(topic, from, limit)),
+                Question::Locate {
+                    topic,
+                    origins,
+                    reply,
+                } => {
+                    let located =
+                        |origin: Offset| Some((origin, pending.offset_of(topic, origin)?));
                     _ = reply.send(origins.into_iter().filter_map(located).collect());
                 }
                 Question::Cancel { topic, id, reply } => {
@@ -191,10 +221,19 @@ impl Scheduler {
             }
         }
         let (offsets, results) = self.delays.cancel(&requests);
-        let committed = if offsets.is_empty() { Ok(()) } else { self.commit(done(&offsets, None)).await? };
+        let committed = if offsets.is_empty() {
+            Ok(())
+        } else {
+            self.commit(done(&offsets, None)).await?
+        };
         for (reply, result) in replies.into_iter().zip(results) {
             if committed.is_ok() {
-                self.service.cluster_layer().inner.metrics.delayed_cancelled.inc_by(result.records);
+                self.service
+                    .cluster_layer()
+                    .inner
+                    .metrics
+                    .delayed_cancelled
+                    .inc_by(result.records);
             }
             _ = reply.send(committed.clone().map(|()| result));
         }
@@ -202,8 +241,12 @@ impl Scheduler {
     }
 
     fn deliver(&self, claim: Claim) {
-        let delivery =
-            Delivery { service: self.service.clone(), led: self.led, term: self.term.clone(), claim };
+        let delivery = Delivery {
+            service: self.service.clone(),
+            led: self.led,
+            term: self.term.clone(),
+            claim,
+        };
         let to_self = self.to_self.clone();
         self.under_way.spawn(async move {
             let outcome = delivery.run().await;
@@ -246,7 +289,17 @@ async fn append(
     (partition, leader_epoch): Led,
     batch: Batch,
 ) -> Result<Offset, AppendError> {
-    let (only_if, count) = (OnlyIf { log_end: None, leader_epoch: Some(leader_epoch) }, batch.count());
-    let appended = broker.inner.replicas.append(partition, batch, Acks::All, only_if, APPEND).await?;
+    let (only_if, count) = (
+        OnlyIf {
+            log_end: None,
+            leader_epoch: Some(leader_epoch),
+        },
+        batch.count(),
+    );
+    let appended = broker
+        .inner
+        .replicas
+        .append(partition, batch, Acks::All, only_if, APPEND)
+        .await?;
     Ok(appended.base_offset + u64::from(count))
 }

@@ -21,15 +21,28 @@ pub(crate) type Ages = BTreeMap<(TopicPartition, Offset), u64>;
 
 /// Returns the ages of these records, or of the next ones that are kept. What can't be read in time is left out.
 pub(crate) async fn ages(service: &Service, records: BTreeSet<(TopicPartition, Offset)>) -> Ages {
-    let read = |(place, offset)| async move { Some(((place, offset), age(service, place, offset).await?)) };
-    let ages = futures::stream::iter(records).map(read).buffer_unordered(AT_ONCE);
-    ages.filter_map(ready).take_until(tokio::time::sleep(TIMEOUT)).collect().await
+    let read = |(place, offset)| async move {
+        Some(((place, offset), age(service, place, offset).await?))
+    };
+    let ages = futures::stream::iter(records)
+        .map(read)
+        .buffer_unordered(AT_ONCE);
+    ages.filter_map(ready)
+        .take_until(tokio::time::sleep(TIMEOUT))
+        .collect()
+        .await
 }
 
 async fn age(service: &Service, place: TopicPartition, offset: Offset) -> Option<u64> {
     let topic = Topic::of(&*service.cluster_layer().image()?, place.topic)?;
     let cursor = Cursor::new(place, offset);
-    let page = Reading::of(service, &topic, &SYSTEM).page(cursor, Instant::now()).await.ok()?;
+    let page = Reading::of(service, &topic, &SYSTEM)
+        .page(cursor, Instant::now())
+        .await
+        .ok()?;
     let published_ms = page.records().next()?.timestamp_ms;
-    Some(u64::try_from(crate::clock::trusted_ms().saturating_sub(published_ms)).unwrap_or_default() / 1_000)
+    Some(
+        u64::try_from(crate::clock::trusted_ms().saturating_sub(published_ms)).unwrap_or_default()
+            / 1_000,
+    )
 }

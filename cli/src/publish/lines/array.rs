@@ -31,7 +31,14 @@ pub(super) struct Elements<R> {
 impl<R: BufRead> Elements<R> {
     pub(super) fn new(source: R, encoding: &'static Encoding) -> Self {
         let decoder = encoding.new_decoder_with_bom_removal();
-        Self { source, decoder, text: String::new(), used: 0, end: None, place: ParserState::Outside }
+        Self {
+            source,
+            decoder,
+            text: String::new(),
+            used: 0,
+            end: None,
+            place: ParserState::Outside,
+        }
     }
 
     /// Returns whether the next element may have to wait for input.
@@ -51,7 +58,11 @@ impl<R: BufRead> Elements<R> {
                 }
             }
             let (element, last) = self.element()?;
-            let next = if last == b']' { ParserState::Outside } else { ParserState::Continued };
+            let next = if last == b']' {
+                ParserState::Outside
+            } else {
+                ParserState::Continued
+            };
             let before = std::mem::replace(&mut self.place, next);
             if !element.is_empty() {
                 return Ok(Some(element));
@@ -67,7 +78,9 @@ impl<R: BufRead> Elements<R> {
         let mut element = Vec::new();
         let (mut depth, mut in_string, mut escaped) = (0_usize, false, false);
         while element.len() <= LINE_BYTES_MAX {
-            let byte = self.byte()?.ok_or_else(|| Refusal::new("the input ends inside the JSON array"))?;
+            let byte = self
+                .byte()?
+                .ok_or_else(|| Refusal::new("the input ends inside the JSON array"))?;
             match byte {
                 _ if escaped => escaped = false,
                 b'\\' if in_string => escaped = true,
@@ -91,7 +104,8 @@ impl<R: BufRead> Elements<R> {
             if let Some(end) = &self.end {
                 return end.clone().map(|()| None).map_err(Refusal::new);
             }
-            self.decode().map_err(|error| Refusal::new(error.to_string()))?;
+            self.decode()
+                .map_err(|error| Refusal::new(error.to_string()))?;
         }
         self.used += 1;
         Ok(Some(self.text.as_bytes()[self.used - 1]))
@@ -100,13 +114,18 @@ impl<R: BufRead> Elements<R> {
     fn decode(&mut self) -> std::io::Result<()> {
         let bytes = self.source.fill_buf()?;
         let is_last = bytes.is_empty();
-        let room = self.decoder.max_utf8_buffer_length_without_replacement(bytes.len());
+        let room = self
+            .decoder
+            .max_utf8_buffer_length_without_replacement(bytes.len());
         (self.text, self.used) = (String::with_capacity(room.expect("a buffer is small")), 0);
         let (result, count) =
-            self.decoder.decode_to_string_without_replacement(bytes, &mut self.text, is_last);
+            self.decoder
+                .decode_to_string_without_replacement(bytes, &mut self.text, is_last);
         self.source.consume(count);
         self.end = match result {
-            DecoderResult::Malformed(..) => Some(Err(format!("not {} text", self.decoder.encoding().name()))),
+            DecoderResult::Malformed(..) => {
+                Some(Err(format!("not {} text", self.decoder.encoding().name())))
+            }
             DecoderResult::InputEmpty | DecoderResult::OutputFull => is_last.then_some(Ok(())),
         };
         Ok(())

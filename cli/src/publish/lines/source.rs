@@ -27,7 +27,15 @@ pub(super) struct Source<R> {
 impl<R: Read> Source<R> {
     pub(super) fn new(source: R, reading: Reading) -> Self {
         let rest = BufReader::new(source);
-        Self { seen: Cursor::default(), rest, reading, begun: false, cut: false, encoding: UTF_8, end: b'\n' }
+        Self {
+            seen: Cursor::default(),
+            rest,
+            reading,
+            begun: false,
+            cut: false,
+            encoding: UTF_8,
+            end: b'\n',
+        }
     }
 
     /// Returns whether more can only be had by waiting for it.
@@ -75,7 +83,12 @@ impl<R: Read> Source<R> {
             let rest = self.read_line().map_err(unread)?;
             self.cut = !rest.is_empty() && !self.is_ended(&rest);
         }
-        let mut line = if self.reading.whole { self.read_all() } else { self.read_line() }.map_err(unread)?;
+        let mut line = if self.reading.whole {
+            self.read_all()
+        } else {
+            self.read_line()
+        }
+        .map_err(unread)?;
         if line.is_empty() && !self.reading.whole {
             return Ok(None);
         }
@@ -89,14 +102,21 @@ impl<R: Read> Source<R> {
         if ended {
             line.truncate(line.len() - self.unit());
         }
-        if self.reading.binary { Ok(Some(line)) } else { self.text(line, ended).map(Some) }
+        if self.reading.binary {
+            Ok(Some(line))
+        } else {
+            self.text(line, ended).map(Some)
+        }
     }
 
     /// Finds out how the text is encoded and which line ends it has, and begins anew.
     fn peek(&mut self) -> Result<(), Error> {
         let line = self.read_line()?;
         let marked = Encoding::for_bom(&line).map(|(encoding, _)| encoding);
-        self.encoding = marked.or(self.reading.encoding).or_else(|| unmarked_utf16(&line)).unwrap_or(UTF_8);
+        self.encoding = marked
+            .or(self.reading.encoding)
+            .or_else(|| unmarked_utf16(&line))
+            .unwrap_or(UTF_8);
         self.seen = Cursor::new(line);
         let line = self.read_line()?;
         // Old Macs ended lines with it. Where there is a line feed, it belongs to the text.
@@ -112,7 +132,9 @@ impl<R: Read> Source<R> {
         let mut text = if self.encoding == UTF_8 {
             line
         } else {
-            let text = self.encoding.decode_without_bom_handling_and_without_replacement(&line);
+            let text = self
+                .encoding
+                .decode_without_bom_handling_and_without_replacement(&line);
             let refused = || Refusal::no_text(self.encoding.name());
             text.ok_or_else(refused)?.into_owned().into_bytes()
         };
@@ -145,13 +167,20 @@ impl<R: Read> Source<R> {
 
     fn read_all(&mut self) -> Result<Vec<u8>, Error> {
         let mut all = Vec::new();
-        (&mut self.seen).chain(&mut self.rest).take(wide(LINE_BYTES_MAX + 1)).read_to_end(&mut all)?;
+        (&mut self.seen)
+            .chain(&mut self.rest)
+            .take(wide(LINE_BYTES_MAX + 1))
+            .read_to_end(&mut all)?;
         Ok(all)
     }
 
     /// Returns how many bytes a line's end has.
     fn unit(&self) -> usize {
-        if self.encoding == UTF_16LE || self.encoding == UTF_16BE { 2 } else { 1 }
+        if self.encoding == UTF_16LE || self.encoding == UTF_16BE {
+            2
+        } else {
+            1
+        }
     }
 
     fn is_ended(&self, line: &[u8]) -> bool {
@@ -171,7 +200,14 @@ fn wide(length: usize) -> u64 {
 /// Recognises UTF-16 without a mark: every other byte of what is mostly ASCII is zero.
 fn unmarked_utf16(line: &[u8]) -> Option<&'static Encoding> {
     let sample = &line[..line.len().min(SAMPLE_BYTES)];
-    let zeros = |first: usize| sample.iter().skip(first).step_by(2).filter(|byte| **byte == 0).count();
+    let zeros = |first: usize| {
+        sample
+            .iter()
+            .skip(first)
+            .step_by(2)
+            .filter(|byte| **byte == 0)
+            .count()
+    };
     match (zeros(0), zeros(1)) {
         (0, zeros) if zeros * 4 > sample.len() => Some(UTF_16LE),
         (zeros, 0) if zeros * 4 > sample.len() => Some(UTF_16BE),

@@ -25,12 +25,16 @@ pub(super) struct Declared {
 pub(super) fn declared(text: &str) -> Result<Declared, String> {
     let mut declared = Declared::default();
     // Documents of JSON may follow one another without a mark between them.
-    let json: Result<Vec<Value>, _> = serde_json::Deserializer::from_str(text).into_iter().collect();
+    let json: Result<Vec<Value>, _> = serde_json::Deserializer::from_str(text)
+        .into_iter()
+        .collect();
     let no_json = match json {
         Ok(documents) => {
             let mut from = serde_json::Deserializer::from_str(text);
             for document in &documents {
-                declared.add(document, &mut from).map_err(|error| error.to_string())?;
+                declared
+                    .add(document, &mut from)
+                    .map_err(|error| error.to_string())?;
             }
             return Ok(declared);
         }
@@ -44,7 +48,9 @@ pub(super) fn declared(text: &str) -> Result<Declared, String> {
     let documents = || serde_yaml::Deserializer::from_str(text);
     for (document, from) in documents().zip(documents()) {
         let document = Value::deserialize(document).map_err(unread)?;
-        declared.add(&document, from).map_err(|error| error.to_string())?;
+        declared
+            .add(&document, from)
+            .map_err(|error| error.to_string())?;
     }
     Ok(declared)
 }
@@ -74,15 +80,24 @@ struct Printed {
 impl Declared {
     /// Adds the topics of one document. It was looked at as a whole before, for its fields say which kind it is of; read from the
     /// text as that kind, it has errors that name their line.
-    fn add<'de, D: Deserializer<'de>>(&mut self, document: &Value, from: D) -> Result<(), D::Error> {
-        let list = ["topics", "items"].iter().find_map(|name| document.get(name)).unwrap_or(document);
+    fn add<'de, D: Deserializer<'de>>(
+        &mut self,
+        document: &Value,
+        from: D,
+    ) -> Result<(), D::Error> {
+        let list = ["topics", "items"]
+            .iter()
+            .find_map(|name| document.get(name))
+            .unwrap_or(document);
         let first = list.get(0).unwrap_or(document);
         if document.is_null() {
             // Between two marks, or behind the last one.
             IgnoredAny::deserialize(from)?;
         } else if let Some(kind) = first.get("kind") {
             if kind != "Topic" {
-                return Err(D::Error::custom(format!("the manifest's kind is {kind}, not Topic")));
+                return Err(D::Error::custom(format!(
+                    "the manifest's kind is {kind}, not Topic"
+                )));
             }
             for manifest in topics::<Manifest, D>(document, from)? {
                 self.topics.push(manifest.request(&mut self.left_out));
@@ -93,7 +108,10 @@ impl Declared {
                 self.topics.push(request);
             }
         } else {
-            self.topics.extend(topics::<WithOptions<CreateTopicRequest>, D>(document, from)?);
+            self.topics
+                .extend(topics::<WithOptions<CreateTopicRequest>, D>(
+                    document, from,
+                )?);
         }
         Ok(())
     }
@@ -105,8 +123,14 @@ impl Declared {
             self.left_out.insert("owner".to_owned());
         }
         let partitions = Some(printed.partition_count);
-        let settings = TopicSettings { partitions, ..TopicSettings::like(&config) };
-        WithOptions::new(CreateTopicRequest::new(printed.name, settings), TopicOptions::like(&config))
+        let settings = TopicSettings {
+            partitions,
+            ..TopicSettings::like(&config)
+        };
+        WithOptions::new(
+            CreateTopicRequest::new(printed.name, settings),
+            TopicOptions::like(&config),
+        )
     }
 }
 
@@ -131,7 +155,12 @@ mod tests {
     use pubsub_core::wire::admin::Partitioner;
 
     fn names(text: &str) -> Vec<String> {
-        declared(text).unwrap().topics.into_iter().map(|topic| topic.request.name).collect()
+        declared(text)
+            .unwrap()
+            .topics
+            .into_iter()
+            .map(|topic| topic.request.name)
+            .collect()
     }
 
     #[test]
@@ -154,15 +183,34 @@ mod tests {
     #[test]
     fn what_is_wrong_is_named_with_its_line() {
         for (text, field, line) in [
-            ("[\n  {\"name\": \"a\"},\n  {\"name\": \"b\", \"partitons\": 3}\n]", "`partitons`", "line 3"),
-            ("name: a\n---\nname: b\npartitons: 3\n", "`partitons`", "line 4"),
+            (
+                "[\n  {\"name\": \"a\"},\n  {\"name\": \"b\", \"partitons\": 3}\n]",
+                "`partitons`",
+                "line 3",
+            ),
+            (
+                "name: a\n---\nname: b\npartitons: 3\n",
+                "`partitons`",
+                "line 4",
+            ),
             ("name: a\npartitions: many\n", "partitions", "line 2"),
-            ("topics:\n- name: a\npartitions: 3\n", "`partitions`", "line 3"),
-            ("{\"name\": \"a\",\n \"rf\": 2\n \"min_isr\": 1}", "", "line 3"),
+            (
+                "topics:\n- name: a\npartitions: 3\n",
+                "`partitions`",
+                "line 3",
+            ),
+            (
+                "{\"name\": \"a\",\n \"rf\": 2\n \"min_isr\": 1}",
+                "",
+                "line 3",
+            ),
             ("- partitions: 2\n", "`name`", "line 1"),
         ] {
             let error = declared(text).unwrap_err();
-            assert!(error.contains(field) && error.contains(line), "{text}: {error}");
+            assert!(
+                error.contains(field) && error.contains(line),
+                "{text}: {error}"
+            );
         }
     }
 

@@ -47,53 +47,90 @@ impl Event {
         let mut headers = vec![("content-type".to_owned(), content_type)];
         if !is_structured {
             let attributes = attributes(own, topic, &delivery_id, record).into_iter();
-            headers.extend(attributes.map(|(name, text)| (format!("ce-{name}"), encoded(text.as_bytes()))));
+            headers.extend(
+                attributes.map(|(name, text)| (format!("ce-{name}"), encoded(text.as_bytes()))),
+            );
         }
-        headers.extend(metadata(topic, group, taken).into_iter().map(|(name, text)| (name.to_owned(), text)));
-        let bytes: usize = headers.iter().map(|(name, text)| name.len() + text.len()).sum();
+        headers.extend(
+            metadata(topic, group, taken)
+                .into_iter()
+                .map(|(name, text)| (name.to_owned(), text)),
+        );
+        let bytes: usize = headers
+            .iter()
+            .map(|(name, text)| name.len() + text.len())
+            .sum();
         if bytes > HEADER_BYTES_MAX {
             return Err(format!(
                 "the record's key and headers need {bytes} bytes of HTTP headers, but the limit is {HEADER_BYTES_MAX}"
             ));
         }
-        Ok(Self { delivery_id, headers, body })
+        Ok(Self {
+            delivery_id,
+            headers,
+            body,
+        })
     }
 }
 
 /// The timestamp distinguishes the records of a topic that was deleted and recreated.
 fn delivery_id(topic: &str, record: &ReadRecord) -> String {
-    let hash = Sha256::digest(format!("{topic}/{}/{}/{}", record.partition, record.offset, record.ts_ms));
-    hash.iter().take(16).map(|byte| format!("{byte:02x}")).collect()
+    let hash = Sha256::digest(format!(
+        "{topic}/{}/{}/{}",
+        record.partition, record.offset, record.ts_ms
+    ));
+    hash.iter()
+        .take(16)
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
 }
 
 /// Returns the attributes in the record's `ce_*` headers, and the media type that it declares.
 fn own_event(record: &ReadRecord) -> (BTreeMap<String, String>, Option<String>) {
-    let headers: BTreeMap<String, &RawValue> = serde_json::from_str(record.headers.get()).unwrap_or_default();
+    let headers: BTreeMap<String, &RawValue> =
+        serde_json::from_str(record.headers.get()).unwrap_or_default();
     let text = |json: &RawValue| match json.get().as_bytes().first() {
-        Some(b'"') => serde_json::from_str::<String>(json.get()).ok().filter(|text| !text.is_empty()),
+        Some(b'"') => serde_json::from_str::<String>(json.get())
+            .ok()
+            .filter(|text| !text.is_empty()),
         Some(b'{' | b'[' | b'n') | None => None,
         Some(_) => Some(json.get().to_owned()),
     };
     let is_attribute = |name: &&str| {
-        !["", "data"].contains(name) && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9'))
+        !["", "data"].contains(name)
+            && name
+                .bytes()
+                .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9'))
     };
     let mut attributes: BTreeMap<String, String> = headers
         .iter()
         .filter_map(|(name, json)| {
-            Some((name.strip_prefix("ce_").filter(is_attribute)?.to_owned(), text(json)?))
+            Some((
+                name.strip_prefix("ce_").filter(is_attribute)?.to_owned(),
+                text(json)?,
+            ))
         })
         .collect();
     // In HTTP, this attribute must be the Content-Type header and nothing else.
     let attribute = attributes.remove("datacontenttype");
-    let header = headers.iter().find(|(name, _)| name.eq_ignore_ascii_case("content-type"));
+    let header = headers
+        .iter()
+        .find(|(name, _)| name.eq_ignore_ascii_case("content-type"));
     let declared = header.and_then(|(_, json)| text(json)).or(attribute);
     let is_media_type =
         |text: &String| text.contains('/') && text.bytes().all(|byte| matches!(byte, b' '..=b'~'));
-    (attributes, declared.filter(is_media_type).map(|text| text.trim().to_owned()))
+    (
+        attributes,
+        declared
+            .filter(is_media_type)
+            .map(|text| text.trim().to_owned()),
+    )
 }
 
 fn is_event_format(media_type: &str) -> bool {
-    media_type.to_ascii_lowercase().starts_with("application/cloudevents")
+    media_type
+        .to_ascii_lowercase()
+        .starts_with("application/cloudevents")
 }
 
 /// Completes the record's own attributes. A complete event gets no optional attributes, which would change it.
@@ -104,7 +141,10 @@ fn attributes(
     record: &ReadRecord,
 ) -> BTreeMap<String, String> {
     let mut defaults = vec![("specversion", "1.0".to_owned())];
-    if !["id", "source", "type"].iter().all(|name| own.contains_key(*name)) {
+    if !["id", "source", "type"]
+        .iter()
+        .all(|name| own.contains_key(*name))
+    {
         defaults.push(("id", id.to_owned()));
         defaults.push(("source", format!("/topics/{topic}")));
         defaults.push(("type", DEFAULT_TYPE.to_owned()));
@@ -114,7 +154,13 @@ fn attributes(
         let is_text = |key: &String| {
             record.key_encoding.is_none() && !key.is_empty() && !key.contains(char::is_control)
         };
-        defaults.extend(record.key.clone().filter(is_text).map(|key| ("partitionkey", key)));
+        defaults.extend(
+            record
+                .key
+                .clone()
+                .filter(is_text)
+                .map(|key| ("partitionkey", key)),
+        );
     }
     for (name, text) in defaults {
         own.entry(name.to_owned()).or_insert(text);
@@ -135,9 +181,14 @@ fn content_type(record: &ReadRecord) -> &'static str {
 /// Returns the content type and body of a record that is an event.
 fn event_content(record: &ReadRecord, declared_type: Option<String>) -> (String, Vec<u8>) {
     let media_type = declared_type.unwrap_or_else(|| content_type(record).to_owned());
-    let essence = media_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
-    let is_json =
-        record.value_encoding.is_none() && (essence.ends_with("/json") || essence.ends_with("+json"));
+    let essence = media_type
+        .split(';')
+        .next()
+        .unwrap_or_default()
+        .trim()
+        .to_ascii_lowercase();
+    let is_json = record.value_encoding.is_none()
+        && (essence.ends_with("/json") || essence.ends_with("+json"));
     let body = match value(record) {
         // In Kafka, an event without data is a record without a value.
         _ if record.value.get() == "null" => Vec::new(),
@@ -166,12 +217,22 @@ fn metadata(topic: &str, group: &str, taken: &TakenRecord) -> Vec<(&'static str,
         ("pubsub-headers", ascii_json(record.headers.get())),
     ];
     if let Some(key) = &record.key {
-        let binary = record.key_encoding.as_ref().and_then(|_| BASE64_STANDARD.decode(key).ok());
-        headers.push(("pubsub-key", encoded(binary.as_deref().unwrap_or(key.as_bytes()))));
+        let binary = record
+            .key_encoding
+            .as_ref()
+            .and_then(|_| BASE64_STANDARD.decode(key).ok());
+        headers.push((
+            "pubsub-key",
+            encoded(binary.as_deref().unwrap_or(key.as_bytes())),
+        ));
     }
     if let Some(context) = TraceContext::of(record) {
         headers.push(("traceparent", context.traceparent().to_owned()));
-        headers.extend(context.tracestate().map(|state| ("tracestate", state.to_owned())));
+        headers.extend(
+            context
+                .tracestate()
+                .map(|state| ("tracestate", state.to_owned())),
+        );
     }
     headers
 }
@@ -188,9 +249,12 @@ fn ascii_json(json: &str) -> String {
         match character {
             ' '..='~' => ascii.push(character),
             '\t' | '\n' | '\r' => {}
-            _ => {
-                ascii.extend(character.encode_utf16(&mut [0; 2]).iter().map(|unit| format!("\\u{unit:04x}")))
-            }
+            _ => ascii.extend(
+                character
+                    .encode_utf16(&mut [0; 2])
+                    .iter()
+                    .map(|unit| format!("\\u{unit:04x}")),
+            ),
         }
     }
     ascii

@@ -38,7 +38,10 @@ pub(super) fn retry_after(text: &str, now: SystemTime) -> Option<Duration> {
     let delay = if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
         text.parse().map_or(RETRY_AFTER_MAX, Duration::from_secs)
     } else {
-        httpdate::parse_http_date(text).ok()?.duration_since(now).unwrap_or_default()
+        httpdate::parse_http_date(text)
+            .ok()?
+            .duration_since(now)
+            .unwrap_or_default()
     };
     Some(delay.clamp(RETRY_AFTER_MIN, RETRY_AFTER_MAX))
 }
@@ -49,17 +52,24 @@ pub(super) fn excerpt(body: &[u8], url: &Url) -> String {
     let may_have_credentials = !url.username().is_empty()
         || url.password().is_some()
         || url.query().is_some()
-        || url.path().split('/').any(|segment| segment.len() >= TOKEN_BYTES_MIN && !is_words(segment));
+        || url
+            .path()
+            .split('/')
+            .any(|segment| segment.len() >= TOKEN_BYTES_MIN && !is_words(segment));
     if may_have_credentials {
         return String::new();
     }
     let text = String::from_utf8_lossy(&body[..body.len().min(WORK_REASON_BYTES_MAX)]);
-    let words = text.split(|c: char| c.is_whitespace() || c.is_control()).filter(|word| !word.is_empty());
+    let words = text
+        .split(|c: char| c.is_whitespace() || c.is_control())
+        .filter(|word| !word.is_empty());
     words.collect::<Vec<_>>().join(" ")
 }
 
 fn is_words(segment: &str) -> bool {
-    segment.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'-' | b'_'))
+    segment
+        .bytes()
+        .all(|byte| matches!(byte, b'a'..=b'z' | b'-' | b'_'))
 }
 
 #[cfg(test)]
@@ -82,17 +92,27 @@ mod tests {
             ("-5", None),
             ("soon", None),
         ] {
-            assert_eq!(retry_after(text, now), seconds.map(Duration::from_secs), "{text}");
+            assert_eq!(
+                retry_after(text, now),
+                seconds.map(Duration::from_secs),
+                "{text}"
+            );
         }
     }
 
     #[test]
     fn a_body_is_quoted_only_if_the_url_has_no_credentials() {
         let quoted = |url: &str| excerpt(b" no such\r\n\x1baddress\n", &Url::parse(url).unwrap());
-        assert_eq!(quoted("http://app/v1/order-notifications"), "no such address");
-        for url in
-            ["http://user@app/", "http://:secret@app/", "http://app/?k=v", "http://app/hook/T0123456789ab"]
-        {
+        assert_eq!(
+            quoted("http://app/v1/order-notifications"),
+            "no such address"
+        );
+        for url in [
+            "http://user@app/",
+            "http://:secret@app/",
+            "http://app/?k=v",
+            "http://app/hook/T0123456789ab",
+        ] {
             assert_eq!(quoted(url), "", "{url}");
         }
     }

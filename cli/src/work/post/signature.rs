@@ -35,22 +35,34 @@ impl Secrets {
             (None, Some(text)) => (VARIABLE, text.to_string_lossy().into_owned()),
             (None, None) => return Ok(None),
         };
-        Self::parse(&text).map(Some).map_err(|error| format!("{source}: {error}"))
+        Self::parse(&text)
+            .map(Some)
+            .map_err(|error| format!("{source}: {error}"))
     }
 
     fn parse(text: &str) -> Result<Self, String> {
         let mut keys = Vec::new();
         for (number, secret) in (1_usize..).zip(text.split_whitespace()) {
-            let encoded = secret.strip_prefix("whsec_").unwrap_or(secret).trim_end_matches('=');
-            let key =
-                BASE64_STANDARD_NO_PAD.decode(encoded).ok().filter(|key| SECRET_BYTES.contains(&key.len()));
+            let encoded = secret
+                .strip_prefix("whsec_")
+                .unwrap_or(secret)
+                .trim_end_matches('=');
+            let key = BASE64_STANDARD_NO_PAD
+                .decode(encoded)
+                .ok()
+                .filter(|key| SECRET_BYTES.contains(&key.len()));
             let key = key.ok_or_else(|| {
                 format!("secret {number} is invalid: use whsec_ followed by 24 to 64 random bytes in base64")
             })?;
-            keys.push(Hmac::<Sha256>::new_from_slice(&key).expect("HMAC accepts keys of any length"));
+            keys.push(
+                Hmac::<Sha256>::new_from_slice(&key).expect("HMAC accepts keys of any length"),
+            );
         }
         if keys.is_empty() || keys.len() > SECRETS_MAX {
-            return Err(format!("found {} secrets, but 1 to {SECRETS_MAX} are required", keys.len()));
+            return Err(format!(
+                "found {} secrets, but 1 to {SECRETS_MAX} are required",
+                keys.len()
+            ));
         }
         Ok(Self(keys))
     }
@@ -66,7 +78,10 @@ impl Secrets {
         [
             ("webhook-id".to_owned(), id.to_owned()),
             ("webhook-timestamp".to_owned(), timestamp.to_string()),
-            ("webhook-signature".to_owned(), self.0.iter().map(signature).collect::<Vec<_>>().join(" ")),
+            (
+                "webhook-signature".to_owned(),
+                self.0.iter().map(signature).collect::<Vec<_>>().join(" "),
+            ),
         ]
     }
 }

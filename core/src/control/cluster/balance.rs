@@ -14,7 +14,9 @@ impl Cluster {
         let mut cluster = Self::ready(&ALL);
         for topic in 0..partitions.div_ceil(PARTITIONS_MAX) {
             let count = (partitions - topic * PARTITIONS_MAX).min(PARTITIONS_MAX);
-            cluster.create(3, &format!("t{topic}"), count, fixture::config(3, 2)).unwrap();
+            cluster
+                .create(3, &format!("t{topic}"), count, fixture::config(3, 2))
+                .unwrap();
         }
         cluster
     }
@@ -32,7 +34,10 @@ impl Cluster {
         self.run(10);
         let image = self.image(3).clone();
         let epoch = |id: BrokerId| image.brokers[&id].broker_epoch;
-        for (partition, _, entry) in image.partitions().filter(|(_, _, entry)| entry.isr != entry.replicas) {
+        for (partition, _, entry) in image
+            .partitions()
+            .filter(|(_, _, entry)| entry.isr != entry.replicas)
+        {
             let leader = entry.leader.unwrap();
             let request = AlterIsr {
                 partition,
@@ -50,19 +55,30 @@ impl Cluster {
     /// Counts the partitions that their preferred replica does not lead.
     fn away(&self) -> usize {
         let is_away = |entry: &PartitionEntry| entry.leader != Some(entry.replicas[0]);
-        self.image(3).partitions().filter(|(_, _, entry)| is_away(entry)).count()
+        self.image(3)
+            .partitions()
+            .filter(|(_, _, entry)| is_away(entry))
+            .count()
     }
 
     /// Runs until all leaders have returned, and returns how long that took.
     fn until_balanced(&mut self, most: Mono) -> Mono {
         let (begun, mut away) = (self.now, self.away());
         while away > 0 {
-            assert!(self.now < begun + most, "{away} leaders have not returned after {most} ms");
+            assert!(
+                self.now < begun + most,
+                "{away} leaders have not returned after {most} ms"
+            );
             self.run(500);
             let before = std::mem::replace(&mut away, self.away());
-            assert!((away..=away + GROUP_MAX).contains(&before), "from {before} to {away} at once");
+            assert!(
+                (away..=away + GROUP_MAX).contains(&before),
+                "from {before} to {away} at once"
+            );
             // They hold every image.
-            self.nodes.values_mut().for_each(|node| node.actions.clear());
+            self.nodes
+                .values_mut()
+                .for_each(|node| node.actions.clear());
         }
         self.now - begun
     }
@@ -70,7 +86,12 @@ impl Cluster {
     fn elect(&mut self, broker: u32) -> Ticket {
         self.sequence += 1;
         let (ticket, name) = (Ticket(self.sequence), TopicName::try_from("t0").unwrap());
-        let command = Command::Elect { name, partition: None, broker: Some(b(broker)), unclean: false };
+        let command = Command::Elect {
+            name,
+            partition: None,
+            broker: Some(b(broker)),
+            unclean: false,
+        };
         self.give(b(3), Input::Propose { ticket, command });
         ticket
     }
@@ -143,8 +164,14 @@ fn a_broker_leads_again_only_after_30_s_without_a_fault() {
 #[test]
 fn a_partition_with_publishes_in_flight_returns_later_and_does_not_delay_others() {
     let mut cluster = restarted(600);
-    let away = cluster.image(3).partitions().filter(|(_, _, entry)| entry.replicas[0] == b(1));
-    cluster.busy = away.map(|(partition, _, _)| partition).take(GROUP_MAX).collect();
+    let away = cluster
+        .image(3)
+        .partitions()
+        .filter(|(_, _, entry)| entry.replicas[0] == b(1));
+    cluster.busy = away
+        .map(|(partition, _, _)| partition)
+        .take(GROUP_MAX)
+        .collect();
     cluster.run(45_000);
     assert_eq!(cluster.away(), GROUP_MAX);
     cluster.busy.clear();
@@ -162,7 +189,12 @@ fn a_leader_of_the_previous_release_is_replaced_without_a_pause() {
     assert!(cluster.image(3).leads_any(b(2)));
     cluster.run(35_000);
     assert_eq!(cluster.away(), 0);
-    assert!(!cluster.nodes[&b(2)].actions.iter().any(|action| matches!(action, Action::Pause { .. })));
+    assert!(
+        !cluster.nodes[&b(2)]
+            .actions
+            .iter()
+            .any(|action| matches!(action, Action::Pause { .. }))
+    );
 }
 
 #[test]
@@ -181,18 +213,34 @@ fn an_election_and_a_drain_wait_for_publishes_in_flight_but_not_for_ever() {
         let mut cluster = Cluster::ready(&ALL);
         cluster.create(3, "t0", 1, fixture::config(2, 1)).unwrap();
         let name = TopicName::try_from("t0").unwrap();
-        let entry =
-            |cluster: &Cluster| cluster.image(3).topic_by_name(&name).unwrap().1.partitions[0].clone();
+        let entry = |cluster: &Cluster| {
+            cluster.image(3).topic_by_name(&name).unwrap().1.partitions[0].clone()
+        };
         let before = entry(&cluster);
-        cluster.busy = cluster.image(3).partitions().map(|(partition, _, _)| partition).collect();
+        cluster.busy = cluster
+            .image(3)
+            .partitions()
+            .map(|(partition, _, _)| partition)
+            .collect();
         if drain {
-            cluster.propose(3, Command::Drain { broker: before.replicas[0] }).unwrap();
+            cluster
+                .propose(
+                    3,
+                    Command::Drain {
+                        broker: before.replicas[0],
+                    },
+                )
+                .unwrap();
         } else {
             cluster.elect(before.replicas[1].0);
         }
         cluster.run(2_500);
         assert_eq!(entry(&cluster).leader, before.leader, "drain: {drain}");
         cluster.run(1_000);
-        assert_eq!(entry(&cluster).leader, Some(before.replicas[1]), "drain: {drain}");
+        assert_eq!(
+            entry(&cluster).leader,
+            Some(before.replicas[1]),
+            "drain: {drain}"
+        );
     }
 }

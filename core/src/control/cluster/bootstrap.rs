@@ -4,12 +4,19 @@ use super::{Cluster, b};
 use crate::control::{BootstrapObstacle, Input};
 
 fn obstacle(cluster: &Cluster, id: u32) -> Option<BootstrapObstacle> {
-    cluster.nodes[&b(id)].machine.bootstrap_obstacle(cluster.now)
+    cluster.nodes[&b(id)]
+        .machine
+        .bootstrap_obstacle(cluster.now)
 }
 
 fn sole_founder_with_discovery() -> Cluster {
     let mut cluster = Cluster::started(&[1]);
-    cluster.nodes.get_mut(&b(1)).unwrap().machine.await_discovery(20_000);
+    cluster
+        .nodes
+        .get_mut(&b(1))
+        .unwrap()
+        .machine
+        .await_discovery(20_000);
     cluster.run(1_000);
     assert_eq!(cluster.controller(), None);
     cluster
@@ -42,7 +49,10 @@ fn a_sole_founder_waits_until_every_known_broker_reports_that_it_is_empty() {
     let mut cluster = Cluster::started(&[1]);
     cluster.give(b(1), Input::Peers(vec![b(2)]));
     cluster.run(60_000);
-    assert_eq!(obstacle(&cluster, 1), Some(BootstrapObstacle::NoResponse(b(2))));
+    assert_eq!(
+        obstacle(&cluster, 1),
+        Some(BootstrapObstacle::NoResponse(b(2)))
+    );
 
     cluster.start(2);
 
@@ -79,5 +89,8 @@ fn a_member_keeps_empty_founders_from_creating_a_cluster_even_after_it_stops() {
     cluster.kill(4);
     cluster.run(20_000);
 
-    assert_eq!(obstacle(&cluster, 3), Some(BootstrapObstacle::ClusterExists(b(4))));
+    assert_eq!(
+        obstacle(&cluster, 3),
+        Some(BootstrapObstacle::ClusterExists(b(4)))
+    );
 }

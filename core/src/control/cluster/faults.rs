@@ -18,8 +18,13 @@ impl Cluster {
 
     /// One random fault.
     fn upset(&mut self, voters: u32) {
-        let Some(faults) = &mut self.faults else { return };
-        let (one, two) = (faults.rng.random_range(1..=voters), faults.rng.random_range(1..=voters));
+        let Some(faults) = &mut self.faults else {
+            return;
+        };
+        let (one, two) = (
+            faults.rng.random_range(1..=voters),
+            faults.rng.random_range(1..=voters),
+        );
         match faults.rng.random_range(0..9) {
             0 if self.nodes.contains_key(&b(one)) => self.kill(one),
             1..=3 if !self.nodes.contains_key(&b(one)) => self.start(one),
@@ -34,10 +39,19 @@ impl Cluster {
 
     /// One fault of an election storm: instant restarts, flipping links, everybody losing the controller.
     fn storm(&mut self, voters: u32) {
-        let Some(faults) = &mut self.faults else { return };
-        let (one, two) = (faults.rng.random_range(1..=voters), faults.rng.random_range(1..=voters));
+        let Some(faults) = &mut self.faults else {
+            return;
+        };
+        let (one, two) = (
+            faults.rng.random_range(1..=voters),
+            faults.rng.random_range(1..=voters),
+        );
         let what = faults.rng.random_range(0..9);
-        faults.delay_ms_max = if what == 8 { faults.rng.random_range(1..800) } else { faults.delay_ms_max };
+        faults.delay_ms_max = if what == 8 {
+            faults.rng.random_range(1..800)
+        } else {
+            faults.delay_ms_max
+        };
         let up = self.nodes.contains_key(&b(one));
         match what {
             0 | 1 => {
@@ -50,7 +64,10 @@ impl Cluster {
             4 | 5 => drop(self.cut.remove(&(b(one), b(two)))),
             6 | 7 => {
                 let ids: Vec<_> = self.nodes.keys().copied().collect();
-                for (id, peer) in ids.iter().flat_map(|id| ids.iter().map(move |peer| (*id, *peer))) {
+                for (id, peer) in ids
+                    .iter()
+                    .flat_map(|id| ids.iter().map(move |peer| (*id, *peer)))
+                {
                     self.give(id, Input::Unreachable { peer });
                 }
             }
@@ -88,10 +105,19 @@ fn survives(seed: u64, voters: u32, storm: bool, weakened: &[Weakening]) -> usiz
     let founders: Vec<_> = (1..=voters).collect();
     let mut cluster = Cluster::ready(&founders);
     // These waits would calm a storm, and no safety rule may depend on them.
-    let waits: &[_] = if storm { &[Weakening::FixedTimeouts, Weakening::NoWaitForVoters] } else { &[] };
+    let waits: &[_] = if storm {
+        &[Weakening::FixedTimeouts, Weakening::NoWaitForVoters]
+    } else {
+        &[]
+    };
     cluster.weaken(&[weakened, waits].concat());
     let rng = StdRng::seed_from_u64(seed);
-    cluster.faults = Some(Faults { rng, loss_percent: 0, delay_ms_max: 5, crash_permille: 0 });
+    cluster.faults = Some(Faults {
+        rng,
+        loss_percent: 0,
+        delay_ms_max: 5,
+        crash_permille: 0,
+    });
     for round in 0..if storm { 200 } else { 80 } {
         if storm {
             cluster.storm(voters);
@@ -111,14 +137,20 @@ fn survives(seed: u64, voters: u32, storm: bool, weakened: &[Weakening]) -> usiz
         }
     }
     let whole = |cluster: &Cluster| {
-        let present = founders.iter().all(|id| cluster.nodes.contains_key(&b(*id)));
+        let present = founders
+            .iter()
+            .all(|id| cluster.nodes.contains_key(&b(*id)));
         present && cluster.all_registered(&founders) && cluster.controller().is_some()
     };
     cluster.until(10_000, whole);
     cluster.run(1_000);
     let newest = cluster.newest.clone().unwrap();
     let kept: BTreeSet<_> = newest.topics.keys().collect();
-    let acked = cluster.replies.values().flatten().map(|outcome| &outcome.topic);
+    let acked = cluster
+        .replies
+        .values()
+        .flatten()
+        .map(|outcome| &outcome.topic);
     for topic in acked {
         assert!(kept.contains(topic), "an acknowledged topic is gone (M2)");
     }
@@ -132,7 +164,10 @@ fn a_cluster_keeps_one_history_and_every_acknowledged_topic_under_faults() {
         println_seed(seed);
         terms += survives(seed, 3, false, &[]) + survives(seed, 5, false, &[]);
     }
-    assert!(terms > 60 * 5, "{terms} terms: the faults don't disturb anything");
+    assert!(
+        terms > 60 * 5,
+        "{terms} terms: the faults don't disturb anything"
+    );
 }
 
 #[test]
@@ -142,7 +177,10 @@ fn a_cluster_keeps_one_history_and_every_acknowledged_topic_in_an_election_storm
         println_seed(seed);
         terms += survives(seed, 3, true, &[]) + survives(seed, 5, true, &[]);
     }
-    assert!(terms > 60 * 8, "{terms} terms: the faults don't disturb anything");
+    assert!(
+        terms > 60 * 8,
+        "{terms} terms: the faults don't disturb anything"
+    );
 }
 
 /// Tells which seed failed; the test runner shows it only then.
@@ -163,8 +201,9 @@ fn the_checks_notice_rules_of_election_and_register_that_are_switched_off() {
     ];
     let mut unnoticed = Vec::new();
     for rule in rules {
-        let noticed = (0..1_000)
-            .position(|seed| std::panic::catch_unwind(|| survives(seed, 3, true, &[rule])).is_err());
+        let noticed = (0..1_000).position(|seed| {
+            std::panic::catch_unwind(|| survives(seed, 3, true, &[rule])).is_err()
+        });
         if noticed.is_none() {
             unnoticed.push(rule);
         }

@@ -25,9 +25,16 @@ fn refilled() -> Cluster {
 #[test]
 fn a_refilled_broker_awaits_its_vote_until_the_moment_that_it_has_it() {
     let mut cluster = refilled();
-    assert_eq!(status(&cluster, 2).risks.without_vote, BTreeSet::from([b(1)]));
+    assert_eq!(
+        status(&cluster, 2).risks.without_vote,
+        BTreeSet::from([b(1)])
+    );
     cluster.until(60_000, |cluster| !status(cluster, 1).awaits_vote);
-    assert!(cluster.image(1).is_voter(b(1), cluster.nodes[&b(1)].disk.storage_id));
+    assert!(
+        cluster
+            .image(1)
+            .is_voter(b(1), cluster.nodes[&b(1)].disk.storage_id)
+    );
     cluster.run(1_000);
     assert_eq!(status(&cluster, 2).risks.warnings(), [""; 0]);
 }
@@ -85,7 +92,12 @@ fn every_broker_learns_of_a_full_disk_and_of_voters_on_one_node() {
     let mut cluster = Cluster::started(&[1, 2, 3]);
     cluster.start(4);
     for (id, node) in [(1, "a"), (2, "b"), (3, "a"), (4, "b")] {
-        cluster.nodes.get_mut(&b(id)).unwrap().machine.run_on(Some(node.to_owned()));
+        cluster
+            .nodes
+            .get_mut(&b(id))
+            .unwrap()
+            .machine
+            .run_on(Some(node.to_owned()));
     }
     cluster.give(b(2), Input::Storage { healthy: false });
     cluster.run(10_000);
@@ -100,5 +112,7 @@ fn every_broker_learns_of_a_full_disk_and_of_voters_on_one_node() {
     }
     cluster.give(b(2), Input::Storage { healthy: true });
     cluster.kill(3);
-    cluster.until(10_000, |cluster| status(cluster, 1).risks.warnings().is_empty());
+    cluster.until(10_000, |cluster| {
+        status(cluster, 1).risks.warnings().is_empty()
+    });
 }

@@ -30,7 +30,11 @@ fn a_controller_does_not_report_a_rivals_epoch_as_its_own() {
     let mut cluster = Cluster::ready(&[1, 2, 3]);
     let own = cluster.image(3).at.epoch;
 
-    let message = Message::Election { round: 1, epoch: ControllerEpoch(own.0 + 1), accepted: At::default() };
+    let message = Message::Election {
+        round: 1,
+        epoch: ControllerEpoch(own.0 + 1),
+        accepted: At::default(),
+    };
     cluster.carry(b(2), b(3), message);
     cluster.run(10);
 
@@ -44,7 +48,11 @@ fn founders_wait_for_the_last_one_and_then_begin_at_once() {
     cluster.start(1);
     cluster.start(3);
     cluster.run(20_000);
-    assert_eq!(cluster.controller(), None, "two of three must not found a cluster");
+    assert_eq!(
+        cluster.controller(),
+        None,
+        "two of three must not found a cluster"
+    );
     cluster.start(2);
     let took = cluster.until(5_000, |cluster| cluster.all_registered(&[1, 2, 3]));
     assert!(took < 1_200, "{took} ms");
@@ -61,13 +69,21 @@ fn two_wiped_voters_of_three_do_not_found_a_second_cluster() {
     }
     cluster.run(30_000);
     assert_eq!(cluster.controller(), None);
-    assert!(cluster.nodes.values().all(|node| node.disk.cluster_id.is_none_or(|id| id == before)));
+    assert!(
+        cluster
+            .nodes
+            .values()
+            .all(|node| node.disk.cluster_id.is_none_or(|id| id == before))
+    );
 }
 
 #[test]
 fn the_last_voter_founds_its_cluster_anew_and_the_others_get_their_votes_back() {
     let mut cluster = Cluster::ready(&[1, 2, 3]);
-    let topic = cluster.create(3, "a", 2, fixture::config(3, 2)).unwrap().topic;
+    let topic = cluster
+        .create(3, "a", 2, fixture::config(3, 2))
+        .unwrap()
+        .topic;
     cluster.run(1_000);
     let before = cluster.image(1).clone();
     let refused = |outcome| match outcome {
@@ -90,9 +106,20 @@ fn the_last_voter_founds_its_cluster_anew_and_the_others_get_their_votes_back() 
     cluster.until(200_000, |cluster| cluster.image(1).voters.len() == 3);
     let after = cluster.image(3).clone();
     assert_eq!(after.cluster_id, before.cluster_id);
-    assert_eq!(leaders(&after), BTreeSet::from([Some(b(1))]), "only broker 1 has the records");
-    for (old, new) in before.topics[&topic].partitions.iter().zip(&after.topics[&topic].partitions) {
-        assert!(new.leader_epoch.0 > old.leader_epoch.0 + 1_000, "the lost ones may have used some");
+    assert_eq!(
+        leaders(&after),
+        BTreeSet::from([Some(b(1))]),
+        "only broker 1 has the records"
+    );
+    for (old, new) in before.topics[&topic]
+        .partitions
+        .iter()
+        .zip(&after.topics[&topic].partitions)
+    {
+        assert!(
+            new.leader_epoch.0 > old.leader_epoch.0 + 1_000,
+            "the lost ones may have used some"
+        );
     }
 }
 
@@ -104,7 +131,10 @@ fn a_voter_that_still_has_its_volume_can_not_be_given_up() {
     assert_eq!(cluster.controller(), None);
     match cluster.found_anew(1, &[2, 3, 4, 5]) {
         Err(Refusal::Conflict { detail }) => {
-            assert_eq!(detail, "broker 2 is running with its volume, so it is not lost")
+            assert_eq!(
+                detail,
+                "broker 2 is running with its volume, so it is not lost"
+            )
         }
         other => panic!("{other:?}"),
     }
@@ -118,15 +148,35 @@ fn a_topic_is_created_once_and_seen_by_every_broker() {
     assert!(outcome.changed);
     let again = cluster.create(3, "a", 2, fixture::config(3, 2)).unwrap();
     assert_eq!((again.topic, again.changed), (outcome.topic, false));
-    let other = cluster.create(3, "a", 3, fixture::config(3, 2)).unwrap_err();
+    let other = cluster
+        .create(3, "a", 3, fixture::config(3, 2))
+        .unwrap_err();
     assert!(matches!(other, Refusal::TopicExists { .. }), "{other:?}");
-    let elsewhere = cluster.create(1, "b", 1, fixture::config(1, 1)).unwrap_err();
-    assert_eq!(elsewhere, Refusal::NotController { controller: Some(b(3)) });
-    let many = cluster.create(3, "b", 1, fixture::config(4, 2)).unwrap_err();
-    assert_eq!(many, Refusal::TooFewBrokers { wanted: 4, alive: 3 });
+    let elsewhere = cluster
+        .create(1, "b", 1, fixture::config(1, 1))
+        .unwrap_err();
+    assert_eq!(
+        elsewhere,
+        Refusal::NotController {
+            controller: Some(b(3))
+        }
+    );
+    let many = cluster
+        .create(3, "b", 1, fixture::config(4, 2))
+        .unwrap_err();
+    assert_eq!(
+        many,
+        Refusal::TooFewBrokers {
+            wanted: 4,
+            alive: 3
+        }
+    );
     cluster.run(10);
     for id in 1..=3 {
-        assert!(cluster.image(id).topics.contains_key(&outcome.topic), "broker {id} lacks the topic");
+        assert!(
+            cluster.image(id).topics.contains_key(&outcome.topic),
+            "broker {id} lacks the topic"
+        );
     }
 }
 
@@ -137,7 +187,10 @@ fn requests_that_come_together_are_committed_in_one_image() {
     let before = cluster.image(3).at.version;
     let all = (1..=50).map(|number| {
         let name = TopicName::try_from(format!("t{}", number % 49).as_str()).unwrap();
-        let (id, config) = (TopicId(Uuid::from_u128(900 + number)), fixture::config(3, 2));
+        let (id, config) = (
+            TopicId(Uuid::from_u128(900 + number)),
+            fixture::config(3, 2),
+        );
         let command = Command::CreateTopic {
             name,
             id,
@@ -150,11 +203,28 @@ fn requests_that_come_together_are_committed_in_one_image() {
     let all: Vec<_> = all.collect();
     cluster.give(b(3), Input::ProposeAll(all));
     cluster.until(3_000, |cluster| cluster.replies.len() == 50);
-    let changed: Vec<_> = cluster.replies.values().map(|reply| reply.as_ref().unwrap().changed).collect();
-    assert_eq!(changed.iter().filter(|changed| **changed).count(), 49, "the same topic twice is one");
+    let changed: Vec<_> = cluster
+        .replies
+        .values()
+        .map(|reply| reply.as_ref().unwrap().changed)
+        .collect();
+    assert_eq!(
+        changed.iter().filter(|changed| **changed).count(),
+        49,
+        "the same topic twice is one"
+    );
     assert_eq!(cluster.image(3).at.version, before + 1);
-    let led = |id| cluster.image(3).partitions().filter(|(_, _, entry)| entry.leader == Some(b(id))).count();
-    assert!((1..=3).all(|id| led(id) >= 16), "placed evenly, each by what came before it");
+    let led = |id| {
+        cluster
+            .image(3)
+            .partitions()
+            .filter(|(_, _, entry)| entry.leader == Some(b(id)))
+            .count()
+    };
+    assert!(
+        (1..=3).all(|id| led(id) >= 16),
+        "placed evenly, each by what came before it"
+    );
 }
 
 #[test]
@@ -178,7 +248,11 @@ fn a_killed_controller_is_replaced_in_half_a_second_and_its_partitions_move_in_t
     assert_eq!(cluster.controller(), Some(b(2)));
     let image = cluster.image(2);
     assert_eq!(image.brokers[&b(3)].state, BrokerState::Fenced);
-    assert!(!leaders(image).contains(&Some(b(3))) && !leaders(image).contains(&None), "{:?}", leaders(image));
+    assert!(
+        !leaders(image).contains(&Some(b(3))) && !leaders(image).contains(&None),
+        "{:?}",
+        leaders(image)
+    );
     assert!(image.partitions().all(|(_, _, entry)| entry.isr.len() == 2));
 }
 
@@ -191,10 +265,18 @@ fn a_vanished_controller_is_replaced_within_a_second_and_a_half() {
     let leads = |cluster: &Cluster| cluster.nodes[&b(2)].machine.status(cluster.now).leading;
     let took = cluster.until(5_000, leads);
     assert!(took < 1_600, "{took} ms");
-    assert_eq!(cluster.controller(), Some(b(2)), "the isolated controller steps down by itself");
+    assert_eq!(
+        cluster.controller(),
+        Some(b(2)),
+        "the isolated controller steps down by itself"
+    );
     cluster.cut.clear();
     cluster.run(3_000);
-    assert_eq!(cluster.controller(), Some(b(2)), "a returning higher id does not force its way back");
+    assert_eq!(
+        cluster.controller(),
+        Some(b(2)),
+        "a returning higher id does not force its way back"
+    );
     assert!(cluster.all_registered(&[1, 2, 3]));
 }
 
@@ -207,12 +289,20 @@ fn a_controller_that_is_told_to_stop_hands_over_in_a_few_round_trips() {
     let took = cluster.until(1_000, |cluster| cluster.controller() == Some(b(2)));
     assert!(took <= 30, "{took} ms");
     let stopped = |cluster: &Cluster| {
-        cluster.nodes[&b(3)].actions.iter().any(|action| matches!(action, Action::Stopped))
+        cluster.nodes[&b(3)]
+            .actions
+            .iter()
+            .any(|action| matches!(action, Action::Stopped))
     };
     let more = cluster.until(1_000, stopped);
     assert!(took + more <= 40, "{more} ms more");
     assert!(!leaders(cluster.image(2)).contains(&Some(b(3))));
-    assert!(cluster.image(2).partitions().all(|(_, _, entry)| !entry.isr.contains(&b(3))));
+    assert!(
+        cluster
+            .image(2)
+            .partitions()
+            .all(|(_, _, entry)| !entry.isr.contains(&b(3)))
+    );
     cluster.kill(3);
     cluster.run(5_000);
     assert_eq!(cluster.controller(), Some(b(2)));
@@ -248,13 +338,18 @@ fn a_stopping_broker_loses_its_leaderships_before_it_stops() {
     cluster.run(500);
     cluster.give(b(1), Input::Stop);
     let stopped = |cluster: &Cluster| {
-        cluster.nodes[&b(1)].actions.iter().any(|action| matches!(action, Action::Stopped))
+        cluster.nodes[&b(1)]
+            .actions
+            .iter()
+            .any(|action| matches!(action, Action::Stopped))
     };
     let took = cluster.until(1_000, stopped);
     assert!(took <= 20, "{took} ms");
     assert!(!leaders(cluster.image(3)).contains(&Some(b(1))));
     assert!(
-        !cluster.events(3).contains(&Event::BrokerSilent { broker: b(1) }),
+        !cluster
+            .events(3)
+            .contains(&Event::BrokerSilent { broker: b(1) }),
         "a planned stop is no failure"
     );
 }
@@ -273,7 +368,11 @@ fn a_silent_broker_is_fenced_and_returns_with_its_registration() {
     cluster.until(2_000, |cluster| cluster.all_registered(&[1]));
     assert_eq!(cluster.image(3).brokers[&b(1)].broker_epoch, before);
     cluster.run(1_000);
-    assert_eq!(cluster.controller(), Some(b(3)), "its return did not disturb the controller");
+    assert_eq!(
+        cluster.controller(),
+        Some(b(3)),
+        "its return did not disturb the controller"
+    );
 }
 
 #[test]
@@ -323,7 +422,11 @@ fn a_wiped_broker_leaves_every_isr_and_comes_back_as_a_follower() {
     cluster.start(1);
     cluster.until(5_000, |cluster| cluster.all_registered(&[1]));
     let image = cluster.image(1);
-    assert!(image.partitions().all(|(_, _, entry)| !entry.isr.contains(&b(1)) && entry.leader.is_some()));
+    assert!(
+        image
+            .partitions()
+            .all(|(_, _, entry)| !entry.isr.contains(&b(1)) && entry.leader.is_some())
+    );
     assert_eq!(cluster.controller(), Some(b(3)));
 }
 
@@ -353,7 +456,9 @@ fn an_observer_without_a_vote_joins_and_gets_replicas_of_the_internal_topic() {
     let image = cluster.image(5);
     assert_eq!(image.voters.len(), 1);
     assert!(
-        image.partitions().all(|(_, topic, entry)| topic.name.is_internal() && entry.replicas.len() == 3)
+        image
+            .partitions()
+            .all(|(_, topic, entry)| topic.name.is_internal() && entry.replicas.len() == 3)
     );
 }
 
@@ -363,12 +468,23 @@ fn delayed_records_get_their_internal_topic_once_all_brokers_can_publish_them() 
     cluster.run(1_000);
     let replicas = |cluster: &Cluster| {
         let image = cluster.image(1);
-        let of_later = image.partitions().filter(|(_, topic, _)| topic.name.as_str() == DELAY_TOPIC);
-        of_later.map(|(_, _, entry)| entry.replicas.len()).collect::<Vec<_>>()
+        let of_later = image
+            .partitions()
+            .filter(|(_, topic, _)| topic.name.as_str() == DELAY_TOPIC);
+        of_later
+            .map(|(_, _, entry)| entry.replicas.len())
+            .collect::<Vec<_>>()
     };
     assert!(replicas(&cluster).is_empty());
-    cluster.give(b(2), Input::Need { level: QUEUES_LEVEL });
-    cluster.until(5_000, |cluster| replicas(cluster) == [3; DELAY_PARTITIONS as usize]);
+    cluster.give(
+        b(2),
+        Input::Need {
+            level: QUEUES_LEVEL,
+        },
+    );
+    cluster.until(5_000, |cluster| {
+        replicas(cluster) == [3; DELAY_PARTITIONS as usize]
+    });
 }
 
 #[test]
@@ -391,9 +507,14 @@ fn the_whole_cluster_returns_after_all_were_killed() {
 #[test]
 fn deleted_topics_are_forgotten_once_every_broker_has_obeyed_and_not_before() {
     let mut cluster = Cluster::ready(&[1, 2, 3]);
-    let names: Vec<_> = (0..1_100).map(|number| TopicName::try_from(format!("t{number}")).unwrap()).collect();
+    let names: Vec<_> = (0..1_100)
+        .map(|number| TopicName::try_from(format!("t{number}")).unwrap())
+        .collect();
     let all = |command: &dyn Fn(usize) -> Command, from: u64| {
-        (from..).map(Ticket).zip((0..names.len()).map(command)).collect::<Vec<_>>()
+        (from..)
+            .map(Ticket)
+            .zip((0..names.len()).map(command))
+            .collect::<Vec<_>>()
     };
     let create = |number: usize| Command::CreateTopic {
         name: names[number].clone(),
@@ -402,19 +523,33 @@ fn deleted_topics_are_forgotten_once_every_broker_has_obeyed_and_not_before() {
         leader: None,
         take_ownership: false,
     };
-    let delete =
-        |number: usize| Command::DeleteTopic { name: names[number].clone(), owner_uid: None, empty: None };
+    let delete = |number: usize| Command::DeleteTopic {
+        name: names[number].clone(),
+        owner_uid: None,
+        empty: None,
+    };
     cluster.give(b(3), Input::ProposeAll(all(&create, u64::MAX / 2)));
-    cluster.until(3_000, |cluster| cluster.image(3).topics.named(&names[0]).is_some());
+    cluster.until(3_000, |cluster| {
+        cluster.image(3).topics.named(&names[0]).is_some()
+    });
     cluster.kill(1);
     cluster.run(5_000);
     cluster.give(b(3), Input::ProposeAll(all(&delete, u64::MAX / 4)));
     cluster.run(200_000);
-    assert_eq!(cluster.image(3).tombstones.len(), names.len(), "a broker that is away has the data");
+    assert_eq!(
+        cluster.image(3).tombstones.len(),
+        names.len(),
+        "a broker that is away has the data"
+    );
     cluster.start(1);
     cluster.run(200_000);
     assert!((1..=3).all(|id| cluster.image(id).tombstones.is_empty()));
-    assert!(cluster.create(3, "t0", 1, fixture::config(3, 2)).unwrap().changed);
+    assert!(
+        cluster
+            .create(3, "t0", 1, fixture::config(3, 2))
+            .unwrap()
+            .changed
+    );
     cluster.run(100);
     let named = |id| cluster.image(id).topics.named(&names[0]).is_some();
     assert!((1..=3).all(named), "changes go on as deltas");

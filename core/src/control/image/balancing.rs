@@ -56,8 +56,15 @@ impl Image {
     /// Makes a new cluster balance itself. Older versions would drop that fact, so they cannot take part.
     #[must_use]
     pub fn with_balancing(self) -> Self {
-        let balancing = Balancing { automatic: true, ..Balancing::default() };
-        Self { balancing, feature_level: self.feature_level.max(BALANCE_LEVEL), ..self }
+        let balancing = Balancing {
+            automatic: true,
+            ..Balancing::default()
+        };
+        Self {
+            balancing,
+            feature_level: self.feature_level.max(BALANCE_LEVEL),
+            ..self
+        }
     }
 
     /// Returns whether [`BALANCE_LEVEL`] can be reached at once, without ending the chance to roll an upgrade back.

@@ -47,7 +47,10 @@ impl BrokerEntry {
 
     /// Returns the start of its process.
     pub fn start(&self) -> Start {
-        Start { boot: self.boot, run_id: self.run_id }
+        Start {
+            boot: self.boot,
+            run_id: self.run_id,
+        }
     }
 }
 

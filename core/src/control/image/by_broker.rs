@@ -16,7 +16,9 @@ impl Visitor<'_> for KeyVisitor {
         f.write_str("a broker id")
     }
     fn visit_u64<E: de::Error>(self, number: u64) -> Result<Key, E> {
-        u32::try_from(number).map(|id| Key(BrokerId(id))).map_err(E::custom)
+        u32::try_from(number)
+            .map(|id| Key(BrokerId(id)))
+            .map_err(E::custom)
     }
     fn visit_str<E: de::Error>(self, text: &str) -> Result<Key, E> {
         text.parse().map(|id| Key(BrokerId(id))).map_err(E::custom)

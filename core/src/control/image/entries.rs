@@ -67,7 +67,9 @@ impl TopicConfig {
 
     /// Returns how long idempotency keys are remembered, ms.
     pub fn dedup_window(&self) -> u32 {
-        self.dedup_window_ms.map_or(DEDUP_WINDOW_MS_DEFAULT, |ms| u32::try_from(ms).unwrap_or(u32::MAX))
+        self.dedup_window_ms.map_or(DEDUP_WINDOW_MS_DEFAULT, |ms| {
+            u32::try_from(ms).unwrap_or(u32::MAX)
+        })
     }
 }
 
@@ -101,12 +103,16 @@ pub struct PartitionEntry {
 impl PartitionEntry {
     /// Returns the fewest in-sync replicas with which it takes writes.
     pub fn floor(&self, config: &TopicConfig) -> u32 {
-        self.former_min_isr.map_or(config.min_isr, |former| former.min(config.min_isr)).max(1)
+        self.former_min_isr
+            .map_or(config.min_isr, |former| former.min(config.min_isr))
+            .max(1)
     }
 
     /// Returns how many in-sync replicas must compare their logs after a restart, so that an intact one is among them (R7).
     pub fn logs_to_compare(&self, config: &TopicConfig) -> usize {
-        usize::try_from(self.floor(config)).unwrap_or(usize::MAX).min(self.isr.len())
+        usize::try_from(self.floor(config))
+            .unwrap_or(usize::MAX)
+            .min(self.isr.len())
     }
 }
 
@@ -153,7 +159,11 @@ impl PartitionEntry {
     /// Returns the replica that leadership returns to.
     pub fn preferred(&self) -> Option<BrokerId> {
         match self.placement {
-            Placement::Elected(id) if self.replicas.contains(&id) && !self.removing.contains(&id) => Some(id),
+            Placement::Elected(id)
+                if self.replicas.contains(&id) && !self.removing.contains(&id) =>
+            {
+                Some(id)
+            }
             _ => self.replicas.first().copied(),
         }
     }

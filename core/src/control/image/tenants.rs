@@ -23,7 +23,8 @@ impl Tenants {
     /// Adds a tenant, or replaces it.
     pub fn insert(&mut self, name: String, tenant: Tenant) {
         self.remove(&name);
-        self.names_by_prefix.insert(tenant.prefix.clone(), name.clone());
+        self.names_by_prefix
+            .insert(tenant.prefix.clone(), name.clone());
         self.by_name.insert(name, tenant);
     }
 
@@ -37,8 +38,12 @@ impl Tenants {
     /// Returns the tenant whose prefix a name starts with.
     pub fn of(&self, name: &str) -> Option<(&str, &Tenant)> {
         // Whatever sorts between a prefix and a name that has it also starts with that prefix, and so is no tenant's.
-        let mut before = self.names_by_prefix.range::<str, _>((Bound::Unbounded, Bound::Included(name)));
-        let (_, tenant) = before.next_back().filter(|(prefix, _)| name.starts_with(prefix.as_str()))?;
+        let mut before = self
+            .names_by_prefix
+            .range::<str, _>((Bound::Unbounded, Bound::Included(name)));
+        let (_, tenant) = before
+            .next_back()
+            .filter(|(prefix, _)| name.starts_with(prefix.as_str()))?;
         Some((tenant, self.by_name.get(tenant)?))
     }
 
@@ -64,7 +69,10 @@ impl Image {
 
     /// Returns how many partitions the topics of a tenant have.
     pub fn tenant_partitions(&self, tenant: &Tenant) -> u64 {
-        let partitions: usize = self.tenant_topics(tenant).map(|(_, topic)| topic.partitions.len()).sum();
+        let partitions: usize = self
+            .tenant_topics(tenant)
+            .map(|(_, topic)| topic.partitions.len())
+            .sum();
         u64::try_from(partitions).expect("a count fits 64 bits")
     }
 }
@@ -78,8 +86,13 @@ impl Deref for Tenants {
 
 impl From<BTreeMap<String, Tenant>> for Tenants {
     fn from(by_name: BTreeMap<String, Tenant>) -> Self {
-        let prefixes = by_name.iter().map(|(name, tenant)| (tenant.prefix.clone(), name.clone()));
-        Self { names_by_prefix: prefixes.collect(), by_name }
+        let prefixes = by_name
+            .iter()
+            .map(|(name, tenant)| (tenant.prefix.clone(), name.clone()));
+        Self {
+            names_by_prefix: prefixes.collect(),
+            by_name,
+        }
     }
 }
 

@@ -24,9 +24,20 @@ pub struct TopicEntry {
 impl TopicEntry {
     /// Returns about how many bytes it takes in an image's JSON, the same whatever the state of its partitions.
     pub fn bytes(&self) -> usize {
-        let owner = self.config.owner.as_ref().map_or(0, |owner| owner.to_string().len());
-        let settings = self.config.kafka_settings.iter().map(|(name, value)| name.len() + value.len() + 6);
-        150 + self.name.as_str().len() + owner + settings.sum::<usize>() + 110 * self.partitions.len()
+        let owner = self
+            .config
+            .owner
+            .as_ref()
+            .map_or(0, |owner| owner.to_string().len());
+        let settings = self
+            .config
+            .kafka_settings
+            .iter()
+            .map(|(name, value)| name.len() + value.len() + 6);
+        150 + self.name.as_str().len()
+            + owner
+            + settings.sum::<usize>()
+            + 110 * self.partitions.len()
     }
 }
 
@@ -68,7 +79,9 @@ impl Topics {
     /// Returns one partition's entry, to be replaced.
     pub fn partition_mut(&mut self, partition: TopicPartition) -> Option<&mut PartitionEntry> {
         let index = usize::try_from(partition.partition).ok()?;
-        Arc::make_mut(self.by_id.get_mut(&partition.topic)?).partitions.get_mut(index)
+        Arc::make_mut(self.by_id.get_mut(&partition.topic)?)
+            .partitions
+            .get_mut(index)
     }
 
     /// Returns the topic of that name.
@@ -84,8 +97,10 @@ impl Topics {
     ) -> impl Iterator<Item = (TopicId, &'a Arc<TopicEntry>)> {
         // A prefix such as `.` is no valid name, so the search then starts at the first topic.
         let start = TopicName::try_from(prefix).map_or(Bound::Unbounded, Bound::Included);
-        let from =
-            self.by_name.range((start, Bound::Unbounded)).skip_while(move |(name, _)| name.as_str() < prefix);
+        let from = self
+            .by_name
+            .range((start, Bound::Unbounded))
+            .skip_while(move |(name, _)| name.as_str() < prefix);
         from.take_while(move |(name, _)| name.as_str().starts_with(prefix))
             .filter_map(|(_, id)| Some((*id, self.by_id.get(id)?)))
     }
@@ -134,8 +149,15 @@ impl<'de> Deserialize<'de> for Topics {
 
 impl From<BTreeMap<TopicId, Arc<TopicEntry>>> for Topics {
     fn from(by_id: BTreeMap<TopicId, Arc<TopicEntry>>) -> Self {
-        let by_name = by_id.iter().map(|(id, entry)| (entry.name.clone(), *id)).collect();
+        let by_name = by_id
+            .iter()
+            .map(|(id, entry)| (entry.name.clone(), *id))
+            .collect();
         let bytes = by_id.values().map(|entry| entry.bytes()).sum();
-        Self { by_id, by_name: Arc::new(by_name), bytes }
+        Self {
+            by_id,
+            by_name: Arc::new(by_name),
+            bytes,
+        }
     }
 }

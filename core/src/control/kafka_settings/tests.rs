@@ -5,7 +5,9 @@ use crate::wire::admin::{TopicOptions, TopicSettings};
 use proptest::prelude::*;
 
 fn set(settings: &[(&str, &str)]) -> Result<TopicConfig, String> {
-    let edits = settings.iter().map(|(name, value)| ((*name).to_owned(), Edit::Set((*value).to_owned())));
+    let edits = settings
+        .iter()
+        .map(|(name, value)| ((*name).to_owned(), Edit::Set((*value).to_owned())));
     edited(&TopicConfig::with_copies(3, 2), false, &edits.collect())
 }
 
@@ -25,26 +27,45 @@ fn views() -> impl Strategy<Value = Vec<(&'static str, &'static str)>> {
     ];
     let each = choices.map(|values| prop::option::of(prop::sample::select(values)));
     each.prop_map(|values| {
-        VIEWS.into_iter().zip(values).filter_map(|(name, value)| Some((name, value?))).collect()
+        VIEWS
+            .into_iter()
+            .zip(values)
+            .filter_map(|(name, value)| Some((name, value?)))
+            .collect()
     })
 }
 
 fn field_changes() -> impl Strategy<Value = TopicSettings> {
     let limit = || prop::option::of(prop::option::of(1_u64..7));
     let flag = || prop::option::of(any::<bool>());
-    (limit(), limit(), limit(), flag(), flag(), prop::option::of(1_u32..4)).prop_map(
-        |(retention_ms, retention_bytes, max_record_bytes, compact, unclean_election, min_isr)| {
-            TopicSettings {
-                min_isr,
+    (
+        limit(),
+        limit(),
+        limit(),
+        flag(),
+        flag(),
+        prop::option::of(1_u32..4),
+    )
+        .prop_map(
+            |(
                 retention_ms,
                 retention_bytes,
-                compact,
                 max_record_bytes,
+                compact,
                 unclean_election,
-                ..TopicSettings::default()
-            }
-        },
-    )
+                min_isr,
+            )| {
+                TopicSettings {
+                    min_isr,
+                    retention_ms,
+                    retention_bytes,
+                    compact,
+                    max_record_bytes,
+                    unclean_election,
+                    ..TopicSettings::default()
+                }
+            },
+        )
 }
 
 proptest! {
@@ -73,31 +94,66 @@ proptest! {
 #[test]
 fn every_default_is_valid_and_changes_no_behavior() {
     let defaults = describe(&TopicConfig::with_copies(3, 2));
-    let named: Vec<_> =
-        defaults.iter().map(|setting| (setting.definition.name, setting.default.as_str())).collect();
+    let named: Vec<_> = defaults
+        .iter()
+        .map(|setting| (setting.definition.name, setting.default.as_str()))
+        .collect();
     let config = set(&named).unwrap();
-    assert!(describe(&config).iter().all(|setting| setting.set.as_ref() == Some(&setting.default)));
-    assert_eq!((config.compaction_timing(), config.allowed_timestamps(|| 0)), (Timing::default(), None));
-    let expected = TopicConfig { max_record_bytes: Some(1 << 20), ..TopicConfig::with_copies(3, 2) };
-    assert_eq!(TopicConfig { kafka_settings: Values::new(), ..config }, expected);
+    assert!(
+        describe(&config)
+            .iter()
+            .all(|setting| setting.set.as_ref() == Some(&setting.default))
+    );
+    assert_eq!(
+        (config.compaction_timing(), config.allowed_timestamps(|| 0)),
+        (Timing::default(), None)
+    );
+    let expected = TopicConfig {
+        max_record_bytes: Some(1 << 20),
+        ..TopicConfig::with_copies(3, 2)
+    };
+    assert_eq!(
+        TopicConfig {
+            kafka_settings: Values::new(),
+            ..config
+        },
+        expected
+    );
 }
 
 #[test]
 fn a_record_limit_just_above_the_default_survives_edits_of_other_settings() {
-    let config = TopicConfig { max_record_bytes: Some(1_048_580), ..TopicConfig::with_copies(3, 2) };
+    let config = TopicConfig {
+        max_record_bytes: Some(1_048_580),
+        ..TopicConfig::with_copies(3, 2)
+    };
     assert_eq!(edit(&config, RETENTION_MS, Edit::Delete), config);
-    assert_eq!(set(&[(MESSAGE_BYTES, "10485772")]).unwrap().max_record_bytes, Some(10 << 20));
+    assert_eq!(
+        set(&[(MESSAGE_BYTES, "10485772")])
+            .unwrap()
+            .max_record_bytes,
+        Some(10 << 20)
+    );
 }
 
 #[test]
 fn retention_applies_only_while_the_policy_includes_delete() {
     let compacted = set(&[(POLICY, "compact"), (RETENTION_MS, "5")]).unwrap();
-    assert_eq!((compacted.retention_ms, compacted.is_only_compacted()), (None, true));
+    assert_eq!(
+        (compacted.retention_ms, compacted.is_only_compacted()),
+        (None, true)
+    );
     let both = edit(&compacted, POLICY, Edit::Append("delete".to_owned()));
-    assert_eq!((both.compact, both.retention_ms, both.is_only_compacted()), (true, Some(5), false));
+    assert_eq!(
+        (both.compact, both.retention_ms, both.is_only_compacted()),
+        (true, Some(5), false)
+    );
     assert!(both.kafka_settings.is_empty(), "the fields say it all");
     assert!(!edit(&both, RETENTION_MS, Edit::Delete).is_only_compacted());
-    assert_eq!(edit(&both, POLICY, Edit::Subtract("delete".to_owned())), compacted);
+    assert_eq!(
+        edit(&both, POLICY, Edit::Subtract("delete".to_owned())),
+        compacted
+    );
 }
 
 #[test]
@@ -117,8 +173,15 @@ fn an_invalid_value_is_refused_with_the_name_of_its_setting() {
         ("remote.storage.enable", "TRUE"),
         ("leader.replication.throttled.replicas", "0:1,*"),
     ] {
-        assert!(set(&[(name, value)]).unwrap_err().starts_with(name), "{name}={value}");
+        assert!(
+            set(&[(name, value)]).unwrap_err().starts_with(name),
+            "{name}={value}"
+        );
     }
-    set(&[("min.compaction.lag.ms", "2"), ("max.compaction.lag.ms", "1")]).unwrap_err();
+    set(&[
+        ("min.compaction.lag.ms", "2"),
+        ("max.compaction.lag.ms", "1"),
+    ])
+    .unwrap_err();
     apply(RETENTION_MS, None, &Edit::Append("1".to_owned())).unwrap_err();
 }

@@ -14,7 +14,10 @@ fn list(ids: &[u32]) -> Vec<BrokerId> {
 }
 
 fn with_topic(brokers: u32, min_isr: u32, replicas: &[u32]) -> Image {
-    done(&fixture::image(brokers), &[fixture::add_topic("a", min_isr, replicas)])
+    done(
+        &fixture::image(brokers),
+        &[fixture::add_topic("a", min_isr, replicas)],
+    )
 }
 
 fn only(image: &Image) -> PartitionEntry {
@@ -30,20 +33,46 @@ fn ask(image: &Image, command: &Command) -> Result<Image, Refusal> {
 }
 
 fn to(image: &Image, replicas: &[u32]) -> Result<Image, Refusal> {
-    ask(image, &Command::Reassign { name: name(), moves: vec![(0, list(replicas))] })
+    ask(
+        image,
+        &Command::Reassign {
+            name: name(),
+            moves: vec![(0, list(replicas))],
+        },
+    )
 }
 
 fn factor(image: &Image, replication_factor: u32, min_isr: u32) -> Result<Image, Refusal> {
     let (replication_factor, min_isr) = (Some(replication_factor), Some(min_isr));
-    let change = AlterTopicRequest { replication_factor, min_isr, ..AlterTopicRequest::default() };
-    ask(image, &Command::AlterTopic { name: name(), change, owner_uid: None, take_ownership: false })
+    let change = AlterTopicRequest {
+        replication_factor,
+        min_isr,
+        ..AlterTopicRequest::default()
+    };
+    ask(
+        image,
+        &Command::AlterTopic {
+            name: name(),
+            change,
+            owner_uid: None,
+            take_ownership: false,
+        },
+    )
 }
 
 /// The leader's wish is granted: these are in sync.
 fn synced(image: &Image, isr: &[u32]) -> Image {
     let (partition, _, entry) = image.partitions().next().unwrap();
-    let next = PartitionEntry { isr: list(isr), ..entry.clone() };
-    done(image, &changed(partition, entry, next).into_iter().collect::<Vec<_>>())
+    let next = PartitionEntry {
+        isr: list(isr),
+        ..entry.clone()
+    };
+    done(
+        image,
+        &changed(partition, entry, next)
+            .into_iter()
+            .collect::<Vec<_>>(),
+    )
 }
 
 fn settle(image: &Image) -> Image {
@@ -55,7 +84,10 @@ fn a_move_adds_first_and_drops_the_old_replicas_and_their_leader_in_one_commit()
     let image = to(&with_topic(5, 2, &[1, 2, 3]), &[4, 5, 3]).unwrap();
     let entry = only(&image);
     assert_eq!(entry.replicas, list(&[4, 5, 3, 1, 2]));
-    assert_eq!((entry.adding, entry.removing), (list(&[4, 5]), list(&[1, 2])));
+    assert_eq!(
+        (entry.adding, entry.removing),
+        (list(&[4, 5]), list(&[1, 2]))
+    );
     assert_eq!(
         (entry.isr, entry.leader),
         (list(&[1, 2, 3]), Some(b(1))),
@@ -63,17 +95,30 @@ fn a_move_adds_first_and_drops_the_old_replicas_and_their_leader_in_one_commit()
     );
     assert_eq!(finish(&image, &BTreeSet::new(), Rules::default()), vec![]);
     let half = synced(&image, &[4, 3, 1, 2]);
-    assert_eq!(finish(&half, &BTreeSet::new(), Rules::default()), vec![], "5 is not in sync");
+    assert_eq!(
+        finish(&half, &BTreeSet::new(), Rules::default()),
+        vec![],
+        "5 is not in sync"
+    );
     let entry = only(&settle(&synced(&half, &[4, 5, 3, 1, 2])));
-    assert_eq!((&entry.replicas, &entry.isr), (&list(&[4, 5, 3]), &list(&[4, 5, 3])));
-    assert_eq!((entry.leader, entry.leader_epoch), (Some(b(4)), LeaderEpoch(2)));
+    assert_eq!(
+        (&entry.replicas, &entry.isr),
+        (&list(&[4, 5, 3]), &list(&[4, 5, 3]))
+    );
+    assert_eq!(
+        (entry.leader, entry.leader_epoch),
+        (Some(b(4)), LeaderEpoch(2))
+    );
     assert!(entry.adding.is_empty() && entry.removing.is_empty());
 }
 
 #[test]
 fn the_same_move_again_changes_nothing() {
     let image = to(&with_topic(5, 2, &[1, 2, 3]), &[4, 5, 3]).unwrap();
-    let command = Command::Reassign { name: name(), moves: vec![(0, list(&[4, 5, 3]))] };
+    let command = Command::Reassign {
+        name: name(),
+        moves: vec![(0, list(&[4, 5, 3]))],
+    };
     assert_eq!(policy::command(&image, &command).unwrap().ops, vec![]);
     let over = settle(&synced(&image, &[1, 2, 3, 4, 5]));
     assert_eq!(policy::command(&over, &command).unwrap().ops, vec![]);
@@ -81,8 +126,14 @@ fn the_same_move_again_changes_nothing() {
 
 #[test]
 fn a_move_waits_until_enough_of_those_that_stay_are_alive() {
-    let image = synced(&to(&with_topic(4, 2, &[1, 2]), &[3, 4]).unwrap(), &[1, 2, 3, 4]);
-    let dead = done(&image, &policy::fence(&image, &BTreeSet::from([b(4)]), Rules::default()));
+    let image = synced(
+        &to(&with_topic(4, 2, &[1, 2]), &[3, 4]).unwrap(),
+        &[1, 2, 3, 4],
+    );
+    let dead = done(
+        &image,
+        &policy::fence(&image, &BTreeSet::from([b(4)]), Rules::default()),
+    );
     let dead = synced(&dead, &[1, 2, 3, 4]);
     assert_eq!(
         finish(&dead, &BTreeSet::new(), Rules::default()),
@@ -105,18 +156,36 @@ fn another_target_gives_up_the_present_one() {
     let image = to(&with_topic(5, 1, &[1, 2]), &[3, 4]).unwrap();
     let image = synced(&image, &[1, 2, 3]);
     let entry = only(&to(&image, &[1, 5]).unwrap());
-    assert_eq!((entry.adding, entry.removing), (list(&[5]), list(&[3, 2])), "4 had nothing, 3 is in sync");
+    assert_eq!(
+        (entry.adding, entry.removing),
+        (list(&[5]), list(&[3, 2])),
+        "4 had nothing, 3 is in sync"
+    );
     assert_eq!(entry.replicas, list(&[1, 5, 3, 2]));
 }
 
 #[test]
 fn a_cancelled_move_keeps_the_old_replicas_and_drops_the_added_ones() {
-    let image = synced(&to(&with_topic(5, 2, &[1, 2, 3]), &[4, 5, 3]).unwrap(), &[1, 2, 3, 4]);
+    let image = synced(
+        &to(&with_topic(5, 2, &[1, 2, 3]), &[4, 5, 3]).unwrap(),
+        &[1, 2, 3, 4],
+    );
     let image = settle(&ask(&image, &Command::CancelMoves { name: name() }).unwrap());
     let entry = only(&image);
-    assert_eq!((&entry.replicas, entry.leader), (&list(&[1, 3, 2]), Some(b(1))));
-    assert_eq!(entry.isr.iter().collect::<BTreeSet<_>>(), entry.replicas.iter().collect());
-    assert_eq!(policy::command(&image, &Command::CancelMoves { name: name() }).unwrap().ops, vec![]);
+    assert_eq!(
+        (&entry.replicas, entry.leader),
+        (&list(&[1, 3, 2]), Some(b(1)))
+    );
+    assert_eq!(
+        entry.isr.iter().collect::<BTreeSet<_>>(),
+        entry.replicas.iter().collect()
+    );
+    assert_eq!(
+        policy::command(&image, &Command::CancelMoves { name: name() })
+            .unwrap()
+            .ops,
+        vec![]
+    );
 }
 
 #[test]
@@ -126,20 +195,40 @@ fn the_replication_factor_grows_by_joining_and_shrinks_down_to_the_leader() {
     let image = settle(&synced(&image, &[1, 2, 3]));
     assert!(only(&image).adding.is_empty() && only(&image).leader == Some(b(1)));
     let image = settle(&factor(&image, 1, 1).unwrap());
-    assert_eq!((only(&image).replicas, only(&image).isr), (list(&[1]), list(&[1])));
-    assert!(matches!(factor(&image, 4, 2), Err(Refusal::TooFewBrokers { wanted: 4, alive: 3 })));
+    assert_eq!(
+        (only(&image).replicas, only(&image).isr),
+        (list(&[1]), list(&[1]))
+    );
+    assert!(matches!(
+        factor(&image, 4, 2),
+        Err(Refusal::TooFewBrokers {
+            wanted: 4,
+            alive: 3
+        })
+    ));
 }
 
 #[test]
 fn the_floor_follows_the_copies_unless_somebody_chose_it() {
     let floor_at = |min_isr: u32, replication_factor: u32| {
         let replication_factor = Some(replication_factor);
-        let change = AlterTopicRequest { replication_factor, ..AlterTopicRequest::default() };
-        let command = Command::AlterTopic { name: name(), change, owner_uid: None, take_ownership: false };
+        let change = AlterTopicRequest {
+            replication_factor,
+            ..AlterTopicRequest::default()
+        };
+        let command = Command::AlterTopic {
+            name: name(),
+            change,
+            owner_uid: None,
+            take_ownership: false,
+        };
         let image = ask(&with_topic(5, min_isr, &[1, 2, 3]), &command)?;
         Ok(image.topics.values().next().unwrap().config.min_isr)
     };
-    assert_eq!([1, 2, 3, 5].map(|copies| floor_at(2, copies)), [Ok(1), Ok(1), Ok(2), Ok(2)]);
+    assert_eq!(
+        [1, 2, 3, 5].map(|copies| floor_at(2, copies)),
+        [Ok(1), Ok(1), Ok(2), Ok(2)]
+    );
     assert_eq!([2, 5].map(|copies| floor_at(1, copies)), [Ok(1), Ok(1)]);
     assert_eq!(floor_at(3, 5), Ok(3));
     assert!(matches!(floor_at(3, 2), Err(Refusal::Invalid { .. })));
@@ -152,7 +241,14 @@ fn a_higher_floor_counts_once_so_many_are_in_sync() {
         entry.floor(&topic.config)
     };
     let asked = |image: &Image, isr: &[u32]| {
-        Some(done(image, &[policy::alter_isr(image, &wish(image, isr), Rules::default())?]))
+        Some(done(
+            image,
+            &[policy::alter_isr(
+                image,
+                &wish(image, isr),
+                Rules::default(),
+            )?],
+        ))
     };
     let image = factor(&with_topic(3, 1, &[1]), 3, 2).unwrap();
     assert_eq!(floor(&image), 1, "it takes writes while the others copy");
@@ -162,7 +258,11 @@ fn a_higher_floor_counts_once_so_many_are_in_sync() {
     let lower = factor(&image, 3, 1).unwrap();
     assert_eq!(only(&lower).former_min_isr, None);
     let whole = with_topic(3, 1, &[1, 2, 3]);
-    assert_eq!(floor(&factor(&whole, 3, 2).unwrap()), 2, "enough are in sync already");
+    assert_eq!(
+        floor(&factor(&whole, 3, 2).unwrap()),
+        2,
+        "enough are in sync already"
+    );
     assert_eq!(floor(&factor(&synced(&whole, &[1]), 3, 2).unwrap()), 1);
 }
 
@@ -171,7 +271,10 @@ fn another_floor_alone_moves_no_replicas() {
     let image = to(&with_topic(4, 1, &[1, 2]), &[1, 2, 3]).unwrap();
     let image = settle(&synced(&image, &[1, 2, 3]));
     let image = factor(&image, 2, 2).unwrap();
-    assert_eq!((only(&image).replicas, only(&image).removing), (list(&[1, 2, 3]), vec![]));
+    assert_eq!(
+        (only(&image).replicas, only(&image).removing),
+        (list(&[1, 2, 3]), vec![])
+    );
 }
 
 #[test]
@@ -179,24 +282,37 @@ fn a_floor_above_the_replicas_that_a_partition_was_given_brings_more() {
     let image = settle(&to(&with_topic(4, 2, &[1, 2, 3]), &[1, 2]).unwrap());
     assert_eq!(only(&image).replicas, list(&[1, 2]));
     let image = factor(&image, 3, 3).unwrap();
-    assert_eq!((only(&image).adding.len(), only(&image).former_min_isr), (1, Some(2)));
+    assert_eq!(
+        (only(&image).adding.len(), only(&image).former_min_isr),
+        (1, Some(2))
+    );
 }
 
 #[test]
 fn taking_back_moves_leaves_a_topic_the_replicas_that_it_asks_for() {
-    let cancel = |image: &Image| settle(&ask(image, &Command::CancelMoves { name: name() }).unwrap());
+    let cancel =
+        |image: &Image| settle(&ask(image, &Command::CancelMoves { name: name() }).unwrap());
     let image = factor(&with_topic(3, 1, &[1]), 3, 2).unwrap();
     assert_eq!(only(&cancel(&image)).adding.len(), 2);
     let image = synced(&image, &[1, 2]);
-    assert_eq!((only(&cancel(&image)).isr, only(&cancel(&image)).adding), (list(&[1, 2]), list(&[3])));
+    assert_eq!(
+        (only(&cancel(&image)).isr, only(&cancel(&image)).adding),
+        (list(&[1, 2]), list(&[3]))
+    );
 }
 
 #[test]
 fn the_copy_that_goes_is_a_dead_one() {
     let image = with_topic(3, 3, &[1, 2, 3]);
-    let image = done(&image, &policy::fence(&image, &BTreeSet::from([b(2)]), Rules::default()));
+    let image = done(
+        &image,
+        &policy::fence(&image, &BTreeSet::from([b(2)]), Rules::default()),
+    );
     assert_eq!(only(&image).isr.len(), 3, "the floor keeps it");
-    assert_eq!(only(&settle(&factor(&image, 2, 2).unwrap())).replicas, list(&[1, 3]));
+    assert_eq!(
+        only(&settle(&factor(&image, 2, 2).unwrap())).replicas,
+        list(&[1, 3])
+    );
 }
 
 #[test]
@@ -223,18 +339,36 @@ fn what_can_not_be_done_is_refused() {
     let image = with_topic(3, 2, &[1, 2]);
     assert!(matches!(to(&image, &[1, 1]), Err(Refusal::Invalid { .. })));
     assert!(matches!(to(&image, &[1]), Err(Refusal::Invalid { .. })));
-    assert_eq!(to(&image, &[1, 9]), Err(Refusal::BrokerNotFound { broker: b(9) }));
+    assert_eq!(
+        to(&image, &[1, 9]),
+        Err(Refusal::BrokerNotFound { broker: b(9) })
+    );
     let twice = vec![(0, list(&[1, 2])), (0, list(&[1, 3]))];
     assert!(matches!(
-        ask(&image, &Command::Reassign { name: name(), moves: twice }),
+        ask(
+            &image,
+            &Command::Reassign {
+                name: name(),
+                moves: twice
+            }
+        ),
         Err(Refusal::Invalid { .. })
     ));
     let beyond = vec![(1, list(&[1, 2]))];
     assert!(matches!(
-        ask(&image, &Command::Reassign { name: name(), moves: beyond }),
+        ask(
+            &image,
+            &Command::Reassign {
+                name: name(),
+                moves: beyond
+            }
+        ),
         Err(Refusal::Invalid { .. })
     ));
-    let dead = done(&image, &policy::fence(&image, &BTreeSet::from([b(3)]), Rules::default()));
+    let dead = done(
+        &image,
+        &policy::fence(&image, &BTreeSet::from([b(3)]), Rules::default()),
+    );
     assert!(matches!(to(&dead, &[1, 3]), Err(Refusal::Conflict { .. })));
 }
 
@@ -242,9 +376,22 @@ fn what_can_not_be_done_is_refused() {
 #[test]
 fn a_replica_is_not_removed_where_too_few_would_be_left_to_take_writes() {
     let image = synced(&with_topic(3, 2, &[1, 2]), &[1]);
-    let remove = Command::RemoveReplica { name: name(), broker: b(2) };
-    assert!(matches!(ask(&image, &remove), Err(Refusal::Conflict { .. })));
-    let grown = ask(&image, &Command::AddReplica { name: name(), broker: b(3) }).unwrap();
+    let remove = Command::RemoveReplica {
+        name: name(),
+        broker: b(2),
+    };
+    assert!(matches!(
+        ask(&image, &remove),
+        Err(Refusal::Conflict { .. })
+    ));
+    let grown = ask(
+        &image,
+        &Command::AddReplica {
+            name: name(),
+            broker: b(3),
+        },
+    )
+    .unwrap();
     assert_eq!(only(&ask(&grown, &remove).unwrap()).replicas, list(&[1, 3]));
 }
 
@@ -252,7 +399,11 @@ fn a_replica_is_not_removed_where_too_few_would_be_left_to_take_writes() {
 #[test]
 fn a_move_ends_although_one_of_its_new_replicas_is_to_be_emptied() {
     let image = to(&with_topic(4, 2, &[1, 2]), &[3, 1]).unwrap();
-    let image = ask(&synced(&image, &[3, 1, 2]), &Command::Drain { broker: b(1) }).unwrap();
+    let image = ask(
+        &synced(&image, &[3, 1, 2]),
+        &Command::Drain { broker: b(1) },
+    )
+    .unwrap();
     assert_eq!(only(&settle(&image)).replicas, list(&[3, 1]));
 }
 

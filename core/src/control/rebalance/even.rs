@@ -19,13 +19,28 @@ pub(super) fn even(layout: &mut Layout, role: Role, parts: Range<usize>) {
     let brokers = layout.brokers();
     let mut counts = vec![0; brokers];
     for part in &layout.parts[parts.clone()] {
-        part.now.with(role).iter().for_each(|broker| counts[*broker] += 1);
+        part.now
+            .with(role)
+            .iter()
+            .for_each(|broker| counts[*broker] += 1);
     }
-    if counts.iter().max().zip(counts.iter().min()).is_none_or(|(most, least)| most - least <= 1) {
+    if counts
+        .iter()
+        .max()
+        .zip(counts.iter().min())
+        .is_none_or(|(most, least)| most - least <= 1)
+    {
         return;
     }
     let (held, options) = (vec![VecDeque::new(); brokers], vec![0; brokers * brokers]);
-    let mut search = Search { layout, role, counts, held, options, passed_over: 0 };
+    let mut search = Search {
+        layout,
+        role,
+        counts,
+        held,
+        options,
+        passed_over: 0,
+    };
     for part in parts {
         search.count_options(part, 1);
         for broker in search.layout.parts[part].now.with(role) {
@@ -34,7 +49,9 @@ pub(super) fn even(layout: &mut Layout, role: Role, parts: Range<usize>) {
     }
     while let Some(path) = search.path() {
         for pair in path.windows(2).map(|pair| (pair[0], pair[1])) {
-            let Some(part) = search.take(pair) else { return };
+            let Some(part) = search.take(pair) else {
+                return;
+            };
             search.shift(part, pair);
         }
     }
@@ -87,7 +104,9 @@ impl Search<'_> {
                     }
                 }
                 let emptiest = level.iter().copied().min_by_key(load);
-                if let Some(end) = emptiest.filter(|end| self.counts[*end] + 2 <= self.counts[source]) {
+                if let Some(end) =
+                    emptiest.filter(|end| self.counts[*end] + 2 <= self.counts[source])
+                {
                     let back = |broker: &usize| previous[*broker].filter(|before| before != broker);
                     let mut path: Vec<_> = std::iter::successors(Some(end), back).collect();
                     path.reverse();
@@ -126,10 +145,17 @@ impl Search<'_> {
         let before = layout.parts[part].before.with(role);
         let changes = usize::from(before.contains(&from)) + usize::from(!before.contains(&to));
         // The size at which the brokers' bytes become equal together with their counts.
-        let shifts = layout.total(role, from).saturating_sub(layout.total(role, to)).max(2);
-        let ideal =
-            layout.bytes[from].saturating_sub(layout.bytes[to]) / u64::try_from(shifts).unwrap_or(u64::MAX);
-        let misfit = if role == Role::Replica { layout.parts[part].bytes.abs_diff(ideal) } else { 0 };
+        let shifts = layout
+            .total(role, from)
+            .saturating_sub(layout.total(role, to))
+            .max(2);
+        let ideal = layout.bytes[from].saturating_sub(layout.bytes[to])
+            / u64::try_from(shifts).unwrap_or(u64::MAX);
+        let misfit = if role == Role::Replica {
+            layout.parts[part].bytes.abs_diff(ideal)
+        } else {
+            0
+        };
         (layout.harm(role, part, (from, to)), changes, misfit)
     }
 

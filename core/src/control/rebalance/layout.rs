@@ -71,9 +71,15 @@ impl Layout {
         let brokers = zones.len();
         let mut bytes = vec![0; brokers];
         let mut totals = [vec![0; brokers], vec![0; brokers]];
-        let mut shares = [vec![0; brokers * topics.len()], vec![0; brokers * topics.len()]];
+        let mut shares = [
+            vec![0; brokers * topics.len()],
+            vec![0; brokers * topics.len()],
+        ];
         for part in &parts {
-            part.now.replicas.iter().for_each(|broker| bytes[*broker] += part.bytes);
+            part.now
+                .replicas
+                .iter()
+                .for_each(|broker| bytes[*broker] += part.bytes);
             for role in [Role::Replica, Role::Leader] {
                 for broker in part.now.with(role) {
                     totals[role as usize][*broker] += 1;
@@ -81,7 +87,14 @@ impl Layout {
                 }
             }
         }
-        Self { zones, parts, topics, bytes, totals, shares }
+        Self {
+            zones,
+            parts,
+            topics,
+            bytes,
+            totals,
+            shares,
+        }
     }
 
     pub(super) fn brokers(&self) -> usize {
@@ -104,7 +117,12 @@ impl Layout {
 
     /// Returns how many replicas of the part are in the broker's zone.
     pub(super) fn in_zone(&self, part: usize, broker: usize) -> usize {
-        self.parts[part].now.replicas.iter().filter(|id| self.zones[**id] == self.zones[broker]).count()
+        self.parts[part]
+            .now
+            .replicas
+            .iter()
+            .filter(|id| self.zones[**id] == self.zones[broker])
+            .count()
     }
 
     /// Returns whether the role can pass from one broker to another. A replica never goes where it would lower the zone spread.
@@ -135,7 +153,10 @@ impl Layout {
             now.leader = Some(to);
             return;
         }
-        now.replicas.iter_mut().filter(|id| **id == from).for_each(|id| *id = to);
+        now.replicas
+            .iter_mut()
+            .filter(|id| **id == from)
+            .for_each(|id| *id = to);
         self.bytes[from] -= *bytes;
         self.bytes[to] += *bytes;
         if now.leader == Some(from) {
@@ -146,9 +167,15 @@ impl Layout {
     pub(super) fn skew(&self) -> Skew {
         let squares = |counts: &Vec<usize>| counts.iter().map(|count| count * count).sum();
         let neighbours = self.parts.iter().enumerate().flat_map(|(index, part)| {
-            part.now.replicas.iter().map(move |broker| self.in_zone(index, *broker))
+            part.now
+                .replicas
+                .iter()
+                .map(move |broker| self.in_zone(index, *broker))
         });
         let [replicas, leaders] = self.totals.each_ref().map(squares);
-        Skew { overall: [neighbours.sum(), replicas, leaders], by_topic: self.shares.each_ref().map(squares) }
+        Skew {
+            overall: [neighbours.sum(), replicas, leaders],
+            by_topic: self.shares.each_ref().map(squares),
+        }
     }
 }

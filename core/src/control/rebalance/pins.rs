@@ -21,15 +21,26 @@ pub(in crate::control) fn record(image: &Image, command: &Command, change: &mut 
             }
             record(image, wanted, change);
         }
-        Command::CreateTopic { leader: Some(_), .. } => pin_new(change, 1),
+        Command::CreateTopic {
+            leader: Some(_), ..
+        } => pin_new(change, 1),
         Command::Reassign { moves, .. } => {
             let named: BTreeSet<_> = moves.iter().map(|(partition, _)| *partition).collect();
-            replace(image, change, |index, _| named.contains(&index).then_some(Placement::Pinned));
+            replace(image, change, |index, _| {
+                named.contains(&index).then_some(Placement::Pinned)
+            });
         }
         Command::AddReplica { .. } | Command::RemoveReplica { .. } => {
-            replace(image, change, |_, entry| (!entry.placement.is_pinned()).then_some(Placement::Pinned));
+            replace(image, change, |_, entry| {
+                (!entry.placement.is_pinned()).then_some(Placement::Pinned)
+            });
         }
-        Command::Elect { partition, broker, unclean: false, .. } => replace(image, change, |index, entry| {
+        Command::Elect {
+            partition,
+            broker,
+            unclean: false,
+            ..
+        } => replace(image, change, |index, entry| {
             let placement = match broker {
                 Some(broker) if image.balancing.is_used() => Some(Placement::Elected(*broker)),
                 Some(_) => Some(Placement::Pinned),
@@ -49,7 +60,10 @@ fn pin_new(change: &mut Change, count: usize) {
             Op::AddPartitions { partitions, .. } => partitions,
             _ => continue,
         };
-        partitions.iter_mut().take(count).for_each(|entry| entry.placement = Placement::Pinned);
+        partitions
+            .iter_mut()
+            .take(count)
+            .for_each(|entry| entry.placement = Placement::Pinned);
     }
 }
 
@@ -59,19 +73,30 @@ fn replace(
     change: &mut Change,
     placement: impl Fn(u32, &PartitionEntry) -> Option<Placement>,
 ) {
-    let Some(topic) = image.topics.get(&change.topic) else { return };
+    let Some(topic) = image.topics.get(&change.topic) else {
+        return;
+    };
     let mut others = Vec::new();
     let mut entries = BTreeMap::new();
     for op in std::mem::take(&mut change.ops) {
         match op {
-            Op::SetPartition { partition, entry } => drop(entries.insert(partition.partition, entry)),
+            Op::SetPartition { partition, entry } => {
+                drop(entries.insert(partition.partition, entry))
+            }
             other => others.push(other),
         }
     }
     let ops = (0..).zip(&topic.partitions).filter_map(|(index, entry)| {
         let mut next = entries.remove(&index).unwrap_or_else(|| entry.clone());
         next.placement = placement(index, entry).unwrap_or(next.placement);
-        changed(TopicPartition { topic: change.topic, partition: index }, entry, next)
+        changed(
+            TopicPartition {
+                topic: change.topic,
+                partition: index,
+            },
+            entry,
+            next,
+        )
     });
     others.extend(ops);
     change.ops = others;
@@ -79,10 +104,17 @@ fn replace(
 
 /// Returns the operations that let rebalances move a topic's partitions again. Internal topics can be pinned by elections.
 pub(in crate::control) fn release(image: &Image, name: &TopicName) -> Result<Change, Refusal> {
-    let (topic, of) =
-        image.topic_by_name(name).ok_or_else(|| Refusal::TopicNotFound { name: name.clone() })?;
-    let pinned = (0..).zip(&of.partitions).filter(|(_, entry)| entry.placement.is_pinned());
-    let ops = pinned
-        .filter_map(|(partition, entry)| placed(TopicPartition { topic, partition }, entry, Placement::Free));
-    Ok(Change { topic, ops: ops.collect() })
+    let (topic, of) = image
+        .topic_by_name(name)
+        .ok_or_else(|| Refusal::TopicNotFound { name: name.clone() })?;
+    let pinned = (0..)
+        .zip(&of.partitions)
+        .filter(|(_, entry)| entry.placement.is_pinned());
+    let ops = pinned.filter_map(|(partition, entry)| {
+        placed(TopicPartition { topic, partition }, entry, Placement::Free)
+    });
+    Ok(Change {
+        topic,
+        ops: ops.collect(),
+    })
 }

@@ -41,7 +41,11 @@ pub struct Move {
 
 /// Returns the next plan of the running rebalance, or the first of a new one.
 pub fn plan(image: &Image, sizes: &Sizes) -> Plan {
-    let round = if image.balancing.is_running() { image.balancing.round } else { 0 };
+    let round = if image.balancing.is_running() {
+        image.balancing.round
+    } else {
+        0
+    };
     let members = members(image);
     let before = layout(image, &members, sizes);
     let mut after = settled(before.clone());
@@ -52,34 +56,72 @@ pub fn plan(image: &Image, sizes: &Sizes) -> Plan {
         // Lesser goals do not justify moving a partition again.
         after = before;
     }
-    let moves = image.partitions().zip(&after.parts).filter(|(_, part)| !part.fixed).filter_map(
-        |((partition, _, entry), part)| {
+    let moves = image
+        .partitions()
+        .zip(&after.parts)
+        .filter(|(_, part)| !part.fixed)
+        .filter_map(|((partition, _, entry), part)| {
             let from = target(entry);
-            let to: Vec<_> = ordered(part).into_iter().map(|broker| members[broker].0).collect();
-            (to != from).then_some(Move { partition, from, to })
-        },
-    );
-    Plan { round, moves: moves.collect(), members }
+            let to: Vec<_> = ordered(part)
+                .into_iter()
+                .map(|broker| members[broker].0)
+                .collect();
+            (to != from).then_some(Move {
+                partition,
+                from,
+                to,
+            })
+        });
+    Plan {
+        round,
+        moves: moves.collect(),
+        members,
+    }
 }
 
 fn layout(image: &Image, members: &Members, sizes: &Sizes) -> Layout {
     // As for new partitions, zones count only if every broker has one.
     let has_zones = members.iter().all(|(_, zone)| zone.is_some());
-    let first_in = |zone| members.iter().position(|(_, other)| has_zones && other == zone).unwrap_or(0);
+    let first_in = |zone| {
+        members
+            .iter()
+            .position(|(_, other)| has_zones && other == zone)
+            .unwrap_or(0)
+    };
     let zones = members.iter().map(|(_, zone)| first_in(zone)).collect();
-    let index = |id: BrokerId| members.binary_search_by_key(&id, |(member, _)| *member).ok();
+    let index = |id: BrokerId| {
+        members
+            .binary_search_by_key(&id, |(member, _)| *member)
+            .ok()
+    };
     let part = |topic, partition, entry: &PartitionEntry| {
         let target = target(entry);
         let replicas: Vec<_> = target.iter().copied().filter_map(index).collect();
         // Partitions on draining brokers are left to the drain.
         let fixed = entry.placement.is_pinned() || replicas.len() < target.len();
-        let now = Holders { replicas, leader: entry.preferred().and_then(index) };
-        Part { topic, bytes: sizes.get(&partition).copied().unwrap_or(0), fixed, before: now.clone(), now }
+        let now = Holders {
+            replicas,
+            leader: entry.preferred().and_then(index),
+        };
+        Part {
+            topic,
+            bytes: sizes.get(&partition).copied().unwrap_or(0),
+            fixed,
+            before: now.clone(),
+            now,
+        }
     };
     let mut parts = Vec::new();
     for (number, (id, topic)) in image.topics.iter().enumerate() {
         for (partition, entry) in (0..).zip(&topic.partitions) {
-            parts.push(part(number, TopicPartition { topic: *id, partition }, entry));
+            parts.push(part(
+                number,
+                TopicPartition {
+                    topic: *id,
+                    partition,
+                },
+                entry,
+            ));
         }
     }
     Layout::new(zones, parts)
@@ -102,7 +144,11 @@ fn improve(layout: &mut Layout) {
     let all = 0..layout.parts.len();
     all.clone().for_each(|part| spread_over_zones(layout, part));
     for role in [Role::Replica, Role::Leader] {
-        layout.topics.clone().into_iter().for_each(|topic| even(layout, role, topic));
+        layout
+            .topics
+            .clone()
+            .into_iter()
+            .for_each(|topic| even(layout, role, topic));
         even(layout, role, all.clone());
     }
     while trades::for_leaders(layout) {
@@ -112,14 +158,26 @@ fn improve(layout: &mut Layout) {
 
 fn spread_over_zones(layout: &mut Layout, part: usize) {
     loop {
-        let load = |broker| (layout.share(Role::Replica, part, broker), layout.total(Role::Replica, broker));
-        let crowded = layout.parts[part].now.replicas.iter().filter(|from| layout.in_zone(part, **from) >= 2);
+        let load = |broker| {
+            (
+                layout.share(Role::Replica, part, broker),
+                layout.total(Role::Replica, broker),
+            )
+        };
+        let crowded = layout.parts[part]
+            .now
+            .replicas
+            .iter()
+            .filter(|from| layout.in_zone(part, **from) >= 2);
         let pairs = crowded.flat_map(|from| (0..layout.brokers()).map(move |to| (*from, to)));
         let spreading = pairs.filter(|(from, to)| {
             layout.in_zone(part, *to) + 2 <= layout.in_zone(part, *from)
                 && layout.allows(Role::Replica, part, (*from, *to))
         });
-        let Some(pair) = spreading.min_by_key(|(from, to)| (Reverse(load(*from)), load(*to))) else { return };
+        let Some(pair) = spreading.min_by_key(|(from, to)| (Reverse(load(*from)), load(*to)))
+        else {
+            return;
+        };
         layout.shift(Role::Replica, part, pair);
     }
 }
@@ -128,6 +186,11 @@ fn spread_over_zones(layout: &mut Layout, part: usize) {
 fn ordered(part: &Part) -> Vec<usize> {
     let mut replicas = part.now.replicas.clone();
     let position = |broker: &usize| part.before.replicas.iter().position(|id| id == broker);
-    replicas.sort_by_key(|broker| (part.now.leader != Some(*broker), position(broker).unwrap_or(usize::MAX)));
+    replicas.sort_by_key(|broker| {
+        (
+            part.now.leader != Some(*broker),
+            position(broker).unwrap_or(usize::MAX),
+        )
+    });
     replicas
 }

@@ -18,13 +18,23 @@ const TOPICS_SHOWN_MAX: usize = 100;
 pub fn report(image: &Image, sizes: &Sizes, risks: &Risks, automatic: bool) -> RebalancePlan {
     let running = image.balancing.is_running();
     let mut planned = planned(image, sizes);
-    let mut report =
-        RebalancePlan { running, automatic, moves_left: planned.len(), ..RebalancePlan::default() };
+    let mut report = RebalancePlan {
+        running,
+        automatic,
+        moves_left: planned.len(),
+        ..RebalancePlan::default()
+    };
     report.cancelled = image.balancing.state == RebalanceState::Cancelled;
     let mut shares = empty_shares(image);
     for (at, topic, entry) in image.partitions() {
-        let (bytes, from, to) = (sizes.get(&at).copied().unwrap_or(0), target(entry), planned.remove(&at));
-        let leader = to.as_ref().map_or(entry.preferred(), |to| to.first().copied());
+        let (bytes, from, to) = (
+            sizes.get(&at).copied().unwrap_or(0),
+            target(entry),
+            planned.remove(&at),
+        );
+        let leader = to
+            .as_ref()
+            .map_or(entry.preferred(), |to| to.first().copied());
         for id in &entry.replicas {
             shares.entry(*id).and_modify(|share| {
                 share.replicas += 1;
@@ -42,7 +52,10 @@ pub fn report(image: &Image, sizes: &Sizes, risks: &Risks, automatic: bool) -> R
         report.moves_in_flight += usize::from(entry.is_moving());
         if entry.placement.is_pinned() {
             report.pinned += 1;
-            let is_listed = report.pinned_topics.last().is_some_and(|last| last == topic.name.as_str());
+            let is_listed = report
+                .pinned_topics
+                .last()
+                .is_some_and(|last| last == topic.name.as_str());
             if !is_listed && report.pinned_topics.len() < TOPICS_SHOWN_MAX {
                 report.pinned_topics.push(topic.name.to_string());
             }
@@ -57,21 +70,34 @@ pub fn report(image: &Image, sizes: &Sizes, risks: &Risks, automatic: bool) -> R
             });
         }
     }
-    let is_last_step = running && report.moves_left + report.moves_in_flight == 0 && leaders_away(image) > 0;
+    let is_last_step =
+        running && report.moves_left + report.moves_in_flight == 0 && leaders_away(image) > 0;
     report.waiting_for = obstacle(image)
-        .or_else(|| risks.disk_full.first().map(|id| format!("the disk of broker {id} is full")))
-        .or_else(|| is_last_step.then(|| "leadership is returning to the preferred replicas".to_owned()));
+        .or_else(|| {
+            risks
+                .disk_full
+                .first()
+                .map(|id| format!("the disk of broker {id} is full"))
+        })
+        .or_else(|| {
+            is_last_step.then(|| "leadership is returning to the preferred replicas".to_owned())
+        });
     report.brokers = shares.into_values().collect();
     report
 }
 
 fn planned(image: &Image, sizes: &Sizes) -> BTreeMap<TopicPartition, Vec<BrokerId>> {
     if image.balancing.is_running() && image.balancing.round > 0 {
-        let stored =
-            image.partitions().filter_map(|(at, _, entry)| Some((at, entry.placement.planned()?.to_vec())));
+        let stored = image
+            .partitions()
+            .filter_map(|(at, _, entry)| Some((at, entry.placement.planned()?.to_vec())));
         return stored.collect();
     }
-    plan(image, sizes).moves.into_iter().map(|planned| (planned.partition, planned.to)).collect()
+    plan(image, sizes)
+        .moves
+        .into_iter()
+        .map(|planned| (planned.partition, planned.to))
+        .collect()
 }
 
 fn empty_shares(image: &Image) -> BTreeMap<BrokerId, BrokerShare> {

@@ -18,14 +18,26 @@ pub(super) fn for_leaders(layout: &mut Layout) -> bool {
     let mut brokers: Vec<_> = (0..layout.brokers()).collect();
     brokers.sort_by_key(|broker| leads(layout, *broker));
     let mean = layout.parts.len() / brokers.len().max(1);
-    for (from, to) in brokers.iter().rev().flat_map(|from| brokers.iter().map(move |to| (*from, *to))) {
+    for (from, to) in brokers
+        .iter()
+        .rev()
+        .flat_map(|from| brokers.iter().map(move |to| (*from, *to)))
+    {
         let (most, least) = (leads(layout, from), leads(layout, to));
         if most < least + 2 {
             continue;
         }
         let mut led = movable(layout, (from, to), true);
-        let mut followed = if led.is_empty() { Vec::new() } else { movable(layout, (to, from), false) };
-        for _ in 0..most.saturating_sub(mean + 1).min(mean.saturating_sub(least)).max(1) {
+        let mut followed = if led.is_empty() {
+            Vec::new()
+        } else {
+            movable(layout, (to, from), false)
+        };
+        for _ in 0..most
+            .saturating_sub(mean + 1)
+            .min(mean.saturating_sub(least))
+            .max(1)
+        {
             let is_exchange = layout.total(Role::Replica, from) <= layout.total(Role::Replica, to);
             if led.is_empty() || (is_exchange && followed.is_empty()) {
                 break;
@@ -45,13 +57,19 @@ pub(super) fn for_leaders(layout: &mut Layout) -> bool {
 /// Returns the parts whose replica can shift, and that the first broker leads or does not lead.
 fn movable(layout: &Layout, pair: (usize, usize), leads: bool) -> Vec<usize> {
     let fits = |part: &usize| {
-        (layout.parts[*part].now.leader == Some(pair.0)) == leads && layout.allows(Role::Replica, *part, pair)
+        (layout.parts[*part].now.leader == Some(pair.0)) == leads
+            && layout.allows(Role::Replica, *part, pair)
     };
     (0..layout.parts.len()).filter(fits).collect()
 }
 
 fn shift_one(layout: &mut Layout, parts: &mut Vec<usize>, pair: (usize, usize)) {
-    let cost = |at: &usize| (layout.harm(Role::Replica, parts[*at], pair), layout.parts[parts[*at]].bytes);
+    let cost = |at: &usize| {
+        (
+            layout.harm(Role::Replica, parts[*at], pair),
+            layout.parts[parts[*at]].bytes,
+        )
+    };
     if let Some(at) = (0..parts.len()).min_by_key(cost) {
         layout.shift(Role::Replica, parts.swap_remove(at), pair);
     }
@@ -65,12 +83,18 @@ pub(super) fn for_bytes(layout: &mut Layout) {
     for _ in 0..SEARCHES_MAX {
         let pairs = (0..brokers).flat_map(|from| (0..brokers).map(move |to| (from, to)));
         let uneven = pairs.filter(|pair| !exhausted.contains(pair));
-        let Some((_, (from, to))) = uneven.filter_map(|pair| Some((gap(layout, pair, mean)?, pair))).max()
+        let Some((_, (from, to))) = uneven
+            .filter_map(|pair| Some((gap(layout, pair, mean)?, pair)))
+            .max()
         else {
             return;
         };
         if exchange(layout, (from, to), mean) {
-            exhausted.retain(|(one, other)| [one, other].iter().all(|broker| ![from, to].contains(broker)));
+            exhausted.retain(|(one, other)| {
+                [one, other]
+                    .iter()
+                    .all(|broker| ![from, to].contains(broker))
+            });
         } else {
             exhausted.insert((from, to));
         }
@@ -81,7 +105,9 @@ pub(super) fn for_bytes(layout: &mut Layout) {
 fn gap(layout: &Layout, (from, to): (usize, usize), mean: u64) -> Option<u64> {
     let (heavy, light) = (layout.bytes[from], layout.bytes[to]);
     let is_outside = heavy > mean + mean / 10 || light < mean - mean / 10;
-    heavy.checked_sub(light).filter(|gap| is_outside && *gap > BYTES_IGNORED.max(mean / 10))
+    heavy
+        .checked_sub(light)
+        .filter(|gap| is_outside && *gap > BYTES_IGNORED.max(mean / 10))
 }
 
 /// Exchanges replicas of a heavy and a light broker, the largest first. Returns whether there were any.
@@ -91,18 +117,30 @@ fn exchange(layout: &mut Layout, (from, to): (usize, usize), mean: u64) -> bool 
     let mut large = offers(layout, (from, to));
     large.sort_by_key(|(_, bytes, _)| Reverse(*bytes));
     for (class, bytes, part) in large {
-        let Some(gap) = gap(layout, (from, to), mean) else { break };
+        let Some(gap) = gap(layout, (from, to), mean) else {
+            break;
+        };
         // An exchange must gain enough for what it copies, and must not just reverse the difference.
         let (least, most) = (bytes.saturating_sub(gap - gap / 4), bytes - bytes / 4);
-        if bytes < BYTES_EXCHANGED_MIN || least > most || !is_offered(layout, class, part, (from, to)) {
+        if bytes < BYTES_EXCHANGED_MIN
+            || least > most
+            || !is_offered(layout, class, part, (from, to))
+        {
             continue;
         }
         let ideal = bytes.saturating_sub(gap / 2).clamp(least, most);
         let is_left = |offer: &&Offer| is_offered(layout, class, offer.2, (to, from));
-        let below = small.range((class, least, 0)..=(class, ideal, usize::MAX)).rev().find(is_left);
-        let above = small.range((class, ideal, 0)..=(class, most, usize::MAX)).find(is_left);
-        if let Some((.., partner)) =
-            below.into_iter().chain(above).min_by_key(|offer| offer.1.abs_diff(ideal))
+        let below = small
+            .range((class, least, 0)..=(class, ideal, usize::MAX))
+            .rev()
+            .find(is_left);
+        let above = small
+            .range((class, ideal, 0)..=(class, most, usize::MAX))
+            .find(is_left);
+        if let Some((.., partner)) = below
+            .into_iter()
+            .chain(above)
+            .min_by_key(|offer| offer.1.abs_diff(ideal))
         {
             layout.shift(Role::Replica, part, (from, to));
             layout.shift(Role::Replica, *partner, (to, from));
@@ -117,9 +155,10 @@ type Offer = (Option<usize>, u64, usize);
 
 fn offers(layout: &Layout, pair: (usize, usize)) -> Vec<Offer> {
     let parts = layout.parts.iter().enumerate();
-    let all =
-        parts.flat_map(|(index, part)| [None, Some(part.topic)].map(|class| (class, part.bytes, index)));
-    all.filter(|(class, _, part)| is_offered(layout, *class, *part, pair)).collect()
+    let all = parts
+        .flat_map(|(index, part)| [None, Some(part.topic)].map(|class| (class, part.bytes, index)));
+    all.filter(|(class, _, part)| is_offered(layout, *class, *part, pair))
+        .collect()
 }
 
 fn is_offered(layout: &Layout, class: Option<usize>, part: usize, pair: (usize, usize)) -> bool {

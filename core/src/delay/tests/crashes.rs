@@ -24,26 +24,43 @@ impl History {
     }
 
     fn publish(&mut self) {
-        let (delay_ms, count) = (self.rng.random_range(0..1_500_u64), self.rng.random_range(1..4_u32));
+        let (delay_ms, count) = (
+            self.rng.random_range(0..1_500_u64),
+            self.rng.random_range(1..4_u32),
+        );
         let now_ms = self.world.wall();
         let schedule = match self.rng.random_bool(0.5) {
             true => Schedule::After(delay_ms),
-            false => Schedule::At { due_ms: now_ms.saturating_add_unsigned(delay_ms), now_ms },
+            false => Schedule::At {
+                due_ms: now_ms.saturating_add_unsigned(delay_ms),
+                now_ms,
+            },
         };
         let keyed_among = self.rng.random_bool(0.7).then_some(self.world.partitions);
         let to = target(self.rng.random_range(0..2));
         let wait = Wait::new(to, At::default(), keyed_among, Some(self.id()), schedule);
         let first = u32::try_from(self.due.len()).unwrap();
         self.world.store(&wait, &numbered(first..first + count));
-        self.due.extend((0..count).map(|_| self.world.now + delay_ms));
+        self.due
+            .extend((0..count).map(|_| self.world.now + delay_ms));
     }
 
     fn cancel(&mut self) {
         let first = Some(self.id());
         let second = Some(self.id()).filter(|_| self.rng.random_bool(0.9));
-        let (results, numbers) = self.world.cancel(&[(TOPIC, first), (TOPIC, second), (TOPIC, first)]);
-        assert_eq!(results.iter().map(|result| result.records).sum::<u64>(), numbers.len() as u64);
-        assert!(numbers.into_iter().all(|number| self.cancelled.insert(number)), "cancelled twice");
+        let (results, numbers) =
+            self.world
+                .cancel(&[(TOPIC, first), (TOPIC, second), (TOPIC, first)]);
+        assert_eq!(
+            results.iter().map(|result| result.records).sum::<u64>(),
+            numbers.len() as u64
+        );
+        assert!(
+            numbers
+                .into_iter()
+                .all(|number| self.cancelled.insert(number)),
+            "cancelled twice"
+        );
     }
 
     /// A delivery fails, and its requests may arrive all the same.
@@ -52,7 +69,9 @@ impl History {
         if !late.unsent.is_empty() {
             self.world.end_flight(index, Outcome::Failed);
             late.is_orphan = true;
-            self.world.flights.extend(self.rng.random_bool(0.5).then_some(late));
+            self.world
+                .flights
+                .extend(self.rng.random_bool(0.5).then_some(late));
         }
     }
 
@@ -81,20 +100,47 @@ fn every_record_is_stored_once_unless_it_was_counted_as_cancelled() {
     let (filler, mut repeats, mut claimed_moves, mut cancellations) = (filler(), 0, 0, 0);
     for seed in 0..500 {
         let (world, rng) = (World::new(), StdRng::seed_from_u64(seed));
-        let mut history = History { world, rng, due: Vec::new(), cancelled: BTreeSet::new() };
+        let mut history = History {
+            world,
+            rng,
+            due: Vec::new(),
+            cancelled: BTreeSet::new(),
+        };
         history.world.partitions = 2;
         (0..400).for_each(|_| history.event(&filler));
-        let History { mut world, due, cancelled, .. } = history;
+        let History {
+            mut world,
+            due,
+            cancelled,
+            ..
+        } = history;
         world.finish();
         let mut stored = world.numbers();
         stored.sort_unstable();
         let all = 0..u32::try_from(due.len()).unwrap();
-        assert_eq!(stored, all.filter(|it| !cancelled.contains(it)).collect::<Vec<_>>(), "seed {seed}");
-        assert!(world.published.iter().all(|(_, it, at)| *at >= due[*it as usize]), "seed {seed}: too early");
-        assert_eq!(world.later.pending().bytes_by_topic().len(), 0, "seed {seed}");
+        assert_eq!(
+            stored,
+            all.filter(|it| !cancelled.contains(it)).collect::<Vec<_>>(),
+            "seed {seed}"
+        );
+        assert!(
+            world
+                .published
+                .iter()
+                .all(|(_, it, at)| *at >= due[*it as usize]),
+            "seed {seed}: too early"
+        );
+        assert_eq!(
+            world.later.pending().bytes_by_topic().len(),
+            0,
+            "seed {seed}"
+        );
         repeats += world.repeats;
         claimed_moves += world.claimed_moves;
         cancellations += cancelled.len();
     }
-    assert!(repeats > 500 && claimed_moves > 500 && cancellations > 500, "the histories are too tame");
+    assert!(
+        repeats > 500 && claimed_moves > 500 && cancellations > 500,
+        "the histories are too tame"
+    );
 }

@@ -13,7 +13,10 @@ use uuid::Uuid;
 pub(super) const TOPIC: TopicId = TopicId(Uuid::from_u128(7));
 
 pub(super) fn target(partition: u32) -> TopicPartition {
-    TopicPartition { topic: TOPIC, partition }
+    TopicPartition {
+        topic: TOPIC,
+        partition,
+    }
 }
 
 /// Returns records whose keys and values are these numbers.
@@ -26,7 +29,9 @@ pub(super) fn numbered(numbers: impl IntoIterator<Item = u32>) -> Batch {
 }
 
 pub(super) fn numbers(batch: &Batch) -> impl Iterator<Item = u32> {
-    batch.records().map(|record| u32::from_le_bytes(record.value.try_into().unwrap()))
+    batch
+        .records()
+        .map(|record| u32::from_le_bytes(record.value.try_into().unwrap()))
 }
 
 /// Returns a megabyte that is not pending.
@@ -89,7 +94,10 @@ impl World {
     /// Publishes one record, whose id is its number.
     pub(super) fn publish(&mut self, to: u32, number: u32, schedule: Schedule) {
         let id = Some(Uuid::from_u128(number.into()));
-        self.store(&Wait::new(target(to), At::default(), None, id, schedule), &numbered([number]));
+        self.store(
+            &Wait::new(target(to), At::default(), None, id, schedule),
+            &numbered([number]),
+        );
     }
 
     pub(super) fn store(&mut self, what: &Wait, records: &Batch) {
@@ -110,7 +118,9 @@ impl World {
     pub(super) fn restart(&mut self) {
         self.terms += 1;
         (self.later, self.learned) = (Delays::new(Uuid::from_u128(self.terms << 100)), 0);
-        self.flights.iter_mut().for_each(|flight| flight.is_orphan = true);
+        self.flights
+            .iter_mut()
+            .for_each(|flight| flight.is_orphan = true);
         self.learn(true);
     }
 
@@ -118,7 +128,12 @@ impl World {
         let one = |offset: Offset| {
             assert!(offset >= self.start, "{offset} was trimmed");
             let entry = &self.log[self.log.partition_point(|(base, ..)| *base <= offset) - 1];
-            Waiting::of(&records(entry).find(|record| record.offset == offset).unwrap()).unwrap()
+            Waiting::of(
+                &records(entry)
+                    .find(|record| record.offset == offset)
+                    .unwrap(),
+            )
+            .unwrap()
         };
         offsets.into_iter().map(one).collect()
     }
@@ -127,11 +142,23 @@ impl World {
     pub(super) fn step(&mut self, actions_max: usize, accepts: bool) {
         self.learn(false);
         let layout = Some((self.partitions, Partitioner::Crc32c));
-        for action in self.later.step(self.now, |_| layout).into_iter().take(actions_max) {
+        for action in self
+            .later
+            .step(self.now, |_| layout)
+            .into_iter()
+            .take(actions_max)
+        {
             match action {
                 Action::Deliver(claim) => {
-                    let unsent = batches(&claim, &self.read(claim.offsets.clone())).into_iter().collect();
-                    self.flights.push(Flight { claim, unsent, is_logged: false, is_orphan: false });
+                    let unsent = batches(&claim, &self.read(claim.offsets.clone()))
+                        .into_iter()
+                        .collect();
+                    self.flights.push(Flight {
+                        claim,
+                        unsent,
+                        is_logged: false,
+                        is_orphan: false,
+                    });
                 }
                 Action::Claim(_) | Action::Move(_) if !accepts => {}
                 Action::Claim(claims) => self.append(intents(&claims)),
@@ -175,19 +202,27 @@ impl World {
             self.repeats += 1;
             return epoch == producer.epoch && batch.count() <= count;
         }
-        self.producers.insert((partition, producer.id), (producer.epoch, batch.count()));
-        self.published.extend(numbers(batch).map(|number| (partition, number, self.now)));
+        self.producers
+            .insert((partition, producer.id), (producer.epoch, batch.count()));
+        self.published
+            .extend(numbers(batch).map(|number| (partition, number, self.now)));
         true
     }
 
     /// Returns the results, and the numbers of the cancelled records.
-    pub(super) fn cancel(&mut self, requests: &[(TopicId, Option<Uuid>)]) -> (Vec<Cancelled>, Vec<u32>) {
+    pub(super) fn cancel(
+        &mut self,
+        requests: &[(TopicId, Option<Uuid>)],
+    ) -> (Vec<Cancelled>, Vec<u32>) {
         self.learn(false);
         let (offsets, results) = self.later.cancel(requests);
         let waiting = self.read(offsets.clone());
         self.append(done(&offsets, None));
         self.learn(false);
-        (results, waiting.iter().flat_map(|it| numbers(&it.records)).collect())
+        (
+            results,
+            waiting.iter().flat_map(|it| numbers(&it.records)).collect(),
+        )
     }
 
     /// Does everything that is due. Deliveries fail unless `takes` accepts their partition.
@@ -220,11 +255,17 @@ impl World {
     }
 
     pub(super) fn numbers(&self) -> Vec<u32> {
-        self.published.iter().map(|(_, number, _)| *number).collect()
+        self.published
+            .iter()
+            .map(|(_, number, _)| *number)
+            .collect()
     }
 
     pub(super) fn log_bytes(&self) -> usize {
-        let kept = self.log.iter().filter(|(base, _, batch)| base + u64::from(batch.count()) > self.start);
+        let kept = self
+            .log
+            .iter()
+            .filter(|(base, _, batch)| base + u64::from(batch.count()) > self.start);
         kept.map(|(.., batch)| batch.bytes().len()).sum()
     }
 }

@@ -8,11 +8,18 @@ const NONE: [u32; 0] = [];
 const SESSION_MS: u64 = 10_000;
 
 fn id(name: &str) -> MemberId {
-    (GroupId::try_from("g").unwrap(), ConsumerId::try_from(name).unwrap())
+    (
+        GroupId::try_from("g").unwrap(),
+        ConsumerId::try_from(name).unwrap(),
+    )
 }
 
 fn join_request(name: &str, owned: &[u32]) -> Request {
-    let topic = Subscribed { name: TopicName::try_from("t").unwrap(), topic: TOPIC, owned: owned.to_vec() };
+    let topic = Subscribed {
+        name: TopicName::try_from("t").unwrap(),
+        topic: TOPIC,
+        owned: owned.to_vec(),
+    };
     Request::Join {
         member: id(name),
         protocol: "range".to_owned(),
@@ -34,7 +41,11 @@ struct World {
 impl World {
     fn begin(&mut self, request: Request) -> Vec<Action> {
         self.tickets += 1;
-        self.members.step(self.now, Input::Request(Ticket(self.tickets), request), |_| Some(2))
+        self.members.step(
+            self.now,
+            Input::Request(Ticket(self.tickets), request),
+            |_| Some(2),
+        )
     }
 
     fn complete(&mut self, mut actions: Vec<Action>) -> Result<Reply, MemberError> {
@@ -50,14 +61,20 @@ impl World {
     }
 
     fn coordinate(&mut self, request: GroupRequest) -> Result<GroupReply, GroupError> {
-        let mut input = coordinator::Input::Request { ticket: Ticket(1), request };
+        let mut input = coordinator::Input::Request {
+            ticket: Ticket(1),
+            request,
+        };
         loop {
             for action in self.groups.step(self.now, input) {
                 if let coordinator::Action::Reply { result, .. } = action {
                     return result;
                 }
             }
-            input = coordinator::Input::Settled { sure: true, snapshot_at: None };
+            input = coordinator::Input::Settled {
+                sure: true,
+                snapshot_at: None,
+            };
         }
     }
 
@@ -68,16 +85,38 @@ impl World {
 
     /// Returns the generation and the partitions.
     fn join(&mut self, name: &str, owned: &[u32]) -> (i32, Vec<u32>) {
-        let Ok(Reply::Joined(generation)) = self.request(join_request(name, owned)) else { panic!("{name}") };
-        (generation, self.members.assignment(&id(name), generation).unwrap().topics.remove(0).1)
+        let Ok(Reply::Joined(generation)) = self.request(join_request(name, owned)) else {
+            panic!("{name}")
+        };
+        (
+            generation,
+            self.members
+                .assignment(&id(name), generation)
+                .unwrap()
+                .topics
+                .remove(0)
+                .1,
+        )
     }
 
     fn heartbeat(&mut self, name: &str, generation: i32) -> Result<Reply, MemberError> {
-        self.request(Request::Heartbeat { member: id(name), generation })
+        self.request(Request::Heartbeat {
+            member: id(name),
+            generation,
+        })
     }
 
     fn commit(&mut self, name: &str, generation: i32, partition: u32) -> Result<(), GroupError> {
-        let ((group, consumer), offsets) = (id(name), vec![(TopicPartition { topic: TOPIC, partition }, 5)]);
+        let ((group, consumer), offsets) = (
+            id(name),
+            vec![(
+                TopicPartition {
+                    topic: TOPIC,
+                    partition,
+                },
+                5,
+            )],
+        );
         match self.request(Request::Commit {
             transaction: None,
             group,
@@ -100,8 +139,14 @@ fn a_revoked_partition_moves_only_after_its_owner_joins_without_it() {
     assert_eq!(world.join("b", &[]).1, NONE);
     assert_eq!(world.heartbeat("a", first), Err(MemberError::Rejoin));
     let (second, kept) = world.join("a", &[0, 1]);
-    assert_eq!(world.heartbeat("a", first), Err(MemberError::StaleGeneration));
-    assert_eq!(world.members.assignment(&id("a"), first), Err(MemberError::StaleGeneration));
+    assert_eq!(
+        world.heartbeat("a", first),
+        Err(MemberError::StaleGeneration)
+    );
+    assert_eq!(
+        world.members.assignment(&id("a"), first),
+        Err(MemberError::StaleGeneration)
+    );
     assert_eq!(world.heartbeat("a", second), Err(MemberError::Rejoin));
     assert_eq!(world.join("b", &[]).1, NONE, "a heartbeat gave it away");
     assert_eq!(world.commit("a", second, 1 - kept[0]), Ok(()));
@@ -116,10 +161,19 @@ fn a_commit_from_before_a_partition_was_lost_and_regained_is_fenced() {
     world.join("b", &[]);
     let lost = 1 - world.join("a", &[]).1[0];
     world.join("b", &[]);
-    assert_eq!(world.request(Request::Leave { member: id("b") }), Ok(Reply::Done));
+    assert_eq!(
+        world.request(Request::Leave { member: id("b") }),
+        Ok(Reply::Done)
+    );
     let (new, _) = world.join("a", &[]);
     assert_eq!(world.commit("a", old, lost), Err(GroupError::Fenced));
-    assert_eq!((world.commit("a", old, 1 - lost), world.commit("a", new, lost)), (Ok(()), Ok(())));
+    assert_eq!(
+        (
+            world.commit("a", old, 1 - lost),
+            world.commit("a", new, lost)
+        ),
+        (Ok(()), Ok(()))
+    );
 }
 
 #[test]
@@ -160,7 +214,10 @@ fn a_member_whose_session_ended_learns_that_its_partitions_are_lost() {
     assert_eq!(world.heartbeat("a", generation), Err(MemberError::Unknown));
     assert_eq!(world.join("a", &[]).1, [0, 1]);
     world.now += SESSION_MS;
-    assert_eq!(world.request(join_request("a", &[0, 1])), Err(MemberError::Unknown));
+    assert_eq!(
+        world.request(join_request("a", &[0, 1])),
+        Err(MemberError::Unknown)
+    );
     assert_eq!(
         world.join("a", &[0, 1]).1,
         [0, 1],
@@ -172,7 +229,10 @@ fn a_member_whose_session_ended_learns_that_its_partitions_are_lost() {
 fn a_slow_heartbeat_does_not_undo_a_later_join() {
     let mut world = World::default();
     let (old, _) = world.join("a", &[]);
-    let slow = world.begin(Request::Heartbeat { member: id("a"), generation: old });
+    let slow = world.begin(Request::Heartbeat {
+        member: id("a"),
+        generation: old,
+    });
     world.join("b", &[]);
     let (new, _) = world.join("a", &[]);
     assert_eq!(world.complete(slow), Err(MemberError::Rejoin));
@@ -198,27 +258,37 @@ fn a_topic_that_a_join_omits_is_left_and_members_are_bounded_in_time_and_number(
     assert!(world.members.members.len() <= MEMBERS_MAX + 1);
     world.now += REMEMBERED_MS_MIN;
     assert_eq!(world.heartbeat("a", 0), Err(MemberError::Rejoin));
-    let Members { members, expiries, pending } = &world.members;
+    let Members {
+        members,
+        expiries,
+        pending,
+    } = &world.members;
     assert!(members.is_empty() && expiries.is_empty() && pending.is_empty());
 }
 
 #[test]
 fn a_second_process_of_a_static_member_fences_the_first_at_every_broker() {
-    let process =
-        |number| crate::group::kafka::new_member_id("", Some("pod"), Uuid::from_u128(number)).unwrap();
+    let process = |number| {
+        crate::group::kafka::new_member_id("", Some("pod"), Uuid::from_u128(number)).unwrap()
+    };
     let (old, new, mut world) = (process(1), process(2), World::default());
     let mut start = |id: &ConsumerId| {
         let mut request = join_request(id.as_str(), &[]);
         if let Request::Join { options, .. } = &mut request {
             options.is_new = true;
         }
-        let Ok(Reply::Joined(generation)) = world.request(request) else { panic!("{id}") };
+        let Ok(Reply::Joined(generation)) = world.request(request) else {
+            panic!("{id}")
+        };
         generation
     };
     let (first, second) = (start(&old), start(&new));
     let fenced = Err(GroupError::TakenOver.into());
     assert_eq!(world.heartbeat(old.as_str(), first), fenced);
-    assert_eq!(world.commit(old.as_str(), first, 0), Err(GroupError::TakenOver));
+    assert_eq!(
+        world.commit(old.as_str(), first, 0),
+        Err(GroupError::TakenOver)
+    );
     assert_eq!(world.request(join_request(old.as_str(), &[])), fenced);
     assert_eq!(world.heartbeat(new.as_str(), second), Ok(Reply::Done));
     world.members = Members::default();
@@ -232,7 +302,9 @@ fn heartbeats_do_not_keep_a_member_that_does_not_join_again_within_its_rebalance
     if let Request::Join { options, .. } = &mut request {
         options.rebalance_ms = Some(SESSION_MS / 2);
     }
-    let Ok(Reply::Joined(generation)) = world.request(request) else { panic!() };
+    let Ok(Reply::Joined(generation)) = world.request(request) else {
+        panic!()
+    };
     world.join("b", &[]);
     assert_eq!(world.heartbeat("a", generation), Err(MemberError::Rejoin));
     world.now += SESSION_MS / 2;

@@ -27,7 +27,11 @@ impl Default for LogSize {
 
 impl LogSize {
     pub(super) fn with(spare: usize) -> Self {
-        Self { bytes: 0, spare, bound: spare }
+        Self {
+            bytes: 0,
+            spare,
+            bound: spare,
+        }
     }
 
     /// Notes a record of the log.
@@ -57,7 +61,10 @@ fn size(key: &[u8], value: Option<&[u8]>) -> usize {
 }
 
 fn size_of_all(records: &[Record]) -> usize {
-    records.iter().map(|(key, value)| size(key, value.as_deref())).sum()
+    records
+        .iter()
+        .map(|(key, value)| size(key, value.as_deref()))
+        .sum()
 }
 
 impl Groups {
@@ -65,10 +72,21 @@ impl Groups {
     pub(super) fn snapshot(&self, now: Mono) -> Vec<Record> {
         let mut all = vec![records::of_epochs(self.epochs)];
         // What is understood by now goes behind what was not then.
-        all.extend(self.foreign.iter().map(|(key, value)| (key.clone(), Some(value.clone()))));
-        let groups = self.groups.iter().filter(|(_, membership)| !membership.is_empty());
+        all.extend(
+            self.foreign
+                .iter()
+                .map(|(key, value)| (key.clone(), Some(value.clone()))),
+        );
+        let groups = self
+            .groups
+            .iter()
+            .filter(|(_, membership)| !membership.is_empty());
         all.extend(groups.map(|(group, membership)| records::of_group(group, Some(membership))));
-        all.extend(self.rebalances.iter().flat_map(|(group, rebalance)| rebalance.snapshot(group)));
+        all.extend(
+            self.rebalances
+                .iter()
+                .flat_map(|(group, rebalance)| rebalance.snapshot(group)),
+        );
         all.extend(self.positions.all());
         all.extend(self.work.all(now));
         all.extend(self.redrives.all());

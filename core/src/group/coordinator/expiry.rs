@@ -35,11 +35,15 @@ impl Expiry {
 
     /// Resets a group's idle time, also while expiry is disabled. Returns the record that says so.
     pub(super) fn note_use(&mut self, group: &GroupId) -> Option<Record> {
-        self.idle_ms.remove(group).map(|_| records::of_idle_time(group, None))
+        self.idle_ms
+            .remove(group)
+            .map(|_| records::of_idle_time(group, None))
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = Record> {
-        self.idle_ms.iter().map(|(group, idle_ms)| records::of_idle_time(group, Some(*idle_ms)))
+        self.idle_ms
+            .iter()
+            .map(|(group, idle_ms)| records::of_idle_time(group, Some(*idle_ms)))
     }
 }
 
@@ -50,9 +54,14 @@ impl Groups {
     }
 
     pub(super) fn expire_groups(&mut self, now: Mono) {
-        let Some(limit_ms) = self.expiry.limit_ms else { return };
+        let Some(limit_ms) = self.expiry.limit_ms else {
+            return;
+        };
         let step_ms = (limit_ms / 8).clamp(1, STEP_MS_MAX);
-        let has_level = self.work.image().is_some_and(|image| image.feature_level >= EXPIRY_LEVEL);
+        let has_level = self
+            .work
+            .image()
+            .is_some_and(|image| image.feature_level >= EXPIRY_LEVEL);
         if now < self.expiry.step_began + step_ms || !has_level {
             return;
         }
@@ -62,8 +71,9 @@ impl Groups {
         // A work queue promises that no job is forgotten, and a Subscription would start it again from its first record.
         let queues: BTreeSet<&GroupId> = self.work.groups().collect();
         let mut candidates = self.positions.groups();
-        let has_members =
-            |group: &GroupId| self.groups.contains_key(group) || self.rebalances.contains_key(group);
+        let has_members = |group: &GroupId| {
+            self.groups.contains_key(group) || self.rebalances.contains_key(group)
+        };
         candidates.retain(|group| !has_members(group) && !queues.contains(group));
         for group in candidates {
             let idle_ms = before.get(&group).map_or(0, |idle_ms| idle_ms + step_ms);
@@ -71,15 +81,26 @@ impl Groups {
                 expired.insert(group);
             } else {
                 before.remove(&group);
-                self.next.records.push(records::of_idle_time(&group, Some(idle_ms)));
+                self.next
+                    .records
+                    .push(records::of_idle_time(&group, Some(idle_ms)));
                 self.expiry.idle_ms.insert(group, idle_ms);
             }
         }
-        self.next.records.extend(before.keys().map(|group| records::of_idle_time(group, None)));
+        self.next.records.extend(
+            before
+                .keys()
+                .map(|group| records::of_idle_time(group, None)),
+        );
 
         let gone = |group: &GroupId| expired.contains(group);
-        self.next.records.extend(self.positions.forget(|reader, _| reader.group().is_some_and(gone)));
-        self.next.records.extend(self.redrives.forget(|id| gone(&id.group)));
+        self.next.records.extend(
+            self.positions
+                .forget(|reader, _| reader.group().is_some_and(gone)),
+        );
+        self.next
+            .records
+            .extend(self.redrives.forget(|id| gone(&id.group)));
         self.next.expired.extend(expired);
     }
 }

@@ -3,7 +3,9 @@
 use super::Groups;
 use crate::Mono;
 use crate::group::kafka::rebalance::Group;
-use crate::group::kafka::{CONSUMER, Heartbeat, Join, Operation, Outcome, Partitions, Summary, split};
+use crate::group::kafka::{
+    CONSUMER, Heartbeat, Join, Operation, Outcome, Partitions, Summary, split,
+};
 use crate::group::records::{Key, Position};
 use crate::group::{GroupError, GroupReply, Reader};
 use crate::ids::{ConsumerId, GroupId, TopicId};
@@ -19,19 +21,27 @@ impl Groups {
         let done = |()| Outcome::Done;
         let outcome = match operation {
             Operation::Join(join) => self.join_to_assign(now, group, join),
-            Operation::AwaitJoin(id) => self.assigning(group, &id).and_then(|it| it.await_join(now, &id)),
-            Operation::Sync(id, generation, shares) => {
-                self.assigning(group, &id).and_then(|it| it.sync(now, (&id, generation), shares))
-            }
-            Operation::Heartbeat(id, generation) => {
-                self.assigning(group, &id).and_then(|it| it.heartbeat(now, (&id, generation))).map(done)
-            }
+            Operation::AwaitJoin(id) => self
+                .assigning(group, &id)
+                .and_then(|it| it.await_join(now, &id)),
+            Operation::Sync(id, generation, shares) => self
+                .assigning(group, &id)
+                .and_then(|it| it.sync(now, (&id, generation), shares)),
+            Operation::Heartbeat(id, generation) => self
+                .assigning(group, &id)
+                .and_then(|it| it.heartbeat(now, (&id, generation)))
+                .map(done),
             Operation::Leave(id) => self.remove_member(now, group, &id).map(done),
             Operation::Subscription(id) => {
-                let stored = self.groups.get(group).and_then(|membership| membership.subscription(&id));
+                let stored = self
+                    .groups
+                    .get(group)
+                    .and_then(|membership| membership.subscription(&id));
                 Ok(Outcome::Subscription(stored.unwrap_or_default()))
             }
-            Operation::ConsumerHeartbeat(heartbeat) => self.consumer_heartbeat(now, group, heartbeat),
+            Operation::ConsumerHeartbeat(heartbeat) => {
+                self.consumer_heartbeat(now, group, heartbeat)
+            }
             Operation::DeleteOffsets(partitions) => self.delete_offsets(group, &partitions),
         };
         self.note_change(group);
@@ -40,7 +50,10 @@ impl Groups {
 
     /// Returns a group whose members assign. [`GroupError::Polls`] says that the coordinator assigns to this member.
     fn assigning(&mut self, group: &GroupId, id: &ConsumerId) -> Result<&mut Group, GroupError> {
-        let is_member = self.groups.get(group).is_some_and(|membership| membership.has(&split(id).0));
+        let is_member = self
+            .groups
+            .get(group)
+            .is_some_and(|membership| membership.has(&split(id).0));
         self.rebalances.get_mut(group).ok_or(if is_member {
             GroupError::Polls
         } else {
@@ -48,7 +61,12 @@ impl Groups {
         })
     }
 
-    fn join_to_assign(&mut self, now: Mono, group: &GroupId, join: Join) -> Result<Outcome, GroupError> {
+    fn join_to_assign(
+        &mut self,
+        now: Mono,
+        group: &GroupId,
+        join: Join,
+    ) -> Result<Outcome, GroupError> {
         if self.groups.contains_key(group) {
             return Err(GroupError::Polls);
         }
@@ -58,10 +76,18 @@ impl Groups {
         if self.work.is_paused(group) {
             return Err(GroupError::Paused);
         }
-        self.rebalances.entry(group.clone()).or_default().join(now, join)
+        self.rebalances
+            .entry(group.clone())
+            .or_default()
+            .join(now, join)
     }
 
-    fn remove_member(&mut self, now: Mono, group: &GroupId, id: &ConsumerId) -> Result<(), GroupError> {
+    fn remove_member(
+        &mut self,
+        now: Mono,
+        group: &GroupId,
+        id: &ConsumerId,
+    ) -> Result<(), GroupError> {
         let Some(membership) = self.groups.get_mut(group) else {
             return self.assigning(group, id)?.leave(now, id);
         };
@@ -72,7 +98,11 @@ impl Groups {
         if !membership.has(&name) {
             return Err(GroupError::UnknownMember);
         }
-        if membership.topics.keys().any(|topic| membership.is_anothers((&name, process.as_deref()), *topic)) {
+        if membership
+            .topics
+            .keys()
+            .any(|topic| membership.is_anothers((&name, process.as_deref()), *topic))
+        {
             return Err(GroupError::TakenOver);
         }
         membership.leave((&name, None), None, &mut self.epochs);
@@ -89,12 +119,24 @@ impl Groups {
             return Err(GroupError::ClientAssigned);
         }
         // The member's broker may not know of a deletion yet.
-        heartbeat.topics.retain(|(topic, _)| !self.deleted.contains(topic));
-        heartbeat.topics.iter().try_for_each(|(topic, _)| self.work.admit_consumer(group, *topic))?;
-        self.groups.entry(group.clone()).or_default().heartbeat(now, &heartbeat, &mut self.epochs)
+        heartbeat
+            .topics
+            .retain(|(topic, _)| !self.deleted.contains(topic));
+        heartbeat
+            .topics
+            .iter()
+            .try_for_each(|(topic, _)| self.work.admit_consumer(group, *topic))?;
+        self.groups
+            .entry(group.clone())
+            .or_default()
+            .heartbeat(now, &heartbeat, &mut self.epochs)
     }
 
-    fn delete_offsets(&mut self, group: &GroupId, partitions: &Partitions) -> Result<Outcome, GroupError> {
+    fn delete_offsets(
+        &mut self,
+        group: &GroupId,
+        partitions: &Partitions,
+    ) -> Result<Outcome, GroupError> {
         match self.summary(group) {
             Some(summary) if summary.kind != CONSUMER => return Err(GroupError::NotEmpty),
             None if self.positions.of(group).is_empty() => return Err(GroupError::NotFound),
@@ -102,12 +144,20 @@ impl Groups {
         }
         let topics: BTreeSet<TopicId> = partitions.iter().map(|(topic, _)| *topic).collect();
         let is_read = |topic| {
-            self.rebalances.get(group).map_or_else(|| self.reads(group, topic), |it| it.may_read(topic))
+            self.rebalances
+                .get(group)
+                .map_or_else(|| self.reads(group, topic), |it| it.may_read(topic))
         };
-        let is_in_use = |topic: &TopicId| is_read(*topic) || self.work.is_in_use(group, Some(*topic));
+        let is_in_use =
+            |topic: &TopicId| is_read(*topic) || self.work.is_in_use(group, Some(*topic));
         let in_use: BTreeSet<TopicId> = topics.into_iter().filter(is_in_use).collect();
-        for (topic, partition) in partitions.iter().filter(|(topic, _)| !in_use.contains(topic)) {
-            self.next.records.extend(self.work.forget_one(&(group.clone(), *topic), *partition));
+        for (topic, partition) in partitions
+            .iter()
+            .filter(|(topic, _)| !in_use.contains(topic))
+        {
+            self.next
+                .records
+                .extend(self.work.forget_one(&(group.clone(), *topic), *partition));
             self.next.records.extend(self.positions.remove(&Position(
                 Reader::Group(group.clone()),
                 *topic,
@@ -120,24 +170,36 @@ impl Groups {
     /// Returns a group, if it has members.
     pub(super) fn summary(&self, group: &GroupId) -> Option<Summary> {
         let assigned = || self.groups.get(group).map(super::Membership::summary);
-        self.rebalances.get(group).map(Group::summary).or_else(assigned)
+        self.rebalances
+            .get(group)
+            .map(Group::summary)
+            .or_else(assigned)
     }
 
     /// Returns whether members may be reading a topic. Where members assign, that is true of every topic.
     pub(super) fn reads(&self, group: &GroupId, topic: TopicId) -> bool {
         self.rebalances.contains_key(group)
-            || self.groups.get(group).is_some_and(|membership| membership.topics.contains_key(&topic))
+            || self
+                .groups
+                .get(group)
+                .is_some_and(|membership| membership.topics.contains_key(&topic))
     }
 
     /// Replays a record of a group whose members assign, and returns whether it was understood.
     pub(super) fn replay_rebalance(&mut self, key: Key, value: Option<&[u8]>) -> bool {
-        let (Key::Rebalance(name) | Key::Member(name, _)) = key.clone() else { return false };
+        let (Key::Rebalance(name) | Key::Member(name, _)) = key.clone() else {
+            return false;
+        };
         let group = self.rebalances.entry(name.clone()).or_default();
         let replayed = match key {
-            Key::Member(_, member) => {
-                value.map(serde_json::from_slice).transpose().map(|value| group.replay_member(member, value))
-            }
-            _ => value.map(serde_json::from_slice).transpose().map(|value| group.replay_header(value)),
+            Key::Member(_, member) => value
+                .map(serde_json::from_slice)
+                .transpose()
+                .map(|value| group.replay_member(member, value)),
+            _ => value
+                .map(serde_json::from_slice)
+                .transpose()
+                .map(|value| group.replay_header(value)),
         };
         if group.is_forgotten() {
             self.rebalances.remove(&name);

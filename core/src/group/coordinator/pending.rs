@@ -40,12 +40,20 @@ impl PendingOffsets {
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = Record> {
-        let ended = self.ended.iter().map(|(key, (number, _))| records::of_ended(key, Some(*number)));
-        self.offsets.iter().map(|(key, pending)| records::of_pending(key, Some(pending))).chain(ended)
+        let ended = self
+            .ended
+            .iter()
+            .map(|(key, (number, _))| records::of_ended(key, Some(*number)));
+        self.offsets
+            .iter()
+            .map(|(key, pending)| records::of_pending(key, Some(pending)))
+            .chain(ended)
     }
 
     pub(super) fn expire(&mut self, now: Mono) -> impl Iterator<Item = Record> {
-        let old = self.ended.extract_if(.., move |_, (_, at)| now >= *at + ENDED_KEPT_MS);
+        let old = self
+            .ended
+            .extract_if(.., move |_, (_, at)| now >= *at + ENDED_KEPT_MS);
         old.map(|(key, _)| records::of_ended(&key, None))
     }
 
@@ -54,8 +62,12 @@ impl PendingOffsets {
         if self.offsets.is_empty() {
             return Vec::new();
         }
-        let dropped = self.offsets.extract_if((at.clone(), 0)..=(at.clone(), u64::MAX), |_, _| true);
-        dropped.map(|(key, _)| records::of_pending(&key, None)).collect()
+        let dropped = self
+            .offsets
+            .extract_if((at.clone(), 0)..=(at.clone(), u64::MAX), |_, _| true);
+        dropped
+            .map(|(key, _)| records::of_pending(&key, None))
+            .collect()
     }
 
     /// Returns the partitions in which a group has pending offsets.
@@ -80,16 +92,27 @@ impl Groups {
         &mut self,
         at: Position,
         finished: Finished,
-        InTransaction { producer_id, number }: InTransaction,
+        InTransaction {
+            producer_id,
+            number,
+        }: InTransaction,
     ) -> Result<GroupReply, GroupError> {
         let group = at.0.group().ok_or(GroupError::NotFound)?;
         let ended = self.pending.ended.get(&(group.clone(), producer_id));
         if ended.is_some_and(|(ended, _)| !number.is_after(*ended)) {
-            return Err(GroupError::Transaction { cause: TransactionError::InvalidState });
+            return Err(GroupError::Transaction {
+                cause: TransactionError::InvalidState,
+            });
         }
         self.work.admit_consumer(group, at.1)?;
-        let (offset, key, pending) = (finished.offset, (at, producer_id), Pending { number, finished });
-        self.next.records.push(records::of_pending(&key, Some(&pending)));
+        let (offset, key, pending) = (
+            finished.offset,
+            (at, producer_id),
+            Pending { number, finished },
+        );
+        self.next
+            .records
+            .push(records::of_pending(&key, Some(&pending)));
         self.pending.offsets.insert(key, pending);
         Ok(GroupReply::Committed { offset })
     }
@@ -98,22 +121,36 @@ impl Groups {
     pub(super) fn end_offsets(&mut self, now: Mono, group: &GroupId, marker: Marker) -> GroupReply {
         let is_ended = |(_, producer_id): &(Position, u64), pending: &mut Pending| {
             *producer_id == marker.producer.id
-                && marker.number.is_none_or(|number| !pending.number.is_after(number))
+                && marker
+                    .number
+                    .is_none_or(|number| !pending.number.is_after(number))
         };
-        let ended: Vec<_> = self.pending.offsets.extract_if(range_of(group), is_ended).collect();
+        let ended: Vec<_> = self
+            .pending
+            .offsets
+            .extract_if(range_of(group), is_ended)
+            .collect();
         for (key, Pending { number, finished }) in ended {
             let Position(_, topic, partition) = key.0;
-            let commits = marker.commits && marker.number == Some(number) && !self.deleted.contains(&topic);
+            let commits =
+                marker.commits && marker.number == Some(number) && !self.deleted.contains(&topic);
             // Workers that have taken the topic over meanwhile keep it.
             if commits && self.leave_work(group, topic, partition).is_ok() {
-                self.next.records.push(self.positions.set(key.0.clone(), finished));
+                self.next
+                    .records
+                    .push(self.positions.set(key.0.clone(), finished));
             }
             self.next.records.push(records::of_pending(&key, None));
         }
         let key = (group.clone(), marker.producer.id);
         let last = self.pending.ended.get(&key).map(|(number, _)| *number);
-        if let Some(number) = marker.number.filter(|number| last.is_none_or(|last| number.is_after(last))) {
-            self.next.records.push(records::of_ended(&key, Some(number)));
+        if let Some(number) = marker
+            .number
+            .filter(|number| last.is_none_or(|last| number.is_after(last)))
+        {
+            self.next
+                .records
+                .push(records::of_ended(&key, Some(number)));
             self.pending.ended.insert(key, (number, now));
         }
         GroupReply::Done

@@ -26,13 +26,25 @@ pub struct Standing {
 }
 
 impl Standing {
-    const UNREAD: Self = Self { committed: -1, queue: None, paused: false };
+    const UNREAD: Self = Self {
+        committed: -1,
+        queue: None,
+        paused: false,
+    };
 
     /// Returns the group's lag in a partition with these ends.
     pub fn lag(&self, ends: &PartitionEnds) -> u64 {
-        let OpenRecords { finished, finished_end, out, .. } = self.queue.unwrap_or_default();
+        let OpenRecords {
+            finished,
+            finished_end,
+            out,
+            ..
+        } = self.queue.unwrap_or_default();
         // A queue also finishes the markers and aborted records after the last job.
-        let unfinished = ends.high_watermark.max(finished_end).saturating_sub(finished);
+        let unfinished = ends
+            .high_watermark
+            .max(finished_end)
+            .saturating_sub(finished);
         // A worker must not be scaled away from its job, even if retention has deleted the record.
         ends.lag(self.committed).min(unfinished).max(out)
     }
@@ -40,35 +52,62 @@ impl Standing {
     /// Returns the offset of the oldest unfinished job, if this is a work queue that has one.
     pub fn oldest_job(&self, ends: &PartitionEnds) -> Option<Offset> {
         let retained = ends.lag(self.committed);
-        (self.queue.is_some() && retained > 0 && self.lag(ends) > 0).then(|| ends.high_watermark - retained)
+        (self.queue.is_some() && retained > 0 && self.lag(ends) > 0)
+            .then(|| ends.high_watermark - retained)
     }
 }
 
 impl GroupDescription {
     /// Returns the group's progress in every partition in which it can have lag.
     pub fn places(&self, image: &Image) -> BTreeMap<TopicPartition, Standing> {
-        let assigned = self.members.iter().flat_map(|member| member.assigned.iter().copied());
+        let assigned = self
+            .members
+            .iter()
+            .flat_map(|member| member.assigned.iter().copied());
         standings(assigned, &self.committed, &self.working_on, Some(image))
     }
 
     /// Returns the group's total lag in these partitions, whether or not it has ever read them.
     pub fn lag<'a>(&self, ends: impl Iterator<Item = &'a PartitionEnds>) -> u64 {
         let known = standings(std::iter::empty(), &self.committed, &self.working_on, None);
-        ends.map(|ends| known.get(&ends.partition).unwrap_or(&Standing::UNREAD).lag(ends)).sum()
+        ends.map(|ends| {
+            known
+                .get(&ends.partition)
+                .unwrap_or(&Standing::UNREAD)
+                .lag(ends)
+        })
+        .sum()
     }
 }
 
 impl Groups {
     /// Returns how far each group has come, as far as is known here: nothing is proven, so this is for metrics only.
     pub fn places(&self) -> Places {
-        let active = self.groups.keys().chain(self.rebalances.keys()).chain(self.work.groups()).cloned();
+        let active = self
+            .groups
+            .keys()
+            .chain(self.rebalances.keys())
+            .chain(self.work.groups())
+            .cloned();
         let groups: BTreeSet<GroupId> = active.chain(self.positions.groups()).collect();
         let of_group = |group: GroupId| {
-            let topics = self.groups.get(&group).into_iter().flat_map(|membership| &membership.topics);
+            let topics = self
+                .groups
+                .get(&group)
+                .into_iter()
+                .flat_map(|membership| &membership.topics);
             let assigned = topics.flat_map(|(topic, sharing)| {
-                sharing.members.values().flat_map(|member| member.assigned.keys()).map(|no| (*topic, *no))
+                sharing
+                    .members
+                    .values()
+                    .flat_map(|member| member.assigned.keys())
+                    .map(|no| (*topic, *no))
             });
-            let members = self.rebalances.get(&group).into_iter().flat_map(|it| it.describe(0, false));
+            let members = self
+                .rebalances
+                .get(&group)
+                .into_iter()
+                .flat_map(|it| it.describe(0, false));
             let assigned = assigned.chain(members.flat_map(|member| member.assigned));
             let (committed, queues) = (self.positions.of(&group), self.work.describe(&group));
             let standings = standings(assigned, &committed, &queues, self.work.image());
@@ -86,25 +125,47 @@ fn standings(
     image: Option<&Image>,
 ) -> BTreeMap<TopicPartition, Standing> {
     let partitions_of = |topic: TopicId| {
-        (0..).take(image.and_then(|image| image.topics.get(&topic)).map_or(0, |entry| entry.partitions.len()))
+        (0..).take(
+            image
+                .and_then(|image| image.topics.get(&topic))
+                .map_or(0, |entry| entry.partitions.len()),
+        )
     };
     // A consumer may stop before it has committed in every partition.
     let topics: BTreeSet<TopicId> = committed.iter().map(|(topic, ..)| *topic).collect();
-    let unread =
-        topics.into_iter().flat_map(|topic| partitions_of(topic).map(move |partition| (topic, partition)));
+    let unread = topics
+        .into_iter()
+        .flat_map(|topic| partitions_of(topic).map(move |partition| (topic, partition)));
     let mut all: BTreeMap<_, _> = assigned
         .chain(unread)
         .map(|(topic, partition)| (TopicPartition { topic, partition }, Standing::UNREAD))
         .collect();
     for &(topic, partition, committed) in committed {
-        all.insert(TopicPartition { topic, partition }, Standing { committed, ..Standing::UNREAD });
+        all.insert(
+            TopicPartition { topic, partition },
+            Standing {
+                committed,
+                ..Standing::UNREAD
+            },
+        );
     }
-    for WorkingOn { topic, partitions, settings, .. } in queues {
+    for WorkingOn {
+        topic,
+        partitions,
+        settings,
+        ..
+    } in queues
+    {
         // Jobs also wait in partitions that no worker has asked for yet.
-        let untouched =
-            partitions_of(*topic).map(|partition| OpenRecords { partition, ..OpenRecords::default() });
+        let untouched = partitions_of(*topic).map(|partition| OpenRecords {
+            partition,
+            ..OpenRecords::default()
+        });
         for queue in untouched.chain(partitions.iter().copied()) {
-            let place = TopicPartition { topic: *topic, partition: queue.partition };
+            let place = TopicPartition {
+                topic: *topic,
+                partition: queue.partition,
+            };
             let standing = all.entry(place).or_insert(Standing::UNREAD);
             (standing.queue, standing.paused) = (Some(queue), settings.paused);
         }
@@ -120,7 +181,10 @@ mod tests {
     const TOPIC: TopicId = TopicId(uuid::Uuid::from_u128(1));
 
     fn ends(log_start: Offset, high_watermark: Offset) -> PartitionEnds {
-        let partition = TopicPartition { topic: TOPIC, partition: 0 };
+        let partition = TopicPartition {
+            topic: TOPIC,
+            partition: 0,
+        };
         PartitionEnds {
             partition,
             leader_epoch: LeaderEpoch(1),
@@ -143,29 +207,73 @@ mod tests {
             // A coordinator of 0.2.0 reports no count.
             (39, Some(0), 0, 60, Some(40)),
         ] {
-            let queue = finished.map(|finished| OpenRecords { finished, ..OpenRecords::default() });
-            let (standing, ends) = (Standing { committed, queue, paused: false }, ends(log_start, 100));
-            assert_eq!((standing.lag(&ends), standing.oldest_job(&ends)), (lag, oldest_job), "{standing:?}");
+            let queue = finished.map(|finished| OpenRecords {
+                finished,
+                ..OpenRecords::default()
+            });
+            let (standing, ends) = (
+                Standing {
+                    committed,
+                    queue,
+                    paused: false,
+                },
+                ends(log_start, 100),
+            );
+            assert_eq!(
+                (standing.lag(&ends), standing.oldest_job(&ends)),
+                (lag, oldest_job),
+                "{standing:?}"
+            );
         }
     }
 
     #[test]
     fn markers_after_the_last_job_do_not_hide_an_unfinished_one() {
-        let queue = Some(OpenRecords { finished: 102, finished_end: 103, ..OpenRecords::default() });
-        assert_eq!(Standing { committed: 49, queue, paused: false }.lag(&ends(0, 100)), 1);
+        let queue = Some(OpenRecords {
+            finished: 102,
+            finished_end: 103,
+            ..OpenRecords::default()
+        });
+        assert_eq!(
+            Standing {
+                committed: 49,
+                queue,
+                paused: false
+            }
+            .lag(&ends(0, 100)),
+            1
+        );
     }
 
     #[test]
     fn a_job_in_flight_counts_after_its_record_is_deleted_and_a_waiting_one_does_not() {
-        let queue = Some(OpenRecords { out: 2, waiting: 3, ..OpenRecords::default() });
-        let (standing, ends) = (Standing { queue, ..Standing::UNREAD }, ends(100, 100));
+        let queue = Some(OpenRecords {
+            out: 2,
+            waiting: 3,
+            ..OpenRecords::default()
+        });
+        let (standing, ends) = (
+            Standing {
+                queue,
+                ..Standing::UNREAD
+            },
+            ends(100, 100),
+        );
         assert_eq!((standing.lag(&ends), standing.oldest_job(&ends)), (2, None));
     }
 
     #[test]
     fn a_partition_that_is_assigned_and_committed_appears_once_with_its_offset() {
-        let all = standings([(TOPIC, 0), (TOPIC, 1)].into_iter(), &[(TOPIC, 1, 7), (TOPIC, 2, 3)], &[], None);
-        let shown: Vec<_> = all.iter().map(|(place, at)| (place.partition, at.committed)).collect();
+        let all = standings(
+            [(TOPIC, 0), (TOPIC, 1)].into_iter(),
+            &[(TOPIC, 1, 7), (TOPIC, 2, 3)],
+            &[],
+            None,
+        );
+        let shown: Vec<_> = all
+            .iter()
+            .map(|(place, at)| (place.partition, at.committed))
+            .collect();
         assert_eq!(shown, [(0, -1), (1, 7), (2, 3)]);
     }
 }

@@ -28,7 +28,9 @@ impl Ledgers {
 
     /// Returns the records that restore all ledgers.
     pub(super) fn all(&self) -> impl Iterator<Item = Record> {
-        self.0.iter().map(|(id, ledger)| records::of_redrive(id, Some(&Change::Whole(ledger.clone()))))
+        self.0
+            .iter()
+            .map(|(id, ledger)| records::of_redrive(id, Some(&Change::Whole(ledger.clone()))))
     }
 
     /// Deletes ledgers, and returns the records for that.
@@ -40,11 +42,21 @@ impl Ledgers {
     /// Deletes the ledgers of deleted dead-letter topics, and drops the intents that publish to deleted topics.
     pub(super) fn drop_topics(&mut self, deleted: &BTreeSet<TopicId>) -> Vec<Record> {
         let mut records = self.forget(|id| deleted.contains(&id.dead_letter_topic));
-        let is_stranded =
-            |ledger: &Ledger| ledger.intent().is_some_and(|intent| deleted.contains(&intent.topic));
-        let ids: Vec<LedgerId> =
-            self.0.iter().filter(|(_, ledger)| is_stranded(ledger)).map(|(id, _)| id.clone()).collect();
-        records.extend(ids.into_iter().map(|id| self.change(id, Some(Change::Abandon))));
+        let is_stranded = |ledger: &Ledger| {
+            ledger
+                .intent()
+                .is_some_and(|intent| deleted.contains(&intent.topic))
+        };
+        let ids: Vec<LedgerId> = self
+            .0
+            .iter()
+            .filter(|(_, ledger)| is_stranded(ledger))
+            .map(|(id, _)| id.clone())
+            .collect();
+        records.extend(
+            ids.into_iter()
+                .map(|id| self.change(id, Some(Change::Abandon))),
+        );
         records
     }
 
@@ -52,13 +64,18 @@ impl Ledgers {
     pub(super) fn export(&self, name_of: impl Fn(TopicId) -> Option<String>) -> Vec<Progress> {
         let mut all = Vec::new();
         for (id, ledger) in &self.0 {
-            let Some(name) = name_of(id.dead_letter_topic) else { continue };
+            let Some(name) = name_of(id.dead_letter_topic) else {
+                continue;
+            };
             all.extend(ledger.marks().iter().map(|(partition, marks)| Progress {
                 topic: name.clone(),
                 partition: *partition,
                 group_id: Some(id.group.clone()),
                 committed: -1,
-                redriven: Some(RedrivenLetters { topic: id.topic.clone(), ranges: marks.clone() }),
+                redriven: Some(RedrivenLetters {
+                    topic: id.topic.clone(),
+                    ranges: marks.clone(),
+                }),
                 ..Progress::default()
             }));
         }
@@ -67,18 +84,28 @@ impl Ledgers {
 }
 
 impl Groups {
-    pub(super) fn redrive(&mut self, id: LedgerId, operation: Operation) -> Result<GroupReply, GroupError> {
+    pub(super) fn redrive(
+        &mut self,
+        id: LedgerId,
+        operation: Operation,
+    ) -> Result<GroupReply, GroupError> {
         // Nothing would remove what is logged for a group or a topic that has just been deleted.
         if let Operation::Begin(plan) = &operation {
             if self.deleted.contains(&id.dead_letter_topic) || self.deleted.contains(&plan.topic) {
                 return Err(GroupError::Unavailable);
             }
-            if !self.work.groups().any(|group| *group == id.group) && self.positions.of(&id.group).is_empty()
+            if !self.work.groups().any(|group| *group == id.group)
+                && self.positions.of(&id.group).is_empty()
             {
                 return Err(GroupError::NotFound);
             }
         }
-        let (outcome, change) = self.redrives.0.get(&id).unwrap_or(&Ledger::default()).decide(operation);
+        let (outcome, change) = self
+            .redrives
+            .0
+            .get(&id)
+            .unwrap_or(&Ledger::default())
+            .decide(operation);
         if change.is_some() {
             self.next.records.push(self.redrives.change(id, change));
         }
@@ -92,13 +119,25 @@ impl Groups {
         (dead_letter_topic, partition): (TopicId, u32),
         saved: &RedrivenLetters,
     ) -> GroupReply {
-        let id = LedgerId { group: group.clone(), topic: saved.topic.clone(), dead_letter_topic };
-        let imported =
-            self.redrives.0.get(&id).unwrap_or(&Ledger::default()).import(partition, &saved.ranges);
+        let id = LedgerId {
+            group: group.clone(),
+            topic: saved.topic.clone(),
+            dead_letter_topic,
+        };
+        let imported = self
+            .redrives
+            .0
+            .get(&id)
+            .unwrap_or(&Ledger::default())
+            .import(partition, &saved.ranges);
         match imported {
             Ok(None) => {}
             Ok(change) => self.next.records.push(self.redrives.change(id, change)),
-            Err(TooManyRanges) => return GroupReply::Redrive { outcome: Outcome::TooManyRanges },
+            Err(TooManyRanges) => {
+                return GroupReply::Redrive {
+                    outcome: Outcome::TooManyRanges,
+                };
+            }
         }
         GroupReply::Done
     }
@@ -125,15 +164,29 @@ mod tests {
     }
 
     fn begin(offset: u64) -> Operation {
-        let candidates = vec![Candidate { offset, job: offset, target: 0, is_kafka: false, bytes: 1 }];
+        let candidates = vec![Candidate {
+            offset,
+            job: offset,
+            target: 0,
+            is_kafka: false,
+            bytes: 1,
+        }];
         let (id, ranges) = (Uuid::from_u128(offset.into()), vec![(offset, offset + 1)]);
-        Operation::Begin(Plan { id, topic: QUEUE, partition: 3, ranges, candidates })
+        Operation::Begin(Plan {
+            id,
+            topic: QUEUE,
+            partition: 3,
+            ranges,
+            candidates,
+        })
     }
 
     /// Returns a coordinator that has redriven offset 5, and has an open intent for offset 7.
     fn coordinator() -> Groups {
         let mut groups = Groups::new();
-        groups.configure(id().group, QUEUE, SettingsChange::default()).unwrap();
+        groups
+            .configure(id().group, QUEUE, SettingsChange::default())
+            .unwrap();
         for operation in [begin(5), Operation::Finish(Uuid::from_u128(5)), begin(7)] {
             groups.redrive(id(), operation).unwrap();
         }
@@ -142,7 +195,9 @@ mod tests {
 
     fn replayed(records: &[Record]) -> BTreeMap<LedgerId, Ledger> {
         let mut groups = Groups::new();
-        records.iter().for_each(|(key, value)| groups.replay(key, value.as_deref(), 0));
+        records
+            .iter()
+            .for_each(|(key, value)| groups.replay(key, value.as_deref(), 0));
         assert!(groups.foreign.is_empty());
         groups.redrives.0
     }
@@ -158,7 +213,9 @@ mod tests {
     #[test]
     fn a_ledger_is_deleted_with_its_group_or_its_dead_letter_topic() {
         let mut groups = coordinator();
-        groups.request(0, GroupRequest::Delete { group: id().group }).unwrap();
+        groups
+            .request(0, GroupRequest::Delete { group: id().group })
+            .unwrap();
         assert_eq!(groups.redrive(id(), begin(9)), Err(GroupError::NotFound));
         assert!(replayed(&groups.next.records).is_empty());
         let mut groups = coordinator();
@@ -171,7 +228,10 @@ mod tests {
         let mut groups = coordinator();
         groups.drop_topics([QUEUE].into());
         let ledger = &replayed(&groups.next.records)[&id()];
-        assert_eq!((ledger.marks()[&3].spans(), ledger.intent()), (&[(5, 6, 1)][..], None));
+        assert_eq!(
+            (ledger.marks()[&3].spans(), ledger.intent()),
+            (&[(5, 6, 1)][..], None)
+        );
     }
 
     #[test]
@@ -181,21 +241,34 @@ mod tests {
         for progress in saved.iter().chain(&saved) {
             assert_eq!(restored.import(0, DEAD, progress), Ok(GroupReply::Done));
         }
-        assert_eq!((restored.export(0, name_of), restored.next.records.len()), (saved, 1));
+        assert_eq!(
+            (restored.export(0, name_of), restored.next.records.len()),
+            (saved, 1)
+        );
     }
 
     #[test]
     fn requests_and_replies_pass_between_brokers() {
-        let request = GroupRequest::Redrive { ledger: id(), operation: begin(9) };
+        let request = GroupRequest::Redrive {
+            ledger: id(),
+            operation: begin(9),
+        };
         assert_eq!(
-            serde_json::from_str::<GroupRequest>(&serde_json::to_string(&request).unwrap()).unwrap(),
+            serde_json::from_str::<GroupRequest>(&serde_json::to_string(&request).unwrap())
+                .unwrap(),
             request
         );
         for operation in [Operation::Read(vec![]), begin(9)] {
             let reply = coordinator().redrive(id(), operation).unwrap();
-            assert_ne!(reply, GroupReply::Redrive { outcome: Outcome::Unneeded });
+            assert_ne!(
+                reply,
+                GroupReply::Redrive {
+                    outcome: Outcome::Unneeded
+                }
+            );
             assert_eq!(
-                serde_json::from_str::<GroupReply>(&serde_json::to_string(&reply).unwrap()).unwrap(),
+                serde_json::from_str::<GroupReply>(&serde_json::to_string(&reply).unwrap())
+                    .unwrap(),
                 reply
             );
         }

@@ -9,7 +9,11 @@ use serde::de::DeserializeOwned;
 
 /// Passes a record's value on, and returns whether it was understood.
 fn parsed<T: DeserializeOwned>(value: Option<&[u8]>, take: impl FnOnce(Option<T>)) -> bool {
-    value.map(serde_json::from_slice).transpose().map(take).is_ok()
+    value
+        .map(serde_json::from_slice)
+        .transpose()
+        .map(take)
+        .is_ok()
 }
 
 impl Groups {
@@ -18,7 +22,8 @@ impl Groups {
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>, age_ms: u64) {
         self.log.add(key, value);
         self.foreign.remove(key);
-        let understood = Key::parse(key).map_or(key.is_empty(), |key| self.replay_known(key, value, age_ms));
+        let understood =
+            Key::parse(key).map_or(key.is_empty(), |key| self.replay_known(key, value, age_ms));
         if let (false, Some(value)) = (understood, value) {
             self.foreign.insert(key.to_vec(), value.to_vec());
         }
@@ -27,27 +32,42 @@ impl Groups {
     fn replay_known(&mut self, key: Key, value: Option<&[u8]>, age_ms: u64) -> bool {
         match key {
             Key::Barrier => true,
-            Key::Epochs => parsed(value, |epochs| self.epochs = self.epochs.max(epochs.unwrap_or_default())),
-            Key::Deliveries => parsed(value, |number| self.work.number_after(number.unwrap_or_default())),
+            Key::Epochs => parsed(value, |epochs| {
+                self.epochs = self.epochs.max(epochs.unwrap_or_default())
+            }),
+            Key::Deliveries => parsed(value, |number| {
+                self.work.number_after(number.unwrap_or_default())
+            }),
             Key::Group(group) => parsed(value, |membership| self.replay_group(group, membership)),
             Key::Rebalance(_) | Key::Member(..) => self.replay_rebalance(key, value),
-            Key::Position(position) => parsed(value, |finished| self.positions.replay(position, finished)),
+            Key::Position(position) => {
+                parsed(value, |finished| self.positions.replay(position, finished))
+            }
             Key::Queue(group, topic, partition) => parsed(value, |changes| {
-                if let Some(done) = self.work.replay((group.clone(), topic), partition, changes, age_ms) {
-                    self.positions
-                        .replay(Position(Reader::Group(group), topic, partition), Some(Finished::at(done)));
+                if let Some(done) =
+                    self.work
+                        .replay((group.clone(), topic), partition, changes, age_ms)
+                {
+                    self.positions.replay(
+                        Position(Reader::Group(group), topic, partition),
+                        Some(Finished::at(done)),
+                    );
                 }
             }),
-            Key::Settings(group, topic) => {
-                parsed(value, |settings| self.work.replay_settings((group, topic), settings))
-            }
+            Key::Settings(group, topic) => parsed(value, |settings| {
+                self.work.replay_settings((group, topic), settings)
+            }),
             Key::Redrive(id) => parsed(value, |change| self.redrives.replay(id, change)),
             Key::IdleTime(group) => parsed(value, |idle_ms| self.expiry.replay(group, idle_ms)),
-            Key::Transaction(id) => parsed(value, |entry| self.transactions.replay(id, entry, age_ms)),
-            Key::Pending(position, id) => {
-                parsed(value, |pending| self.pending.replay((position, id), pending))
+            Key::Transaction(id) => {
+                parsed(value, |entry| self.transactions.replay(id, entry, age_ms))
             }
-            Key::Ended(group, id) => parsed(value, |number| self.pending.replay_ended((group, id), number)),
+            Key::Pending(position, id) => parsed(value, |pending| {
+                self.pending.replay((position, id), pending)
+            }),
+            Key::Ended(group, id) => parsed(value, |number| {
+                self.pending.replay_ended((group, id), number)
+            }),
         }
     }
 

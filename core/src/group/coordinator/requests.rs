@@ -20,7 +20,11 @@ struct Committer<'a> {
 }
 
 impl Groups {
-    pub(super) fn request(&mut self, now: Mono, request: GroupRequest) -> Result<GroupReply, GroupError> {
+    pub(super) fn request(
+        &mut self,
+        now: Mono,
+        request: GroupRequest,
+    ) -> Result<GroupReply, GroupError> {
         if let Some(group) = request.used_group() {
             self.expire_members(now, group);
         }
@@ -41,7 +45,10 @@ impl Groups {
                     let all = (0..partitions.min(PARTITIONS_MAX)).collect();
                     return Ok(self.joined(0, &reader, (topic, consumer.as_ref()), all));
                 };
-                let (consumer, held) = (&consumer.ok_or(GroupError::ConsumerRequired)?, held.as_ref());
+                let (consumer, held) = (
+                    &consumer.ok_or(GroupError::ConsumerRequired)?,
+                    held.as_ref(),
+                );
                 let (instance, profile) = (instance.as_deref(), profile.as_ref());
                 let joining = Joining {
                     consumer,
@@ -62,9 +69,12 @@ impl Groups {
 
     fn dispatch(&mut self, now: Mono, request: GroupRequest) -> Result<GroupReply, GroupError> {
         match request {
-            GroupRequest::Leave { group, consumer, topic, member_epoch } => {
-                Ok(self.leave(&group, (&consumer, topic), member_epoch))
-            }
+            GroupRequest::Leave {
+                group,
+                consumer,
+                topic,
+                member_epoch,
+            } => Ok(self.leave(&group, (&consumer, topic), member_epoch)),
             GroupRequest::Commit {
                 reader,
                 consumer,
@@ -78,12 +88,28 @@ impl Groups {
                 transaction,
             } => {
                 let (instance, is_kafka) = (instance.as_deref(), annotation.is_some());
-                let committer = Committer { consumer: consumer.as_ref(), instance, epoch, is_kafka };
-                let may_commit =
-                    if transaction.is_some() { Self::may_commit_pending } else { Self::may_commit };
+                let committer = Committer {
+                    consumer: consumer.as_ref(),
+                    instance,
+                    epoch,
+                    is_kafka,
+                };
+                let may_commit = if transaction.is_some() {
+                    Self::may_commit_pending
+                } else {
+                    Self::may_commit
+                };
                 let member_epoch = may_commit(self, now, &reader, committer, topic, partition)?;
-                let (at, annotation) = (Position(reader, topic, partition), annotation.unwrap_or_default());
-                let finished = Finished { offset, member_epoch, by: consumer, annotation };
+                let (at, annotation) = (
+                    Position(reader, topic, partition),
+                    annotation.unwrap_or_default(),
+                );
+                let finished = Finished {
+                    offset,
+                    member_epoch,
+                    by: consumer,
+                    annotation,
+                };
                 match transaction {
                     Some(transaction) => self.commit_pending(at, finished, transaction),
                     None => self.commit(at, finished, again),
@@ -95,16 +121,24 @@ impl Groups {
             GroupRequest::List => Ok(self.list(now)),
             GroupRequest::Delete { group } => self.delete(&group),
             GroupRequest::Reset { group, positions } => self.reset(&group, positions),
-            GroupRequest::Configure { group, topic, change } => self.configure(group, topic, change),
-            GroupRequest::Jobs { group, topic, operation } => self.jobs(now, &(group, topic), operation),
+            GroupRequest::Configure {
+                group,
+                topic,
+                change,
+            } => self.configure(group, topic, change),
+            GroupRequest::Jobs {
+                group,
+                topic,
+                operation,
+            } => self.jobs(now, &(group, topic), operation),
             GroupRequest::Import { topic, progress } => self.import(now, topic, &progress),
             GroupRequest::Redrive { ledger, operation } => self.redrive(ledger, operation),
             GroupRequest::Purged { topic, log_starts } => Ok(self.purged(topic, &log_starts)),
             GroupRequest::Kafka { group, operation } => self.kafka(now, &group, operation),
             // The callers handle these: the last two may have to wait.
-            GroupRequest::Join { .. } | GroupRequest::Work(_) | GroupRequest::Transaction { .. } => {
-                Err(GroupError::Unavailable)
-            }
+            GroupRequest::Join { .. }
+            | GroupRequest::Work(_)
+            | GroupRequest::Transaction { .. } => Err(GroupError::Unavailable),
         }
     }
 
@@ -121,7 +155,12 @@ impl Groups {
         GroupReply::Done
     }
 
-    fn commit(&mut self, at: Position, finished: Finished, again: bool) -> Result<GroupReply, GroupError> {
+    fn commit(
+        &mut self,
+        at: Position,
+        finished: Finished,
+        again: bool,
+    ) -> Result<GroupReply, GroupError> {
         let (Position(reader, topic, partition), offset) = (&at, finished.offset);
         if again && self.positions.get(reader, *topic, *partition) > offset {
             return Err(GroupError::Overtaken);
@@ -135,12 +174,30 @@ impl Groups {
     }
 
     fn list(&mut self, now: Mono) -> GroupReply {
-        let with_members: Vec<GroupId> = self.groups.keys().chain(self.rebalances.keys()).cloned().collect();
-        with_members.iter().for_each(|group| self.expire_members(now, group));
-        let active = with_members.into_iter().filter_map(|group| self.summary(&group).map(|it| (group, it)));
+        let with_members: Vec<GroupId> = self
+            .groups
+            .keys()
+            .chain(self.rebalances.keys())
+            .cloned()
+            .collect();
+        with_members
+            .iter()
+            .for_each(|group| self.expire_members(now, group));
+        let active = with_members
+            .into_iter()
+            .filter_map(|group| self.summary(&group).map(|it| (group, it)));
         let (active, mut names): (Vec<_>, _) = (active.collect(), self.positions.groups());
-        names.extend(active.iter().map(|(group, _)| group).chain(self.work.groups()).cloned());
-        GroupReply::Listed { groups: names.into_iter().collect(), active }
+        names.extend(
+            active
+                .iter()
+                .map(|(group, _)| group)
+                .chain(self.work.groups())
+                .cloned(),
+        );
+        GroupReply::Listed {
+            groups: names.into_iter().collect(),
+            active,
+        }
     }
 
     /// Returns the answer to who joined: where it stands in the partitions that it may read.
@@ -157,13 +214,28 @@ impl Groups {
             let found = self.positions.find(reader, topic, no);
             partitions.push((no, found.map_or(-1, |finished| finished.offset)));
             positioned.extend(found.map(|_| no));
-            by_others.extend(found.filter(|finished| finished.by.as_ref() != consumer).map(|_| no));
+            by_others.extend(
+                found
+                    .filter(|finished| finished.by.as_ref() != consumer)
+                    .map(|_| no),
+            );
         }
         let session_timeout_ms = GROUP_SESSION_MS;
-        GroupReply::Joined { member_epoch, partitions, by_others, positioned, session_timeout_ms }
+        GroupReply::Joined {
+            member_epoch,
+            partitions,
+            by_others,
+            positioned,
+            session_timeout_ms,
+        }
     }
 
-    fn join(&mut self, now: Mono, group: GroupId, joining: &Joining<'_>) -> Result<GroupReply, GroupError> {
+    fn join(
+        &mut self,
+        now: Mono,
+        group: GroupId,
+        joining: &Joining<'_>,
+    ) -> Result<GroupReply, GroupError> {
         self.work.admit_consumer(&group, joining.topic)?;
         if self.rebalances.contains_key(&group) {
             return Err(GroupError::ClientAssigned);
@@ -200,19 +272,37 @@ impl Groups {
         &mut self,
         now: Mono,
         reader: &Reader,
-        Committer { consumer, instance, epoch, is_kafka }: Committer<'_>,
+        Committer {
+            consumer,
+            instance,
+            epoch,
+            is_kafka,
+        }: Committer<'_>,
         topic: TopicId,
         partition: u32,
     ) -> Result<u64, GroupError> {
-        let Reader::Group(group) = reader else { return Ok(0) };
+        let Reader::Group(group) = reader else {
+            return Ok(0);
+        };
         if self.without(Weakening::FencedCommits) {
-            return Ok(self.groups.get(group).map_or(0, |membership| membership.epoch));
+            return Ok(self
+                .groups
+                .get(group)
+                .map_or(0, |membership| membership.epoch));
         }
-        let unknown = if is_kafka { GroupError::UnknownMember } else { GroupError::Fenced };
+        let unknown = if is_kafka {
+            GroupError::UnknownMember
+        } else {
+            GroupError::Fenced
+        };
         // The member id that `kafka::split` took apart.
         let id = || {
             ConsumerId::try_from(
-                [consumer?.as_str()].into_iter().chain(instance).collect::<Vec<_>>().join("-"),
+                [consumer?.as_str()]
+                    .into_iter()
+                    .chain(instance)
+                    .collect::<Vec<_>>()
+                    .join("-"),
             )
             .ok()
         };
@@ -220,16 +310,26 @@ impl Groups {
             if !is_kafka {
                 return Err(GroupError::ClientAssigned);
             }
-            let generation = epoch.and_then(|epoch| i32::try_from(epoch).ok()).unwrap_or(-1);
-            return rebalance.may_commit(now, (&id().ok_or(unknown)?, generation)).map(|()| 0);
+            let generation = epoch
+                .and_then(|epoch| i32::try_from(epoch).ok())
+                .unwrap_or(-1);
+            return rebalance
+                .may_commit(now, (&id().ok_or(unknown)?, generation))
+                .map(|()| 0);
         }
         let Some(membership) = self.groups.get_mut(group) else {
             // Who knows an epoch had a membership, which ended.
             return if epoch.is_some() { Err(unknown) } else { Ok(0) };
         };
-        let subscriber =
-            is_kafka.then(id).flatten().and_then(|id| Some(membership.subscriber(id.as_str())?.0.clone()));
-        let Some(name) = subscriber.as_ref().or(consumer).filter(|name| membership.has(name)) else {
+        let subscriber = is_kafka
+            .then(id)
+            .flatten()
+            .and_then(|id| Some(membership.subscriber(id.as_str())?.0.clone()));
+        let Some(name) = subscriber
+            .as_ref()
+            .or(consumer)
+            .filter(|name| membership.has(name))
+        else {
             return Err(unknown);
         };
         if subscriber.is_none() && membership.is_anothers((name, instance), topic) {
@@ -238,7 +338,11 @@ impl Groups {
         if membership.owns(now, (name, epoch), topic, partition) {
             return Ok(membership.epoch);
         }
-        Err(if subscriber.is_some() { GroupError::StaleEpoch } else { GroupError::Fenced })
+        Err(if subscriber.is_some() {
+            GroupError::StaleEpoch
+        } else {
+            GroupError::Fenced
+        })
     }
 
     /// Gives up what is known of single records, for a group that commits in order from now on.
@@ -249,7 +353,9 @@ impl Groups {
         partition: u32,
     ) -> Result<(), GroupError> {
         self.work.admit_consumer(group, topic)?;
-        self.next.records.extend(self.work.forget_one(&(group.clone(), topic), partition));
+        self.next
+            .records
+            .extend(self.work.forget_one(&(group.clone(), topic), partition));
         Ok(())
     }
 
@@ -262,7 +368,9 @@ impl Groups {
         }
         let before = self.next.records.len();
         self.forget_work(|name, _| name == group);
-        self.next.records.extend(self.redrives.forget(|id| id.group == *group));
+        self.next
+            .records
+            .extend(self.redrives.forget(|id| id.group == *group));
         let of = Reader::Group(group.clone());
         let records = self.positions.forget(|reader, _| *reader == of);
         if records.is_empty() && self.next.records.len() == before {
@@ -277,10 +385,9 @@ impl Groups {
         group: &GroupId,
         positions: Vec<(TopicId, u32, i64)>,
     ) -> Result<GroupReply, GroupError> {
-        if positions
-            .iter()
-            .any(|(topic, ..)| self.reads(group, *topic) || self.work.is_in_use(group, Some(*topic)))
-        {
+        if positions.iter().any(|(topic, ..)| {
+            self.reads(group, *topic) || self.work.is_in_use(group, Some(*topic))
+        }) {
             return Err(GroupError::NotEmpty);
         }
         if self.summary(group).is_none()
@@ -290,7 +397,10 @@ impl Groups {
             return Err(GroupError::NotFound);
         }
         let begun = |name: &GroupId, id: TopicId, no: u32| {
-            name == group && positions.iter().any(|(topic, partition, _)| (*topic, *partition) == (id, no))
+            name == group
+                && positions
+                    .iter()
+                    .any(|(topic, partition, _)| (*topic, *partition) == (id, no))
         };
         let forgotten = self.work.forget(begun);
         self.next.records.extend(forgotten);
@@ -303,7 +413,12 @@ impl Groups {
         Ok(GroupReply::Done)
     }
 
-    fn describe(&mut self, now: Mono, group: &GroupId, details: bool) -> Result<GroupReply, GroupError> {
+    fn describe(
+        &mut self,
+        now: Mono,
+        group: &GroupId,
+        details: bool,
+    ) -> Result<GroupReply, GroupError> {
         self.expire_members(now, group);
         let (epoch, members) = match (self.groups.get(group), self.rebalances.get(group)) {
             (Some(membership), _) => (membership.epoch, membership.describe(now, details)),
@@ -312,13 +427,17 @@ impl Groups {
         };
         let (committed, working_on) = (self.positions.of(group), self.work.describe(group));
         let pending = self.pending.of(group);
-        if members.is_empty() && committed.is_empty() && working_on.is_empty() && pending.is_empty() {
+        if members.is_empty() && committed.is_empty() && working_on.is_empty() && pending.is_empty()
+        {
             return Err(GroupError::NotFound);
         }
-        let annotated =
-            self.positions.of_group(group).filter(|(.., finished)| !finished.annotation.is_empty());
-        let annotations =
-            annotated.map(|(topic, partition, it)| (topic, partition, it.annotation.clone())).collect();
+        let annotated = self
+            .positions
+            .of_group(group)
+            .filter(|(.., finished)| !finished.annotation.is_empty());
+        let annotations = annotated
+            .map(|(topic, partition, it)| (topic, partition, it.annotation.clone()))
+            .collect();
         let summary = self.summary(group);
         Ok(GroupReply::Described(GroupDescription {
             epoch,

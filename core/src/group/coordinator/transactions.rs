@@ -55,41 +55,73 @@ impl Transactions {
 
     /// Takes over after the replay, and returns the transactions whose markers may be missing.
     pub(super) fn begin(&mut self, now: Mono) -> Vec<Ending> {
-        self.entries.values_mut().for_each(|entry| entry.resume(now, 0));
-        let incomplete = self.entries.iter().filter(|(_, entry)| entry.is_incomplete());
+        self.entries
+            .values_mut()
+            .for_each(|entry| entry.resume(now, 0));
+        let incomplete = self
+            .entries
+            .iter()
+            .filter(|(_, entry)| entry.is_incomplete());
         self.incomplete = incomplete.map(|(id, _)| id.clone()).collect();
-        self.incomplete.iter().filter_map(|id| ending(id, &self.entries[id])).collect()
+        self.incomplete
+            .iter()
+            .filter_map(|id| ending(id, &self.entries[id]))
+            .collect()
     }
 
     /// Returns the requests that still wait, when the term ends.
     pub(super) fn end(&mut self) -> impl Iterator<Item = Ticket> {
-        std::mem::take(&mut self.parked).into_values().flatten().map(|parked| parked.ticket)
+        std::mem::take(&mut self.parked)
+            .into_values()
+            .flatten()
+            .map(|parked| parked.ticket)
     }
 
     pub(super) fn all(&self, now: Mono) -> impl Iterator<Item = Record> {
-        self.entries.iter().map(move |(id, entry)| records::of_transaction(id, Some(&entry.stored(now))))
+        self.entries
+            .iter()
+            .map(move |(id, entry)| records::of_transaction(id, Some(&entry.stored(now))))
     }
 
     pub(super) fn take_changes(&mut self, now: Mono) -> impl Iterator<Item = Record> {
-        std::mem::take(&mut self.changed).into_iter().map(move |id| {
-            self.completed.remove(&id);
-            records::of_transaction(&id, self.entries.get(&id).map(|entry| entry.stored(now)).as_ref())
-        })
+        std::mem::take(&mut self.changed)
+            .into_iter()
+            .map(move |id| {
+                self.completed.remove(&id);
+                records::of_transaction(
+                    &id,
+                    self.entries
+                        .get(&id)
+                        .map(|entry| entry.stored(now))
+                        .as_ref(),
+                )
+            })
     }
 
     pub(super) fn expire(&mut self, now: Mono) {
-        self.changed.extend(self.entries.extract_if(.., |_, entry| entry.is_expired(now)).map(|(id, _)| id));
+        self.changed.extend(
+            self.entries
+                .extract_if(.., |_, entry| entry.is_expired(now))
+                .map(|(id, _)| id),
+        );
     }
 
     pub(super) fn list(&self, now: Mono) -> GroupReply {
-        let all = self.entries.iter().map(|(id, entry)| (id.clone(), entry.describe(now)));
+        let all = self
+            .entries
+            .iter()
+            .map(|(id, entry)| (id.clone(), entry.describe(now)));
         GroupReply::Transactions { all: all.collect() }
     }
 }
 
 fn ending(id: &TransactionalId, entry: &Entry) -> Option<Ending> {
     let (marker, participants) = entry.marker()?;
-    Some(Ending { id: id.clone(), marker, participants: participants.clone() })
+    Some(Ending {
+        id: id.clone(),
+        marker,
+        participants: participants.clone(),
+    })
 }
 
 fn reply(outcome: Result<Outcome, TransactionError>) -> Result<GroupReply, GroupError> {
@@ -117,15 +149,26 @@ impl Groups {
             Ok(Progress::Blocked) => None,
         };
         let (new, parked) = (
-            Parked { ticket, until, operation, outcome },
+            Parked {
+                ticket,
+                until,
+                operation,
+                outcome,
+            },
             self.transactions.parked.entry(id.clone()).or_default(),
         );
-        if parked.len() < PARKED_MAX { parked.push(new) } else { self.stop_waiting(new) }
+        if parked.len() < PARKED_MAX {
+            parked.push(new)
+        } else {
+            self.stop_waiting(new)
+        }
     }
 
     /// A partition that this broker does not know yet would look deleted when its marker is due.
     fn is_ahead_of_image(&self, operation: &Operation) -> bool {
-        let (Operation::Add(_, more), Some(image)) = (operation, self.work.image()) else { return false };
+        let (Operation::Add(_, more), Some(image)) = (operation, self.work.image()) else {
+            return false;
+        };
         more.partitions().any(|at| image.partition(at).is_none())
     }
 
@@ -139,25 +182,42 @@ impl Groups {
         if let Some(progress) = self.change(id, |entry| entry.apply(now, operation, rules)) {
             return progress;
         }
-        let Operation::Init { timeout_ms, random_id, .. } = *operation else {
+        let Operation::Init {
+            timeout_ms,
+            random_id,
+            ..
+        } = *operation
+        else {
             return Err(TransactionError::UnknownId);
         };
         check_timeout(timeout_ms)?;
         if self.transactions.entries.len() >= IDS_MAX || self.has_tenant_used_its_share(id) {
             return Err(TransactionError::TooManyIds);
         }
-        self.transactions.entries.insert(id.clone(), Entry::new(now, random_id, timeout_ms));
-        let producer = self.change(id, |entry| entry.producer()).ok_or(TransactionError::UnknownId)?;
+        self.transactions
+            .entries
+            .insert(id.clone(), Entry::new(now, random_id, timeout_ms));
+        let producer = self
+            .change(id, |entry| entry.producer())
+            .ok_or(TransactionError::UnknownId)?;
         Ok(Progress::Done(Outcome::Producer(producer)))
     }
 
     fn has_tenant_used_its_share(&self, id: &TransactionalId) -> bool {
-        let Some((_, tenant)) = self.work.image().and_then(|image| image.tenants.of(id.as_str())) else {
+        let Some((_, tenant)) = self
+            .work
+            .image()
+            .and_then(|image| image.tenants.of(id.as_str()))
+        else {
             return false;
         };
-        let Ok(first) = TransactionalId::try_from(tenant.prefix.as_str()) else { return false };
+        let Ok(first) = TransactionalId::try_from(tenant.prefix.as_str()) else {
+            return false;
+        };
         let from = self.transactions.entries.range(first..);
-        from.take_while(|(id, _)| id.as_str().starts_with(&tenant.prefix)).count() >= TENANT_IDS_MAX
+        from.take_while(|(id, _)| id.as_str().starts_with(&tenant.prefix))
+            .count()
+            >= TENANT_IDS_MAX
     }
 
     /// Works on an entry, and has the next round write what changed and start the markers of what was decided.
@@ -168,19 +228,29 @@ impl Groups {
         let result = work(entry);
         if std::mem::take(&mut entry.is_changed) {
             all.changed.insert(id.clone());
-            all.incomplete.extend(entry.is_incomplete().then(|| id.clone()));
-            self.next.endings.extend(ending(id, entry).filter(|_| !was_decided));
+            all.incomplete
+                .extend(entry.is_incomplete().then(|| id.clone()));
+            self.next
+                .endings
+                .extend(ending(id, entry).filter(|_| !was_decided));
         }
         Some(result)
     }
 
     fn answer_later(&mut self, ticket: Ticket, result: Result<GroupReply, GroupError>) {
         // Every operation can be repeated, so a failed round need not say that its outcome is unknown.
-        self.next.replies.push(Waiting { ticket, result, changes: false });
+        self.next.replies.push(Waiting {
+            ticket,
+            result,
+            changes: false,
+        });
     }
 
     fn stop_waiting(&mut self, parked: Parked) {
-        self.answer_later(parked.ticket, reply(parked.outcome.ok_or(TransactionError::Concurrent)));
+        self.answer_later(
+            parked.ticket,
+            reply(parked.outcome.ok_or(TransactionError::Concurrent)),
+        );
     }
 
     pub(super) fn markers_written(
@@ -190,13 +260,22 @@ impl Groups {
         actions: &mut Vec<Action>,
     ) {
         let all = &mut self.transactions;
-        let is_awaited = |entry: &&mut Entry| entry.marker().is_some_and(|(awaited, _)| awaited == marker);
-        let Some(entry) = all.entries.get_mut(id).filter(is_awaited) else { return };
+        let is_awaited =
+            |entry: &&mut Entry| entry.marker().is_some_and(|(awaited, _)| awaited == marker);
+        let Some(entry) = all.entries.get_mut(id).filter(is_awaited) else {
+            return;
+        };
         entry.complete(now);
         let description = entry.describe(now);
         all.incomplete.remove(id);
         all.completed.insert(id.clone());
-        for Parked { ticket, until, operation, outcome } in all.parked.remove(id).unwrap_or_default() {
+        for Parked {
+            ticket,
+            until,
+            operation,
+            outcome,
+        } in all.parked.remove(id).unwrap_or_default()
+        {
             let outcome = match outcome {
                 Some(Outcome::Described(_)) => Outcome::Described(description.clone()),
                 Some(outcome) => outcome,
@@ -206,18 +285,26 @@ impl Groups {
                 }
             };
             // Markers follow a committed decision, so this needs no further round.
-            actions.push(Action::Reply { ticket, result: reply(Ok(outcome)) });
+            actions.push(Action::Reply {
+                ticket,
+                result: reply(Ok(outcome)),
+            });
         }
     }
 
     pub(super) fn tick_transactions(&mut self, now: Mono) {
         let all = &mut self.transactions;
         all.changed.append(&mut all.completed);
-        let overdue = all.parked.values_mut().flat_map(|parked| parked.extract_if(.., |it| it.until <= now));
+        let overdue = all
+            .parked
+            .values_mut()
+            .flat_map(|parked| parked.extract_if(.., |it| it.until <= now));
         let overdue: Vec<_> = overdue.collect();
         for id in all.incomplete.clone() {
             self.change(&id, |entry| entry.time_out(now));
         }
-        overdue.into_iter().for_each(|parked| self.stop_waiting(parked));
+        overdue
+            .into_iter()
+            .for_each(|parked| self.stop_waiting(parked));
     }
 }

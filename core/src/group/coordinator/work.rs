@@ -9,8 +9,8 @@ mod topic;
 use super::super::queue::{Changes, Dying, Handling, Queue};
 use super::super::records::{self, Finished, Position, Record};
 use super::super::work::{
-    Begin, DeadLetter, DeadLetterOutcome, Found, Peek, Purpose, Receipt, Settings, SettingsChange, Verdicts,
-    WorkRequest, Worked, WorkingOn,
+    Begin, DeadLetter, DeadLetterOutcome, Found, Peek, Purpose, Receipt, Settings, SettingsChange,
+    Verdicts, WorkRequest, Worked, WorkingOn,
 };
 use super::super::{GroupError, GroupReply, Reader};
 use super::{Action, Groups, Waiting};
@@ -54,7 +54,10 @@ impl Work {
     }
 
     fn is_too_much(&self) -> bool {
-        let weights = self.topics.values().flat_map(|topic| topic.queues.values().map(Queue::weight));
+        let weights = self
+            .topics
+            .values()
+            .flat_map(|topic| topic.queues.values().map(Queue::weight));
         weights.sum::<usize>() > WORK_WEIGHT_MAX
     }
 
@@ -64,17 +67,24 @@ impl Work {
 
     /// Checks that a group may read a topic in order: it neither takes single records of it, nor is paused.
     pub(super) fn admit_consumer(&self, group: &GroupId, topic: TopicId) -> Result<(), GroupError> {
-        let Some(topic) = self.topics.get(&(group.clone(), topic)) else { return Ok(()) };
+        let Some(topic) = self.topics.get(&(group.clone(), topic)) else {
+            return Ok(());
+        };
         if !topic.takers.is_empty() || topic.queues.values().any(Queue::is_open) {
             return Err(GroupError::Works);
         }
-        if topic.settings.paused { Err(GroupError::Paused) } else { Ok(()) }
+        if topic.settings.paused {
+            Err(GroupError::Paused)
+        } else {
+            Ok(())
+        }
     }
 
     /// Whether a group is paused in any topic that still exists.
     pub(super) fn is_paused(&self, group: &GroupId) -> bool {
         let exists = |id| self.image.is_none() || self.entry(id).is_some();
-        self.of_group(group).any(|(id, topic)| topic.settings.paused && exists(id))
+        self.of_group(group)
+            .any(|(id, topic)| topic.settings.paused && exists(id))
     }
 
     /// Whether workers have records of a group, or wait for some: of one topic, or of any.
@@ -85,7 +95,10 @@ impl Work {
 
     fn of_group(&self, group: &GroupId) -> impl Iterator<Item = (TopicId, &Topic)> {
         let from = (group.clone(), TopicId(uuid::Uuid::nil()));
-        let of_group = self.topics.range(from..).take_while(move |((name, _), _)| name == group);
+        let of_group = self
+            .topics
+            .range(from..)
+            .take_while(move |((name, _), _)| name == group);
         of_group.map(|((_, id), topic)| (*id, topic))
     }
 
@@ -95,9 +108,17 @@ impl Work {
 
     pub(super) fn describe(&self, group: &GroupId) -> Vec<WorkingOn> {
         let told = self.of_group(group).map(|(topic, found)| {
-            let open = found.queues.iter().map(|(partition, queue)| queue.counts(*partition));
+            let open = found
+                .queues
+                .iter()
+                .map(|(partition, queue)| queue.counts(*partition));
             let waiting_workers = u64::try_from(found.takers.len()).unwrap_or(u64::MAX);
-            WorkingOn { topic, settings: found.settings.clone(), waiting_workers, partitions: open.collect() }
+            WorkingOn {
+                topic,
+                settings: found.settings.clone(),
+                waiting_workers,
+                partitions: open.collect(),
+            }
         });
         told.collect()
     }
@@ -108,14 +129,18 @@ impl Work {
 
     /// Returns the records that give back everything.
     pub(super) fn all(&self, now: Mono) -> Vec<Record> {
-        let mut all = Vec::from_iter((self.deliveries > 0).then(|| records::of_deliveries(self.deliveries)));
+        let mut all =
+            Vec::from_iter((self.deliveries > 0).then(|| records::of_deliveries(self.deliveries)));
         for ((group, id), topic) in &self.topics {
             if topic.configured {
                 all.push(records::of_settings((group, *id), Some(&topic.settings)));
             }
             for (no, queue) in topic.queues.iter().filter(|(_, queue)| queue.is_logged()) {
                 all.extend(
-                    queue.whole(now).iter().map(|part| records::of_queue((group, *id, *no), Some(part))),
+                    queue
+                        .whole(now)
+                        .iter()
+                        .map(|part| records::of_queue((group, *id, *no), Some(part))),
                 );
             }
         }
@@ -150,7 +175,10 @@ impl Work {
     pub(super) fn begin(&mut self, now: Mono) {
         for topic in self.topics.values_mut() {
             let ack_wait_ms = topic.settings.ack_wait_ms;
-            topic.queues.values_mut().for_each(|queue| queue.begin(now, ack_wait_ms));
+            topic
+                .queues
+                .values_mut()
+                .for_each(|queue| queue.begin(now, ack_wait_ms));
         }
     }
 
@@ -180,7 +208,10 @@ impl Work {
         &mut self,
         gone: impl Fn(&GroupId, TopicId) -> bool,
     ) -> (Vec<Record>, Vec<Ticket>) {
-        let (mut forgotten, mut waiting) = (self.forget(|group, topic, _| gone(group, topic)), Vec::new());
+        let (mut forgotten, mut waiting) = (
+            self.forget(|group, topic, _| gone(group, topic)),
+            Vec::new(),
+        );
         self.topics.retain(|(group, id), topic| {
             let goes = gone(group, *id);
             if goes {
@@ -205,13 +236,29 @@ impl Groups {
         };
         let of = (request.group, request.topic);
         let Some(take) = request.take else {
-            let worked = Worked { refused, ..Worked::default() };
+            let worked = Worked {
+                refused,
+                ..Worked::default()
+            };
             return self.reply(ticket, Ok(GroupReply::Worked(worked)));
         };
         let wait_ms = take.wait_ms.clamp(NEWEST_MS, WORK_WAIT_MS_MAX);
-        let most = usize::try_from(take.records_max).unwrap_or(usize::MAX).max(1);
-        let taker = Taker { ticket, most, since: now, until: now + wait_ms, refused };
-        self.work.topics.entry(of).or_default().takers.push_back(taker);
+        let most = usize::try_from(take.records_max)
+            .unwrap_or(usize::MAX)
+            .max(1);
+        let taker = Taker {
+            ticket,
+            most,
+            since: now,
+            until: now + wait_ms,
+            refused,
+        };
+        self.work
+            .topics
+            .entry(of)
+            .or_default()
+            .takers
+            .push_back(taker);
         self.work.takers += 1;
     }
 
@@ -234,7 +281,12 @@ impl Groups {
                 refused.push(receipt);
                 continue;
             };
-            if !queue.judge(now, (receipt.offset, receipt.delivery), handling, &topic.settings) {
+            if !queue.judge(
+                now,
+                (receipt.offset, receipt.delivery),
+                handling,
+                &topic.settings,
+            ) {
                 refused.push(receipt);
             }
             self.work.changed.insert((of.clone(), receipt.partition));
@@ -244,7 +296,11 @@ impl Groups {
 
     fn reply(&mut self, ticket: Ticket, result: Result<GroupReply, GroupError>) {
         // Whatever is asked again is no harm: receipts hold once.
-        self.next.replies.push(Waiting { ticket, result, changes: false });
+        self.next.replies.push(Waiting {
+            ticket,
+            result,
+            changes: false,
+        });
     }
 
     pub(super) fn configure(
@@ -259,7 +315,11 @@ impl Groups {
             return Err(GroupError::Unavailable);
         }
         // Resuming alone must not turn a consumer group into a work queue.
-        let only_resumes = change == SettingsChange { paused: Some(false), ..SettingsChange::default() }
+        let only_resumes = change
+            == SettingsChange {
+                paused: Some(false),
+                ..SettingsChange::default()
+            }
             && !self.work.topics.contains_key(&(group.clone(), topic));
         if (change.paused == Some(true) || only_resumes) && self.has_consumers(&group, topic) {
             return Err(GroupError::NotPausable);
@@ -268,14 +328,22 @@ impl Groups {
             self.begin_at(&(group.clone(), topic), ends);
         }
         let found = self.work.topics.entry((group.clone(), topic)).or_default();
-        found.configure(Settings { topic_name: name, ..found.settings.clone().changed(change) });
-        self.next.records.push(records::of_settings((&group, topic), Some(&found.settings)));
+        found.configure(Settings {
+            topic_name: name,
+            ..found.settings.clone().changed(change)
+        });
+        self.next
+            .records
+            .push(records::of_settings((&group, topic), Some(&found.settings)));
         Ok(GroupReply::Done)
     }
 
     /// Whether consumers read a topic for a group, or have committed there and the group has never been a work queue.
     fn has_consumers(&self, group: &GroupId, topic: TopicId) -> bool {
-        let mut committed = self.positions.of_group(group).filter(|(id, ..)| *id == topic);
+        let mut committed = self
+            .positions
+            .of_group(group)
+            .filter(|(id, ..)| *id == topic);
         let is_queue = self.work.topics.contains_key(&(group.clone(), topic));
         self.reads(group, topic)
             || self.pending.of(group).iter().any(|(id, _)| *id == topic)
@@ -288,7 +356,11 @@ impl Groups {
         let is_read = self.reads(group, *id);
         let queues = &mut self.work.topics.entry(of.clone()).or_default().queues;
         if queues.values().any(Queue::is_logged)
-            || self.positions.of(group).iter().any(|(topic, ..)| topic == id)
+            || self
+                .positions
+                .of(group)
+                .iter()
+                .any(|(topic, ..)| topic == id)
             || is_read
         {
             return;
@@ -296,7 +368,9 @@ impl Groups {
         for (no, end) in (0..).zip(ends) {
             let offset = i64::try_from(*end).unwrap_or(i64::MAX) - 1;
             let position = Position(Reader::Group(group.clone()), *id, no);
-            self.next.records.push(self.positions.set(position, Finished::at(offset)));
+            self.next
+                .records
+                .push(self.positions.set(position, Finished::at(offset)));
             queues.insert(no, Queue::behind(Some(offset)));
         }
     }
@@ -304,10 +378,17 @@ impl Groups {
     /// Notes what a look found; `None`: nobody could tell.
     pub(super) fn peeked(&mut self, peek: &Peek, found: Option<&Found>) {
         let ordered = !self.without(Weakening::KeysTogether);
-        let TopicPartition { topic: id, partition } = peek.place;
+        let TopicPartition {
+            topic: id,
+            partition,
+        } = peek.place;
         let of = (peek.group.clone(), id);
-        let Some(topic) = self.work.topics.get_mut(&of) else { return };
-        let Some(queue) = topic.queues.get_mut(&partition) else { return };
+        let Some(topic) = self.work.topics.get_mut(&of) else {
+            return;
+        };
+        let Some(queue) = topic.queues.get_mut(&partition) else {
+            return;
+        };
         match (peek.purpose, found) {
             (Purpose::Probe, Some(found)) => queue.probed(peek.from, found),
             (Purpose::Probe, None) => return,
@@ -329,7 +410,9 @@ impl Groups {
     ) {
         let of = (dead_letter.group.clone(), dead_letter.place.topic);
         let partition = dead_letter.place.partition;
-        let Some(topic) = self.work.topics.get_mut(&of) else { return };
+        let Some(topic) = self.work.topics.get_mut(&of) else {
+            return;
+        };
         if let Some(queue) = topic.queues.get_mut(&partition) {
             queue.dead_letter_written(
                 now,
@@ -353,18 +436,34 @@ impl Groups {
     /// Gives records of a topic to whoever waits for some, looks for more, and has hopeless ones set aside.
     pub(super) fn serve(&mut self, now: Mono, of: &Of, actions: &mut Vec<Action>) {
         let (full, entry) = (self.work.full, self.work.entry(of.1));
-        let (grown, compact) = entry.map_or((false, false), |entry| (entry.grown, entry.config.compact));
-        let Some(topic) = self.work.topics.get_mut(of) else { return };
+        let (grown, compact) =
+            entry.map_or((false, false), |entry| (entry.grown, entry.config.compact));
+        let Some(topic) = self.work.topics.get_mut(of) else {
+            return;
+        };
         topic.settle(&mut self.work.scans);
         for (partition, queue) in &mut topic.queues {
             if queue.pass_time(now, &topic.settings) {
                 self.work.changed.insert((of.clone(), *partition));
             }
-            let place = TopicPartition { topic: of.1, partition: *partition };
-            let (group, to, by) =
-                (&of.0, &topic.settings.dead_letter_topic, &topic.settings.dead_letter_principal);
+            let place = TopicPartition {
+                topic: of.1,
+                partition: *partition,
+            };
+            let (group, to, by) = (
+                &of.0,
+                &topic.settings.dead_letter_topic,
+                &topic.settings.dead_letter_principal,
+            );
             let dead_letter = queue.take_dying().into_iter().map(
-                |Dying { offset, delivery, attempts, reason, by_worker, successor }| {
+                |Dying {
+                     offset,
+                     delivery,
+                     attempts,
+                     reason,
+                     by_worker,
+                     successor,
+                 }| {
                     let (group, to, principal) = (group.clone(), to.clone(), by.clone());
                     DeadLetter {
                         group,
@@ -385,10 +484,23 @@ impl Groups {
         let (mut served, ack_wait_ms) = (Vec::new(), topic.settings.ack_wait_ms);
         while let Some(taker) = topic.takers.front() {
             let taken = topic.take(now, taker.most, (grown, full), &mut self.work.deliveries);
-            let Some(taker) = (!taken.is_empty()).then(|| topic.takers.pop_front()).flatten() else { break };
-            let partitions: BTreeSet<u32> = taken.iter().map(|(receipt, _)| receipt.partition).collect();
-            self.work.changed.extend(partitions.into_iter().map(|no| (of.clone(), no)));
-            let worked = Worked { taken, refused: taker.refused, ack_wait_ms, ..Worked::default() };
+            let Some(taker) = (!taken.is_empty())
+                .then(|| topic.takers.pop_front())
+                .flatten()
+            else {
+                break;
+            };
+            let partitions: BTreeSet<u32> =
+                taken.iter().map(|(receipt, _)| receipt.partition).collect();
+            self.work
+                .changed
+                .extend(partitions.into_iter().map(|no| (of.clone(), no)));
+            let worked = Worked {
+                taken,
+                refused: taker.refused,
+                ack_wait_ms,
+                ..Worked::default()
+            };
             served.push((taker.ticket, worked));
         }
         topic.dismiss(now, &mut served);
@@ -398,27 +510,41 @@ impl Groups {
         }
         if !peeks.is_empty() {
             let dead_letters_of = self.work.dead_letters_of(of);
-            let complete = |peek| Action::Peek(Peek { dead_letters_of: dead_letters_of.clone(), ..peek });
+            let complete = |peek| {
+                Action::Peek(Peek {
+                    dead_letters_of: dead_letters_of.clone(),
+                    ..peek
+                })
+            };
             actions.extend(peeks.into_iter().map(complete));
         }
         self.work.takers -= served.len();
-        served.into_iter().for_each(|(ticket, worked)| self.reply(ticket, Ok(GroupReply::Worked(worked))));
+        served
+            .into_iter()
+            .for_each(|(ticket, worked)| self.reply(ticket, Ok(GroupReply::Worked(worked))));
     }
 
     /// Writes down what changed in queues.
     pub(super) fn note_queues(&mut self, now: Mono) {
         for ((group, id), partition) in std::mem::take(&mut self.work.changed) {
             let topic = self.work.topics.get_mut(&(group.clone(), id));
-            let Some(queue) = topic.and_then(|topic| topic.queues.get_mut(&partition)) else { continue };
+            let Some(queue) = topic.and_then(|topic| topic.queues.get_mut(&partition)) else {
+                continue;
+            };
             let changes = queue.take_changes(now);
             if changes.is_empty() {
                 continue;
             }
-            self.next
-                .records
-                .extend(changes.iter().map(|part| records::of_queue((&group, id, partition), Some(part))));
+            self.next.records.extend(
+                changes
+                    .iter()
+                    .map(|part| records::of_queue((&group, id, partition), Some(part))),
+            );
             let finished = Finished::at(queue.committed());
-            self.positions.replay(Position(Reader::Group(group), id, partition), Some(finished));
+            self.positions.replay(
+                Position(Reader::Group(group), id, partition),
+                Some(finished),
+            );
         }
     }
 
@@ -426,14 +552,23 @@ impl Groups {
     pub(super) fn forget_work(&mut self, gone: impl Fn(&GroupId, TopicId) -> bool) {
         let (records, waiting) = self.work.forget_topics(gone);
         self.next.records.extend(records);
-        waiting.into_iter().for_each(|ticket| self.reply(ticket, Err(GroupError::Unavailable)));
+        waiting
+            .into_iter()
+            .for_each(|ticket| self.reply(ticket, Err(GroupError::Unavailable)));
     }
 
     /// Tells everybody who waits for records to ask again: this machine coordinates no more.
     pub fn end(&mut self) -> Vec<Action> {
         let (_, waiting) = self.work.forget_topics(|_, _| true);
-        let gone = |ticket| Action::Reply { ticket, result: Err(GroupError::Unavailable) };
-        waiting.into_iter().chain(self.transactions.end()).map(gone).collect()
+        let gone = |ticket| Action::Reply {
+            ticket,
+            result: Err(GroupError::Unavailable),
+        };
+        waiting
+            .into_iter()
+            .chain(self.transactions.end())
+            .map(gone)
+            .collect()
     }
 
     /// Whether [`super::Input::Tick`] may have something to do.
@@ -445,7 +580,10 @@ impl Groups {
 /// Returns each receipt with what is said of its record.
 fn told(verdicts: &Verdicts) -> impl Iterator<Item = (Receipt, Handling<'_>)> {
     let reason = verdicts.reason.as_deref().unwrap_or("no reason was given");
-    let retry = Handling::Retry { reason, delay_ms: verdicts.delay_ms };
+    let retry = Handling::Retry {
+        reason,
+        delay_ms: verdicts.delay_ms,
+    };
     let all = [
         (&verdicts.done, Handling::Done),
         (&verdicts.retry, retry),
@@ -454,5 +592,6 @@ fn told(verdicts: &Verdicts) -> impl Iterator<Item = (Receipt, Handling<'_>)> {
         (&verdicts.back, Handling::Back),
         (&verdicts.gone, Handling::Gone),
     ];
-    all.into_iter().flat_map(|(receipts, handling)| receipts.iter().map(move |receipt| (*receipt, handling)))
+    all.into_iter()
+        .flat_map(|(receipts, handling)| receipts.iter().map(move |receipt| (*receipt, handling)))
 }

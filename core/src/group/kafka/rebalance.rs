@@ -4,7 +4,9 @@
 //! A member that waits asks repeatedly, which also renews its session. So nothing here waits, and timeouts are applied by the next
 //! request.
 
-use super::{Generation, Join, MemberDetails, Opaque, Outcome, Profile, Share, State, Summary, split};
+use super::{
+    Generation, Join, MemberDetails, Opaque, Outcome, Profile, Share, State, Summary, split,
+};
 use crate::Mono;
 use crate::group::records::{self, Record};
 use crate::group::{GroupError, GroupMember};
@@ -69,12 +71,19 @@ pub(in crate::group) struct Group {
 
 impl Member {
     fn input(&self, protocol: &str) -> Option<&Opaque> {
-        self.protocols.iter().find(|(name, _)| name == protocol).map(|(_, input)| input)
+        self.protocols
+            .iter()
+            .find(|(name, _)| name == protocol)
+            .map(|(_, input)| input)
     }
 
     fn measured(mut self) -> Result<Self, GroupError> {
         self.bytes = serde_json::to_vec(&self).expect("plain data").len();
-        if self.bytes > GROUP_RECORD_BYTES_MAX { Err(GroupError::Full) } else { Ok(self) }
+        if self.bytes > GROUP_RECORD_BYTES_MAX {
+            Err(GroupError::Full)
+        } else {
+            Ok(self)
+        }
     }
 }
 
@@ -130,12 +139,24 @@ impl Group {
     }
 
     pub(in crate::group) fn join(&mut self, now: Mono, join: Join) -> Result<Outcome, GroupError> {
-        let Join { profile, is_new, kind, protocols, session_ms, rebalance_ms } = join;
+        let Join {
+            profile,
+            is_new,
+            kind,
+            protocols,
+            session_ms,
+            rebalance_ms,
+        } = join;
         let (id, name) = (profile.id.clone(), split(&profile.id).0);
         if !is_new {
             self.renew(now, &id)?;
         }
-        let others = || self.members.iter().filter(|(other, _)| **other != name).map(|(_, member)| member);
+        let others = || {
+            self.members
+                .iter()
+                .filter(|(other, _)| **other != name)
+                .map(|(_, member)| member)
+        };
         let is_shared = |protocol: &str| others().all(|member| member.input(protocol).is_some());
         let is_other_kind = kind != self.header.kind;
         if !protocols.iter().any(|(protocol, _)| is_shared(protocol))
@@ -187,15 +208,27 @@ impl Group {
     }
 
     /// A member learns of the generation that it joined even if the next rebalance has begun: its share may revoke something.
-    pub(in crate::group) fn await_join(&mut self, now: Mono, id: &ConsumerId) -> Result<Outcome, GroupError> {
+    pub(in crate::group) fn await_join(
+        &mut self,
+        now: Mono,
+        id: &ConsumerId,
+    ) -> Result<Outcome, GroupError> {
         let has_leader = self.leader().is_some();
         let member = self.renew(now, id)?;
         member.has_joined |= !(member.is_unaware && has_leader);
         self.complete(now);
         let member = self.renew(now, id)?;
-        let is_over = std::mem::take(&mut member.is_unaware) || self.header.state != State::Preparing;
-        let Some(leader) = self.leader().filter(|_| is_over) else { return Ok(Outcome::Pending) };
-        let Header { generation, protocol, is_assigned, .. } = &self.header;
+        let is_over =
+            std::mem::take(&mut member.is_unaware) || self.header.state != State::Preparing;
+        let Some(leader) = self.leader().filter(|_| is_over) else {
+            return Ok(Outcome::Pending);
+        };
+        let Header {
+            generation,
+            protocol,
+            is_assigned,
+            ..
+        } = &self.header;
         let members = self.members.values().filter(|_| leader.profile.id == *id);
         let input = |member: &Member| member.input(protocol).cloned().unwrap_or_default();
         Ok(Outcome::Joined(Generation {
@@ -203,7 +236,9 @@ impl Group {
             protocol: protocol.clone(),
             leader: leader.profile.id.clone(),
             is_assigned: *is_assigned,
-            members: members.map(|member| (member.profile.id.clone(), input(member))).collect(),
+            members: members
+                .map(|member| (member.profile.id.clone(), input(member)))
+                .collect(),
         }))
     }
 
@@ -230,20 +265,32 @@ impl Group {
             self.assign(shares.into_iter().collect())?;
         }
         let Header { kind, protocol, .. } = self.header.clone();
-        Ok(Outcome::Synced(kind, protocol, self.members[&name].share.bytes.clone()))
+        Ok(Outcome::Synced(
+            kind,
+            protocol,
+            self.members[&name].share.bytes.clone(),
+        ))
     }
 
     fn assign(&mut self, mut shares: BTreeMap<ConsumerId, Share>) -> Result<(), GroupError> {
         let assigned = self.members.iter().map(|(name, member)| {
             let share = shares.remove(&member.profile.id).unwrap_or_default();
-            Ok((name.clone(), Member { share, ..member.clone() }.measured()?))
+            Ok((
+                name.clone(),
+                Member {
+                    share,
+                    ..member.clone()
+                }
+                .measured()?,
+            ))
         });
         let assigned = assigned.collect::<Result<BTreeMap<_, _>, GroupError>>()?;
         if assigned.values().map(|member| member.bytes).sum::<usize>() > GROUP_BYTES_MAX {
             return Err(GroupError::Full);
         }
         self.changed.extend(assigned.keys().cloned());
-        (self.members, self.header.state, self.header.is_assigned) = (assigned, State::Stable, true);
+        (self.members, self.header.state, self.header.is_assigned) =
+            (assigned, State::Stable, true);
         Ok(())
     }
 
@@ -272,7 +319,11 @@ impl Group {
         if generation != self.header.generation {
             return Err(GroupError::Fenced);
         }
-        if self.header.state == busy { Err(GroupError::Rebalancing) } else { Ok(()) }
+        if self.header.state == busy {
+            Err(GroupError::Rebalancing)
+        } else {
+            Ok(())
+        }
     }
 
     pub(in crate::group) fn leave(&mut self, now: Mono, id: &ConsumerId) -> Result<(), GroupError> {
@@ -284,7 +335,10 @@ impl Group {
     }
 
     fn member(&mut self, id: &ConsumerId) -> Result<&mut Member, GroupError> {
-        let member = self.members.get_mut(&split(id).0).ok_or(GroupError::UnknownMember)?;
+        let member = self
+            .members
+            .get_mut(&split(id).0)
+            .ok_or(GroupError::UnknownMember)?;
         if member.profile.id != *id {
             return Err(GroupError::TakenOver);
         }
@@ -299,7 +353,10 @@ impl Group {
     }
 
     fn remove(&mut self, now: Mono, goes: impl Fn(&ConsumerId, &Member) -> bool) {
-        let gone: Vec<_> = self.members.extract_if(.., |name, member| goes(name, member)).collect();
+        let gone: Vec<_> = self
+            .members
+            .extract_if(.., |name, member| goes(name, member))
+            .collect();
         if !gone.is_empty() {
             self.changed.extend(gone.into_iter().map(|(name, _)| name));
             self.prepare(now);
@@ -309,29 +366,46 @@ impl Group {
 
     fn prepare(&mut self, now: Mono) {
         if self.header.state != State::Preparing {
-            self.members.values_mut().for_each(|member| member.has_joined = false);
+            self.members
+                .values_mut()
+                .for_each(|member| member.has_joined = false);
             self.enter(now, State::Preparing);
         }
     }
 
     fn enter(&mut self, now: Mono, state: State) {
         self.header.state = state;
-        self.deadline =
-            now + self.members.values().map(|member| member.rebalance_ms).max().unwrap_or_default();
+        self.deadline = now
+            + self
+                .members
+                .values()
+                .map(|member| member.rebalance_ms)
+                .max()
+                .unwrap_or_default();
     }
 
     /// Begins the next generation if every member has joined.
     fn complete(&mut self, now: Mono) {
-        if self.header.state != State::Preparing || !self.members.values().all(|member| member.has_joined) {
+        if self.header.state != State::Preparing
+            || !self.members.values().all(|member| member.has_joined)
+        {
             return;
         }
-        let Some(first) = self.members.keys().next() else { return };
-        let leader = self.header.leader.take().filter(|leader| self.members.contains_key(leader));
+        let Some(first) = self.members.keys().next() else {
+            return;
+        };
+        let leader = self
+            .header
+            .leader
+            .take()
+            .filter(|leader| self.members.contains_key(leader));
         self.header.leader = leader.or(Some(first.clone()));
         self.header.protocol = self.elected_protocol();
         self.header.generation = self.header.generation.checked_add(1).unwrap_or(1);
         self.header.is_assigned = false;
-        self.members.values_mut().for_each(|member| member.is_unaware = true);
+        self.members
+            .values_mut()
+            .for_each(|member| member.is_unaware = true);
         self.enter(now, State::Completing);
     }
 
@@ -344,23 +418,36 @@ impl Group {
         let mut votes = BTreeMap::<&str, usize>::new();
         for member in self.members.values() {
             let names = member.protocols.iter().map(|(name, _)| name.as_str());
-            if let Some(name) = names.into_iter().find(|name| support[name] >= self.members.len()) {
+            if let Some(name) = names
+                .into_iter()
+                .find(|name| support[name] >= self.members.len())
+            {
                 *votes.entry(name).or_default() += 1;
             }
         }
-        votes.into_iter().max_by_key(|(_, count)| *count).map(|(name, _)| name.to_owned()).unwrap_or_default()
+        votes
+            .into_iter()
+            .max_by_key(|(_, count)| *count)
+            .map(|(name, _)| name.to_owned())
+            .unwrap_or_default()
     }
 
     /// Returns the records of what has changed. A coordinator may be lost after any of them, so the log calls the group stable
     /// only behind all its shares, and no longer does before a member is added or removed.
     pub(in crate::group) fn take_changes(&mut self, group: &GroupId) -> Vec<Record> {
         let changed = std::mem::take(&mut self.changed).into_iter();
-        let mut all: Vec<_> =
-            changed.map(|name| records::of_member(group, &name, self.members.get(&name))).collect();
+        let mut all: Vec<_> = changed
+            .map(|name| records::of_member(group, &name, self.members.get(&name)))
+            .collect();
         let header = Some(self.header.clone()).filter(|_| !self.is_empty());
         if header != self.logged {
-            let is_first = header.as_ref().is_some_and(|header| header.state != State::Stable);
-            all.insert(if is_first { 0 } else { all.len() }, records::of_rebalance(group, header.as_ref()));
+            let is_first = header
+                .as_ref()
+                .is_some_and(|header| header.state != State::Stable);
+            all.insert(
+                if is_first { 0 } else { all.len() },
+                records::of_rebalance(group, header.as_ref()),
+            );
             self.logged = header;
         }
         all
@@ -368,26 +455,50 @@ impl Group {
 
     /// Returns the records of everything.
     pub(in crate::group) fn snapshot(&self, group: &GroupId) -> impl Iterator<Item = Record> {
-        let members = self.members.iter().map(|(name, member)| records::of_member(group, name, Some(member)));
+        let members = self
+            .members
+            .iter()
+            .map(|(name, member)| records::of_member(group, name, Some(member)));
         members.chain([records::of_rebalance(group, Some(&self.header))])
     }
 
     /// Returns whether a member has a partition of a topic, or may be about to get one.
     pub(in crate::group) fn may_read(&self, topic: TopicId) -> bool {
-        let mut partitions = self.members.values().flat_map(|member| &member.share.partitions);
+        let mut partitions = self
+            .members
+            .values()
+            .flat_map(|member| &member.share.partitions);
         self.header.state != State::Stable || partitions.any(|(of, _)| *of == topic)
     }
 
     pub(in crate::group) fn summary(&self) -> Summary {
-        let Header { kind, protocol, state, .. } = self.header.clone();
-        Summary { kind, protocol, state, has_subscribers: false, members_assign: true }
+        let Header {
+            kind,
+            protocol,
+            state,
+            ..
+        } = self.header.clone();
+        Summary {
+            kind,
+            protocol,
+            state,
+            has_subscribers: false,
+            members_assign: true,
+        }
     }
 
     pub(in crate::group) fn describe(&self, now: Mono, details: bool) -> Vec<GroupMember> {
         let none = Share::default();
         let describe = |(name, member): (&ConsumerId, &Member)| {
-            let share = if self.header.state == State::Stable { &member.share } else { &none };
-            let input = member.input(&self.header.protocol).cloned().unwrap_or_default();
+            let share = if self.header.state == State::Stable {
+                &member.share
+            } else {
+                &none
+            };
+            let input = member
+                .input(&self.header.protocol)
+                .cloned()
+                .unwrap_or_default();
             GroupMember {
                 consumer: name.clone(),
                 assigned: share.partitions.iter().copied().collect(),

@@ -25,7 +25,12 @@ fn topic(number: u128) -> TopicId {
 }
 
 fn profile(id: ConsumerId, assignor: &str) -> Profile {
-    Profile { id, client_id: "test".to_owned(), host: "/127.0.0.1".to_owned(), assignor: assignor.to_owned() }
+    Profile {
+        id,
+        client_id: "test".to_owned(),
+        host: "/127.0.0.1".to_owned(),
+        assignor: assignor.to_owned(),
+    }
 }
 
 /// A coordinator with its log, which is rewritten often.
@@ -39,20 +44,34 @@ struct World {
 
 impl World {
     fn new() -> Self {
-        Self { groups: Groups::with(2_000, Rules::default()), log: Vec::new(), now: 0, crash_after: None }
+        Self {
+            groups: Groups::with(2_000, Rules::default()),
+            log: Vec::new(),
+            now: 0,
+            crash_after: None,
+        }
     }
 
     fn fail_over(&mut self) {
         self.groups = Self::new().groups;
-        self.log.iter().for_each(|(key, value)| self.groups.replay(key, value.as_deref(), 0));
+        self.log
+            .iter()
+            .for_each(|(key, value)| self.groups.replay(key, value.as_deref(), 0));
         self.groups.begin(self.now);
     }
 
     fn ask(&mut self, request: GroupRequest) -> Result<GroupReply, GroupError> {
-        let mut actions = self.groups.step(self.now, Input::Request { ticket: Ticket(1), request });
+        let mut actions = self.groups.step(
+            self.now,
+            Input::Request {
+                ticket: Ticket(1),
+                request,
+            },
+        );
         if let Some(Action::Append { records, snapshot }) = actions.pop() {
             if let Some(count) = self.crash_after.take() {
-                self.log.extend(records.into_iter().chain(snapshot).take(count));
+                self.log
+                    .extend(records.into_iter().chain(snapshot).take(count));
                 self.fail_over();
                 return Err(GroupError::Unknown);
             }
@@ -61,14 +80,27 @@ impl World {
                 self.log = snapshot;
             }
         }
-        match self.groups.step(self.now, Input::Settled { sure: true, snapshot_at: None }).remove(0) {
+        match self
+            .groups
+            .step(
+                self.now,
+                Input::Settled {
+                    sure: true,
+                    snapshot_at: None,
+                },
+            )
+            .remove(0)
+        {
             Action::Reply { result, .. } => result,
             other => panic!("{other:?}"),
         }
     }
 
     fn send(&mut self, operation: Operation) -> Result<Outcome, GroupError> {
-        match self.ask(GroupRequest::Kafka { group: group(), operation })? {
+        match self.ask(GroupRequest::Kafka {
+            group: group(),
+            operation,
+        })? {
             GroupReply::Kafka { outcome } => Ok(outcome),
             other => panic!("{other:?}"),
         }
@@ -90,14 +122,20 @@ impl World {
             member_epoch: epoch.try_into().ok(),
             again: false,
             instance: instance.flatten(),
-            annotation: Some(Annotation { metadata: "note".to_owned(), leader_epoch: Some(3) }),
+            annotation: Some(Annotation {
+                metadata: "note".to_owned(),
+                leader_epoch: Some(3),
+            }),
             transaction: None,
         };
         self.ask(commit).map(drop)
     }
 
     fn describe(&mut self) -> GroupDescription {
-        match self.ask(GroupRequest::Describe { group: group(), details: true }) {
+        match self.ask(GroupRequest::Describe {
+            group: group(),
+            details: true,
+        }) {
             Ok(GroupReply::Described(described)) => described,
             _ => GroupDescription::default(),
         }
@@ -110,22 +148,45 @@ fn only_a_static_members_id_splits_into_name_and_process() {
     let dynamic = new_member_id(&format!("a\n{}", "ä".repeat(200)), None, random).unwrap();
     assert_eq!(split(&dynamic), (dynamic.clone(), None));
     let fixed = new_member_id("client", Some("pod-0"), random).unwrap();
-    assert_eq!(split(&fixed), (id("pod-0"), Some(random.simple().to_string())));
+    assert_eq!(
+        split(&fixed),
+        (id("pod-0"), Some(random.simple().to_string()))
+    );
     let long = "x".repeat(249);
-    assert_eq!(new_member_id("client", Some(&long), random), Some(id(&long)));
+    assert_eq!(
+        new_member_id("client", Some(&long), random),
+        Some(id(&long))
+    );
 }
 
 #[test]
 fn an_annotation_survives_a_failover_and_is_deleted_with_its_offset() {
     let mut world = World::new();
-    assert_eq!(world.send(Operation::DeleteOffsets([(topic(1), 0)].into())), Err(GroupError::NotFound));
+    assert_eq!(
+        world.send(Operation::DeleteOffsets([(topic(1), 0)].into())),
+        Err(GroupError::NotFound)
+    );
     (0..2).for_each(|partition| world.commit(None, -1, (topic(1), partition)).unwrap());
-    assert_eq!(world.send(Operation::DeleteOffsets([(topic(1), 0)].into())), Ok(Outcome::InUse([].into())));
+    assert_eq!(
+        world.send(Operation::DeleteOffsets([(topic(1), 0)].into())),
+        Ok(Outcome::InUse([].into()))
+    );
     world.fail_over();
-    let GroupDescription { committed, annotations, .. } = world.describe();
+    let GroupDescription {
+        committed,
+        annotations,
+        ..
+    } = world.describe();
     assert_eq!(committed, [(topic(1), 1, 4)]);
     assert_eq!(
         annotations,
-        [(topic(1), 1, Annotation { metadata: "note".to_owned(), leader_epoch: Some(3) })]
+        [(
+            topic(1),
+            1,
+            Annotation {
+                metadata: "note".to_owned(),
+                leader_epoch: Some(3)
+            }
+        )]
     );
 }

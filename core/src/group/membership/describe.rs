@@ -12,7 +12,9 @@ impl Membership {
     pub(super) fn partitions_of(&self, name: &ConsumerId) -> (Partitions, Partitions) {
         let (mut assigned, mut target) = (Partitions::new(), Partitions::new());
         for (topic, sharing) in &self.topics {
-            let Some(member) = sharing.members.get(name) else { continue };
+            let Some(member) = sharing.members.get(name) else {
+                continue;
+            };
             assigned.extend(member.assigned.keys().map(|partition| (*topic, *partition)));
             let meant = sharing.target.iter().filter(|(_, member)| *member == name);
             target.extend(meant.map(|(partition, _)| (*topic, *partition)));
@@ -23,32 +25,53 @@ impl Membership {
     pub(in crate::group) fn summary(&self) -> Summary {
         let is_stable = self.topics.values().all(|sharing| {
             let has = |(partition, name)| {
-                sharing.members.get(name).is_some_and(|it| it.assigned.contains_key(partition))
+                sharing
+                    .members
+                    .get(name)
+                    .is_some_and(|it| it.assigned.contains_key(partition))
             };
             sharing.target.iter().all(has)
         });
-        let mut assignors = self.kafka.values().map(|member| member.profile.assignor.as_str());
-        let protocol =
-            assignors.next().filter(|_| self.topics.values().all(|sharing| self.is_spread(sharing)));
+        let mut assignors = self
+            .kafka
+            .values()
+            .map(|member| member.profile.assignor.as_str());
+        let protocol = assignors
+            .next()
+            .filter(|_| self.topics.values().all(|sharing| self.is_spread(sharing)));
         Summary {
             kind: CONSUMER.to_owned(),
             protocol: protocol.unwrap_or(RANGE).to_owned(),
-            state: if is_stable { State::Stable } else { State::Completing },
-            has_subscribers: self.kafka.values().any(|member| member.subscriber.is_some()),
+            state: if is_stable {
+                State::Stable
+            } else {
+                State::Completing
+            },
+            has_subscribers: self
+                .kafka
+                .values()
+                .any(|member| member.subscriber.is_some()),
             members_assign: false,
         }
     }
 
     pub(in crate::group) fn describe(&self, now: Mono, details: bool) -> Vec<GroupMember> {
-        let in_topics = self.topics.values().flat_map(|sharing| sharing.members.keys());
+        let in_topics = self
+            .topics
+            .values()
+            .flat_map(|sharing| sharing.members.keys());
         let names: BTreeSet<&ConsumerId> = in_topics.chain(self.kafka.keys()).collect();
         let describe = |name: &ConsumerId| {
             let ((assigned, target), kafka) = (self.partitions_of(name), self.kafka.get(name));
             let subscriber = kafka.and_then(|kafka| kafka.subscriber.as_ref());
-            let joined =
-                || self.topics.iter().filter_map(|(id, sharing)| Some((*id, sharing.members.get(name)?)));
-            let expires =
-                subscriber.map(|it| it.expires).or(joined().map(|(_, member)| member.expires).max());
+            let joined = || {
+                self.topics
+                    .iter()
+                    .filter_map(|(id, sharing)| Some((*id, sharing.members.get(name)?)))
+            };
+            let expires = subscriber
+                .map(|it| it.expires)
+                .or(joined().map(|(_, member)| member.expires).max());
             GroupMember {
                 consumer: name.clone(),
                 assigned: assigned.into_iter().collect(),

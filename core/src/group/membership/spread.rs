@@ -10,27 +10,42 @@ use std::collections::BTreeMap;
 impl Membership {
     /// Returns whether all members of a topic prefer equal totals to equal partition numbers.
     pub(super) fn is_spread(&self, sharing: &Sharing) -> bool {
-        let spreads = |name| self.kafka.get(name).is_some_and(|member| member.profile.assignor != RANGE);
+        let spreads = |name| {
+            self.kafka
+                .get(name)
+                .is_some_and(|member| member.profile.assignor != RANGE)
+        };
         sharing.members.keys().all(spreads)
     }
 
     /// Moves partitions in the target until no move would make the members' totals more even.
     pub(super) fn spread(&mut self) {
-        let topics =
-            self.topics.iter().filter(|(_, sharing)| self.is_spread(sharing) && sharing.is_covered());
+        let topics = self
+            .topics
+            .iter()
+            .filter(|(_, sharing)| self.is_spread(sharing) && sharing.is_covered());
         let topics: Vec<TopicId> = topics.map(|(topic, _)| *topic).collect();
         if topics.is_empty() {
             return;
         }
         let mut totals = BTreeMap::<ConsumerId, usize>::new();
-        for name in self.topics.values().flat_map(|sharing| sharing.target.values()) {
+        for name in self
+            .topics
+            .values()
+            .flat_map(|sharing| sharing.target.values())
+        {
             *totals.entry(name.clone()).or_default() += 1;
         }
         // Each move lowers the sum of the squared totals, so this ends.
         let mut has_moved = true;
         while std::mem::take(&mut has_moved) {
             for topic in &topics {
-                while self.topics.get_mut(topic).and_then(|sharing| sharing.move_one(&mut totals)).is_some() {
+                while self
+                    .topics
+                    .get_mut(topic)
+                    .and_then(|sharing| sharing.move_one(&mut totals))
+                    .is_some()
+                {
                     has_moved = true;
                 }
             }
@@ -41,21 +56,34 @@ impl Membership {
 impl Sharing {
     fn move_one(&mut self, totals: &mut BTreeMap<ConsumerId, usize>) -> Option<()> {
         let least = self.target.len() / self.members.len();
-        let mut shares: BTreeMap<&ConsumerId, usize> = self.members.keys().map(|name| (name, 0)).collect();
-        self.target.values().for_each(|name| *shares.entry(name).or_default() += 1);
+        let mut shares: BTreeMap<&ConsumerId, usize> =
+            self.members.keys().map(|name| (name, 0)).collect();
+        self.target
+            .values()
+            .for_each(|name| *shares.entry(name).or_default() += 1);
         let with_totals = |is_larger: bool| {
-            let names = shares.iter().filter(move |(_, share)| (**share > least) == is_larger);
-            names.map(|(name, _)| (totals.get(*name).copied().unwrap_or_default(), (*name).clone()))
+            let names = shares
+                .iter()
+                .filter(move |(_, share)| (**share > least) == is_larger);
+            names.map(|(name, _)| {
+                (
+                    totals.get(*name).copied().unwrap_or_default(),
+                    (*name).clone(),
+                )
+            })
         };
         let ((most, from), (fewest, to)) = (with_totals(true).max()?, with_totals(false).min()?);
         if most <= fewest + 1 {
             return None;
         }
         // A partition that its member does not read yet moves at no cost.
-        let candidates =
-            self.target.iter().filter(|(_, name)| **name == from).map(|(partition, _)| *partition);
-        let partition =
-            candidates.min_by_key(|partition| self.members[&from].assigned.contains_key(partition))?;
+        let candidates = self
+            .target
+            .iter()
+            .filter(|(_, name)| **name == from)
+            .map(|(partition, _)| *partition);
+        let partition = candidates
+            .min_by_key(|partition| self.members[&from].assigned.contains_key(partition))?;
         self.target.insert(partition, to.clone());
         totals.extend([(from, most - 1), (to, fewest + 1)]);
         Some(())

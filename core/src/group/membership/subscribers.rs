@@ -37,7 +37,11 @@ pub(in crate::group) struct Subscriber {
 
 impl Subscriber {
     pub(super) fn epoch(&self) -> i32 {
-        if self.is_away { AWAY } else { i32::try_from(self.epoch).unwrap_or(i32::MAX) }
+        if self.is_away {
+            AWAY
+        } else {
+            i32::try_from(self.epoch).unwrap_or(i32::MAX)
+        }
     }
 
     pub(super) fn renew(&mut self, now: Mono) {
@@ -46,13 +50,18 @@ impl Subscriber {
 }
 
 fn of_topic(partitions: &Partitions, topic: TopicId) -> impl Iterator<Item = u32> {
-    partitions.range((topic, 0)..=(topic, u32::MAX)).map(|(_, partition)| *partition)
+    partitions
+        .range((topic, 0)..=(topic, u32::MAX))
+        .map(|(_, partition)| *partition)
 }
 
 impl Membership {
     /// Returns the name of the subscriber that has this member id.
     pub(in crate::group) fn subscriber(&self, id: &str) -> Option<(&ConsumerId, &Subscriber)> {
-        let (name, member) = self.kafka.iter().find(|(_, member)| member.profile.id.as_str() == id)?;
+        let (name, member) = self
+            .kafka
+            .iter()
+            .find(|(_, member)| member.profile.id.as_str() == id)?;
         Some((name, member.subscriber.as_ref()?))
     }
 
@@ -69,13 +78,21 @@ impl Membership {
     ) -> Result<Outcome, GroupError> {
         let (name, mut subscriber) = self.identify(heartbeat)?;
         let mut profile = heartbeat.profile.clone();
-        if let Some(known) = self.kafka.get(&name).filter(|_| profile.assignor.is_empty()) {
+        if let Some(known) = self
+            .kafka
+            .get(&name)
+            .filter(|_| profile.assignor.is_empty())
+        {
             profile.assignor.clone_from(&known.profile.assignor);
         }
         if profile.assignor.is_empty() {
             profile.assignor = UNIFORM.to_owned();
         }
-        let left = Outcome::Assigned { epoch: heartbeat.epoch, partitions: None, is_waiting: false };
+        let left = Outcome::Assigned {
+            epoch: heartbeat.epoch,
+            partitions: None,
+            is_waiting: false,
+        };
         let before = self.kafka.get(&name).cloned();
         let outcome = match heartbeat.epoch {
             AWAY if name != profile.id => {
@@ -88,14 +105,19 @@ impl Membership {
             }
             _ => {
                 // Its assignor must be known while it joins, and it must stay a member while it has no topic.
-                let member =
-                    KafkaMember { profile: profile.clone(), subscriber: Some(Subscriber::default()) };
+                let member = KafkaMember {
+                    profile: profile.clone(),
+                    subscriber: Some(Subscriber::default()),
+                };
                 self.kafka.insert(name.clone(), member);
                 self.reconcile(now, (&name, &mut subscriber), heartbeat, epochs)
             }
         };
         subscriber.renew(now);
-        let after = KafkaMember { profile, subscriber: Some(subscriber) };
+        let after = KafkaMember {
+            profile,
+            subscriber: Some(subscriber),
+        };
         let is_changed = before.is_none_or(|before| before.stored() != after.stored());
         self.kafka.insert(name.clone(), after);
         self.changed |= is_changed;
@@ -109,15 +131,28 @@ impl Membership {
         let id = &heartbeat.profile.id;
         if heartbeat.epoch == 0 {
             let name = heartbeat.instance.as_ref().unwrap_or(id);
-            let other = self.kafka.get(name).filter(|member| member.profile.id != *id);
-            if other.and_then(|other| other.subscriber.as_ref()).is_some_and(|other| !other.is_away) {
+            let other = self
+                .kafka
+                .get(name)
+                .filter(|member| member.profile.id != *id);
+            if other
+                .and_then(|other| other.subscriber.as_ref())
+                .is_some_and(|other| !other.is_away)
+            {
                 return Err(GroupError::InstanceInUse);
             }
             return Ok((name.clone(), Subscriber::default()));
         }
         let Some((name, subscriber)) = self.subscriber(id.as_str()) else {
-            let is_replaced = heartbeat.instance.as_ref().is_some_and(|name| self.kafka.contains_key(name));
-            return Err(if is_replaced { GroupError::TakenOver } else { GroupError::UnknownMember });
+            let is_replaced = heartbeat
+                .instance
+                .as_ref()
+                .is_some_and(|name| self.kafka.contains_key(name));
+            return Err(if is_replaced {
+                GroupError::TakenOver
+            } else {
+                GroupError::UnknownMember
+            });
         };
         // An older epoch means that a response was lost.
         let is_current =
@@ -138,18 +173,29 @@ impl Membership {
     ) -> Result<Outcome, GroupError> {
         let (anew, profile) = (heartbeat.epoch == 0, self.kafka[name].profile.clone());
         let wanted: BTreeMap<TopicId, u32> = heartbeat.topics.iter().copied().collect();
-        let joined = self.topics.iter().filter(|(_, sharing)| sharing.members.contains_key(name));
-        let topics: BTreeSet<TopicId> =
-            joined.map(|(topic, _)| topic).chain(wanted.keys()).copied().collect();
+        let joined = self
+            .topics
+            .iter()
+            .filter(|(_, sharing)| sharing.members.contains_key(name));
+        let topics: BTreeSet<TopicId> = joined
+            .map(|(topic, _)| topic)
+            .chain(wanted.keys())
+            .copied()
+            .collect();
         let (mut told, mut has_new_topic) = (BTreeMap::new(), anew);
         if anew {
             self.begin_epoch(epochs);
         }
         for topic in topics {
-            let member =
-                self.topics.get(&topic).and_then(|sharing| sharing.members.get(name)).filter(|_| !anew);
-            let mut holds: Vec<u32> =
-                member.iter().flat_map(|member| member.assigned.keys().copied()).collect();
+            let member = self
+                .topics
+                .get(&topic)
+                .and_then(|sharing| sharing.members.get(name))
+                .filter(|_| !anew);
+            let mut holds: Vec<u32> = member
+                .iter()
+                .flat_map(|member| member.assigned.keys().copied())
+                .collect();
             if let Some(owned) = &heartbeat.owned {
                 let was_told = subscriber.told.get(&topic).into_iter().flatten().copied();
                 let kept: BTreeSet<u32> = of_topic(owned, topic).chain(was_told).collect();
@@ -162,7 +208,10 @@ impl Membership {
             }
             has_new_topic |= member.is_none();
             // Without `owned`, the membership is only renewed.
-            let held = member.map(|_| Held { member_epoch: subscriber.epoch, owned: count.map(|_| holds) });
+            let held = member.map(|_| Held {
+                member_epoch: subscriber.epoch,
+                owned: count.map(|_| holds),
+            });
             let joining = Joining {
                 consumer: name,
                 topic,
@@ -194,10 +243,14 @@ impl Membership {
     ///
     /// Every response has the partitions, because the previous one may have been lost between two brokers.
     fn assigned(&self, now: Mono, name: &ConsumerId, subscriber: &mut Subscriber) -> Outcome {
-        let told =
-            subscriber.told.iter().flat_map(|(topic, all)| all.iter().map(|partition| (*topic, *partition)));
+        let told = subscriber
+            .told
+            .iter()
+            .flat_map(|(topic, all)| all.iter().map(|partition| (*topic, *partition)));
         let (told, (assigned, target)) = (told.collect::<Partitions>(), self.partitions_of(name));
-        let deadline = subscriber.revoke_by.unwrap_or(now + subscriber.rebalance_ms);
+        let deadline = subscriber
+            .revoke_by
+            .unwrap_or(now + subscriber.rebalance_ms);
         subscriber.revoke_by = (assigned != told).then_some(deadline);
 
         Outcome::Assigned {

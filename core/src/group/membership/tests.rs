@@ -52,14 +52,23 @@ struct World {
 impl World {
     fn new() -> Self {
         let membership = Membership::default();
-        Self { now: 0, epochs: 0, partitions: 3, membership, clients: vec![Client::default(); 4] }
+        Self {
+            now: 0,
+            epochs: 0,
+            partitions: 3,
+            membership,
+            clients: vec![Client::default(); 4],
+        }
     }
 
     fn join(&mut self, member: usize, heartbeat: bool, answered: bool) {
         self.membership.expire(self.now, &mut self.epochs);
         let client = &mut self.clients[member];
         let owned = (!heartbeat).then(|| client.owned.iter().copied().collect());
-        let held = client.epoch.map(|member_epoch| Held { member_epoch, owned });
+        let held = client.epoch.map(|member_epoch| Held {
+            member_epoch,
+            owned,
+        });
         if heartbeat && held.is_none() {
             return;
         }
@@ -96,7 +105,8 @@ impl World {
             Event::Beat { member } => self.join(member, true, true),
             Event::Leave { member } => {
                 let epoch = std::mem::take(&mut self.clients[member]).epoch;
-                self.membership.leave((&name(member), Some(TOPIC)), epoch, &mut self.epochs);
+                self.membership
+                    .leave((&name(member), Some(TOPIC)), epoch, &mut self.epochs);
             }
             Event::Vanish { member } => self.clients[member] = Client::default(),
             Event::Wait { ms } => self.now += ms,
@@ -108,9 +118,13 @@ impl World {
     fn may_commit(&mut self, member: usize) -> BTreeSet<u32> {
         self.membership.expire(self.now, &mut self.epochs);
         let (now, epoch) = (self.now, self.clients[member].epoch);
-        let Some(epoch) = epoch else { return BTreeSet::new() };
+        let Some(epoch) = epoch else {
+            return BTreeSet::new();
+        };
         let mut membership = self.membership.clone();
-        (0..8).filter(|no| membership.owns(now, (&name(member), Some(epoch)), TOPIC, *no)).collect()
+        (0..8)
+            .filter(|no| membership.owns(now, (&name(member), Some(epoch)), TOPIC, *no))
+            .collect()
     }
 }
 
@@ -194,7 +208,10 @@ fn a_group_that_does_not_fit_one_record_takes_no_more_members() {
     let there: BTreeMap<_, _> = (0..GROUP_RECORD_BYTES_MAX / 600).map(member).collect();
     let joins = there.len()..;
     membership.topics.entry(TOPIC).or_default().members = there;
-    assert!(length(&membership) < GROUP_RECORD_BYTES_MAX / 2, "there is still room");
+    assert!(
+        length(&membership) < GROUP_RECORD_BYTES_MAX / 2,
+        "there is still room"
+    );
     let mut join = |no: usize| {
         let consumer = &name(no);
         let joining = Joining {
@@ -222,8 +239,16 @@ struct Namesakes {
 }
 
 impl Namesakes {
-    fn join(&mut self, instance: Option<&str>, epoch: Option<u64>, anew: bool) -> Result<u64, GroupError> {
-        let held = epoch.map(|member_epoch| Held { member_epoch, owned: Some(vec![0]) });
+    fn join(
+        &mut self,
+        instance: Option<&str>,
+        epoch: Option<u64>,
+        anew: bool,
+    ) -> Result<u64, GroupError> {
+        let held = epoch.map(|member_epoch| Held {
+            member_epoch,
+            owned: Some(vec![0]),
+        });
         let (consumer, held) = (&name(1), held.as_ref());
         let joining = Joining {
             consumer,
@@ -236,7 +261,9 @@ impl Namesakes {
             session_ms: None,
             profile: None,
         };
-        self.membership.join(0, &joining, &mut self.epochs).map(|_| self.membership.epoch)
+        self.membership
+            .join(0, &joining, &mut self.epochs)
+            .map(|_| self.membership.epoch)
     }
 
     fn owns(&mut self, epoch: u64) -> bool {
@@ -246,37 +273,68 @@ impl Namesakes {
 
 #[test]
 fn a_consumer_that_takes_a_live_name_over_ends_the_one_before_for_good() {
-    let mut group = Namesakes { membership: Membership::default(), epochs: 0 };
+    let mut group = Namesakes {
+        membership: Membership::default(),
+        epochs: 0,
+    };
     let first = group.join(Some("one"), None, true).unwrap();
-    assert_eq!(group.join(Some("one"), Some(first), false), Ok(first), "it renews");
+    assert_eq!(
+        group.join(Some("one"), Some(first), false),
+        Ok(first),
+        "it renews"
+    );
     let second = group.join(Some("two"), None, true).unwrap();
     assert!(group.owns(second) && !group.owns(first));
     for (epoch, anew) in [(Some(first), false), (Some(first), true), (None, false)] {
-        assert_eq!(group.join(Some("one"), epoch, anew), Err(GroupError::TakenOver), "{epoch:?} {anew}");
+        assert_eq!(
+            group.join(Some("one"), epoch, anew),
+            Err(GroupError::TakenOver),
+            "{epoch:?} {anew}"
+        );
     }
     assert!(group.membership.is_anothers((&name(1), Some("one")), TOPIC));
-    assert_eq!(group.join(Some("two"), Some(second), false), Ok(second), "the other one is left alone");
+    assert_eq!(
+        group.join(Some("two"), Some(second), false),
+        Ok(second),
+        "the other one is left alone"
+    );
 }
 
 #[test]
 fn a_stream_that_opens_again_goes_on_under_its_own_name() {
-    let mut group = Namesakes { membership: Membership::default(), epochs: 0 };
+    let mut group = Namesakes {
+        membership: Membership::default(),
+        epochs: 0,
+    };
     let first = group.join(Some("one"), None, true).unwrap();
     let again = group.join(Some("one"), Some(first), true).unwrap();
-    assert!(again > first && group.owns(again) && !group.owns(first), "its old connection is fenced");
+    assert!(
+        again > first && group.owns(again) && !group.owns(first),
+        "its old connection is fenced"
+    );
 }
 
 #[test]
 fn consumers_that_do_not_say_which_one_they_are_share_a_name() {
-    let mut group = Namesakes { membership: Membership::default(), epochs: 0 };
+    let mut group = Namesakes {
+        membership: Membership::default(),
+        epochs: 0,
+    };
     let first = group.join(None, None, false).unwrap();
     assert_eq!(group.join(None, None, false), Ok(first));
     let named = group.join(Some("one"), None, true).unwrap();
-    assert_eq!(group.join(None, Some(first), false), Err(GroupError::Fenced), "it joins again, as ever");
+    assert_eq!(
+        group.join(None, Some(first), false),
+        Err(GroupError::Fenced),
+        "it joins again, as ever"
+    );
     assert_eq!(group.join(None, None, false), Ok(named));
     // A stream of an older client begins anew: the new one must not fight it for the name.
     group.join(None, None, true).unwrap();
-    assert_eq!(group.join(Some("one"), Some(named), false), Err(GroupError::TakenOver));
+    assert_eq!(
+        group.join(Some("one"), Some(named), false),
+        Err(GroupError::TakenOver)
+    );
 }
 
 /// Members as Kafka's clients are: they join again with what they were given last.
@@ -290,7 +348,10 @@ struct Group {
 impl Group {
     fn join(&mut self, member: usize, topic: TopicId, session_ms: Option<u64>) {
         let given = self.given.get(&(member, topic)).cloned();
-        let held = given.map(|(member_epoch, owned)| Held { member_epoch, owned: Some(owned) });
+        let held = given.map(|(member_epoch, owned)| Held {
+            member_epoch,
+            owned: Some(owned),
+        });
         let joining = Joining {
             consumer: &name(member),
             topic,
@@ -303,12 +364,14 @@ impl Group {
             profile: None,
         };
         let given = self.membership.join(0, &joining, &mut self.epochs).unwrap();
-        self.given.insert((member, topic), (self.membership.epoch, given));
+        self.given
+            .insert((member, topic), (self.membership.epoch, given));
     }
 
     fn leave(&mut self, member: usize) {
         self.given.retain(|(of, _), _| *of != member);
-        self.membership.leave((&name(member), None), None, &mut self.epochs);
+        self.membership
+            .leave((&name(member), None), None, &mut self.epochs);
     }
 }
 
@@ -363,7 +426,10 @@ fn a_stored_target_that_names_a_departed_member_is_replaced() {
     let mut group = Group::default();
     group.join(1, TOPIC, None);
     let sharing = group.membership.topics.get_mut(&TOPIC).unwrap();
-    sharing.target.values_mut().for_each(|target| *target = name(0));
+    sharing
+        .target
+        .values_mut()
+        .for_each(|target| *target = name(0));
     sharing.members.get_mut(&name(1)).unwrap().assigned.clear();
     group.join(1, TOPIC, None);
     assert_eq!(group.given[&(1, TOPIC)].1, [0, 1, 2, 3, 4, 5]);
@@ -375,17 +441,31 @@ fn a_member_may_be_silent_for_as_long_as_it_asked() {
     group.join(0, TOPIC, Some(45_000));
     group.join(1, TOPIC, None);
     group.join(0, TOPIC, None);
-    let members =
-        |group: &Group| group.membership.topics.values().map(|all| all.members.len()).sum::<usize>();
+    let members = |group: &Group| {
+        group
+            .membership
+            .topics
+            .values()
+            .map(|all| all.members.len())
+            .sum::<usize>()
+    };
     // Also after another broker took the group over.
-    group.membership = serde_json::from_slice(&serde_json::to_vec(&group.membership).unwrap()).unwrap();
+    group.membership =
+        serde_json::from_slice(&serde_json::to_vec(&group.membership).unwrap()).unwrap();
     group.membership.restart_sessions(0);
-    for (now, left) in [(GROUP_SESSION_MS - 1, 2), (GROUP_SESSION_MS, 1), (44_999, 1), (45_000, 0)] {
+    for (now, left) in [
+        (GROUP_SESSION_MS - 1, 2),
+        (GROUP_SESSION_MS, 1),
+        (44_999, 1),
+        (45_000, 0),
+    ] {
         group.membership.expire(now, &mut group.epochs);
         assert_eq!(members(&group), left, "after {now} ms");
     }
     group.given.clear();
     group.join(0, TOPIC, Some(1));
-    group.membership.expire(GROUP_SESSION_MS_MIN - 1, &mut group.epochs);
+    group
+        .membership
+        .expire(GROUP_SESSION_MS_MIN - 1, &mut group.epochs);
     assert_eq!(members(&group), 1, "no shorter than a slow network allows");
 }

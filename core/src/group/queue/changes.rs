@@ -46,21 +46,32 @@ pub(in crate::group) struct Changes {
 
 impl Changes {
     fn note(&mut self, now: Mono, offset: Offset, open: &Open) {
-        let Open { delivery, attempt, alone, .. } = *open;
+        let Open {
+            delivery,
+            attempt,
+            alone,
+            ..
+        } = *open;
         match &open.state {
             State::Out { .. } => match self.out.last_mut() {
                 Some((from, count, first, tries))
-                    if *from + *count == offset && *first + *count == delivery && *tries == attempt =>
+                    if *from + *count == offset
+                        && *first + *count == delivery
+                        && *tries == attempt =>
                 {
                     *count += 1;
                 }
                 _ => self.out.push((offset, 1, delivery, attempt)),
             },
             State::Waiting { until } => {
-                self.waiting.push((offset, delivery, attempt, until.saturating_sub(now), alone));
+                self.waiting
+                    .push((offset, delivery, attempt, until.saturating_sub(now), alone));
             }
             State::Dying { by_worker, .. } => {
-                let reason = open.error.as_deref().filter(|_| self.dying.len() < ERRORS_PER_RECORD);
+                let reason = open
+                    .error
+                    .as_deref()
+                    .filter(|_| self.dying.len() < ERRORS_PER_RECORD);
                 self.dying.push((
                     offset,
                     delivery,
@@ -75,7 +86,9 @@ impl Changes {
     /// Adds the errors of these jobs, and returns as many records as that takes.
     fn with_errors<'a>(self, jobs: impl Iterator<Item = (&'a Offset, &'a Open)>) -> Vec<Self> {
         let (mut records, mut last) = (Vec::new(), self);
-        for (offset, error) in jobs.filter_map(|(offset, open)| Some((*offset, open.error.as_deref()?))) {
+        for (offset, error) in
+            jobs.filter_map(|(offset, open)| Some((*offset, open.error.as_deref()?)))
+        {
             if let Some((_, offsets)) = last.errors.last_mut().filter(|(text, _)| text == error) {
                 offsets.push(offset);
                 continue;
@@ -103,26 +116,44 @@ impl Queue {
             self.finished.clear();
             return self.whole(now);
         }
-        let mut changes = Changes { skipped: self.skipped(), ..Changes::default() };
+        let mut changes = Changes {
+            skipped: self.skipped(),
+            ..Changes::default()
+        };
         let finished = std::mem::take(&mut self.finished).into_iter();
         changes.done = finished.map(|(from, end)| (from, end - from)).collect();
         for offset in std::mem::take(&mut self.changed) {
-            self.open.get(&offset).into_iter().for_each(|open| changes.note(now, offset, open));
+            self.open
+                .get(&offset)
+                .into_iter()
+                .for_each(|open| changes.note(now, offset, open));
         }
-        changes.with_errors(new_errors.iter().filter_map(|offset| self.open.get_key_value(offset)))
+        changes.with_errors(
+            new_errors
+                .iter()
+                .filter_map(|offset| self.open.get_key_value(offset)),
+        )
     }
 
     fn skipped(&self) -> Option<(u64, u64)> {
-        Some((self.counted.filtered, self.counted.skipped_dead_letters)).filter(|counts| *counts != (0, 0))
+        Some((self.counted.filtered, self.counted.skipped_dead_letters))
+            .filter(|counts| *counts != (0, 0))
     }
 
     /// Returns everything that is to be kept.
     pub(in crate::group) fn whole(&self, now: Mono) -> Vec<Changes> {
-        let mut all = Changes { whole: true, deliveries: Some(self.deliveries), ..Changes::default() };
+        let mut all = Changes {
+            whole: true,
+            deliveries: Some(self.deliveries),
+            ..Changes::default()
+        };
         (all.first_delivery, all.skipped) = (self.first_delivery, self.skipped());
         all.done.push((0, self.floor));
-        all.done.extend(self.done.iter().map(|(from, end)| (*from, end - from)));
-        self.open.iter().for_each(|(offset, open)| all.note(now, *offset, open));
+        all.done
+            .extend(self.done.iter().map(|(from, end)| (*from, end - from)));
+        self.open
+            .iter()
+            .for_each(|(offset, open)| all.note(now, *offset, open));
         all.with_errors(self.open.iter())
     }
 
@@ -133,7 +164,10 @@ impl Queue {
             before = std::mem::take(&mut self.open);
             // An older coordinator does not record where its numbers began.
             let unknown = changes.deliveries.is_some_and(|last| last > 0).then_some(0);
-            *self = Self { first_delivery: changes.first_delivery.or(unknown), ..Self::default() };
+            *self = Self {
+                first_delivery: changes.first_delivery.or(unknown),
+                ..Self::default()
+            };
         }
         if let Some(skipped) = changes.skipped {
             (self.counted.filtered, self.counted.skipped_dead_letters) = skipped;
@@ -150,7 +184,11 @@ impl Queue {
         }
         for (from, count, first, attempt) in changes.out {
             for index in 0..count {
-                self.restore(from + index, (first + index, attempt, false), State::Out { until: 0 });
+                self.restore(
+                    from + index,
+                    (first + index, attempt, false),
+                    State::Out { until: 0 },
+                );
             }
         }
         for (offset, delivery, attempt, wait_ms, alone) in changes.waiting {
@@ -158,41 +196,78 @@ impl Queue {
             self.restore(offset, (delivery, attempt, alone), State::Waiting { until });
         }
         for (offset, delivery, attempt, reason, by_worker) in changes.dying {
-            self.restore(offset, (delivery, attempt, false), State::Dying { by_worker, until: 0 });
+            self.restore(
+                offset,
+                (delivery, attempt, false),
+                State::Dying {
+                    by_worker,
+                    until: 0,
+                },
+            );
             if !reason.is_empty() {
                 self.note_error(offset, &reason);
             }
         }
         // A coordinator can fail between this record and those with the remaining errors.
         for (offset, earlier) in before {
-            if let Some(open) = self.open.get_mut(&offset).filter(|open| open.error.is_none()) {
+            if let Some(open) = self
+                .open
+                .get_mut(&offset)
+                .filter(|open| open.error.is_none())
+            {
                 open.error = earlier.error;
             }
         }
         for (text, offsets) in changes.errors {
-            offsets.into_iter().for_each(|offset| self.note_error(offset, &text));
+            offsets
+                .into_iter()
+                .for_each(|offset| self.note_error(offset, &text));
         }
         self.new_errors.clear();
         self.seen = self.floor;
     }
 
-    fn restore(&mut self, offset: Offset, (delivery, attempt, alone): (u64, u32, bool), state: State) {
+    fn restore(
+        &mut self,
+        offset: Offset,
+        (delivery, attempt, alone): (u64, u32, bool),
+        state: State,
+    ) {
         self.deliveries = self.deliveries.max(delivery);
-        self.first_delivery = Some(self.first_delivery.map_or(delivery, |first| first.min(delivery)));
+        self.first_delivery = Some(
+            self.first_delivery
+                .map_or(delivery, |first| first.min(delivery)),
+        );
         let error = self.open.remove(&offset).and_then(|open| open.error);
-        self.open.insert(offset, Open { alone, error, ..Open::new(delivery, attempt, state) });
+        self.open.insert(
+            offset,
+            Open {
+                alone,
+                error,
+                ..Open::new(delivery, attempt, state)
+            },
+        );
     }
 
     /// Begins to hand out, once everything is replayed: workers get their whole time anew, for nobody knows when they began.
     pub(in crate::group) fn begin(&mut self, now: Mono, ack_wait_ms: u64) {
         for (offset, open) in &mut self.open {
             open.state = match std::mem::replace(&mut open.state, State::Out { until: 0 }) {
-                State::Out { .. } => State::Out { until: now + ack_wait_ms },
+                State::Out { .. } => State::Out {
+                    until: now + ack_wait_ms,
+                },
                 State::Waiting { until } => State::Waiting { until: now + until },
-                State::Dying { by_worker, .. } => State::Dying { by_worker, until: now },
+                State::Dying { by_worker, .. } => State::Dying {
+                    by_worker,
+                    until: now,
+                },
             };
             self.times.insert((open.state.until(), *offset));
         }
-        self.in_flight = self.open.values().filter(|open| open.state.is_out()).count();
+        self.in_flight = self
+            .open
+            .values()
+            .filter(|open| open.state.is_out())
+            .count();
     }
 }

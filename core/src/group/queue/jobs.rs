@@ -10,7 +10,9 @@ use std::sync::Arc;
 impl Queue {
     /// Stores why an open job has failed.
     pub(super) fn note_error(&mut self, offset: Offset, text: &str) {
-        let Some(open) = self.open.get_mut(&offset) else { return };
+        let Some(open) = self.open.get_mut(&offset) else {
+            return;
+        };
         if open.error.as_deref() == Some(text) {
             return;
         }
@@ -30,20 +32,26 @@ impl Queue {
         wanted: Option<JobState>,
     ) -> impl Iterator<Item = JobReport> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        self.open.range((from, Bound::Unbounded)).filter_map(move |(offset, open)| {
-            let (state, wait_ms) = match open.state {
-                State::Out { .. } => (JobState::InFlight, None),
-                State::Waiting { until } => (JobState::Waiting, Some(until.saturating_sub(now))),
-                State::Dying { .. } => (JobState::DeadLettering, None),
-            };
-            wanted.is_none_or(|wanted| wanted == state).then(|| JobReport {
-                id: JobId::new(partition, *offset),
-                state,
-                attempts: open.attempt,
-                last_error: open.error.as_deref().map(str::to_owned),
-                wait_ms,
+        self.open
+            .range((from, Bound::Unbounded))
+            .filter_map(move |(offset, open)| {
+                let (state, wait_ms) = match open.state {
+                    State::Out { .. } => (JobState::InFlight, None),
+                    State::Waiting { until } => {
+                        (JobState::Waiting, Some(until.saturating_sub(now)))
+                    }
+                    State::Dying { .. } => (JobState::DeadLettering, None),
+                };
+                wanted
+                    .is_none_or(|wanted| wanted == state)
+                    .then(|| JobReport {
+                        id: JobId::new(partition, *offset),
+                        state,
+                        attempts: open.attempt,
+                        last_error: open.error.as_deref().map(str::to_owned),
+                        wait_ms,
+                    })
             })
-        })
     }
 
     /// Returns the offsets of all open jobs.

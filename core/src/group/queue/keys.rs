@@ -65,7 +65,9 @@ impl Queue {
 
     /// Lets the next record of a key follow an open one that is finished.
     pub(super) fn release(&mut self, key: Option<u64>) {
-        let Some((key, records)) = key.and_then(|key| Some((key, self.keys.get_mut(&key)?))) else { return };
+        let Some((key, records)) = key.and_then(|key| Some((key, self.keys.get_mut(&key)?))) else {
+            return;
+        };
         records.open = records.open.saturating_sub(1);
         self.promote(key);
     }
@@ -78,13 +80,18 @@ impl Queue {
 
     /// Frees the next record of a key, unless one is free or open.
     fn promote(&mut self, key: u64) {
-        let idle = self.keys.get(&key).is_some_and(|records| records.open == 0 && records.free.is_none());
+        let idle = self
+            .keys
+            .get(&key)
+            .is_some_and(|records| records.open == 0 && records.free.is_none());
         if !idle {
             return;
         }
         self.touched.push(key);
-        while let Some((offset, published_ms)) =
-            self.keys.get_mut(&key).and_then(|records| records.held.pop_front())
+        while let Some((offset, published_ms)) = self
+            .keys
+            .get_mut(&key)
+            .and_then(|records| records.held.pop_front())
         {
             self.held -= 1;
             if !self.is_finished(offset) {
@@ -98,8 +105,12 @@ impl Queue {
 
     /// Makes the free record of a key wait.
     fn demote(&mut self, key: u64) {
-        let Some(records) = self.keys.get_mut(&key) else { return };
-        let Some((offset, published_ms)) = records.free.take() else { return };
+        let Some(records) = self.keys.get_mut(&key) else {
+            return;
+        };
+        let Some((offset, published_ms)) = records.free.take() else {
+            return;
+        };
         records.held.push_front((offset, published_ms));
         self.held += 1;
         self.free.remove(&offset);
@@ -155,10 +166,16 @@ impl KeyOrder {
     }
 
     fn decide(&self, key: u64, queues: &mut BTreeMap<u32, Queue>) {
-        let partitions = || self.0.range((key, 0)..=(key, u32::MAX)).map(|(_, partition)| *partition);
-        let claims =
-            partitions().filter_map(|partition| Some((queues.get(&partition)?.claim(key)?, partition)));
-        let Some((_, winner)) = claims.min() else { return };
+        let partitions = || {
+            self.0
+                .range((key, 0)..=(key, u32::MAX))
+                .map(|(_, partition)| *partition)
+        };
+        let claims = partitions()
+            .filter_map(|partition| Some((queues.get(&partition)?.claim(key)?, partition)));
+        let Some((_, winner)) = claims.min() else {
+            return;
+        };
         for partition in partitions() {
             match queues.get_mut(&partition) {
                 Some(queue) if partition == winner => queue.promote(key),

@@ -12,8 +12,12 @@ const ERROR_BYTES_MAX: usize = 8 << 20;
 impl Queue {
     /// Adds the queue's state to its group's progress. A job that is with a worker is saved as not delivered.
     pub(in crate::group) fn export(&self, now: Mono, to: &mut Progress) {
-        to.acknowledged =
-            self.done.iter().take(QUEUE_RANGES_MAX).map(|(first, end)| (*first, *end)).collect();
+        to.acknowledged = self
+            .done
+            .iter()
+            .take(QUEUE_RANGES_MAX)
+            .map(|(first, end)| (*first, *end))
+            .collect();
         let mut error_bytes = 0;
         let retries = self.open.iter().map(|(offset, open)| {
             let (attempts, wait_ms) = match open.state {
@@ -25,9 +29,17 @@ impl Queue {
                 error_bytes += serde_json::to_vec(text).expect("plain data").len();
                 error_bytes <= ERROR_BYTES_MAX
             });
-            JobRetry { offset: *offset, attempts, wait_ms, last_error: last_error.map(str::to_owned) }
+            JobRetry {
+                offset: *offset,
+                attempts,
+                wait_ms,
+                last_error: last_error.map(str::to_owned),
+            }
         });
-        to.retries = retries.filter(|retry| retry.attempts > 0).take(WORK_OPEN_MAX).collect();
+        to.retries = retries
+            .filter(|retry| retry.attempts > 0)
+            .take(WORK_OPEN_MAX)
+            .collect();
     }
 
     /// Returns whether [`Queue::import`] would change anything.
@@ -37,7 +49,11 @@ impl Queue {
             end <= self.floor || run.is_some_and(|(_, run_end)| end <= *run_end)
         };
         !acknowledged(saved).all(is_finished)
-            || (!self.is_logged() && saved.retries.iter().any(|retry| !self.is_finished(retry.offset)))
+            || (!self.is_logged()
+                && saved
+                    .retries
+                    .iter()
+                    .any(|retry| !self.is_finished(retry.offset)))
     }
 
     /// Acknowledges what was acknowledged in a backup. Attempts are only imported into a queue that has none of its own.
@@ -46,17 +62,28 @@ impl Queue {
         // First, so that closing a job does not release others of its key.
         self.reset_peek();
         for (first, end) in acknowledged(saved) {
-            let open: Vec<Offset> = self.open.range(first..end).map(|(offset, _)| *offset).collect();
+            let open: Vec<Offset> = self
+                .open
+                .range(first..end)
+                .map(|(offset, _)| *offset)
+                .collect();
             open.into_iter().for_each(|offset| self.close(offset));
             self.finish(first, end);
         }
         for retry in saved.retries.iter().filter(|_| is_new) {
             if !self.is_finished(retry.offset) && !self.open.contains_key(&retry.offset) {
-                let state = State::Waiting { until: now + retry.wait_ms.min(WORK_DELAY_MS_MAX) };
-                self.open
-                    .insert(retry.offset, Open::new(0, retry.attempts.min(WORK_ATTEMPTS_MAX), state.clone()));
+                let state = State::Waiting {
+                    until: now + retry.wait_ms.min(WORK_DELAY_MS_MAX),
+                };
+                self.open.insert(
+                    retry.offset,
+                    Open::new(0, retry.attempts.min(WORK_ATTEMPTS_MAX), state.clone()),
+                );
                 self.set(retry.offset, state);
-                retry.last_error.iter().for_each(|text| self.note_error(retry.offset, text));
+                retry
+                    .last_error
+                    .iter()
+                    .for_each(|text| self.note_error(retry.offset, text));
             }
         }
         self.begun = true;
@@ -68,5 +95,7 @@ impl Queue {
 
 fn acknowledged(saved: &Progress) -> impl Iterator<Item = (Offset, Offset)> {
     let floor = u64::try_from(saved.committed.saturating_add(1)).unwrap_or_default();
-    [(0, floor)].into_iter().chain(saved.acknowledged.iter().copied())
+    [(0, floor)]
+        .into_iter()
+        .chain(saved.acknowledged.iter().copied())
 }

@@ -83,8 +83,14 @@ impl Queue {
     fn count_new(&self, ranges: &[(Offset, Offset)]) -> u64 {
         let count = |(from, end): &(Offset, Offset)| {
             let (from, end) = (self.floor.max(*from), self.floor.max(*end).max(*from));
-            let done = self.done.range(..end).rev().take_while(|(_, stop)| **stop > from);
-            let done: u64 = done.map(|(start, stop)| end.min(*stop) - from.max(*start)).sum();
+            let done = self
+                .done
+                .range(..end)
+                .rev()
+                .take_while(|(_, stop)| **stop > from);
+            let done: u64 = done
+                .map(|(start, stop)| end.min(*stop) - from.max(*start))
+                .sum();
             let open = self.open.range(from..end).map(|_| 1).sum();
             (end - from - done).saturating_sub(open)
         };
@@ -105,7 +111,12 @@ impl Queue {
 
     /// Forgets what looks have found, as a new coordinator would: other records are wanted, or in another order.
     pub(in crate::group) fn reset_peek(&mut self) {
-        (self.is_peeking, self.at_end, self.unreachable, self.caught_up) = (false, false, false, false);
+        (
+            self.is_peeking,
+            self.at_end,
+            self.unreachable,
+            self.caught_up,
+        ) = (false, false, false, false);
         self.attached = true;
         self.seen = self.floor;
         self.seen_ms = None;
@@ -131,12 +142,19 @@ impl Queue {
     /// Gives up the failed records that an unfiltered look did not find: they cannot be retried.
     pub(in crate::group) fn probed(&mut self, from: Offset, found: &Found) {
         self.probe.1 = found.next;
-        let exists = |offset: &Offset| found.records.binary_search_by_key(offset, |(at, _)| *at).is_ok();
+        let exists = |offset: &Offset| {
+            found
+                .records
+                .binary_search_by_key(offset, |(at, _)| *at)
+                .is_ok()
+        };
         let open = self.open.range(from..found.next.max(from));
-        let lost =
-            open.filter(|(offset, open)| matches!(open.state, State::Waiting { .. }) && !exists(offset));
+        let lost = open.filter(|(offset, open)| {
+            matches!(open.state, State::Waiting { .. }) && !exists(offset)
+        });
         let lost: Vec<(Offset, u32)> = lost.map(|(offset, open)| (*offset, open.attempt)).collect();
-        lost.into_iter().for_each(|(offset, attempts)| self.lose(offset, attempts));
+        lost.into_iter()
+            .for_each(|(offset, attempts)| self.lose(offset, attempts));
     }
 
     /// Finishes what a look did not find: compaction took it, or nobody wants it. What is open ends in its own way.
@@ -144,7 +162,11 @@ impl Queue {
         if from >= end {
             return;
         }
-        let open: Vec<Offset> = self.open.range(from..end).map(|(offset, _)| *offset).collect();
+        let open: Vec<Offset> = self
+            .open
+            .range(from..end)
+            .map(|(offset, _)| *offset)
+            .collect();
         for offset in open {
             self.finish(from, offset);
             from = offset + 1;
@@ -155,10 +177,17 @@ impl Queue {
     /// Forgets what retention deleted.
     pub(in crate::group) fn lose_before(&mut self, start: Offset) {
         if self.begun {
-            let finished = self.done.iter().map(|(from, end)| (*end).min(start).saturating_sub(*from));
+            let finished = self
+                .done
+                .iter()
+                .map(|(from, end)| (*end).min(start).saturating_sub(*from));
             self.counted.expired += (start - self.floor).saturating_sub(finished.sum());
         }
-        let open: Vec<Offset> = self.open.range(..start).map(|(offset, _)| *offset).collect();
+        let open: Vec<Offset> = self
+            .open
+            .range(..start)
+            .map(|(offset, _)| *offset)
+            .collect();
         self.finish(self.floor, start);
         open.into_iter().for_each(|offset| self.close(offset));
         self.drop_free_before(start);

@@ -23,8 +23,13 @@ pub(in crate::group) struct Dying {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::group) enum Handling<'a> {
     Done,
-    Retry { reason: &'a str, delay_ms: Option<u64> },
-    Dead { reason: &'a str },
+    Retry {
+        reason: &'a str,
+        delay_ms: Option<u64>,
+    },
+    Dead {
+        reason: &'a str,
+    },
     Renew,
     Back,
     Gone,
@@ -46,15 +51,23 @@ impl Queue {
         settings: &Settings,
     ) -> bool {
         if self.is_finished(offset) {
-            return self.first_delivery.is_none_or(|first| (first..=self.deliveries).contains(&delivery));
+            return self
+                .first_delivery
+                .is_none_or(|first| (first..=self.deliveries).contains(&delivery));
         }
-        let Some(open) = self.open.get(&offset).filter(|open| open.delivery == delivery) else {
+        let Some(open) = self
+            .open
+            .get(&offset)
+            .filter(|open| open.delivery == delivery)
+        else {
             return false;
         };
         let is_out = match open.state {
             State::Out { .. } => true,
             State::Waiting { .. } => false,
-            State::Dying { .. } => return matches!(handling, Handling::Dead { .. } | Handling::Retry { .. }),
+            State::Dying { .. } => {
+                return matches!(handling, Handling::Dead { .. } | Handling::Retry { .. });
+            }
         };
         let attempt = open.attempt;
         match handling {
@@ -64,7 +77,12 @@ impl Queue {
             Handling::Dead { reason } => self.give_up(offset, reason, true),
             // A worker that was silent for too long may go on, one that gave up may not.
             Handling::Renew if is_out || (open.alone && !open.untried) => {
-                self.set(offset, State::Out { until: now + settings.ack_wait_ms.max(open.granted_ms) });
+                self.set(
+                    offset,
+                    State::Out {
+                        until: now + settings.ack_wait_ms.max(open.granted_ms),
+                    },
+                );
             }
             Handling::Renew => {}
             Handling::Retry { .. } | Handling::Back if !is_out => {}
@@ -95,18 +113,34 @@ impl Queue {
             self.counted.expired += 1;
             return self.close(offset);
         }
-        self.open.get_mut(&offset).into_iter().for_each(|open| open.attempt = attempts);
-        self.give_up(offset, "the record was removed from the log before it could be retried", false);
+        self.open
+            .get_mut(&offset)
+            .into_iter()
+            .for_each(|open| open.attempt = attempts);
+        self.give_up(
+            offset,
+            "the record was removed from the log before it could be retried",
+            false,
+        );
     }
 
     fn wait(&mut self, offset: Offset, until: Mono, alone: bool) {
-        self.open.get_mut(&offset).into_iter().for_each(|open| open.alone = alone);
+        self.open
+            .get_mut(&offset)
+            .into_iter()
+            .for_each(|open| open.alone = alone);
         self.set(offset, State::Waiting { until });
     }
 
     fn give_up(&mut self, offset: Offset, reason: &str, by_worker: bool) {
         self.note_error(offset, reason);
-        self.set(offset, State::Dying { by_worker, until: Mono::MAX });
+        self.set(
+            offset,
+            State::Dying {
+                by_worker,
+                until: Mono::MAX,
+            },
+        );
         self.dying.push(offset);
     }
 
@@ -114,10 +148,23 @@ impl Queue {
     /// whether anything was due.
     pub(in crate::group) fn pass_time(&mut self, now: Mono, settings: &Settings) -> bool {
         let mut any = false;
-        while let Some((until, offset)) = self.times.first().copied().filter(|(until, _)| *until <= now) {
+        while let Some((until, offset)) = self
+            .times
+            .first()
+            .copied()
+            .filter(|(until, _)| *until <= now)
+        {
             self.times.remove(&(until, offset));
             any = true;
-            let Some(Open { attempt, alone, state, .. }) = self.open.get(&offset) else { continue };
+            let Some(Open {
+                attempt,
+                alone,
+                state,
+                ..
+            }) = self.open.get(&offset)
+            else {
+                continue;
+            };
             match state {
                 State::Out { .. } => {
                     let seconds = settings.ack_wait_ms / 1_000;
@@ -131,7 +178,11 @@ impl Queue {
                     }
                 }
                 State::Waiting { .. } => {
-                    let due = if *alone { &mut self.alone } else { &mut self.again };
+                    let due = if *alone {
+                        &mut self.alone
+                    } else {
+                        &mut self.again
+                    };
                     due.insert(offset);
                 }
                 State::Dying { .. } => self.dying.push(offset),
@@ -144,12 +195,27 @@ impl Queue {
     pub(in crate::group) fn take_dying(&mut self) -> Vec<Dying> {
         let dying = std::mem::take(&mut self.dying).into_iter();
         let told = dying.filter_map(|offset| {
-            let Open { delivery, attempt, state, error, .. } = self.open.get(&offset)?;
-            let State::Dying { by_worker, .. } = state else { return None };
+            let Open {
+                delivery,
+                attempt,
+                state,
+                error,
+                ..
+            } = self.open.get(&offset)?;
+            let State::Dying { by_worker, .. } = state else {
+                return None;
+            };
             let (delivery, attempts, by_worker) = (*delivery, *attempt, *by_worker);
             let successor = self.successor(offset);
             let reason = error.as_deref().unwrap_or_default().to_owned();
-            Some(Dying { offset, delivery, attempts, reason, by_worker, successor })
+            Some(Dying {
+                offset,
+                delivery,
+                attempts,
+                reason,
+                by_worker,
+                successor,
+            })
         });
         told.collect()
     }
@@ -162,8 +228,16 @@ impl Queue {
         outcome: DeadLetterOutcome,
         settings: &Settings,
     ) {
-        let Some(open) = self.open.get(&offset).filter(|open| open.delivery == delivery) else { return };
-        let State::Dying { by_worker, .. } = open.state else { return };
+        let Some(open) = self
+            .open
+            .get(&offset)
+            .filter(|open| open.delivery == delivery)
+        else {
+            return;
+        };
+        let State::Dying { by_worker, .. } = open.state else {
+            return;
+        };
         match outcome {
             DeadLetterOutcome::Done => {
                 self.counted.dead += 1;
@@ -173,9 +247,13 @@ impl Queue {
                 self.counted.expired += 1;
                 self.close(offset);
             }
-            DeadLetterOutcome::Later => {
-                self.set(offset, State::Dying { by_worker, until: now + WORK_DEAD_LETTER_RETRY_MS })
-            }
+            DeadLetterOutcome::Later => self.set(
+                offset,
+                State::Dying {
+                    by_worker,
+                    until: now + WORK_DEAD_LETTER_RETRY_MS,
+                },
+            ),
             DeadLetterOutcome::Never => self.wait(offset, now + settings.backoff.max_ms, false),
         }
     }

@@ -54,18 +54,26 @@ impl Letter {
         }
         let source_partition: u32 = text(PARTITION_HEADER)?.parse().ok()?;
         let source_offset: Offset = text(OFFSET_HEADER)?.parse().ok()?;
-        let (published, id) =
-            (text(PUBLISHED_HEADER).unwrap_or_default(), text(ID_HEADER).unwrap_or_default());
+        let (published, id) = (
+            text(PUBLISHED_HEADER).unwrap_or_default(),
+            text(ID_HEADER).unwrap_or_default(),
+        );
         let reason = text(REASON_HEADER).unwrap_or_default();
         let mut batch = BatchBuilder::new();
         batch.push(record.key, record.headers, record.kind, record.value);
         Some(Self {
             reason: reason[..reason.floor_char_boundary(WORK_REASON_BYTES_MAX)].to_owned(),
-            attempts: text(ATTEMPTS_HEADER).and_then(|attempts| attempts.parse().ok()).unwrap_or_default(),
+            attempts: text(ATTEMPTS_HEADER)
+                .and_then(|attempts| attempts.parse().ok())
+                .unwrap_or_default(),
             form: None,
-            batch: batch.build(record.offset, LeaderEpoch::default(), record.timestamp_ms).ok()?,
+            batch: batch
+                .build(record.offset, LeaderEpoch::default(), record.timestamp_ms)
+                .ok()?,
             source_partition,
-            job: hash_of_key(format!("{source_partition}/{source_offset}/{published}/{id}").as_bytes()),
+            job: hash_of_key(
+                format!("{source_partition}/{source_offset}/{published}/{id}").as_bytes(),
+            ),
             is_notice: headers.contains_key(COMPACTED_HEADER),
         })
     }
@@ -82,7 +90,10 @@ impl Letter {
 
     /// Returns its record.
     pub fn record(&self) -> Record<'_> {
-        self.batch.records().next().expect("the batch was built from one record")
+        self.batch
+            .records()
+            .next()
+            .expect("the batch was built from one record")
     }
 
     /// Returns what a plan needs to know in order to copy it to a topic.
@@ -92,13 +103,23 @@ impl Letter {
     pub fn candidate(&self, topic: &TopicEntry) -> Result<Candidate, String> {
         if self.is_notice {
             return Err(
-                "compaction removed the job's record, so this dead letter has no key or value".to_owned()
+                "compaction removed the job's record, so this dead letter has no key or value"
+                    .to_owned(),
             );
         }
-        let too_large =
-            || format!("the record is too large for topic {}: raise its max_record_bytes", topic.name);
+        let too_large = || {
+            format!(
+                "the record is too large for topic {}: raise its max_record_bytes",
+                topic.name
+            )
+        };
         let stored = match &self.form {
-            Some(form) => self.batch.in_kafka_form(&[form]).map_err(|_| too_large())?.bytes().len(),
+            Some(form) => self
+                .batch
+                .in_kafka_form(&[form])
+                .map_err(|_| too_large())?
+                .bytes()
+                .len(),
             None => self.bytes(),
         };
         let most = topic.config.record_bytes_max();
@@ -109,7 +130,9 @@ impl Letter {
         if stored > topic.config.batch_bytes_max() {
             return Err(too_large());
         }
-        let partitions = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX).max(1);
+        let partitions = u32::try_from(topic.partitions.len())
+            .unwrap_or(u32::MAX)
+            .max(1);
         Ok(Candidate {
             offset: self.offset(),
             job: self.job,
@@ -123,13 +146,25 @@ impl Letter {
     /// Returns the size of the original record as its publish counted it, and the share of its key and headers.
     fn published_size(&self) -> Result<(usize, usize), BatchError> {
         let record = self.record();
-        let bare = Record { kind: ValueKind::None, value: &[], ..record };
+        let bare = Record {
+            kind: ValueKind::None,
+            value: &[],
+            ..record
+        };
         let bare = bare.copy(None, &ADDED_HEADERS.map(|name| (name, None)))?;
-        let beside: usize = bare.records().map(|it| it.key.map_or(0, <[u8]>::len) + it.headers.len()).sum();
+        let beside: usize = bare
+            .records()
+            .map(|it| it.key.map_or(0, <[u8]>::len) + it.headers.len())
+            .sum();
         // A publish does not count the quotes and escapes of a string.
         let is_text = record.kind == ValueKind::Json;
-        let text = is_text.then(|| serde_json::from_slice::<String>(record.value).ok()).flatten();
-        Ok((beside + text.map_or(record.value.len(), |text| text.len()), beside))
+        let text = is_text
+            .then(|| serde_json::from_slice::<String>(record.value).ok())
+            .flatten();
+        Ok((
+            beside + text.map_or(record.value.len(), |text| text.len()),
+            beside,
+        ))
     }
 
     /// Returns a batch with exact copies of dead letters, of which either all or none have a Kafka form.
@@ -143,7 +178,14 @@ impl Letter {
             builder.append(&letter.batch);
         }
         let plain = builder.build(0, LeaderEpoch::default(), 0)?;
-        let forms: Vec<&KafkaForm> = letters.iter().filter_map(|letter| letter.form.as_ref()).collect();
-        if forms.is_empty() { Ok(plain) } else { plain.in_kafka_form(&forms) }
+        let forms: Vec<&KafkaForm> = letters
+            .iter()
+            .filter_map(|letter| letter.form.as_ref())
+            .collect();
+        if forms.is_empty() {
+            Ok(plain)
+        } else {
+            plain.in_kafka_form(&forms)
+        }
     }
 }

@@ -20,8 +20,14 @@ impl Marks {
 
     /// Returns whether the ranges ascend, do not touch, and count no more dead letters than they have offsets.
     pub fn is_valid(&self) -> bool {
-        self.0.iter().flat_map(|(start, end, _)| [start, end]).is_sorted_by(|one, next| one < next)
-            && self.0.iter().all(|(start, end, count)| *count <= end - start)
+        self.0
+            .iter()
+            .flat_map(|(start, end, _)| [start, end])
+            .is_sorted_by(|one, next| one < next)
+            && self
+                .0
+                .iter()
+                .all(|(start, end, count)| *count <= end - start)
     }
 
     /// Returns whether an offset is marked.
@@ -32,14 +38,21 @@ impl Marks {
     /// Returns the first offset from this one on that is not marked.
     pub fn skip(&self, offset: Offset) -> Offset {
         let next = self.ending_after(offset).first();
-        next.filter(|(start, ..)| *start <= offset).map_or(offset, |(_, end, _)| *end)
+        next.filter(|(start, ..)| *start <= offset)
+            .map_or(offset, |(_, end, _)| *end)
     }
 
     /// Returns the number of redriven dead letters at these offsets. It is an upper bound if they cut a range with records of others.
     pub fn count(&self, offsets: Range<Offset>) -> u64 {
-        let spans = self.ending_after(offsets.start).iter().take_while(|(start, ..)| *start < offsets.end);
+        let spans = self
+            .ending_after(offsets.start)
+            .iter()
+            .take_while(|(start, ..)| *start < offsets.end);
         let share = |&(start, end, count): &Span| {
-            count.min(end.min(offsets.end).saturating_sub(start.max(offsets.start)))
+            count.min(
+                end.min(offsets.end)
+                    .saturating_sub(start.max(offsets.start)),
+            )
         };
         spans.map(share).sum()
     }
@@ -51,8 +64,13 @@ impl Marks {
     /// Returns the marks with these ranges added. Their counts must not include dead letters that are marked already.
     #[must_use]
     pub fn with(&self, spans: &[Span]) -> Self {
-        let mut all: Vec<Span> =
-            self.0.iter().chain(spans).copied().filter(|(start, end, _)| start < end).collect();
+        let mut all: Vec<Span> = self
+            .0
+            .iter()
+            .chain(spans)
+            .copied()
+            .filter(|(start, end, _)| start < end)
+            .collect();
         all.sort();
         let mut merged: Vec<Span> = Vec::with_capacity(all.len());
         for (start, end, count) in all {
@@ -63,7 +81,12 @@ impl Marks {
                 _ => merged.push((start, end, count)),
             }
         }
-        Self(merged.into_iter().map(|(start, end, count)| (start, end, count.min(end - start))).collect())
+        Self(
+            merged
+                .into_iter()
+                .map(|(start, end, count)| (start, end, count.min(end - start)))
+                .collect(),
+        )
     }
 
     /// Drops the ranges that lie wholly below a log's start.

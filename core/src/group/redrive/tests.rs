@@ -6,12 +6,24 @@ use crate::record::{Record, ValueKind};
 use proptest::prelude::*;
 
 fn candidate(offset: Offset, job: u64) -> Candidate {
-    Candidate { offset, job, target: u32::from(job % 2 == 1), is_kafka: job % 3 == 1, bytes: 100 }
+    Candidate {
+        offset,
+        job,
+        target: u32::from(job % 2 == 1),
+        is_kafka: job % 3 == 1,
+        bytes: 100,
+    }
 }
 
 fn plan(id: u128, ranges: Vec<(Offset, Offset)>, candidates: Vec<Candidate>) -> Operation {
     let (id, topic) = (Uuid::from_u128(id), TopicId(Uuid::nil()));
-    Operation::Begin(Plan { id, topic, partition: 0, ranges, candidates })
+    Operation::Begin(Plan {
+        id,
+        topic,
+        partition: 0,
+        ranges,
+        candidates,
+    })
 }
 
 fn run(ledger: &mut Ledger, operation: Operation) -> Outcome {
@@ -39,7 +51,8 @@ impl Topic {
         let last = self.epochs.entry((producer, batch.target)).or_default();
         if batch.epoch > *last {
             *last = batch.epoch;
-            self.copies.extend(batch.offsets.iter().map(|offset| (batch.target, *offset)));
+            self.copies
+                .extend(batch.offsets.iter().map(|offset| (batch.target, *offset)));
         }
     }
 }
@@ -108,7 +121,13 @@ proptest! {
 
 #[test]
 fn a_batch_has_one_target_one_form_and_a_bounded_size() {
-    let one = |offset, target, is_kafka, bytes| Candidate { offset, job: offset, target, is_kafka, bytes };
+    let one = |offset, target, is_kafka, bytes| Candidate {
+        offset,
+        job: offset,
+        target,
+        is_kafka,
+        bytes,
+    };
     let all = [
         one(0, 0, false, 1),
         one(1, 1, false, 1),
@@ -117,10 +136,19 @@ fn a_batch_has_one_target_one_form_and_a_bounded_size() {
         one(4, 0, false, 1),
         one(5, 1, false, REDRIVE_BATCH_BYTES),
     ];
-    let packed: Vec<_> = batches(&all, 7).into_iter().map(|it| (it.epoch, it.target, it.offsets)).collect();
+    let packed: Vec<_> = batches(&all, 7)
+        .into_iter()
+        .map(|it| (it.epoch, it.target, it.offsets))
+        .collect();
     assert_eq!(
         packed,
-        [(8, 0, vec![0, 2]), (9, 1, vec![1]), (10, 0, vec![3]), (11, 0, vec![4]), (12, 1, vec![5])]
+        [
+            (8, 0, vec![0, 2]),
+            (9, 1, vec![1]),
+            (10, 0, vec![3]),
+            (11, 0, vec![4]),
+            (12, 1, vec![5])
+        ]
     );
 }
 
@@ -130,17 +158,32 @@ fn a_full_ledger_fits_one_record_and_shrinks_by_merging_or_trimming() {
     let step = |number: u64| {
         let size = REDRIVE_STEP_LETTERS as u64;
         let offsets = (number * size..(number + 1) * size).map(|index| base + 2 * index);
-        let candidates = offsets.clone().map(|offset| candidate(offset, u64::MAX - offset)).collect();
-        plan(number.into(), offsets.map(|offset| (offset, offset + 1)).collect(), candidates)
+        let candidates = offsets
+            .clone()
+            .map(|offset| candidate(offset, u64::MAX - offset))
+            .collect();
+        plan(
+            number.into(),
+            offsets.map(|offset| (offset, offset + 1)).collect(),
+            candidates,
+        )
     };
     let steps = (REDRIVE_RANGES_MAX / REDRIVE_STEP_LETTERS) as u64;
     for number in 0..steps {
         let intent = open(&mut ledger, step(number));
-        assert!(serde_json::to_vec(&Change::Whole(ledger.clone())).unwrap().len() < RECORD_BYTES_MAX);
+        assert!(
+            serde_json::to_vec(&Change::Whole(ledger.clone()))
+                .unwrap()
+                .len()
+                < RECORD_BYTES_MAX
+        );
         run(&mut ledger, Operation::Finish(intent.id));
     }
     assert_eq!(run(&mut ledger, step(steps)), Outcome::TooManyRanges);
-    assert_eq!(run(&mut ledger, plan(99, vec![(base, base + 20)], vec![])), Outcome::Unneeded);
+    assert_eq!(
+        run(&mut ledger, plan(99, vec![(base, base + 20)], vec![])),
+        Outcome::Unneeded
+    );
     assert_eq!(ledger.marks[&0].spans()[0], (base, base + 21, 11));
     run(&mut ledger, Operation::Read(vec![base + 5_000]));
     let intent = open(&mut ledger, step(steps));
@@ -165,8 +208,14 @@ fn only_records_that_name_the_queue_and_a_place_in_it_are_its_dead_letters() {
             value: b"1",
         };
         let letter = Letter::of(&record, &"g".try_into().unwrap(), &"t".try_into().unwrap());
-        letter.inspect(|letter| assert_eq!(letter.record(), record)).is_some()
+        letter
+            .inspect(|letter| assert_eq!(letter.record(), record))
+            .is_some()
     };
     assert!(is_letter("g", "t", "0"));
-    assert!(!is_letter("other", "t", "0") && !is_letter("g", "other", "0") && !is_letter("g", "t", "-1"));
+    assert!(
+        !is_letter("other", "t", "0")
+            && !is_letter("g", "other", "0")
+            && !is_letter("g", "t", "-1")
+    );
 }

@@ -3,7 +3,12 @@ use super::*;
 use proptest::prelude::*;
 
 fn standing(partition: u32, committed: i64) -> Readable {
-    Readable { partition, committed, by_other: false, is_set: committed >= 0 }
+    Readable {
+        partition,
+        committed,
+        by_other: false,
+        is_set: committed >= 0,
+    }
 }
 
 const TOPIC: TopicId = TopicId(uuid::Uuid::from_u128(0x1234_0000_abcd));
@@ -23,16 +28,32 @@ fn id(stream: &Stream) -> String {
 fn joined(commits: Commits, resumed: &str, committed: Readable) -> Stream {
     let mut stream = Stream::new(TOPIC, 9, commits, places(resumed));
     assert_eq!(stream.held(), None, "the first time it begins anew");
-    assert_eq!(stream.joined(1, &[committed]), Rebalanced { gained: vec![0], lost: vec![] });
+    assert_eq!(
+        stream.joined(1, &[committed]),
+        Rebalanced {
+            gained: vec![0],
+            lost: vec![]
+        }
+    );
     stream
 }
 
 #[test]
 fn an_id_is_read_back_and_anything_else_is_not() {
     assert_eq!(places("0:12,3:-1"), BTreeMap::from([(0, 12), (3, -1)]));
-    for text in
-        ["", "0", "0:", "a:1", "0:-2", "0:1,", "0:9223372036854775807", "5-ab-1", "0:1@", "0:1@x", "0:1@a.x"]
-    {
+    for text in [
+        "",
+        "0",
+        "0:",
+        "a:1",
+        "0:-2",
+        "0:1,",
+        "0:9223372036854775807",
+        "5-ab-1",
+        "0:1@",
+        "0:1@x",
+        "0:1@a.x",
+    ] {
         assert_eq!(EventId::parse(text), None, "{text}");
     }
 }
@@ -53,7 +74,11 @@ fn who_had_events_of_a_deleted_topic_has_none_of_the_one_that_is_made_under_its_
 #[test]
 fn who_comes_back_to_a_topic_that_was_made_anew_keeps_its_beginning_for_whoever_takes_over() {
     let stream = joined(Commits::Manual, "0:-1", standing(0, -1));
-    assert_eq!(stream.due(), [(0, -1)], "another member might begin at the end");
+    assert_eq!(
+        stream.due(),
+        [(0, -1)],
+        "another member might begin at the end"
+    );
     assert_eq!(joined(Commits::Never, "0:-1", standing(0, -1)).due(), []);
 }
 
@@ -66,12 +91,20 @@ fn an_id_tells_partitions_whose_start_is_not_known_yet_from_those_that_were_adde
     assert_eq!(last.partitions_of(TOPIC), Some(2), "{last:?}");
     assert_eq!(last.partitions_of(TopicId(uuid::Uuid::from_u128(7))), None);
     assert_eq!(last.places_in(TOPIC, 3), BTreeMap::from([(0, 99)]));
-    assert_eq!([1, 2].map(|partition| stream.is_newer(partition)), [false, true]);
+    assert_eq!(
+        [1, 2].map(|partition| stream.is_newer(partition)),
+        [false, true]
+    );
 }
 
 #[test]
 fn a_start_that_was_kept_holds_although_nothing_was_finished() {
-    let kept = Readable { partition: 0, committed: -1, by_other: false, is_set: true };
+    let kept = Readable {
+        partition: 0,
+        committed: -1,
+        by_other: false,
+        is_set: true,
+    };
     assert_eq!(joined(Commits::Manual, "", kept).cursors(), [(0, 0, -1)]);
     assert_eq!(joined(Commits::Manual, "", standing(0, -1)).unplaced(), [0]);
 }
@@ -100,7 +133,11 @@ fn a_record_is_finished_once_a_piece_behind_its_own_was_taken() {
     stream.committed(0, 11);
     assert_eq!(stream.due(), []);
     stream.taken();
-    assert_eq!(stream.due(), [(0, 12)], "a piece without records does as well");
+    assert_eq!(
+        stream.due(),
+        [(0, 12)],
+        "a piece without records does as well"
+    );
     assert!(!stream.is_waiting_to_finish());
 }
 
@@ -119,10 +156,22 @@ fn a_client_that_comes_back_goes_on_behind_its_last_event_wherever_the_commits_w
         let mut stream = joined(Commits::Auto, "0:20", standing(0, committed));
         assert_eq!(stream.cursors(), [(0, 21, committed)]);
         stream.readable(0, 20);
-        assert_eq!(stream.due(), [], "a record that is not there is not committed");
+        assert_eq!(
+            stream.due(),
+            [],
+            "a record that is not there is not committed"
+        );
         stream.readable(0, 21);
-        let due = if committed < 20 { vec![(0, 20)] } else { vec![] };
-        assert_eq!(stream.due(), due, "what it came back with, it has; and positions never go back");
+        let due = if committed < 20 {
+            vec![(0, 20)]
+        } else {
+            vec![]
+        };
+        assert_eq!(
+            stream.due(),
+            due,
+            "what it came back with, it has; and positions never go back"
+        );
     }
     let mut stream = joined(Commits::Manual, "0:20", standing(0, 5));
     stream.readable(0, 100);
@@ -132,28 +181,54 @@ fn a_client_that_comes_back_goes_on_behind_its_last_event_wherever_the_commits_w
 #[test]
 fn where_somebody_else_set_the_position_that_counts() {
     for committed in [-1, 5, 30] {
-        let stream =
-            joined(Commits::Auto, "0:20", Readable { partition: 0, committed, by_other: true, is_set: true });
+        let stream = joined(
+            Commits::Auto,
+            "0:20",
+            Readable {
+                partition: 0,
+                committed,
+                by_other: true,
+                is_set: true,
+            },
+        );
         assert_eq!(stream.cursors(), [(0, behind(committed), committed)]);
     }
 }
 
 #[test]
 fn where_nothing_was_finished_the_start_is_found_and_kept_if_it_moves() {
-    for (commits, from) in [(Commits::Auto, 40), (Commits::Manual, 40), (Commits::Auto, 0)] {
+    for (commits, from) in [
+        (Commits::Auto, 40),
+        (Commits::Manual, 40),
+        (Commits::Auto, 0),
+    ] {
         let mut stream = joined(commits, "", standing(0, -1));
         assert_eq!((stream.unplaced(), stream.cursors()), (vec![0], vec![]));
         stream.begin(0, from, true);
-        assert_eq!((stream.unplaced(), stream.due()), (vec![], vec![(0, before(from))]));
+        assert_eq!(
+            (stream.unplaced(), stream.due()),
+            (vec![], vec![(0, before(from))])
+        );
         stream.committed(0, before(from));
-        assert_eq!((stream.cursors(), stream.due()), (vec![(0, from, before(from))], vec![]));
+        assert_eq!(
+            (stream.cursors(), stream.due()),
+            (vec![(0, from, before(from))], vec![])
+        );
     }
     let mut stream = joined(Commits::Auto, "", standing(0, -1));
     stream.begin(0, 40, false);
-    assert_eq!(stream.due(), [], "the oldest record is where everybody begins");
+    assert_eq!(
+        stream.due(),
+        [],
+        "the oldest record is where everybody begins"
+    );
     let mut stream = joined(Commits::Never, "", standing(0, -1));
     stream.begin(0, 40, true);
-    assert_eq!(stream.due(), [], "a reader without a position commits nothing");
+    assert_eq!(
+        stream.due(),
+        [],
+        "a reader without a position commits nothing"
+    );
 }
 
 #[test]
@@ -164,7 +239,15 @@ fn an_id_names_every_partition_also_those_that_are_still_to_come() {
     stream.begin(2, 0, false);
     stream.sent(0, 5);
     assert_eq!(id(&stream), "0:5,1:11,2:-1,7:70@abcd.9");
-    stream.joined(2, &[standing(0, 3), standing(1, 11), standing(2, -1), standing(7, 60)]);
+    stream.joined(
+        2,
+        &[
+            standing(0, 3),
+            standing(1, 11),
+            standing(2, -1),
+            standing(7, 60),
+        ],
+    );
     assert_eq!(stream.cursors().last(), Some(&(7, 71, 60)));
 }
 
@@ -174,16 +257,30 @@ fn a_partition_that_goes_elsewhere_is_given_up_when_its_records_are_finished() {
     stream.begin(0, 0, false);
     stream.sent(0, 0);
     stream.taken();
-    assert_eq!(stream.joined(2, &[]), Rebalanced { gained: vec![], lost: vec![0] });
+    assert_eq!(
+        stream.joined(2, &[]),
+        Rebalanced {
+            gained: vec![],
+            lost: vec![0]
+        }
+    );
     assert_eq!((stream.cursors(), stream.is_giving_up()), (vec![], false));
-    assert_eq!(stream.held().unwrap().owned, Some(vec![0]), "the client was not told yet");
+    assert_eq!(
+        stream.held().unwrap().owned,
+        Some(vec![0]),
+        "the client was not told yet"
+    );
     stream.taken();
     assert_eq!((stream.due(), stream.is_giving_up()), (vec![(0, 0)], true));
     stream.committed(0, 0);
     assert_eq!(stream.held().unwrap().owned, Some(vec![]));
     assert!(!stream.is_giving_up());
     stream.joined(3, &[standing(0, 5)]);
-    assert_eq!(stream.cursors(), [(0, 6, 5)], "when it comes back, others may have gone on");
+    assert_eq!(
+        stream.cursors(),
+        [(0, 6, 5)],
+        "when it comes back, others may have gone on"
+    );
 }
 
 #[test]
@@ -200,7 +297,13 @@ fn a_partition_that_stays_after_all_goes_on_where_it_was() {
     let mut stream = joined(Commits::Auto, "", standing(0, 3));
     stream.sent(0, 4);
     stream.joined(2, &[]);
-    assert_eq!(stream.joined(3, &[standing(0, 3)]), Rebalanced { gained: vec![0], lost: vec![] });
+    assert_eq!(
+        stream.joined(3, &[standing(0, 3)]),
+        Rebalanced {
+            gained: vec![0],
+            lost: vec![]
+        }
+    );
     assert_eq!(stream.cursors(), [(0, 5, 3)]);
     assert_eq!(stream.member_epoch(), Some(3));
 }

@@ -47,13 +47,20 @@ pub(in crate::group) struct Entry {
 }
 
 pub(in crate::group) fn check_timeout(timeout_ms: u64) -> Result<(), TransactionError> {
-    if (1..=TIMEOUT_MS_MAX).contains(&timeout_ms) { Ok(()) } else { Err(InvalidTimeout) }
+    if (1..=TIMEOUT_MS_MAX).contains(&timeout_ms) {
+        Ok(())
+    } else {
+        Err(InvalidTimeout)
+    }
 }
 
 impl Entry {
     pub(in crate::group) fn new(now: Mono, random_id: u64, timeout_ms: u64) -> Self {
         Self {
-            producer: ProducerEpoch { id: random_id & ID_MASK, epoch: 0 },
+            producer: ProducerEpoch {
+                id: random_id & ID_MASK,
+                epoch: 0,
+            },
             previous: None,
             timeout_ms,
             number: TransactionNumber::default(),
@@ -79,7 +86,8 @@ impl Entry {
     }
 
     fn age_at(&self, now: Mono) -> u64 {
-        self.age_ms.saturating_add(now.saturating_sub(self.counted_at))
+        self.age_ms
+            .saturating_add(now.saturating_sub(self.counted_at))
     }
 
     /// Goes on counting with another clock, after this much time that no clock counted.
@@ -88,19 +96,40 @@ impl Entry {
     }
 
     pub(in crate::group) fn stored(&self, now: Mono) -> Self {
-        Self { age_ms: self.age_at(now), ..self.clone() }
+        Self {
+            age_ms: self.age_at(now),
+            ..self.clone()
+        }
     }
 
     pub(in crate::group) fn describe(&self, now: Mono) -> Description {
-        let Self { producer, state, timeout_ms, .. } = *self;
+        let Self {
+            producer,
+            state,
+            timeout_ms,
+            ..
+        } = *self;
         let open_ms = self.is_incomplete().then(|| self.age_at(now));
-        Description { producer, state, timeout_ms, open_ms, participants: self.participants.clone() }
+        Description {
+            producer,
+            state,
+            timeout_ms,
+            open_ms,
+            participants: self.participants.clone(),
+        }
     }
 
     /// Returns the marker that must be written, and where.
     pub(in crate::group) fn marker(&self) -> Option<(Marker, &Participants)> {
         let commits = self.state == State::PrepareCommit;
-        Some((Marker { producer: self.marked?, commits, number: Some(self.number) }, &self.participants))
+        Some((
+            Marker {
+                producer: self.marked?,
+                commits,
+                number: Some(self.number),
+            },
+            &self.participants,
+        ))
     }
 
     pub(in crate::group) fn apply(
@@ -110,18 +139,28 @@ impl Entry {
         rules: Rules,
     ) -> Result<Progress, TransactionError> {
         match *operation {
-            Operation::Init { timeout_ms, current, .. } => self.init(now, timeout_ms, current),
-            Operation::Add(producer, ref more) => {
-                self.check(producer, rules).and_then(|()| self.add(now, more))
-            }
+            Operation::Init {
+                timeout_ms,
+                current,
+                ..
+            } => self.init(now, timeout_ms, current),
+            Operation::Add(producer, ref more) => self
+                .check(producer, rules)
+                .and_then(|()| self.add(now, more)),
             Operation::Verify(producer, ref asked) => {
                 self.check(producer, rules)?;
                 let belongs = self.state == State::Ongoing && self.participants.has_all(asked);
-                if belongs { Ok(Progress::Done(Outcome::Member(self.number))) } else { Err(InvalidState) }
+                if belongs {
+                    Ok(Progress::Done(Outcome::Member(self.number)))
+                } else {
+                    Err(InvalidState)
+                }
             }
-            Operation::End { producer, commits, raises_epoch } => {
-                self.end(now, producer, (commits, raises_epoch), rules)
-            }
+            Operation::End {
+                producer,
+                commits,
+                raises_epoch,
+            } => self.end(now, producer, (commits, raises_epoch), rules),
             Operation::Abort(producer) if self.state == State::Ongoing => {
                 producer.map_or(Ok(()), |producer| self.check(producer, rules))?;
                 self.decide(false, true);
@@ -143,7 +182,14 @@ impl Entry {
     /// Completes the decided transaction. The log need not say so at once, because markers can be written again.
     pub(in crate::group) fn complete(&mut self, now: Mono) {
         let commits = self.state == State::PrepareCommit;
-        self.enter(now, if commits { State::CompleteCommit } else { State::CompleteAbort });
+        self.enter(
+            now,
+            if commits {
+                State::CompleteCommit
+            } else {
+                State::CompleteAbort
+            },
+        );
         (self.marked, self.participants) = Default::default();
     }
 
@@ -153,10 +199,15 @@ impl Entry {
 
     fn check(&self, producer: ProducerEpoch, rules: Rules) -> Result<(), TransactionError> {
         let is_same_id = producer.id == self.producer.id;
-        if producer == self.producer || (is_same_id && rules.without(Weakening::UnfencedTransactions)) {
+        if producer == self.producer
+            || (is_same_id && rules.without(Weakening::UnfencedTransactions))
+        {
             return Ok(());
         }
-        let was_known = is_same_id || self.previous.is_some_and(|previous| previous.id == producer.id);
+        let was_known = is_same_id
+            || self
+                .previous
+                .is_some_and(|previous| previous.id == producer.id);
         Err(if was_known { Fenced } else { UnknownProducer })
     }
 
@@ -191,7 +242,11 @@ impl Entry {
             return Ok(Progress::Blocked);
         }
         let known = &self.participants;
-        let partitions = known.topics.values().map(std::collections::BTreeSet::len).sum::<usize>()
+        let partitions = known
+            .topics
+            .values()
+            .map(std::collections::BTreeSet::len)
+            .sum::<usize>()
             + more.partitions().filter(|at| !known.has(*at)).count();
         if partitions > PARTITIONS_MAX || known.groups.union(&more.groups).count() > GROUPS_MAX {
             return Err(TooLarge);
@@ -202,7 +257,11 @@ impl Entry {
             (self.number, self.previous) = (TransactionNumber(self.number.0.wrapping_add(1)), None);
         }
         for (topic, partitions) in &more.topics {
-            self.participants.topics.entry(*topic).or_default().extend(partitions);
+            self.participants
+                .topics
+                .entry(*topic)
+                .or_default()
+                .extend(partitions);
         }
         self.participants.groups.extend(more.groups.iter().cloned());
         Ok(Progress::Done(Outcome::Member(self.number)))
@@ -220,8 +279,11 @@ impl Entry {
             State::PrepareCommit | State::CompleteCommit => Some(true),
             State::PrepareAbort | State::CompleteAbort => Some(false),
         };
-        let is_repeat =
-            if raises_epoch { Some(producer) == self.previous } else { producer == self.producer };
+        let is_repeat = if raises_epoch {
+            Some(producer) == self.previous
+        } else {
+            producer == self.producer
+        };
         match committed.filter(|_| is_repeat) {
             Some(committed) if committed == commits => {}
             // The coordinator has aborted it.
@@ -244,13 +306,24 @@ impl Entry {
             }
         }
         let outcome = Outcome::Producer(self.producer);
-        Ok(if self.marked.is_some() { Progress::Decided(outcome) } else { Progress::Done(outcome) })
+        Ok(if self.marked.is_some() {
+            Progress::Decided(outcome)
+        } else {
+            Progress::Done(outcome)
+        })
     }
 
     fn decide(&mut self, commits: bool, raises_epoch: bool) {
         let ProducerEpoch { id, epoch } = self.producer;
-        self.marked = Some(ProducerEpoch { id, epoch: epoch + u16::from(raises_epoch) });
-        self.state = if commits { State::PrepareCommit } else { State::PrepareAbort };
+        self.marked = Some(ProducerEpoch {
+            id,
+            epoch: epoch + u16::from(raises_epoch),
+        });
+        self.state = if commits {
+            State::PrepareCommit
+        } else {
+            State::PrepareAbort
+        };
         self.is_changed = true;
         if raises_epoch {
             self.previous = Some(self.producer);
@@ -261,9 +334,15 @@ impl Entry {
     fn raise_epoch(&mut self) {
         let ProducerEpoch { id, epoch } = self.producer;
         self.producer = match epoch < EPOCH_MAX {
-            true => ProducerEpoch { id, epoch: epoch + 1 },
+            true => ProducerEpoch {
+                id,
+                epoch: epoch + 1,
+            },
             // Ids are random, so the next number is as unlikely to be taken as any other.
-            false => ProducerEpoch { id: (id + 1) & ID_MASK, epoch: 0 },
+            false => ProducerEpoch {
+                id: (id + 1) & ID_MASK,
+                epoch: 0,
+            },
         };
     }
 }

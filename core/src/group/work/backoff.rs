@@ -18,7 +18,11 @@ pub struct Backoff {
 
 impl Default for Backoff {
     fn default() -> Self {
-        Self { initial_ms: WORK_RETRY_MS, multiplier: Multiplier::default(), max_ms: WORK_RETRY_MS_MAX }
+        Self {
+            initial_ms: WORK_RETRY_MS,
+            multiplier: Multiplier::default(),
+            max_ms: WORK_RETRY_MS_MAX,
+        }
     }
 }
 
@@ -68,7 +72,11 @@ impl TryFrom<f64> for Multiplier {
     type Error = InvalidMultiplier;
 
     fn try_from(number: f64) -> Result<Self, InvalidMultiplier> {
-        if (1.0..=100.0).contains(&number) { Ok(Self(number)) } else { Err(InvalidMultiplier) }
+        if (1.0..=100.0).contains(&number) {
+            Ok(Self(number))
+        } else {
+            Err(InvalidMultiplier)
+        }
     }
 }
 
@@ -90,12 +98,32 @@ mod tests {
 
     #[test]
     fn the_delay_grows_by_the_multiplier_up_to_the_maximum() {
-        let delays = |backoff: Backoff| [1, 2, 3, 6, u32::MAX].map(|attempts| backoff.delay_ms(attempts));
-        assert_eq!(delays(Backoff::default()), [1_000, 4_000, 16_000, 600_000, 600_000]);
-        let gentle = Backoff { initial_ms: 100, multiplier: 1.5.try_into().unwrap(), max_ms: 500 };
+        let delays =
+            |backoff: Backoff| [1, 2, 3, 6, u32::MAX].map(|attempts| backoff.delay_ms(attempts));
+        assert_eq!(
+            delays(Backoff::default()),
+            [1_000, 4_000, 16_000, 600_000, 600_000]
+        );
+        let gentle = Backoff {
+            initial_ms: 100,
+            multiplier: 1.5.try_into().unwrap(),
+            max_ms: 500,
+        };
         assert_eq!(delays(gentle), [100, 150, 225, 500, 500]);
-        assert_eq!(delays(Backoff { initial_ms: 0, ..gentle }), [0; 5]);
-        assert_eq!(delays(Backoff { initial_ms: 900, ..gentle }), [500; 5]);
+        assert_eq!(
+            delays(Backoff {
+                initial_ms: 0,
+                ..gentle
+            }),
+            [0; 5]
+        );
+        assert_eq!(
+            delays(Backoff {
+                initial_ms: 900,
+                ..gentle
+            }),
+            [500; 5]
+        );
     }
 
     #[test]

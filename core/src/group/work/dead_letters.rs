@@ -57,7 +57,9 @@ fn text<'a>(headers: &'a Map<String, Value>, name: &str) -> Option<&'a str> {
 
 /// Returns whether `topic` is the dead-letter topic of the topic that a record's headers name.
 pub fn is_dead_letter_in(headers: &Map<String, Value>, topic: &TopicName) -> bool {
-    let Some(origin) = text(headers, TOPIC_HEADER) else { return false };
+    let Some(origin) = text(headers, TOPIC_HEADER) else {
+        return false;
+    };
     topic.as_str().strip_suffix(DEAD_LETTERS) == Some(origin)
         || text(headers, DESTINATION_HEADER) == Some(topic.as_str())
 }
@@ -85,11 +87,26 @@ mod tests {
     #[test]
     fn the_headers_count_in_the_topic_that_they_name_and_its_dead_letter_topic() {
         let name = |text: &str| TopicName::try_from(text).unwrap();
-        let (own, other) = (GroupId::try_from("mailers").unwrap(), GroupId::try_from("alerts").unwrap());
-        let mut headers =
-            json!({GROUP_HEADER: "mailers", TOPIC_HEADER: "orders"}).as_object().unwrap().clone();
-        assert!(!is_for_another_group(&headers, &name("failed"), &[], &other));
-        assert!(is_for_another_group(&headers, &name("failed"), &[name("orders")], &other));
+        let (own, other) = (
+            GroupId::try_from("mailers").unwrap(),
+            GroupId::try_from("alerts").unwrap(),
+        );
+        let mut headers = json!({GROUP_HEADER: "mailers", TOPIC_HEADER: "orders"})
+            .as_object()
+            .unwrap()
+            .clone();
+        assert!(!is_for_another_group(
+            &headers,
+            &name("failed"),
+            &[],
+            &other
+        ));
+        assert!(is_for_another_group(
+            &headers,
+            &name("failed"),
+            &[name("orders")],
+            &other
+        ));
         headers.insert(DESTINATION_HEADER.to_owned(), json!("failed"));
         for (topic, reserved, dead) in [
             ("orders", true, false),
@@ -98,8 +115,15 @@ mod tests {
             ("invoices", false, false),
             ("invoices.dead", false, false),
         ] {
-            assert_eq!(is_for_another_group(&headers, &name(topic), &[], &other), reserved, "{topic}");
-            assert!(!is_for_another_group(&headers, &name(topic), &[], &own), "{topic}");
+            assert_eq!(
+                is_for_another_group(&headers, &name(topic), &[], &other),
+                reserved,
+                "{topic}"
+            );
+            assert!(
+                !is_for_another_group(&headers, &name(topic), &[], &own),
+                "{topic}"
+            );
             assert_eq!(is_dead_letter_in(&headers, &name(topic)), dead, "{topic}");
         }
     }

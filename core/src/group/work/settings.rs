@@ -133,12 +133,16 @@ impl Settings {
                 Some(DeadLetters::Named(name)) => Some(name),
             },
             ordered: change.ordered.unwrap_or(self.ordered),
-            from_end: change.begin.map_or(self.from_end, |begin| begin != Begin::Earliest),
+            from_end: change
+                .begin
+                .map_or(self.from_end, |begin| begin != Begin::Earliest),
             filter: change.filter.unwrap_or(self.filter),
             dead_letters: change.dead_letters.unwrap_or(self.dead_letters),
             topic_name: self.topic_name,
             paused: change.paused.unwrap_or(self.paused),
-            max_in_flight: change.max_in_flight.map_or(self.max_in_flight, NonZeroU32::new),
+            max_in_flight: change
+                .max_in_flight
+                .map_or(self.max_in_flight, NonZeroU32::new),
             backoff: Backoff {
                 initial_ms: change.backoff_initial_ms.unwrap_or(self.backoff.initial_ms),
                 multiplier: change.backoff_multiplier.unwrap_or(self.backoff.multiplier),

@@ -41,31 +41,51 @@ pub struct Config {
 impl Config {
     /// Returns all settings of a topic.
     pub fn of_topic(config: &TopicConfig) -> Vec<Self> {
-        let settings = kafka_settings::describe(config).into_iter().map(|setting| Self {
-            name: setting.definition.name,
-            kind: setting.definition.kind,
-            read_only: false,
-            set: setting.set,
-            default: setting.default,
-            default_name: setting.definition.broker_name,
-        });
+        let settings = kafka_settings::describe(config)
+            .into_iter()
+            .map(|setting| Self {
+                name: setting.definition.name,
+                kind: setting.definition.kind,
+                read_only: false,
+                set: setting.set,
+                default: setting.default,
+                default_name: setting.definition.broker_name,
+            });
         settings.collect()
     }
 
     /// Returns the settings of a broker: the defaults of a new topic, and what else clients and tools look up.
     pub fn of_broker(id: i32, replication_factor: u32, auto_create: bool) -> Vec<Self> {
         const INT: Kind = Kind::Int(i32::MIN, i32::MAX);
-        let new_topic = TopicConfig::with_copies(replication_factor, min_isr_default(replication_factor));
-        let defaults =
-            Self::of_topic(&new_topic).into_iter().filter(|config| !config.default_name.is_empty());
+        let new_topic =
+            TopicConfig::with_copies(replication_factor, min_isr_default(replication_factor));
+        let defaults = Self::of_topic(&new_topic)
+            .into_iter()
+            .filter(|config| !config.default_name.is_empty());
         let defaults = defaults.map(|config| (config.default_name, config.kind, config.default));
         let others = [
-            ("auto.create.topics.enable", Kind::Boolean, auto_create.to_string()),
+            (
+                "auto.create.topics.enable",
+                Kind::Boolean,
+                auto_create.to_string(),
+            ),
             ("broker.id", INT, id.to_string()),
-            ("default.replication.factor", INT, replication_factor.to_string()),
+            (
+                "default.replication.factor",
+                INT,
+                replication_factor.to_string(),
+            ),
             ("delete.topic.enable", Kind::Boolean, true.to_string()),
-            ("group.max.session.timeout.ms", INT, GROUP_SESSION_MS_MAX.to_string()),
-            ("group.min.session.timeout.ms", INT, GROUP_SESSION_MS_MIN.to_string()),
+            (
+                "group.max.session.timeout.ms",
+                INT,
+                GROUP_SESSION_MS_MAX.to_string(),
+            ),
+            (
+                "group.min.session.timeout.ms",
+                INT,
+                GROUP_SESSION_MS_MIN.to_string(),
+            ),
             ("node.id", INT, id.to_string()),
             ("num.partitions", INT, 1.to_string()),
         ];
@@ -82,15 +102,26 @@ impl Config {
 
     /// Writes the fields that CreateTopics and DescribeConfigs have in common.
     pub(super) fn write<'a>(&self, to: &'a mut Writer) -> &'a mut Writer {
-        let (value, source) = self.set.as_ref().map_or((&self.default, DEFAULT), |set| (set, SET_FOR_TOPIC));
+        let (value, source) = self
+            .set
+            .as_ref()
+            .map_or((&self.default, DEFAULT), |set| (set, SET_FOR_TOPIC));
         let is_sensitive = false;
-        to.string(self.name).string(value).i8(self.read_only.into()).i8(source).i8(is_sensitive.into())
+        to.string(self.name)
+            .string(value)
+            .i8(self.read_only.into())
+            .i8(source)
+            .i8(is_sensitive.into())
     }
 
     /// Returns the values that could apply, in order of precedence, with their names and sources.
     fn synonyms(&self) -> Vec<(&str, &str, i8)> {
-        let set = self.set.as_deref().map(|set| (self.name, set, SET_FOR_TOPIC));
-        let default = (!self.default_name.is_empty()).then_some((self.default_name, &*self.default, DEFAULT));
+        let set = self
+            .set
+            .as_deref()
+            .map(|set| (self.name, set, SET_FOR_TOPIC));
+        let default =
+            (!self.default_name.is_empty()).then_some((self.default_name, &*self.default, DEFAULT));
         set.into_iter().chain(default).collect()
     }
 
@@ -122,9 +153,16 @@ pub fn describe_configs<'a>(from: &mut Reader<'a>) -> Result<(Vec<Wanted<'a>>, b
         from.tags()?;
         Ok(wanted)
     });
-    let resources = repeats::merged(resources?.unwrap_or_default(), |first: &mut BTreeSet<_>, later| {
-        if first.is_empty() || later.is_empty() { first.clear() } else { first.extend(later) }
-    });
+    let resources = repeats::merged(
+        resources?.unwrap_or_default(),
+        |first: &mut BTreeSet<_>, later| {
+            if first.is_empty() || later.is_empty() {
+                first.clear()
+            } else {
+                first.extend(later)
+            }
+        },
+    );
     Ok((resources, from.bool()?))
 }
 
@@ -141,7 +179,9 @@ pub struct OfResource<T> {
 
 impl<T> OfResource<T> {
     fn write<'a>(&self, to: &'a mut Writer) -> &'a mut Writer {
-        write_error(to, &self.result, true).i8(self.kind).string(&self.name)
+        write_error(to, &self.result, true)
+            .i8(self.kind)
+            .string(&self.name)
     }
 }
 
@@ -153,22 +193,35 @@ pub(super) fn write_error<'a, T>(
 ) -> &'a mut Writer {
     let error = result.as_ref().err();
     to.i16(error.map_or(Code::None, |(code, _)| *code) as i16);
-    if has_message { to.nullable_string(error.map(|(_, message)| message.as_str())) } else { to }
+    if has_message {
+        to.nullable_string(error.map(|(_, message)| message.as_str()))
+    } else {
+        to
+    }
 }
 
 /// Writes a DescribeConfigs response.
 pub fn configs(to: &mut Writer, v: i16, all: &[OfResource<Vec<Config>>], with_synonyms: bool) {
     to.i32(0).list(all, |to, resource| {
-        resource.write(to).list(resource.result.as_deref().unwrap_or_default(), |to, config| {
-            let synonyms = if with_synonyms { config.synonyms() } else { Vec::new() };
-            config.write(to).list(&synonyms, |to, (name, value, source)| {
-                to.string(name).string(value).i8(*source).tags();
-            });
-            if v >= 3 {
-                to.i8(config.type_code()).nullable_string(None);
-            }
-            to.tags();
-        });
+        resource.write(to).list(
+            resource.result.as_deref().unwrap_or_default(),
+            |to, config| {
+                let synonyms = if with_synonyms {
+                    config.synonyms()
+                } else {
+                    Vec::new()
+                };
+                config
+                    .write(to)
+                    .list(&synonyms, |to, (name, value, source)| {
+                        to.string(name).string(value).i8(*source).tags();
+                    });
+                if v >= 3 {
+                    to.i8(config.type_code()).nullable_string(None);
+                }
+                to.tags();
+            },
+        );
         to.tags();
     });
     to.tags();
@@ -185,7 +238,11 @@ pub fn alter_configs(
     let resources = from.list(|from| {
         let resource = (from.i8()?, from.string()?);
         let edits = from.list(|from| {
-            let edit = (from.string()?, if incremental { from.i8()? } else { 0 }, from.nullable_string()?);
+            let edit = (
+                from.string()?,
+                if incremental { from.i8()? } else { 0 },
+                from.nullable_string()?,
+            );
             from.tags()?;
             Ok(edit)
         });
@@ -193,17 +250,26 @@ pub fn alter_configs(
         from.tags()?;
         Ok((
             resource,
-            collect(&edits).map(|edits| Extras { reset: !incremental, edits, ..Extras::default() }),
+            collect(&edits).map(|edits| Extras {
+                reset: !incremental,
+                edits,
+                ..Extras::default()
+            }),
         ))
     });
     let resources = repeats::merged(resources?.unwrap_or_default(), |first, _| {
-        *first = Err((Code::InvalidRequest, "the request names this resource more than once".to_owned()));
+        *first = Err((
+            Code::InvalidRequest,
+            "the request names this resource more than once".to_owned(),
+        ));
     });
-    let resources = resources.into_iter().map(|((kind, name), result)| OfResource {
-        kind,
-        name: name.to_owned(),
-        result,
-    });
+    let resources = resources
+        .into_iter()
+        .map(|((kind, name), result)| OfResource {
+            kind,
+            name: name.to_owned(),
+            result,
+        });
     Ok((resources.collect(), from.bool()?))
 }
 
@@ -231,7 +297,10 @@ pub(super) fn check_count(edits: usize) -> Result<(), Refused> {
     if edits <= EDITS_MAX {
         return Ok(());
     }
-    Err((Code::InvalidConfig, format!("at most {EDITS_MAX} settings can be named for one resource")))
+    Err((
+        Code::InvalidConfig,
+        format!("at most {EDITS_MAX} settings can be named for one resource"),
+    ))
 }
 
 /// Writes an AlterConfigs or IncrementalAlterConfigs response.

@@ -76,31 +76,51 @@ impl Filter {
     /// # Errors
     /// The filter has an unknown type, or selects too many entries.
     pub fn select(&self, grants: &GrantSpecs) -> Result<Acls, (Code, Arc<str>)> {
-        if [self.resource_type, self.pattern_type, self.operation, self.permission].contains(&UNKNOWN) {
-            return Err((Code::InvalidRequest, "the filter contains an unknown type".into()));
+        if [
+            self.resource_type,
+            self.pattern_type,
+            self.operation,
+            self.permission,
+        ]
+        .contains(&UNKNOWN)
+        {
+            return Err((
+                Code::InvalidRequest,
+                "the filter contains an unknown type".into(),
+            ));
         }
         let (mut acls, mut entries) = (Acls::new(), 0);
-        if ![ANY, ALLOW].contains(&self.permission) || self.host.as_ref().is_some_and(|host| host != "*") {
+        if ![ANY, ALLOW].contains(&self.permission)
+            || self.host.as_ref().is_some_and(|host| host != "*")
+        {
             return Ok(acls);
         }
         for (name, grant) in grants {
             let mut principals = principals(name, grant);
-            principals
-                .retain(|principal| self.principal.as_deref().is_none_or(|wanted| wanted == &**principal));
+            principals.retain(|principal| {
+                self.principal
+                    .as_deref()
+                    .is_none_or(|wanted| wanted == &**principal)
+            });
             if principals.is_empty() {
                 continue;
             }
-            let selected = permissions(grant).into_iter().filter(|(resource, operation)| {
-                [ANY, *operation].contains(&self.operation) && self.selects(resource)
-            });
+            let selected = permissions(grant)
+                .into_iter()
+                .filter(|(resource, operation)| {
+                    [ANY, *operation].contains(&self.operation) && self.selects(resource)
+                });
             for (resource, operation) in selected {
                 entries += principals.len();
                 if entries > ENTRIES_MAX {
-                    let message =
-                        format!("more than {ENTRIES_MAX} entries match; filter by principal or resource");
+                    let message = format!(
+                        "more than {ENTRIES_MAX} entries match; filter by principal or resource"
+                    );
                     return Err((Code::PolicyViolation, message.into()));
                 }
-                let allowed = principals.iter().map(|principal| (Arc::clone(principal), operation));
+                let allowed = principals
+                    .iter()
+                    .map(|principal| (Arc::clone(principal), operation));
                 acls.entry(resource).or_default().extend(allowed);
             }
         }
@@ -125,9 +145,13 @@ fn principals(name: &str, grant: &GrantSpec) -> Vec<Arc<str>> {
         ("OidcUser", &grant.users),
         ("OidcGroup", &grant.user_groups),
     ];
-    let named =
-        lists.into_iter().flat_map(|(kind, names)| names.iter().map(move |name| format!("{kind}:{name}")));
-    named.chain(grant.tokens.first().map(|_| format!("Grant:{name}"))).map(Arc::from).collect()
+    let named = lists
+        .into_iter()
+        .flat_map(|(kind, names)| names.iter().map(move |name| format!("{kind}:{name}")));
+    named
+        .chain(grant.tokens.first().map(|_| format!("Grant:{name}")))
+        .map(Arc::from)
+        .collect()
 }
 
 /// Returns the operations that a grant allows, with their resources.
@@ -138,15 +162,27 @@ fn permissions(grant: &GrantSpec) -> BTreeSet<(Resource, i8)> {
             None | Some("") => (resource_type, pattern.to_owned(), LITERAL),
             Some(prefix) => (resource_type, prefix.to_owned(), PREFIXED),
         };
-        all.extend(operations.iter().map(|operation| (resource.clone(), *operation)));
+        all.extend(
+            operations
+                .iter()
+                .map(|operation| (resource.clone(), *operation)),
+        );
     };
     for action in &grant.allow {
         let (on_topics, on_groups): (&[i8], &[i8]) = match action {
             Permission::Publish => (&[WRITE, DESCRIBE, DESCRIBE_CONFIGS], &[]),
             Permission::Read => (&[READ, DESCRIBE, DESCRIBE_CONFIGS], &[READ, DESCRIBE]),
-            Permission::Manage => {
-                (&[CREATE, DELETE, ALTER, ALTER_CONFIGS, DESCRIBE, DESCRIBE_CONFIGS], &[DELETE])
-            }
+            Permission::Manage => (
+                &[
+                    CREATE,
+                    DELETE,
+                    ALTER,
+                    ALTER_CONFIGS,
+                    DESCRIBE,
+                    DESCRIBE_CONFIGS,
+                ],
+                &[DELETE],
+            ),
             Permission::Monitor => (&[DESCRIBE, DESCRIBE_CONFIGS], &[DESCRIBE]),
         };
         for topic in &grant.topics {
@@ -155,8 +191,11 @@ fn permissions(grant: &GrantSpec) -> BTreeSet<(Resource, i8)> {
                 allow(TOPIC, &format!("{topic}{DEAD_LETTERS}"), on_topics);
             }
         }
-        let on_transactions: &[i8] =
-            if *action == Permission::Publish { &[WRITE, DESCRIBE] } else { &[DESCRIBE] };
+        let on_transactions: &[i8] = if *action == Permission::Publish {
+            &[WRITE, DESCRIBE]
+        } else {
+            &[DESCRIBE]
+        };
         for group in &grant.groups {
             allow(GROUP, group, on_groups);
             allow(TRANSACTIONAL_ID, group, on_transactions);
@@ -172,13 +211,20 @@ pub fn respond(to: &mut Writer, acls: Result<Acls, (Code, Arc<str>)>) {
         Err(error) => (Err(error), Vec::new()),
     };
     outcomes()(to.i32(0), &outcome);
-    to.list(&acls, |to, ((resource_type, name, pattern_type), entries)| {
-        to.i8(*resource_type).string(name).i8(*pattern_type);
-        to.list(&Vec::from_iter(entries), |to, (principal, operation)| {
-            to.string(principal).string("*").i8(*operation).i8(ALLOW).tags();
-        });
-        to.tags();
-    });
+    to.list(
+        &acls,
+        |to, ((resource_type, name, pattern_type), entries)| {
+            to.i8(*resource_type).string(name).i8(*pattern_type);
+            to.list(&Vec::from_iter(entries), |to, (principal, operation)| {
+                to.string(principal)
+                    .string("*")
+                    .i8(*operation)
+                    .i8(ALLOW)
+                    .tags();
+            });
+            to.tags();
+        },
+    );
     to.tags();
 }
 
@@ -208,64 +254,128 @@ mod tests {
     }
 
     fn names(filter: &Filter) -> Vec<String> {
-        filter.select(&grants()).unwrap().into_keys().map(|(_, name, _)| name).collect()
+        filter
+            .select(&grants())
+            .unwrap()
+            .into_keys()
+            .map(|(_, name, _)| name)
+            .collect()
     }
 
     #[test]
     fn a_grant_becomes_entries_that_name_no_token() {
-        let filter = Filter { principal: Some("Grant:billing".to_owned()), operation: READ, ..ALL };
+        let filter = Filter {
+            principal: Some("Grant:billing".to_owned()),
+            operation: READ,
+            ..ALL
+        };
         let entries = BTreeSet::from([(Arc::from("Grant:billing"), READ)]);
-        let expected =
-            [(TOPIC, "orders", LITERAL), (TOPIC, "orders.dead", LITERAL), (GROUP, "bill", PREFIXED)];
-        let expected =
-            expected.map(|(kind, name, pattern)| ((kind, name.to_owned(), pattern), entries.clone()));
+        let expected = [
+            (TOPIC, "orders", LITERAL),
+            (TOPIC, "orders.dead", LITERAL),
+            (GROUP, "bill", PREFIXED),
+        ];
+        let expected = expected
+            .map(|(kind, name, pattern)| ((kind, name.to_owned(), pattern), entries.clone()));
         assert_eq!(filter.select(&grants()).unwrap(), Acls::from(expected));
     }
 
     #[test]
     fn group_patterns_cover_transactional_ids_and_publish_writes_with_them() {
-        let writes = Filter { resource_type: TRANSACTIONAL_ID, operation: WRITE, ..ALL };
+        let writes = Filter {
+            resource_type: TRANSACTIONAL_ID,
+            operation: WRITE,
+            ..ALL
+        };
         let mut grants = grants();
         assert!(writes.select(&grants).unwrap().is_empty());
-        grants.get_mut("billing").unwrap().allow.insert(Permission::Publish);
+        grants
+            .get_mut("billing")
+            .unwrap()
+            .allow
+            .insert(Permission::Publish);
         let resources: Vec<_> = writes.select(&grants).unwrap().into_keys().collect();
         assert_eq!(resources, [(TRANSACTIONAL_ID, "bill".to_owned(), PREFIXED)]);
     }
 
     #[test]
     fn users_have_their_own_principal_types_and_monitor_only_describes() {
-        let grant =
-            json!({"users": ["corp:a"], "user_groups": ["corp:b"], "groups": ["g"], "allow": ["monitor"]});
+        let grant = json!({"users": ["corp:a"], "user_groups": ["corp:b"], "groups": ["g"], "allow": ["monitor"]});
         let grants = serde_json::from_value(json!({"watch": grant})).unwrap();
-        let entries =
-            ["OidcGroup:corp:b", "OidcUser:corp:a"].map(|principal| (Arc::from(principal), DESCRIBE));
-        assert_eq!(ALL.select(&grants).unwrap()[&(GROUP, "g".to_owned(), LITERAL)], BTreeSet::from(entries));
+        let entries = ["OidcGroup:corp:b", "OidcUser:corp:a"]
+            .map(|principal| (Arc::from(principal), DESCRIBE));
+        assert_eq!(
+            ALL.select(&grants).unwrap()[&(GROUP, "g".to_owned(), LITERAL)],
+            BTreeSet::from(entries)
+        );
     }
 
     #[test]
     fn filters_select_as_in_kafka() {
-        let named = |name: &str, pattern_type| Filter { name: Some(name.to_owned()), pattern_type, ..ALL };
-        assert_eq!(names(&ALL), ["*", "ord", "orders", "orders.dead", "bill", "bill"]);
+        let named = |name: &str, pattern_type| Filter {
+            name: Some(name.to_owned()),
+            pattern_type,
+            ..ALL
+        };
+        assert_eq!(
+            names(&ALL),
+            ["*", "ord", "orders", "orders.dead", "bill", "bill"]
+        );
         assert_eq!(names(&named("orders", MATCH)), ["*", "ord", "orders"]);
         assert_eq!(names(&named("orders", ANY)), ["orders"]);
         assert_eq!(names(&named("ord", PREFIXED)), ["ord"]);
-        assert_eq!(names(&Filter { resource_type: GROUP, ..ALL }), ["bill"]);
-        assert_eq!(names(&Filter { operation: WRITE, ..ALL }), ["ord"]);
+        assert_eq!(
+            names(&Filter {
+                resource_type: GROUP,
+                ..ALL
+            }),
+            ["bill"]
+        );
+        assert_eq!(
+            names(&Filter {
+                operation: WRITE,
+                ..ALL
+            }),
+            ["ord"]
+        );
         let host = Some("10.0.0.1".to_owned());
-        for nothing in [named("ord", LITERAL), Filter { permission: 2, ..ALL }, Filter { host, ..ALL }] {
+        for nothing in [
+            named("ord", LITERAL),
+            Filter {
+                permission: 2,
+                ..ALL
+            },
+            Filter { host, ..ALL },
+        ] {
             assert!(names(&nothing).is_empty(), "{nothing:?}");
         }
-        assert_eq!(named("ord", UNKNOWN).select(&grants()).unwrap_err().0, Code::InvalidRequest);
+        assert_eq!(
+            named("ord", UNKNOWN).select(&grants()).unwrap_err().0,
+            Code::InvalidRequest
+        );
     }
 
     #[test]
     fn a_response_does_not_grow_with_the_product_of_a_grants_lists() {
         let many = |prefix| (0..200).map(|index| format!("{prefix}{index}")).collect();
         let allow = BTreeSet::from([Permission::Manage]);
-        let grant =
-            GrantSpec { service_accounts: many("a/"), topics: many("t"), allow, ..GrantSpec::default() };
+        let grant = GrantSpec {
+            service_accounts: many("a/"),
+            topics: many("t"),
+            allow,
+            ..GrantSpec::default()
+        };
         let grants = GrantSpecs::from([("large".to_owned(), grant)]);
         assert_eq!(ALL.select(&grants).unwrap_err().0, Code::PolicyViolation);
-        assert_eq!(Filter { name: Some("t7".to_owned()), ..ALL }.select(&grants).unwrap().len(), 1);
+        assert_eq!(
+            Filter {
+                name: Some("t7".to_owned()),
+                ..ALL
+            }
+            .select(&grants)
+            .unwrap()
+            .len(),
+            1
+        );
     }
 }

@@ -35,17 +35,39 @@ impl Heartbeat {
     /// [`Malformed`].
     pub fn read(from: &mut Reader<'_>, v: i16) -> Result<Self, Malformed> {
         let text = |from: &mut Reader<'_>| Ok(from.nullable_string()?.map(str::to_owned));
-        let (group, member, epoch) = (from.string()?.to_owned(), from.string()?.to_owned(), from.i32()?);
-        let (instance, _rack, rebalance_ms) = (text(from)?, text(from)?, u64::try_from(from.i32()?).ok());
-        let names = from.list(|from| from.string().map(str::to_owned))?.map(repeats::unique);
+        let (group, member, epoch) = (
+            from.string()?.to_owned(),
+            from.string()?.to_owned(),
+            from.i32()?,
+        );
+        let (instance, _rack, rebalance_ms) =
+            (text(from)?, text(from)?, u64::try_from(from.i32()?).ok());
+        let names = from
+            .list(|from| from.string().map(str::to_owned))?
+            .map(repeats::unique);
         let (pattern, assignor) = (if v >= 1 { text(from)? } else { None }, text(from)?);
         let topics = from.list(|from| {
-            let (topic, indices) = (TopicId(from.uuid()?), from.list(Reader::i32)?.unwrap_or_default());
+            let (topic, indices) = (
+                TopicId(from.uuid()?),
+                from.list(Reader::i32)?.unwrap_or_default(),
+            );
             from.tags()?;
-            Ok(indices.into_iter().map(move |index| (topic, index.cast_unsigned())))
+            Ok(indices
+                .into_iter()
+                .map(move |index| (topic, index.cast_unsigned())))
         });
         let owned = topics?.map(|topics| topics.into_iter().flatten().collect());
-        Ok(Self { group, member, epoch, instance, rebalance_ms, names, pattern, assignor, owned })
+        Ok(Self {
+            group,
+            member,
+            epoch,
+            instance,
+            rebalance_ms,
+            names,
+            pattern,
+            assignor,
+            owned,
+        })
     }
 
     /// Checks the fields that depend on each other.
@@ -56,11 +78,23 @@ impl Heartbeat {
         let joins = self.epoch == 0;
         let faults = [
             (self.group.is_empty(), "the group id is empty"),
-            (self.member.is_empty() && (v >= 1 || !joins), "the member id is empty"),
-            (self.instance.as_deref() == Some(""), "the instance id is empty"),
+            (
+                self.member.is_empty() && (v >= 1 || !joins),
+                "the member id is empty",
+            ),
+            (
+                self.instance.as_deref() == Some(""),
+                "the instance id is empty",
+            ),
             (self.epoch < -2, "the member epoch is below -2"),
-            (self.epoch == -2 && self.instance.is_none(), "only a static member can leave with epoch -2"),
-            (joins && self.rebalance_ms.is_none(), "a joining member must send its rebalance timeout"),
+            (
+                self.epoch == -2 && self.instance.is_none(),
+                "only a static member can leave with epoch -2",
+            ),
+            (
+                joins && self.rebalance_ms.is_none(),
+                "a joining member must send its rebalance timeout",
+            ),
             (
                 joins && self.owned.as_ref().is_none_or(|owned| !owned.is_empty()),
                 "a joining member must send an empty list of partitions",
@@ -70,7 +104,10 @@ impl Heartbeat {
                 "a joining member must send topic names or a regular expression",
             ),
         ];
-        faults.into_iter().find(|(is_fault, _)| *is_fault).map_or(Ok(()), |(_, reason)| Err(reason))
+        faults
+            .into_iter()
+            .find(|(is_fault, _)| *is_fault)
+            .map_or(Ok(()), |(_, reason)| Err(reason))
     }
 }
 
@@ -93,8 +130,12 @@ pub fn assigned(to: &mut Writer, result: Result<Assigned, (Code, String)>) {
         Ok(assigned) => (assigned, Code::None, None),
         Err((code, message)) => (Assigned::default(), code, Some(message)),
     };
-    to.i32(0).i16(code as i16).nullable_string(message.as_deref());
-    to.nullable_string(assigned.member.as_deref()).i32(assigned.epoch).i32(assigned.interval_ms);
+    to.i32(0)
+        .i16(code as i16)
+        .nullable_string(message.as_deref());
+    to.nullable_string(assigned.member.as_deref())
+        .i32(assigned.epoch)
+        .i32(assigned.interval_ms);
     match assigned.partitions {
         None => to.i8(-1),
         Some(partitions) => write_partitions(to.i8(1), &partitions, |_, _| {}),
@@ -113,7 +154,10 @@ pub(super) fn write_partitions<'a>(
     to.list(&topics, |to, of_topic| {
         let topic = of_topic[0].0;
         name(to.uuid(topic.0), topic);
-        to.list(of_topic, |to, (_, partition)| _ = to.i32(partition.cast_signed())).tags();
+        to.list(of_topic, |to, (_, partition)| {
+            _ = to.i32(partition.cast_signed())
+        })
+        .tags();
     })
     .tags()
 }

@@ -19,7 +19,10 @@ pub struct Committed {
 ///
 /// # Errors
 /// [`Malformed`].
-pub fn commit<'a>(from: &mut Reader<'a>, v: i16) -> Result<(Member<'a>, Places<Committed>), Malformed> {
+pub fn commit<'a>(
+    from: &mut Reader<'a>,
+    v: i16,
+) -> Result<(Member<'a>, Places<Committed>), Malformed> {
     let member = Member::read(from)?;
     if v >= 7 {
         let _instance = from.nullable_string()?;
@@ -36,17 +39,33 @@ pub(in crate::kafka) fn read_offsets(
 ) -> Result<Places<Committed>, Malformed> {
     let partition = |from: &mut Reader<'_>| {
         let (index, next) = (from.i32()?, from.i64()?);
-        let leader_epoch = Some(if has_epochs { from.i32()? } else { -1 }).filter(|epoch| *epoch >= 0);
+        let leader_epoch =
+            Some(if has_epochs { from.i32()? } else { -1 }).filter(|epoch| *epoch >= 0);
         let metadata = from.nullable_string()?.unwrap_or_default().to_owned();
         from.tags()?;
-        Ok((index, Committed { next, annotation: Annotation { metadata, leader_epoch } }))
+        Ok((
+            index,
+            Committed {
+                next,
+                annotation: Annotation {
+                    metadata,
+                    leader_epoch,
+                },
+            },
+        ))
     };
     let topics = from.list(|from| {
-        let topic = (from.string()?.to_owned(), from.list(partition)?.unwrap_or_default());
+        let topic = (
+            from.string()?.to_owned(),
+            from.list(partition)?.unwrap_or_default(),
+        );
         from.tags()?;
         Ok(topic)
     });
-    Ok(repeats::partitions(topics?.unwrap_or_default(), repeats::keep_last))
+    Ok(repeats::partitions(
+        topics?.unwrap_or_default(),
+        repeats::keep_last,
+    ))
 }
 
 /// Writes which positions were kept.
@@ -62,9 +81,19 @@ pub fn committed(to: &mut Writer, v: i16, all: &Places<Code>) {
 /// # Errors
 /// [`Malformed`].
 pub fn delete(from: &mut Reader<'_>) -> Result<(String, Places<()>), Malformed> {
-    let (group, partition) = (from.string()?.to_owned(), |from: &mut Reader<'_>| Ok((from.i32()?, ())));
-    let topics = from.list(|from| Ok((from.string()?.to_owned(), from.list(partition)?.unwrap_or_default())));
-    Ok((group, repeats::partitions(topics?.unwrap_or_default(), repeats::keep_last)))
+    let (group, partition) = (from.string()?.to_owned(), |from: &mut Reader<'_>| {
+        Ok((from.i32()?, ()))
+    });
+    let topics = from.list(|from| {
+        Ok((
+            from.string()?.to_owned(),
+            from.list(partition)?.unwrap_or_default(),
+        ))
+    });
+    Ok((
+        group,
+        repeats::partitions(topics?.unwrap_or_default(), repeats::keep_last),
+    ))
 }
 
 /// Writes which offsets were deleted.
@@ -94,8 +123,17 @@ pub struct Wanted {
 }
 
 impl Wanted {
-    fn new(group: &str, member: Option<(&str, i32)>, topics: Option<Vec<(&str, Vec<i32>)>>) -> Self {
-        let owned = |all| repeats::indices(all).into_iter().map(|(name, of)| (name.to_owned(), of)).collect();
+    fn new(
+        group: &str,
+        member: Option<(&str, i32)>,
+        topics: Option<Vec<(&str, Vec<i32>)>>,
+    ) -> Self {
+        let owned = |all| {
+            repeats::indices(all)
+                .into_iter()
+                .map(|(name, of)| (name.to_owned(), of))
+                .collect()
+        };
         Self {
             group: group.to_owned(),
             member: member.map(|(id, epoch)| (id.to_owned(), epoch)),
@@ -108,11 +146,23 @@ impl Wanted {
     /// # Errors
     /// The code for the whole group.
     pub fn check_member(&self, group: &GroupDescription) -> Result<(), Code> {
-        let has_subscribers = group.summary.as_ref().is_some_and(|summary| summary.has_subscribers);
-        let Some((id, epoch)) = self.member.as_ref().filter(|_| has_subscribers) else { return Ok(()) };
-        let mut all = group.members.iter().filter_map(|member| member.details.as_ref());
-        let found =
-            all.find(|details| details.profile.as_ref().is_some_and(|profile| profile.id.as_str() == id));
+        let has_subscribers = group
+            .summary
+            .as_ref()
+            .is_some_and(|summary| summary.has_subscribers);
+        let Some((id, epoch)) = self.member.as_ref().filter(|_| has_subscribers) else {
+            return Ok(());
+        };
+        let mut all = group
+            .members
+            .iter()
+            .filter_map(|member| member.details.as_ref());
+        let found = all.find(|details| {
+            details
+                .profile
+                .as_ref()
+                .is_some_and(|profile| profile.id.as_str() == id)
+        });
         match found.and_then(|details| details.subscriber.as_ref()) {
             Some((current, _)) if current == epoch => Ok(()),
             Some(_) => Err(Code::StaleMemberEpoch),
@@ -139,17 +189,31 @@ pub fn fetch<'a>(from: &mut Reader<'a>, v: i16) -> Result<(Vec<Wanted>, bool), M
     }
     let groups = from.list(|from| {
         let name = from.string()?;
-        let (member, epoch) = if v >= 9 { (from.nullable_string()?, from.i32()?) } else { (None, -1) };
-        let group = (name, (member.zip(Some(epoch)).filter(|_| epoch >= 0), topics(from)?));
+        let (member, epoch) = if v >= 9 {
+            (from.nullable_string()?, from.i32()?)
+        } else {
+            (None, -1)
+        };
+        let group = (
+            name,
+            (
+                member.zip(Some(epoch)).filter(|_| epoch >= 0),
+                topics(from)?,
+            ),
+        );
         from.tags()?;
         Ok(group)
     });
-    let groups =
-        repeats::merged(groups?.unwrap_or_default(), |(_, earlier), (_, later)| match (earlier, later) {
+    let groups = repeats::merged(
+        groups?.unwrap_or_default(),
+        |(_, earlier), (_, later)| match (earlier, later) {
             (Some(earlier), Some(later)) => earlier.extend(later),
             (earlier, _) => *earlier = None,
-        });
-    let wanted = groups.into_iter().map(|(group, (member, topics))| Wanted::new(group, member, topics));
+        },
+    );
+    let wanted = groups
+        .into_iter()
+        .map(|(group, (member, topics))| Wanted::new(group, member, topics));
     Ok((wanted.collect(), from.bool()?))
 }
 
@@ -172,10 +236,15 @@ pub fn positions(to: &mut Writer, v: i16, groups: &[Positions]) {
                 let committed = offset.as_ref().ok().and_then(Option::as_ref);
                 to.i32(*index).i64(committed.map_or(-1, |it| it.next));
                 if v >= 5 {
-                    to.i32(committed.and_then(|it| it.annotation.leader_epoch).unwrap_or(-1));
+                    to.i32(
+                        committed
+                            .and_then(|it| it.annotation.leader_epoch)
+                            .unwrap_or(-1),
+                    );
                 }
                 to.string(committed.map_or("", |it| &it.annotation.metadata));
-                to.i16(offset.as_ref().err().copied().unwrap_or(all.code) as i16).tags();
+                to.i16(offset.as_ref().err().copied().unwrap_or(all.code) as i16)
+                    .tags();
             });
             to.tags();
         });

@@ -17,7 +17,9 @@ fn layout(api: Api) -> &'static str {
         Api::ListOffsets => "i32 i8:2- [ name [ i32 i32:4- i64 ] ] i32:10-",
         Api::Metadata => "[ uuid:10- name ] i8:4- i8:8-10 i8:8-",
         Api::OffsetCommit => "name i32 name name:7- i64:2-4 [ name [ i32 i64 i32:6- name ] ]",
-        Api::OffsetFetch => "name:0-7 [:0-7 name indices ] [:8- name name:9- i32:9- [ name indices ] ] i8:7-",
+        Api::OffsetFetch => {
+            "name:0-7 [:0-7 name indices ] [:8- name name:9- i32:9- [ name indices ] ] i8:7-"
+        }
         Api::FindCoordinator => "name:0-3 i8:1- names:4-",
         Api::JoinGroup => "name i32 i32:1- name name:5- consumer [ name subscription ] name:8-",
         Api::Heartbeat => "name i32 name name:3-",
@@ -45,13 +47,17 @@ fn layout(api: Api) -> &'static str {
         Api::IncrementalAlterConfigs => "[ i8 name [ name i8 name ] ] i8",
         Api::DeleteGroups | Api::DescribeTransactions => "names",
         Api::OffsetDelete => "name [ name [ i32 ] ]",
-        Api::ConsumerGroupHeartbeat => "name name i32 name name i32 names name:1- name [ uuid indices ]",
+        Api::ConsumerGroupHeartbeat => {
+            "name name i32 name name i32 names name:1- name [ uuid indices ]"
+        }
         Api::ConsumerGroupDescribe => "names i8",
         Api::AddPartitionsToTxn => "name i64 i16 [ name indices ]",
         Api::AddOffsetsToTxn => "name i64 i16 name",
         Api::EndTxn => "name i64 i16 i8",
         Api::WriteTxnMarkers => "[ i64 i16 i8 [ name indices ] i32 ]",
-        Api::TxnOffsetCommit => "name name i64 i16 i32:3- name:3- name:3- [ name [ i32 i64 i32:2- name ] ]",
+        Api::TxnOffsetCommit => {
+            "name name i64 i16 i32:3- name:3- name:3- [ name [ i32 i64 i32:2- name ] ]"
+        }
         Api::ListTransactions => "names numbers i64:1- name:2-",
     }
 }
@@ -73,14 +79,21 @@ fn decode(api: Api, from: &mut Reader<'_>, v: i16) -> Result<String, Malformed> 
         Api::Heartbeat => groups::Member::read(from).map(text),
         Api::SyncGroup => groups::SyncGroup::read(from, v).map(text),
         Api::LeaveGroup => groups::leave_group(from, v).map(text),
-        Api::DescribeGroups | Api::DeleteGroups | Api::ConsumerGroupDescribe | Api::DescribeTransactions => {
-            groups::describe::names(from).map(text)
+        Api::DescribeGroups
+        | Api::DeleteGroups
+        | Api::ConsumerGroupDescribe
+        | Api::DescribeTransactions => groups::describe::names(from).map(text),
+        Api::ListGroups => {
+            groups::describe::Filter::read(from, v).map(|read| text((read, "orders")))
         }
-        Api::ListGroups => groups::describe::Filter::read(from, v).map(|read| text((read, "orders"))),
         Api::OffsetDelete => groups::offsets::delete(from).map(text),
         Api::ConsumerGroupHeartbeat => groups::consumer::Heartbeat::read(from, v).map(text),
         // The inner lists of a topic, like the names that filter its settings, do not add to the response.
-        Api::CreateTopics => Ok(admin::create_topics(from)?.0.iter().map(|topic| text(topic.name)).collect()),
+        Api::CreateTopics => Ok(admin::create_topics(from)?
+            .0
+            .iter()
+            .map(|topic| text(topic.name))
+            .collect()),
         Api::DeleteTopics => admin::delete_topics(from, v).map(text),
         Api::DescribeConfigs => Ok(admin::configs::describe_configs(from)?
             .0
@@ -93,10 +106,15 @@ fn decode(api: Api, from: &mut Reader<'_>, v: i16) -> Result<String, Malformed> 
         Api::DeleteRecords => cluster::DeleteRecords::read(from).map(text),
         Api::ElectLeaders => cluster::ElectLeaders::read(from, v).map(text),
         Api::AlterPartitionReassignments => cluster::AlterReassignments::read(from).map(|read| {
-            read.topics.iter().map(|(name, partitions)| text((name, partitions.len()))).collect()
+            read.topics
+                .iter()
+                .map(|(name, partitions)| text((name, partitions.len())))
+                .collect()
         }),
         Api::ListPartitionReassignments => cluster::list_reassignments(from).map(text),
-        Api::DescribeCluster => cluster::DescribeCluster::read(from, v).map(|read| text((read, "orders"))),
+        Api::DescribeCluster => {
+            cluster::DescribeCluster::read(from, v).map(|read| text((read, "orders")))
+        }
         Api::DescribeAcls => cluster::acls::Filter::read(from).map(text),
         Api::DescribeLogDirs => admin::describe_log_dirs(from).map(text),
         Api::InitProducerId => transactions::InitProducerId::read(from, v).map(text),
@@ -116,7 +134,12 @@ fn decode(api: Api, from: &mut Reader<'_>, v: i16) -> Result<String, Malformed> 
 }
 
 /// Writes fields up to the end of their structure, or skips them without a writer. Every array has `times` equal elements.
-fn write(mut to: Option<&mut Writer>, fields: &mut std::str::Split<'_, char>, v: i16, times: usize) {
+fn write(
+    mut to: Option<&mut Writer>,
+    fields: &mut std::str::Split<'_, char>,
+    v: i16,
+    times: usize,
+) {
     while let Some(field) = fields.next().filter(|field| *field != "]") {
         let (kind, versions) = field.split_once(':').unwrap_or((field, "0-"));
         let (first, last) = versions.split_once('-').unwrap();
@@ -135,10 +158,17 @@ fn write(mut to: Option<&mut Writer>, fields: &mut std::str::Split<'_, char>, v:
                 "names" => to.list(&elements, |to, ()| _ = to.string("orders")),
                 "indices" => to.list(&elements, |to, ()| _ = to.i32(1)),
                 "numbers" => to.list(&elements, |to, ()| _ = to.i64(1)),
-                "[" => to.list(&elements, |to, ()| write(Some(to), &mut fields.clone(), v, times)),
+                "[" => to.list(&elements, |to, ()| {
+                    write(Some(to), &mut fields.clone(), v, times)
+                }),
                 "subscription" => {
                     let mut inner = Writer::bare();
-                    write(Some(&mut inner), &mut "i16 names bytes [ name indices ]".split(' '), v, times);
+                    write(
+                        Some(&mut inner),
+                        &mut "i16 names bytes [ name indices ]".split(' '),
+                        v,
+                        times,
+                    );
                     to.bytes(&[inner.into_bytes()])
                 }
                 other => panic!("unknown field {other}"),
@@ -159,7 +189,11 @@ fn all_requests(times: usize) -> Vec<(Api, i16, Vec<u8>)> {
         let (mut head, mut body) = (Writer::bare(), Writer::answer(0, flexible, flexible));
         head.i16(api as i16).i16(v).i32(7).string("");
         write(Some(&mut body), &mut layout(api).split(' '), v, times);
-        (api, v, [&head.into_bytes()[..], &body.finish()[8..]].concat())
+        (
+            api,
+            v,
+            [&head.into_bytes()[..], &body.finish()[8..]].concat(),
+        )
     };
     let versions = |(api, oldest, newest, flexible): (Api, i16, i16, i16)| {
         (oldest..=newest).map(move |v| request(api, v, v >= flexible))
@@ -178,7 +212,11 @@ fn read(frame: &[u8]) -> Option<String> {
 #[test]
 fn every_version_of_every_api_is_decoded() {
     for (api, v, frame) in all_requests(1) {
-        assert!(read(&frame).is_some_and(|text| text.contains("orders")), "{api:?} {v}: {:?}", read(&frame));
+        assert!(
+            read(&frame).is_some_and(|text| text.contains("orders")),
+            "{api:?} {v}: {:?}",
+            read(&frame)
+        );
     }
 }
 
@@ -196,7 +234,10 @@ fn every_truncation_and_changed_byte_is_decoded_or_refused() {
         let whole = read(&frame);
         for at in 0..frame.len() {
             let cut = read(&frame[..at]);
-            assert!(cut.is_none() || cut == whole, "{api:?} {v} cut at {at}: {cut:?}");
+            assert!(
+                cut.is_none() || cut == whole,
+                "{api:?} {v} cut at {at}: {cut:?}"
+            );
             for byte in [0, 1, 2, 0x7f, 0x80, 0xff] {
                 let mut changed = frame.clone();
                 changed[at] = byte;
@@ -213,8 +254,15 @@ fn a_topic_that_cannot_exist_is_malformed_where_each_partition_gets_a_result() {
         to.i32(-1)
             .i32(1)
             .string(name)
-            .list(&Vec::from_iter(0..partitions), |to, index| _ = to.i32(*index).i64(-1));
-        decode(Api::ListOffsets, &mut Reader::new(&to.into_bytes(), false), 1).is_ok()
+            .list(&Vec::from_iter(0..partitions), |to, index| {
+                _ = to.i32(*index).i64(-1)
+            });
+        decode(
+            Api::ListOffsets,
+            &mut Reader::new(&to.into_bytes(), false),
+            1,
+        )
+        .is_ok()
     };
     assert!(decoded(&"n".repeat(249), 1_000));
     assert!(!decoded(&"n".repeat(250), 1));
@@ -226,21 +274,32 @@ fn a_token_is_found_in_both_forms() {
     let token = |message: &'static str| {
         let mut to = Writer::bare();
         to.bytes(&[message.into()]);
-        requests::sasl_token(&mut Reader::new(&to.into_bytes(), false)).unwrap().map(str::to_owned)
+        requests::sasl_token(&mut Reader::new(&to.into_bytes(), false))
+            .unwrap()
+            .map(str::to_owned)
     };
     assert_eq!(token("\0anybody\0pst_abc").as_deref(), Some("pst_abc"));
-    assert_eq!(token("n,,\x01auth=Bearer a.b.c\x01\x01").as_deref(), Some("a.b.c"));
+    assert_eq!(
+        token("n,,\x01auth=Bearer a.b.c\x01\x01").as_deref(),
+        Some("a.b.c")
+    );
     assert_eq!(token("pst_abc"), None);
 }
 
 /// Checks that decoding does not panic, and that its result is in proportion to the request.
 fn assert_bounded(frame: &[u8]) {
-    assert!(read(frame).unwrap_or_default().len() <= 200 + 20 * frame.len(), "{frame:?}");
+    assert!(
+        read(frame).unwrap_or_default().len() <= 200 + 20 * frame.len(),
+        "{frame:?}"
+    );
 }
 
 /// Mostly the values that lengths and counts are sensitive to.
 fn bytes(most: usize) -> impl Strategy<Value = Vec<u8>> {
-    prop::collection::vec(prop_oneof![3 => 0..4_u8, 1 => Just(0xff), 1 => any::<u8>()], 0..most)
+    prop::collection::vec(
+        prop_oneof![3 => 0..4_u8, 1 => Just(0xff), 1 => any::<u8>()],
+        0..most,
+    )
 }
 
 proptest! {

@@ -49,28 +49,64 @@ impl ListTransactions {
     /// # Errors
     /// [`Malformed`].
     pub fn read(from: &mut Reader<'_>, v: i16) -> Result<Self, Malformed> {
-        let states = from.list(Reader::string)?.into_iter().flatten().map(str::to_owned).collect();
+        let states = from
+            .list(Reader::string)?
+            .into_iter()
+            .flatten()
+            .map(str::to_owned)
+            .collect();
         let producer_ids = from.list(Reader::i64)?.into_iter().flatten().collect();
-        let open_ms = if v >= 1 { u64::try_from(from.i64()?).ok() } else { None };
-        let pattern = if v >= 2 { from.nullable_string()? } else { None };
-        let pattern = pattern.filter(|pattern| !pattern.is_empty()).map(str::to_owned);
-        Ok(Self { states, producer_ids, open_ms, pattern })
+        let open_ms = if v >= 1 {
+            u64::try_from(from.i64()?).ok()
+        } else {
+            None
+        };
+        let pattern = if v >= 2 {
+            from.nullable_string()?
+        } else {
+            None
+        };
+        let pattern = pattern
+            .filter(|pattern| !pattern.is_empty())
+            .map(str::to_owned);
+        Ok(Self {
+            states,
+            producer_ids,
+            open_ms,
+            pattern,
+        })
     }
 
     fn selects(&self, it: &Description) -> bool {
         (self.states.is_empty() || self.states.contains(name(it.state)))
-            && (self.producer_ids.is_empty() || self.producer_ids.contains(&it.producer.id.cast_signed()))
-            && self.open_ms.is_none_or(|least| it.open_ms.is_some_and(|open_ms| open_ms > least))
+            && (self.producer_ids.is_empty()
+                || self.producer_ids.contains(&it.producer.id.cast_signed()))
+            && self
+                .open_ms
+                .is_none_or(|least| it.open_ms.is_some_and(|open_ms| open_ms > least))
     }
 
     /// Writes the response, with those transactions that the filters select.
     pub fn respond(&self, to: &mut Writer, all: Result<Vec<(TransactionalId, Description)>, Code>) {
-        to.i32(0).i16(all.as_ref().err().copied().unwrap_or_default() as i16);
-        let unknown: Vec<_> = self.states.iter().filter(|state| !STATES.contains(&state.as_str())).collect();
-        let selected: Vec<_> = all.into_iter().flatten().filter(|(_, it)| self.selects(it)).collect();
-        to.list(&unknown, |to, state| _ = to.string(state)).list(&selected, |to, (id, it)| {
-            to.string(id.as_str()).i64(it.producer.id.cast_signed()).string(name(it.state)).tags();
-        });
+        to.i32(0)
+            .i16(all.as_ref().err().copied().unwrap_or_default() as i16);
+        let unknown: Vec<_> = self
+            .states
+            .iter()
+            .filter(|state| !STATES.contains(&state.as_str()))
+            .collect();
+        let selected: Vec<_> = all
+            .into_iter()
+            .flatten()
+            .filter(|(_, it)| self.selects(it))
+            .collect();
+        to.list(&unknown, |to, state| _ = to.string(state))
+            .list(&selected, |to, (id, it)| {
+                to.string(id.as_str())
+                    .i64(it.producer.id.cast_signed())
+                    .string(name(it.state))
+                    .tags();
+            });
         to.tags();
     }
 }
@@ -81,15 +117,25 @@ pub type Described = (Description, Vec<(String, Vec<u32>)>);
 /// Writes the response to DescribeTransactions, whose request is a list of names. `now_ms` is the time since 1970.
 pub fn described(to: &mut Writer, all: &[(String, Result<Described, Code>)], now_ms: i64) {
     to.i32(0).list(all, |to, (id, result)| {
-        to.i16(result.as_ref().err().copied().unwrap_or_default() as i16).string(id);
+        to.i16(result.as_ref().err().copied().unwrap_or_default() as i16)
+            .string(id);
         let it = result.as_ref().ok().map(|(it, _)| it);
         let timeout_ms = it.map_or(0, |it| i32::try_from(it.timeout_ms).unwrap_or(i32::MAX));
-        let began_ms = it.and_then(|it| it.open_ms).map_or(-1, |ms| now_ms.saturating_sub_unsigned(ms));
-        to.string(it.map_or("", |it| name(it.state))).i32(timeout_ms).i64(began_ms);
+        let began_ms = it
+            .and_then(|it| it.open_ms)
+            .map_or(-1, |ms| now_ms.saturating_sub_unsigned(ms));
+        to.string(it.map_or("", |it| name(it.state)))
+            .i32(timeout_ms)
+            .i64(began_ms);
         write_producer(to, it.map(|it| it.producer));
-        to.list(result.as_ref().map_or(&[], |(_, topics)| &topics[..]), |to, (topic, partitions)| {
-            to.string(topic).list(partitions, |to, index| _ = to.i32(index.cast_signed())).tags();
-        });
+        to.list(
+            result.as_ref().map_or(&[], |(_, topics)| &topics[..]),
+            |to, (topic, partitions)| {
+                to.string(topic)
+                    .list(partitions, |to, index| _ = to.i32(index.cast_signed()))
+                    .tags();
+            },
+        );
         to.tags();
     });
     to.tags();
@@ -106,10 +152,13 @@ pub fn describe_producers(from: &mut Reader<'_>) -> Result<Vec<OfTopic<()>>, Mal
 /// Writes its response.
 pub fn producers(to: &mut Writer, all: &[OfTopic<Result<Vec<ActiveProducer>, Code>>]) {
     cluster::write_topics(to.i32(0), all, |to, result| {
-        to.i16(result.as_ref().err().copied().unwrap_or_default() as i16).nullable_string(None);
+        to.i16(result.as_ref().err().copied().unwrap_or_default() as i16)
+            .nullable_string(None);
         to.list(result.as_deref().unwrap_or_default(), |to, it| {
-            to.i64(it.producer.id.cast_signed()).i32(it.producer.epoch.into());
-            to.i32(it.last_sequence.map_or(-1, u32::cast_signed)).i64(it.last_timestamp_ms);
+            to.i64(it.producer.id.cast_signed())
+                .i32(it.producer.epoch.into());
+            to.i32(it.last_sequence.map_or(-1, u32::cast_signed))
+                .i64(it.last_timestamp_ms);
             // The coordinator epoch of every marker is 0.
             to.i32(if it.has_marker { 0 } else { -1 });
             to.i64(it.open_since.map_or(-1, u64::cast_signed)).tags();
@@ -132,13 +181,17 @@ pub fn write_markers(from: &mut Reader<'_>) -> Result<Vec<Markers<()>>, Malforme
         from.tags().map(|()| (marker, topics))
     })?;
     let merged = repeats::merged(all.unwrap_or_default(), Extend::extend).into_iter();
-    Ok(merged.map(|(marker, topics)| (marker, repeats::partitions(topics, repeats::keep_last))).collect())
+    Ok(merged
+        .map(|(marker, topics)| (marker, repeats::partitions(topics, repeats::keep_last)))
+        .collect())
 }
 
 /// Writes its response.
 pub fn markers_written(to: &mut Writer, all: &[Markers<Code>]) {
     to.list(all, |to, ((producer, _), topics)| {
-        cluster::write_topics(to.i64(producer.id.cast_signed()), topics, |to, code| _ = to.i16(*code as i16));
+        cluster::write_topics(to.i64(producer.id.cast_signed()), topics, |to, code| {
+            _ = to.i16(*code as i16)
+        });
     });
     to.tags();
 }
@@ -152,18 +205,63 @@ mod tests {
     fn every_filter_must_select_a_transaction() {
         let producer = ProducerEpoch { id: 7, epoch: 0 };
         let participants = Participants::default();
-        let open =
-            Description { producer, state: State::Ongoing, timeout_ms: 1, open_ms: Some(50), participants };
-        let ended = Description { state: State::CompleteAbort, open_ms: None, ..open.clone() };
+        let open = Description {
+            producer,
+            state: State::Ongoing,
+            timeout_ms: 1,
+            open_ms: Some(50),
+            participants,
+        };
+        let ended = Description {
+            state: State::CompleteAbort,
+            open_ms: None,
+            ..open.clone()
+        };
         let selected = |filter: ListTransactions| (filter.selects(&open), filter.selects(&ended));
-        let (all, states) = (ListTransactions::default, |name: &str| [name.to_owned()].into());
+        let (all, states) = (ListTransactions::default, |name: &str| {
+            [name.to_owned()].into()
+        });
         assert_eq!(selected(all()), (true, true));
-        assert_eq!(selected(ListTransactions { states: states("CompleteAbort"), ..all() }), (false, true));
-        assert_eq!(selected(ListTransactions { states: states("Unheard"), ..all() }), (false, false));
-        assert_eq!(selected(ListTransactions { producer_ids: [7].into(), ..all() }), (true, true));
-        assert_eq!(selected(ListTransactions { open_ms: Some(49), ..all() }), (true, false));
-        assert_eq!(selected(ListTransactions { open_ms: Some(50), ..all() }), (false, false));
-        let both = ListTransactions { states: states("Ongoing"), producer_ids: [8].into(), ..all() };
+        assert_eq!(
+            selected(ListTransactions {
+                states: states("CompleteAbort"),
+                ..all()
+            }),
+            (false, true)
+        );
+        assert_eq!(
+            selected(ListTransactions {
+                states: states("Unheard"),
+                ..all()
+            }),
+            (false, false)
+        );
+        assert_eq!(
+            selected(ListTransactions {
+                producer_ids: [7].into(),
+                ..all()
+            }),
+            (true, true)
+        );
+        assert_eq!(
+            selected(ListTransactions {
+                open_ms: Some(49),
+                ..all()
+            }),
+            (true, false)
+        );
+        assert_eq!(
+            selected(ListTransactions {
+                open_ms: Some(50),
+                ..all()
+            }),
+            (false, false)
+        );
+        let both = ListTransactions {
+            states: states("Ongoing"),
+            producer_ids: [8].into(),
+            ..all()
+        };
         assert_eq!(selected(both), (false, false));
     }
 }

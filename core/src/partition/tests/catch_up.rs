@@ -41,7 +41,10 @@ impl CatchUp {
         world.unfence(3);
         world.learn_all();
         world.now += 1_000;
-        Self { world, in_flight: None }
+        Self {
+            world,
+            in_flight: None,
+        }
     }
 
     fn pass_one_ms(&mut self) {
@@ -97,7 +100,11 @@ fn most_publishes_do_not_wait_for_a_follower_that_catches_up() {
     let (mut open, mut waits) = (BTreeMap::new(), Vec::new());
     let took = CatchUp::new(&[1, 2]).finish(|world, ms| {
         let acked = std::mem::take(&mut world.node(1).acked);
-        waits.extend(acked.keys().filter_map(|ticket| Some(ms - open.remove(ticket)?)));
+        waits.extend(
+            acked
+                .keys()
+                .filter_map(|ticket| Some(ms - open.remove(ticket)?)),
+        );
         if ms % 5 == 0 {
             open.insert(publish_small(world), ms);
         }

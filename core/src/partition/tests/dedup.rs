@@ -17,8 +17,16 @@ fn settled(partitions: usize) -> World {
 
 fn claim(key: &str, fingerprint: u64) -> Claim {
     let topic = part(0).topic;
-    let used = KeyUse { fingerprint, layout: Layout::new(Partitioner::Crc32c, 2) };
-    Claim { topic, key: KeyHash::new(topic, None, key), used, window_ms: WINDOW_MS }
+    let used = KeyUse {
+        fingerprint,
+        layout: Layout::new(Partitioner::Crc32c, 2),
+    };
+    Claim {
+        topic,
+        key: KeyHash::new(topic, None, key),
+        used,
+        window_ms: WINDOW_MS,
+    }
 }
 
 fn keyed(claim: Claim) -> Batch {
@@ -35,7 +43,9 @@ fn published(
     let ticket = world.append(id, part(partition), batch, Acks::All);
     world.step(id, Input::Flush { now_ms: 5 });
     world.run(500);
-    world.nodes[&id].acked[&ticket].clone().map(|appended| (appended.base_offset, appended.duplicate))
+    world.nodes[&id].acked[&ticket]
+        .clone()
+        .map(|appended| (appended.base_offset, appended.duplicate))
 }
 
 fn restart(world: &mut World, id: u32) {
@@ -48,26 +58,43 @@ fn restart(world: &mut World, id: u32) {
 fn keyed_publishes_share_a_batch_and_a_repeat_waits_for_the_commit() {
     let mut world = settled(1);
     world.append(1, part(0), records(1, "plain"), Acks::All);
-    let tickets = ["a", "b", "b", "a"].map(|key| world.append(1, part(0), keyed(claim(key, 1)), Acks::All));
+    let tickets =
+        ["a", "b", "b", "a"].map(|key| world.append(1, part(0), keyed(claim(key, 1)), Acks::All));
     world.step(1, Input::Flush { now_ms: 5 });
     world.sync(1);
     assert!(world.nodes[&1].acked.is_empty(), "nothing is committed");
     world.run(500);
-    let result = |ticket| world.nodes[&1].acked[&ticket].clone().map(|it| (it.base_offset, it.duplicate));
-    assert_eq!(tickets.map(result), [Ok((1, false)), Ok((3, false)), Ok((3, true)), Ok((1, true))]);
+    let result = |ticket| {
+        world.nodes[&1].acked[&ticket]
+            .clone()
+            .map(|it| (it.base_offset, it.duplicate))
+    };
+    assert_eq!(
+        tickets.map(result),
+        [Ok((1, false)), Ok((3, false)), Ok((3, true)), Ok((1, true))]
+    );
     assert_eq!(world.log(2), [(0, 1)]);
 }
 
 #[test]
 fn another_request_with_the_key_is_refused_in_every_partition() {
     let mut world = settled(2);
-    assert_eq!(published(&mut world, 1, 0, keyed(claim("a", 1))), Ok((0, false)));
+    assert_eq!(
+        published(&mut world, 1, 0, keyed(claim("a", 1))),
+        Ok((0, false))
+    );
     for partition in 0..2 {
-        assert_eq!(published(&mut world, 1, partition, keyed(claim("a", 2))), Err(AppendError::KeyReused));
+        assert_eq!(
+            published(&mut world, 1, partition, keyed(claim("a", 2))),
+            Err(AppendError::KeyReused)
+        );
     }
     let mut grown = claim("a", 1);
     grown.used.layout = Layout::new(Partitioner::Crc32c, 3);
-    assert_eq!(published(&mut world, 1, 1, keyed(grown)), Err(AppendError::Repartitioned));
+    assert_eq!(
+        published(&mut world, 1, 1, keyed(grown)),
+        Err(AppendError::Repartitioned)
+    );
     let other_piece = records(1, "y").claimed(Some(&claim("a", 1)), 2);
     assert_eq!(published(&mut world, 1, 1, other_piece), Ok((0, false)));
 }
@@ -75,7 +102,12 @@ fn another_request_with_the_key_is_refused_in_every_partition() {
 #[test]
 fn a_key_is_free_again_after_its_window_and_leaves_the_disk() {
     let mut world = settled(1);
-    let short = |fingerprint| keyed(Claim { window_ms: 2_000, ..claim("a", fingerprint) });
+    let short = |fingerprint| {
+        keyed(Claim {
+            window_ms: 2_000,
+            ..claim("a", fingerprint)
+        })
+    };
     assert_eq!(published(&mut world, 1, 0, short(1)), Ok((0, false)));
     assert_eq!(published(&mut world, 1, 0, short(1)), Ok((0, true)));
     world.run(3_000);
@@ -96,7 +128,10 @@ fn a_new_replica_learns_the_keys_of_records_that_were_compacted_away() {
     assert_eq!(world.isr(), [1, 2, 3]);
     world.elect(3);
     world.run(500);
-    assert_eq!(published(&mut world, 3, 0, keyed(claim("b", 1))), Ok((2, true)));
+    assert_eq!(
+        published(&mut world, 3, 0, keyed(claim("b", 1))),
+        Ok((2, true))
+    );
 }
 
 #[test]
@@ -108,13 +143,22 @@ fn the_key_of_a_truncated_batch_is_forgotten_also_after_a_restart() {
     world.elect(2);
     world.cut.clear();
     world.learn_all();
-    assert_eq!(published(&mut world, 2, 0, keyed(claim("kept", 1))), Ok((0, false)));
+    assert_eq!(
+        published(&mut world, 2, 0, keyed(claim("kept", 1))),
+        Ok((0, false))
+    );
     restart(&mut world, 1);
     world.run(4_000);
     world.elect(1);
     world.run(500);
-    assert_eq!(published(&mut world, 1, 0, keyed(claim("kept", 1))), Ok((0, true)));
-    assert_eq!(published(&mut world, 1, 0, keyed(claim("lost", 2))), Ok((2, false)));
+    assert_eq!(
+        published(&mut world, 1, 0, keyed(claim("kept", 1))),
+        Ok((0, true))
+    );
+    assert_eq!(
+        published(&mut world, 1, 0, keyed(claim("lost", 2))),
+        Ok((2, false))
+    );
 }
 
 proptest! {

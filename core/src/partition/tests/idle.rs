@@ -40,9 +40,13 @@ fn an_idle_link_carries_one_item_each_half_second_however_many_partitions_share_
 
 #[test]
 fn a_publish_costs_the_same_beside_idle_partitions() {
-    let [alone, beside] = [1, 500].map(|partitions| cost(&mut idle(World::new(partitions)), publish_one));
+    let [alone, beside] =
+        [1, 500].map(|partitions| cost(&mut idle(World::new(partitions)), publish_one));
     assert_eq!((alone.0, alone.1), (beside.0, beside.1));
-    assert!(beside.2 <= alone.2 + 2, "{beside:?} against {alone:?}: only contact may be shown in addition");
+    assert!(
+        beside.2 <= alone.2 + 2,
+        "{beside:?} against {alone:?}: only contact may be shown in addition"
+    );
 }
 
 #[test]
@@ -56,7 +60,12 @@ fn a_broker_that_is_down_is_sent_one_item_at_a_time_until_it_is_back() {
     world.cut.clear();
     world.unfence(3);
     world.run(1_000);
-    assert!(world.image.partitions().all(|(_, _, entry)| entry.isr.len() == 3));
+    assert!(
+        world
+            .image
+            .partitions()
+            .all(|(_, _, entry)| entry.isr.len() == 3)
+    );
 }
 
 #[test]
@@ -65,7 +74,14 @@ fn followers_learn_the_high_watermark_and_the_log_start_without_a_keep_alive() {
     publish_one(&mut world);
     world.run(5);
     assert_eq!([2, 3].map(|id| world.view(id).high_watermark), [1, 1]);
-    world.step(1, Input::Trim { partition: part(0), leader_epoch: LeaderEpoch(1), to: 1 });
+    world.step(
+        1,
+        Input::Trim {
+            partition: part(0),
+            leader_epoch: LeaderEpoch(1),
+            to: 1,
+        },
+    );
     world.settle();
     assert_eq!([2, 3].map(|id| world.view(id).log_start), [1, 1]);
 }
@@ -75,7 +91,14 @@ fn a_log_start_that_was_lost_on_the_way_is_sent_again() {
     let mut world = idle(World::new(1).without_keep_alives());
     publish_one(&mut world);
     world.cut.insert((1, 3));
-    world.step(1, Input::Trim { partition: part(0), leader_epoch: LeaderEpoch(1), to: 1 });
+    world.step(
+        1,
+        Input::Trim {
+            partition: part(0),
+            leader_epoch: LeaderEpoch(1),
+            to: 1,
+        },
+    );
     world.run(1_000);
     world.cut.clear();
     world.run(1_000);
@@ -113,9 +136,19 @@ fn a_member_that_joins_while_leadership_is_being_confirmed_is_asked_too() {
     world.unfence(3);
     world.learn(1);
     // Broker 3 is not a member yet, and the request that makes it one is older than the question.
-    world.step(1, Input::Confirm { ticket: Ticket(7), partition: part(0), leader_epoch: LeaderEpoch(1) });
+    world.step(
+        1,
+        Input::Confirm {
+            ticket: Ticket(7),
+            partition: part(0),
+            leader_epoch: LeaderEpoch(1),
+        },
+    );
     world.settle();
-    assert_eq!((world.isr(), world.nodes[&1].confirmed.get(&7)), (vec![1, 2, 3], Some(&true)));
+    assert_eq!(
+        (world.isr(), world.nodes[&1].confirmed.get(&7)),
+        (vec![1, 2, 3], Some(&true))
+    );
 }
 
 #[test]
@@ -148,7 +181,12 @@ fn a_replaced_leader_that_gets_no_image_gives_up_all_its_idle_partitions() {
         world.step(1, Input::Tick);
         world.settle();
     }
-    assert!(world.nodes[&1].views.values().all(|view| view.role == Role::Follower));
+    assert!(
+        world.nodes[&1]
+            .views
+            .values()
+            .all(|view| view.role == Role::Follower)
+    );
 }
 
 #[test]
@@ -178,7 +216,12 @@ fn a_partition_gets_its_read_although_those_that_waited_before_it_need_none_any_
     for index in 0..=last.partition {
         // The second batch pushes the first out of memory.
         for _ in 0..2 {
-            world.append(1, part(index), records(1, &"x".repeat(TAIL_BYTES_MAX * 3 / 5)), Acks::Leader);
+            world.append(
+                1,
+                part(index),
+                records(1, &"x".repeat(TAIL_BYTES_MAX * 3 / 5)),
+                Acks::Leader,
+            );
             world.step(1, Input::Flush { now_ms: 5 });
             world.settle();
         }
@@ -187,7 +230,9 @@ fn a_partition_gets_its_read_although_those_that_waited_before_it_need_none_any_
     world.now += 1_000;
     world.step(1, Input::Tick);
     while !world.packets.is_empty() {
-        std::mem::take(&mut world.packets).into_iter().for_each(|packet| world.deliver(packet));
+        std::mem::take(&mut world.packets)
+            .into_iter()
+            .for_each(|packet| world.deliver(packet));
     }
     assert_eq!(world.nodes[&1].loads.len(), LOADS_MAX);
     for index in 0..count - 1 {

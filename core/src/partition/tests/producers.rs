@@ -15,7 +15,11 @@ fn settled() -> World {
 
 fn of(id: u128, first_sequence: u32, count: u32) -> Batch {
     let mut builder = BatchBuilder::new();
-    builder.producer(Producer { id: Uuid::from_u128(id), epoch: 0, first_sequence });
+    builder.producer(Producer {
+        id: Uuid::from_u128(id),
+        epoch: 0,
+        first_sequence,
+    });
     for _ in 0..count {
         builder.push(None, b"", ValueKind::Bytes, b"x");
     }
@@ -26,7 +30,9 @@ fn of(id: u128, first_sequence: u32, count: u32) -> Batch {
 fn published(world: &mut World, id: u32, batch: Batch) -> Result<(Offset, bool), AppendError> {
     let ticket = world.publish(id, batch, Acks::All);
     world.settle();
-    world.nodes[&id].acked[&ticket].clone().map(|appended| (appended.base_offset, appended.duplicate))
+    world.nodes[&id].acked[&ticket]
+        .clone()
+        .map(|appended| (appended.base_offset, appended.duplicate))
 }
 
 #[test]
@@ -36,7 +42,10 @@ fn a_batch_that_is_sent_again_is_stored_once() {
     assert_eq!(published(&mut world, 1, of(7, 2, 1)), Ok((2, false)));
     assert_eq!(published(&mut world, 1, of(7, 0, 2)), Ok((0, true)));
     assert_eq!(published(&mut world, 1, of(7, 2, 1)), Ok((2, true)));
-    assert_eq!(published(&mut world, 1, of(7, 4, 1)), Err(AppendError::OutOfOrder { expected: 3 }));
+    assert_eq!(
+        published(&mut world, 1, of(7, 4, 1)),
+        Err(AppendError::OutOfOrder { expected: 3 })
+    );
     assert_eq!(world.log(1), [(0, 1), (2, 1)]);
 }
 
@@ -52,8 +61,15 @@ fn a_batch_that_is_sent_again_before_the_commit_is_answered_with_the_first() {
     assert!(world.nodes[&1].acked.is_empty(), "nothing is committed");
     world.settle();
     world.run(5);
-    let offset = |ticket| world.nodes[&1].acked[&ticket].as_ref().map(|appended| appended.base_offset);
-    assert_eq!([first, again, later, once_more].map(offset), [Ok(0), Ok(0), Ok(1), Ok(0)]);
+    let offset = |ticket| {
+        world.nodes[&1].acked[&ticket]
+            .as_ref()
+            .map(|appended| appended.base_offset)
+    };
+    assert_eq!(
+        [first, again, later, once_more].map(offset),
+        [Ok(0), Ok(0), Ok(1), Ok(0)]
+    );
     assert_eq!(world.log(2).len(), 2);
 }
 
@@ -72,9 +88,16 @@ fn the_next_leader_knows_what_is_there_already() {
 fn a_process_that_starts_again_knows_what_is_there_already() {
     let mut world = settled();
     for sequence in 0..20 {
-        assert_eq!(published(&mut world, 1, of(7, sequence, 1)), Ok((sequence.into(), false)));
+        assert_eq!(
+            published(&mut world, 1, of(7, sequence, 1)),
+            Ok((sequence.into(), false))
+        );
     }
-    assert_eq!(world.nodes[&1].disk[&part(0)].producers.len(), 6, "the others are forgotten on disk too");
+    assert_eq!(
+        world.nodes[&1].disk[&part(0)].producers.len(),
+        6,
+        "the others are forgotten on disk too"
+    );
     world.crash(1);
     world.start(1);
     world.register(1);
@@ -82,7 +105,10 @@ fn a_process_that_starts_again_knows_what_is_there_already() {
     world.elect(1);
     world.run(1_000);
     assert_eq!(published(&mut world, 1, of(7, 19, 1)), Ok((19, true)));
-    assert_eq!(published(&mut world, 1, of(7, 3, 1)), Err(AppendError::Duplicate));
+    assert_eq!(
+        published(&mut world, 1, of(7, 3, 1)),
+        Err(AppendError::Duplicate)
+    );
     assert_eq!(published(&mut world, 1, of(7, 20, 1)), Ok((20, false)));
 }
 
@@ -129,8 +155,14 @@ fn a_producers_batch_stays_alone_and_conditions_count_what_goes_before() {
     world.settle();
     let acked = &world.nodes[&1].acked;
     assert_eq!(acked[&500], Err(AppendError::UnexpectedEnd { log_end: 4 }));
-    assert_eq!(acked[&501].as_ref().map(|appended| appended.base_offset), Ok(4));
-    assert_eq!(acked[&502].as_ref().map(|appended| appended.base_offset), Ok(6));
+    assert_eq!(
+        acked[&501].as_ref().map(|appended| appended.base_offset),
+        Ok(4)
+    );
+    assert_eq!(
+        acked[&502].as_ref().map(|appended| appended.base_offset),
+        Ok(6)
+    );
     assert_eq!(
         world.log(3),
         [(0, 1), (2, 1), (4, 1)],
@@ -152,11 +184,16 @@ fn published_to(world: &mut World, partition: u32, batch: Batch) -> Result<bool,
     world.step(1, Input::Flush { now_ms: 5 });
     // Long enough for the high watermark to be written.
     world.run(1_500);
-    world.nodes[&1].acked[&ticket].clone().map(|appended| appended.duplicate)
+    world.nodes[&1].acked[&ticket]
+        .clone()
+        .map(|appended| appended.duplicate)
 }
 
 fn on_disk(world: &World, id: u32) -> BTreeSet<u128> {
-    let batches = world.nodes[&id].disk.values().flat_map(|disk| &disk.producers);
+    let batches = world.nodes[&id]
+        .disk
+        .values()
+        .flat_map(|disk| &disk.producers);
     batches.map(|batch| batch.producer.id.as_u128()).collect()
 }
 
@@ -168,11 +205,24 @@ fn of_kafka(id: u64, first_sequence: u32) -> Batch {
 fn a_broker_forgets_the_producer_that_has_been_idle_longest_in_any_partition() {
     let mut world = bounded();
     for (partition, id, sequence) in [(0, 1, 0), (1, 2, 0), (2, 3, 0), (0, 1, 1), (2, 4, 0)] {
-        assert_eq!(published_to(&mut world, partition, of(id, sequence, 1)), Ok(false));
+        assert_eq!(
+            published_to(&mut world, partition, of(id, sequence, 1)),
+            Ok(false)
+        );
     }
-    (1..=3).for_each(|id| assert_eq!(on_disk(&world, id), BTreeSet::from([1, 3, 4]), "broker {id}"));
+    (1..=3).for_each(|id| {
+        assert_eq!(
+            on_disk(&world, id),
+            BTreeSet::from([1, 3, 4]),
+            "broker {id}"
+        )
+    });
     assert_eq!(published_to(&mut world, 0, of(1, 0, 1)), Ok(true));
-    assert_eq!(published_to(&mut world, 1, of(2, 0, 1)), Ok(false), "it was forgotten");
+    assert_eq!(
+        published_to(&mut world, 1, of(2, 0, 1)),
+        Ok(false),
+        "it was forgotten"
+    );
 }
 
 #[test]
@@ -186,7 +236,13 @@ fn a_broker_exceeds_its_bound_until_the_producers_batches_are_committed() {
     assert_eq!(on_disk(&world, 1).len(), 5);
     world.cut.clear();
     world.run(2_000);
-    (1..=3).for_each(|id| assert_eq!(on_disk(&world, id), BTreeSet::from([3, 4, 5]), "broker {id}"));
+    (1..=3).for_each(|id| {
+        assert_eq!(
+            on_disk(&world, id),
+            BTreeSet::from([3, 4, 5]),
+            "broker {id}"
+        )
+    });
 }
 
 #[test]
@@ -206,7 +262,10 @@ fn a_kafka_producer_that_the_broker_forgot_may_continue_even_after_a_restart() {
     for restarts in [false, true] {
         let mut world = bounded();
         for (partition, id) in [(0, 1), (1, 2), (1, 3), (1, 4)] {
-            assert_eq!(published_to(&mut world, partition, of_kafka(id, 0)), Ok(false));
+            assert_eq!(
+                published_to(&mut world, partition, of_kafka(id, 0)),
+                Ok(false)
+            );
         }
         if restarts {
             world.crash(1);
@@ -224,6 +283,10 @@ fn a_kafka_producer_that_the_broker_forgot_may_continue_even_after_a_restart() {
         }
         assert_eq!(published_to(&mut world, 0, of_kafka(1, 1)), Ok(false));
         let refused = Err(AppendError::OutOfOrder { expected: 0 });
-        assert_eq!(published_to(&mut world, 2, of_kafka(9, 1)), refused, "this partition forgot nobody");
+        assert_eq!(
+            published_to(&mut world, 2, of_kafka(9, 1)),
+            refused,
+            "this partition forgot nobody"
+        );
     }
 }

@@ -80,10 +80,20 @@ impl Run {
                 let packet = world.packets.remove(at % world.packets.len());
                 match packet {
                     Packet::Request { from, run, to, .. } => {
-                        world.packets.push(Packet::Reply { from: to, to: from, run, reply: None });
+                        world.packets.push(Packet::Reply {
+                            from: to,
+                            to: from,
+                            run,
+                            reply: None,
+                        });
                     }
                     Packet::Reply { from, to, run, .. } => {
-                        world.packets.push(Packet::Reply { from, to, run, reply: None });
+                        world.packets.push(Packet::Reply {
+                            from,
+                            to,
+                            run,
+                            reply: None,
+                        });
                     }
                     Packet::Alter(_) => {}
                 }
@@ -132,37 +142,69 @@ impl Run {
 
     /// No later leader has a record below a low watermark that was reported.
     fn check_deleted(&mut self) {
-        let views = self.world.nodes.values().filter_map(|node| node.views.get(&part(0)));
+        let views = self
+            .world
+            .nodes
+            .values()
+            .filter_map(|node| node.views.get(&part(0)));
         let leaders: Vec<_> = views.filter(|view| view.role == Role::Leader).collect();
         for view in &leaders {
             let reported = self.deleted.entry(view.leader_epoch).or_default();
             *reported = view.low_watermark.max(*reported);
         }
         for view in leaders {
-            let deleted = self.deleted.range(..=view.leader_epoch).map(|(_, below)| *below).max();
-            assert!(Some(view.log_start) >= deleted, "{view:?} after {:?}", self.deleted);
+            let deleted = self
+                .deleted
+                .range(..=view.leader_epoch)
+                .map(|(_, below)| *below)
+                .max();
+            assert!(
+                Some(view.log_start) >= deleted,
+                "{view:?} after {:?}",
+                self.deleted
+            );
         }
     }
 
     fn trim(&mut self, id: u32, kept: u64) {
-        let Some(view) = self.world.nodes[&id].views.get(&part(0)) else { return };
+        let Some(view) = self.world.nodes[&id].views.get(&part(0)) else {
+            return;
+        };
         let (leader_epoch, to) = (view.leader_epoch, view.high_watermark.saturating_sub(kept));
-        self.world.step(id, Input::Trim { partition: part(0), leader_epoch, to });
+        self.world.step(
+            id,
+            Input::Trim {
+                partition: part(0),
+                leader_epoch,
+                to,
+            },
+        );
     }
 
     fn confirm(&mut self, id: u32) {
         let node = &self.world.nodes[&id];
-        let Some(leader_epoch) = node.views.get(&part(0)).map(|view| view.leader_epoch) else { return };
+        let Some(leader_epoch) = node.views.get(&part(0)).map(|view| view.leader_epoch) else {
+            return;
+        };
         let ticket = u64::try_from(self.confirms.len()).unwrap();
         self.confirms.push((id, node.run, ticket));
-        self.world.step(id, Input::Confirm { ticket: Ticket(ticket), partition: part(0), leader_epoch });
+        self.world.step(
+            id,
+            Input::Confirm {
+                ticket: Ticket(ticket),
+                partition: part(0),
+                leader_epoch,
+            },
+        );
     }
 
     /// V1 in an idle partition: once the faults stop, the replicas agree without a new publish, term or registration.
     fn rest(&mut self) {
         let world = &mut self.world;
         (1..=3).for_each(|id| world.unfence(id));
-        let Some(BrokerId(leader)) = world.entry().leader else { return };
+        let Some(BrokerId(leader)) = world.entry().leader else {
+            return;
+        };
         world.run(4_000);
         assert_eq!(world.isr(), [1, 2, 3], "everyone is in sync again");
         let led = world.view(leader);
@@ -175,7 +217,10 @@ impl Run {
         }
         for (id, run, ticket) in &self.confirms {
             let node = &world.nodes[id];
-            assert!(node.run != *run || node.confirmed.contains_key(ticket), "question {ticket} is open");
+            assert!(
+                node.run != *run || node.confirmed.contains_key(ticket),
+                "question {ticket} is open"
+            );
         }
     }
 
@@ -188,7 +233,8 @@ impl Run {
     fn note_acked(&mut self) {
         for node in self.world.nodes.values_mut() {
             let answers = std::mem::take(&mut node.acked).into_values().flatten();
-            self.acked.extend(answers.map(|at| (at.base_offset, u64::from(at.leader_epoch.0))));
+            self.acked
+                .extend(answers.map(|at| (at.base_offset, u64::from(at.leader_epoch.0))));
         }
     }
 
@@ -206,15 +252,28 @@ impl Run {
         let leader = self.world.entry().leader.expect("there is one").0;
         let last = self.world.publish(leader, records(40, "end"), Acks::All);
         self.world.run(1_000);
-        assert!(self.world.nodes[&leader].acked[&last].is_ok(), "publishing works again");
+        assert!(
+            self.world.nodes[&leader].acked[&last].is_ok(),
+            "publishing works again"
+        );
         self.note_acked();
         let world = &self.world;
         assert_eq!(world.isr(), [1, 2, 3], "everyone is in sync again");
         let shown = world.view(1).high_watermark;
         let start = (1..=3).map(|id| world.view(id).log_start).max().unwrap();
-        let kept = |id| world.epochs(id).into_iter().filter(|at| at.0 >= start).collect::<Vec<_>>();
+        let kept = |id| {
+            world
+                .epochs(id)
+                .into_iter()
+                .filter(|at| at.0 >= start)
+                .collect::<Vec<_>>()
+        };
         for id in 1..=3 {
-            assert_eq!((world.view(id).high_watermark, kept(id)), (shown, kept(1)), "broker {id}");
+            assert_eq!(
+                (world.view(id).high_watermark, kept(id)),
+                (shown, kept(1)),
+                "broker {id}"
+            );
         }
         let committed = world.committed.get(&part(0)).map_or(&[][..], Vec::as_slice);
         for (offset, epoch) in &self.acked {
@@ -223,15 +282,28 @@ impl Run {
                     && *offset < batch.end_offset()
                     && u64::from(batch.leader_epoch().0) == *epoch
             });
-            assert!(held && *offset < shown, "offset {offset} of epoch {epoch} was acknowledged and is gone");
+            assert!(
+                held && *offset < shown,
+                "offset {offset} of epoch {epoch} was acknowledged and is gone"
+            );
         }
         assert!(world.alarms.is_empty(), "{:?}", world.alarms);
     }
 }
 
 fn run(steps: &[Step], keep_alives: bool) {
-    let world = if keep_alives { World::new(1) } else { World::new(1).without_keep_alives() };
-    let mut run = Run { world, acked: Vec::new(), wipes: 0, confirms: Vec::new(), deleted: BTreeMap::new() };
+    let world = if keep_alives {
+        World::new(1)
+    } else {
+        World::new(1).without_keep_alives()
+    };
+    let mut run = Run {
+        world,
+        acked: Vec::new(),
+        wipes: 0,
+        confirms: Vec::new(),
+        deleted: BTreeMap::new(),
+    };
     run.world.learn_all();
     steps.iter().for_each(|step| run.perform(*step));
     run.rest();

@@ -4,7 +4,9 @@ use super::super::*;
 use super::world::*;
 use crate::control::Ticket;
 use crate::rules::Rules;
-use crate::wire::internal::{AlterIsr, ReplicateItem, ReplicateOutcome, ReplicateReply, ReplicateRequest};
+use crate::wire::internal::{
+    AlterIsr, ReplicateItem, ReplicateOutcome, ReplicateReply, ReplicateRequest,
+};
 
 fn settled() -> World {
     let mut world = World::new(1);
@@ -20,13 +22,28 @@ fn a_record_is_committed_only_once_every_in_sync_replica_has_synced_it() {
     world.sync(1);
     let packets = std::mem::take(&mut world.packets);
     packets.into_iter().for_each(|packet| world.deliver(packet));
-    assert!(!world.nodes[&1].acked.contains_key(&ticket), "followers have not synced it");
+    assert!(
+        !world.nodes[&1].acked.contains_key(&ticket),
+        "followers have not synced it"
+    );
     assert_eq!(world.view(1).high_watermark, 0);
     world.settle();
     let appended = world.nodes[&1].acked[&ticket].clone().unwrap();
-    assert_eq!((appended.base_offset, appended.leader_epoch, appended.isr.len()), (0, LeaderEpoch(1), 3));
+    assert_eq!(
+        (
+            appended.base_offset,
+            appended.leader_epoch,
+            appended.isr.len()
+        ),
+        (0, LeaderEpoch(1), 3)
+    );
     world.run(5);
-    assert_eq!((1..=3).map(|id| world.view(id).high_watermark).collect::<Vec<_>>(), [2, 2, 2]);
+    assert_eq!(
+        (1..=3)
+            .map(|id| world.view(id).high_watermark)
+            .collect::<Vec<_>>(),
+        [2, 2, 2]
+    );
     assert_eq!(world.log(1), world.log(3));
 }
 
@@ -49,9 +66,16 @@ fn a_member_counts_until_its_removal_is_learned() {
         (1..=3).for_each(|id| world.sync(id));
     }
     let wish = wish.expect("the silent member is to leave");
-    assert_eq!(wish.isr.iter().map(|(id, _)| id.0).collect::<Vec<_>>(), [1, 2]);
+    assert_eq!(
+        wish.isr.iter().map(|(id, _)| id.0).collect::<Vec<_>>(),
+        [1, 2]
+    );
     world.alter(&wish);
-    assert_eq!(world.view(1).high_watermark, 0, "the leader has not learned it");
+    assert_eq!(
+        world.view(1).high_watermark,
+        0,
+        "the leader has not learned it"
+    );
     assert!(!world.nodes[&1].acked.contains_key(&ticket));
     world.learn(1);
     assert_eq!(world.view(1).high_watermark, 1);
@@ -94,7 +118,11 @@ fn a_member_counts_from_the_moment_it_is_asked_for() {
     world.alter(&wish);
     world.settle();
     assert_eq!(world.isr(), [1, 2, 3]);
-    assert_eq!(world.view(1).high_watermark, before, "broker 3 may be elected and must have the record");
+    assert_eq!(
+        world.view(1).high_watermark,
+        before,
+        "broker 3 may be elected and must have the record"
+    );
 }
 
 #[test]
@@ -106,13 +134,17 @@ fn a_wish_for_a_member_that_fell_silent_is_withdrawn_and_counts_until_then() {
     world.publish(1, records(1, "b"), Acks::All);
     for _ in 0..4 {
         let packets = std::mem::take(&mut world.packets);
-        let (wishes, others): (Vec<_>, Vec<_>) =
-            packets.into_iter().partition(|packet| matches!(packet, Packet::Alter(_)));
+        let (wishes, others): (Vec<_>, Vec<_>) = packets
+            .into_iter()
+            .partition(|packet| matches!(packet, Packet::Alter(_)));
         others.into_iter().for_each(|packet| world.deliver(packet));
         (1..=2).for_each(|id| world.sync(id));
         world.packets.extend(wishes);
     }
-    assert!(world.view(1).high_watermark < 2, "the old wish may still be granted");
+    assert!(
+        world.view(1).high_watermark < 2,
+        "the old wish may still be granted"
+    );
     world.settle();
     world.learn(1);
     world.settle();
@@ -137,18 +169,49 @@ fn a_follower_joins_only_with_everything_from_before_the_leaders_term() {
     world.elect(2);
     world.learn(2);
     world.learn(3);
-    assert_eq!(world.view(2).high_watermark, 0, "a fresh leader's high watermark lags");
-    let found = world.packets.iter().any(|packet| matches!(packet, Packet::Alter(_)));
+    assert_eq!(
+        world.view(2).high_watermark,
+        0,
+        "a fresh leader's high watermark lags"
+    );
+    let found = world
+        .packets
+        .iter()
+        .any(|packet| matches!(packet, Packet::Alter(_)));
     assert!(!found);
     // Broker 3 proves that it has what lies below the high watermark: nothing.
-    let outcomes = vec![ReplicateOutcome::Diverged { epoch: LeaderEpoch(0), end_offset: 0 }];
+    let outcomes = vec![ReplicateOutcome::Diverged {
+        epoch: LeaderEpoch(0),
+        end_offset: 0,
+    }];
     let broker_epoch = world.image.brokers[&BrokerId(3)].broker_epoch;
-    world.step(2, Input::Reply { from: BrokerId(3), reply: Some(ReplicateReply { broker_epoch, outcomes }) });
+    world.step(
+        2,
+        Input::Reply {
+            from: BrokerId(3),
+            reply: Some(ReplicateReply {
+                broker_epoch,
+                outcomes,
+            }),
+        },
+    );
     let outcomes = vec![ReplicateOutcome::Matched { match_end: 0 }];
-    world.step(2, Input::Reply { from: BrokerId(3), reply: Some(ReplicateReply { broker_epoch, outcomes }) });
+    world.step(
+        2,
+        Input::Reply {
+            from: BrokerId(3),
+            reply: Some(ReplicateReply {
+                broker_epoch,
+                outcomes,
+            }),
+        },
+    );
     assert_eq!(world.view(2).followers[&BrokerId(3)], Some(0));
     assert!(
-        !world.packets.iter().any(|packet| matches!(packet, Packet::Alter(_))),
+        !world
+            .packets
+            .iter()
+            .any(|packet| matches!(packet, Packet::Alter(_))),
         "0 is below the term's start"
     );
 }
@@ -165,7 +228,10 @@ fn a_new_epoch_truncates_nothing_by_itself() {
     world.learn_all();
     assert!((1..=3).all(|id| world.view(id).log_end == 3));
     world.run(1_000);
-    assert!((1..=3).all(|id| world.view(id).high_watermark == 3), "the new leader commits them");
+    assert!(
+        (1..=3).all(|id| world.view(id).high_watermark == 3),
+        "the new leader commits them"
+    );
 }
 
 #[test]
@@ -184,7 +250,12 @@ fn replicas_that_diverged_through_quick_changes_of_leader_agree_again() {
         let packets = std::mem::take(&mut world.packets);
         for packet in packets {
             if let Packet::Request { from, run, to, .. } = packet {
-                world.packets.push(Packet::Reply { from: to, to: from, run, reply: None });
+                world.packets.push(Packet::Reply {
+                    from: to,
+                    to: from,
+                    run,
+                    reply: None,
+                });
             }
         }
         let packets = std::mem::take(&mut world.packets);
@@ -203,7 +274,13 @@ fn replicas_that_diverged_through_quick_changes_of_leader_agree_again() {
     assert!(world.alarms.is_empty());
 }
 
-fn probe(world: &World, epoch: u32, from: Offset, prev_epoch: u32, batches: Vec<Batch>) -> ReplicateRequest {
+fn probe(
+    world: &World,
+    epoch: u32,
+    from: Offset,
+    prev_epoch: u32,
+    batches: Vec<Batch>,
+) -> ReplicateRequest {
     let item = ReplicateItem {
         partition: part(0),
         leader_epoch: LeaderEpoch(epoch),
@@ -214,14 +291,23 @@ fn probe(world: &World, epoch: u32, from: Offset, prev_epoch: u32, batches: Vec<
         log_start: 0,
     };
     let epoch_of = |id| world.image.brokers[&BrokerId(id)].broker_epoch;
-    ReplicateRequest { from_epoch: epoch_of(1), to_epoch: epoch_of(2), items: vec![item] }
+    ReplicateRequest {
+        from_epoch: epoch_of(1),
+        to_epoch: epoch_of(2),
+        items: vec![item],
+    }
 }
 
 /// Gives broker 2 a request as if from 1, syncs, and returns the outcome.
 fn outcome(world: &mut World, request: ReplicateRequest) -> ReplicateOutcome {
     let run = world.nodes[&1].run;
     world.packets.clear();
-    world.deliver(Packet::Request { from: 1, run, to: 2, request });
+    world.deliver(Packet::Request {
+        from: 1,
+        run,
+        to: 2,
+        request,
+    });
     while !world.nodes[&2].unsynced.is_empty() {
         world.sync(2);
     }
@@ -238,9 +324,15 @@ fn a_follower_vouches_only_for_what_the_request_proved() {
     let first = records(2, "a").placed(0, LeaderEpoch(1), 0);
     let second = records(3, "b").placed(2, LeaderEpoch(1), 0);
     let request = probe(&world, 1, 0, 0, vec![first.clone(), second]);
-    assert_eq!(outcome(&mut world, request), ReplicateOutcome::Matched { match_end: 5 });
+    assert_eq!(
+        outcome(&mut world, request),
+        ReplicateOutcome::Matched { match_end: 5 }
+    );
     let request = probe(&world, 1, 0, 0, vec![first]);
-    assert_eq!(outcome(&mut world, request), ReplicateOutcome::Matched { match_end: 2 });
+    assert_eq!(
+        outcome(&mut world, request),
+        ReplicateOutcome::Matched { match_end: 2 }
+    );
     assert_eq!(world.view(2).log_end, 5, "a suffix without conflict stays");
 }
 
@@ -251,9 +343,22 @@ fn an_answer_waits_until_what_it_vouches_for_is_synced() {
     let batch = records(2, "a").placed(0, LeaderEpoch(1), 0);
     let request = probe(&world, 1, 0, 0, vec![batch]);
     world.packets.clear();
-    world.deliver(Packet::Request { from: 1, run, to: 2, request: request.clone() });
-    world.deliver(Packet::Request { from: 1, run, to: 2, request });
-    assert!(world.packets.is_empty(), "neither the write's own answer nor one that relies on it");
+    world.deliver(Packet::Request {
+        from: 1,
+        run,
+        to: 2,
+        request: request.clone(),
+    });
+    world.deliver(Packet::Request {
+        from: 1,
+        run,
+        to: 2,
+        request,
+    });
+    assert!(
+        world.packets.is_empty(),
+        "neither the write's own answer nor one that relies on it"
+    );
     world.sync(2);
     assert_eq!(world.packets.len(), 2);
 }
@@ -265,7 +370,12 @@ fn a_leader_of_an_older_epoch_is_refused() {
     world.learn(2);
     let batch = records(1, "zombie").placed(0, LeaderEpoch(1), 0);
     let request = probe(&world, 1, 0, 0, vec![batch]);
-    assert_eq!(outcome(&mut world, request), ReplicateOutcome::Fenced { leader_epoch: LeaderEpoch(2) });
+    assert_eq!(
+        outcome(&mut world, request),
+        ReplicateOutcome::Fenced {
+            leader_epoch: LeaderEpoch(2)
+        }
+    );
     assert_eq!(world.view(2).log_end, 0);
 }
 
@@ -280,7 +390,10 @@ fn a_leader_that_learns_of_a_newer_one_can_promise_nothing_any_more() {
     assert_eq!(world.nodes[&1].acked[&ticket], Err(AppendError::Unknown));
     assert_eq!(world.view(1).role, Role::Follower);
     let late = world.publish(1, records(1, "b"), Acks::All);
-    assert!(matches!(world.nodes[&1].acked[&late], Err(AppendError::NotLeader { .. })));
+    assert!(matches!(
+        world.nodes[&1].acked[&late],
+        Err(AppendError::NotLeader { .. })
+    ));
 }
 
 #[test]
@@ -304,16 +417,20 @@ fn trimmed() -> World {
     world.settle();
     let mut request = probe(&world, 1, 2, 1, vec![]);
     (request.items[0].high_watermark, request.items[0].log_start) = (2, 2);
-    assert_eq!(outcome(&mut world, request), ReplicateOutcome::Matched { match_end: 2 });
+    assert_eq!(
+        outcome(&mut world, request),
+        ReplicateOutcome::Matched { match_end: 2 }
+    );
     assert_eq!(world.view(2).log_start, 2);
     world
 }
 
 #[test]
 fn a_replica_never_vouches_for_records_that_an_unclean_election_put_where_it_had_others() {
-    for (from, prev_epoch, batches) in
-        [(2, 5, vec![]), (0, 0, vec![records(2, "b").placed(0, LeaderEpoch(5), 0)])]
-    {
+    for (from, prev_epoch, batches) in [
+        (2, 5, vec![]),
+        (0, 0, vec![records(2, "b").placed(0, LeaderEpoch(5), 0)]),
+    ] {
         let mut world = trimmed();
         let request = probe(&world, 5, from, prev_epoch, batches);
         assert_eq!(outcome(&mut world, request), ReplicateOutcome::Unknown);
@@ -338,16 +455,27 @@ fn a_follower_whose_volume_is_full_deletes_what_its_leader_deleted() {
 fn group_state_is_written_and_replicated_on_full_volumes_until_the_reserve_is_used_up() {
     let mut world = World::new(1);
     let name = crate::ids::TopicName::try_from(GROUPS_TOPIC).unwrap();
-    world.edit(|image| image.topics.change(part(0).topic, |topic| topic.name = name).unwrap());
+    world.edit(|image| {
+        image
+            .topics
+            .change(part(0).topic, |topic| topic.name = name)
+            .unwrap()
+    });
     world.learn_all();
     world.settle();
     (1..=3).for_each(|id| world.step(id, Input::Storage { healthy: false }));
     let commit = world.publish(1, records(1, "a"), Acks::All);
     world.settle();
-    assert_eq!(world.nodes[&1].acked[&commit].as_ref().unwrap().isr.len(), 3);
+    assert_eq!(
+        world.nodes[&1].acked[&commit].as_ref().unwrap().isr.len(),
+        3
+    );
     world.step(1, Input::Reserve { available: false });
     let commit = world.publish(1, records(1, "b"), Acks::All);
-    assert_eq!(world.nodes[&1].acked[&commit], Err(AppendError::StorageFull));
+    assert_eq!(
+        world.nodes[&1].acked[&commit],
+        Err(AppendError::StorageFull)
+    );
 }
 
 #[test]
@@ -401,7 +529,11 @@ fn the_isr_never_shrinks_below_its_floor_and_nothing_is_committed_below_it() {
         world.publish(1, records(1, "a"), Acks::All);
         world.run(10_000);
     }
-    assert_eq!(world.isr().len(), 2, "one of the silent members leaves, the other one blocks");
+    assert_eq!(
+        world.isr().len(),
+        2,
+        "one of the silent members leaves, the other one blocks"
+    );
     assert_eq!(world.view(1).high_watermark, 1);
     world.edit_part(0, |entry| {
         entry.isr = vec![BrokerId(1)];
@@ -422,7 +554,10 @@ fn a_restarted_process_does_not_lead_its_old_epoch_again() {
     assert_eq!(world.view(1).role, Role::Follower);
     world.elect(1);
     world.learn(1);
-    assert_eq!((world.view(1).role, world.view(1).leader_epoch), (Role::Leader, LeaderEpoch(2)));
+    assert_eq!(
+        (world.view(1).role, world.view(1).leader_epoch),
+        (Role::Leader, LeaderEpoch(2))
+    );
 }
 
 #[test]
@@ -434,7 +569,10 @@ fn a_leader_whose_own_disk_stalls_evicts_nobody() {
         world.step(1, Input::Tick);
         let packets = std::mem::take(&mut world.packets);
         for packet in packets {
-            assert!(!matches!(packet, Packet::Alter(_)), "the followers are not to blame");
+            assert!(
+                !matches!(packet, Packet::Alter(_)),
+                "the followers are not to blame"
+            );
             world.deliver(packet);
         }
         world.sync(2);
@@ -448,15 +586,24 @@ fn a_leader_whose_own_disk_stalls_evicts_nobody() {
 #[test]
 fn publishers_that_share_a_flush_share_a_batch_and_learn_their_own_offsets() {
     let mut world = settled();
-    let tickets: Vec<u64> =
-        [2, 1, 3].map(|count| world.append(1, part(0), records(count, "x"), Acks::Leader)).to_vec();
+    let tickets: Vec<u64> = [2, 1, 3]
+        .map(|count| world.append(1, part(0), records(count, "x"), Acks::Leader))
+        .to_vec();
     let at_once = world.append(1, part(0), records(1, "y"), Acks::None);
     world.step(1, Input::Flush { now_ms: 7 });
-    assert_eq!(world.nodes[&1].acked[&at_once].as_ref().unwrap().base_offset, 6);
+    assert_eq!(
+        world.nodes[&1].acked[&at_once]
+            .as_ref()
+            .unwrap()
+            .base_offset,
+        6
+    );
     assert_eq!(world.nodes[&1].unsynced.len(), 1);
     world.sync(1);
-    let offsets: Vec<_> =
-        tickets.iter().map(|ticket| world.nodes[&1].acked[ticket].as_ref().unwrap().base_offset).collect();
+    let offsets: Vec<_> = tickets
+        .iter()
+        .map(|ticket| world.nodes[&1].acked[ticket].as_ref().unwrap().base_offset)
+        .collect();
     assert_eq!(offsets, [0, 2, 3]);
     assert_eq!(world.log(1), [(0, 1)]);
 }
@@ -465,15 +612,26 @@ fn publishers_that_share_a_flush_share_a_batch_and_learn_their_own_offsets() {
 fn publishers_wait_for_the_answer_to_the_last_batch_and_then_go_as_one() {
     let mut world = settled();
     world.publish(1, records(1, "first"), Acks::All);
-    let waiting =
-        [world.publish(1, records(2, "a"), Acks::All), world.publish(1, records(1, "b"), Acks::All)];
-    assert_eq!(world.nodes[&1].unsynced.len(), 1, "only the first one is written");
+    let waiting = [
+        world.publish(1, records(2, "a"), Acks::All),
+        world.publish(1, records(1, "b"), Acks::All),
+    ];
+    assert_eq!(
+        world.nodes[&1].unsynced.len(),
+        1,
+        "only the first one is written"
+    );
     assert_eq!(world.view(1).log_end, 1);
     world.settle();
     world.run(5);
-    let offsets = waiting.map(|ticket| world.nodes[&1].acked[&ticket].as_ref().unwrap().base_offset);
+    let offsets =
+        waiting.map(|ticket| world.nodes[&1].acked[&ticket].as_ref().unwrap().base_offset);
     assert_eq!(offsets, [1, 3]);
-    let ends: Vec<_> = world.nodes[&2].disk[&part(0)].batches.iter().map(Batch::end_offset).collect();
+    let ends: Vec<_> = world.nodes[&2].disk[&part(0)]
+        .batches
+        .iter()
+        .map(Batch::end_offset)
+        .collect();
     assert_eq!(ends, [1, 4], "the two that waited became one batch");
 }
 
@@ -483,12 +641,19 @@ fn who_was_just_answered_comes_back_into_the_next_batch() {
     let first = world.publish(1, records(1, "a"), Acks::All);
     let other = world.publish(1, records(1, "b"), Acks::All);
     world.settle();
-    assert!(world.nodes[&1].acked.contains_key(&first) && !world.nodes[&1].acked.contains_key(&other));
+    assert!(
+        world.nodes[&1].acked.contains_key(&first) && !world.nodes[&1].acked.contains_key(&other)
+    );
     let again = world.publish(1, records(1, "a"), Acks::All);
     world.settle();
-    let offsets = [other, again].map(|ticket| world.nodes[&1].acked[&ticket].as_ref().unwrap().base_offset);
+    let offsets =
+        [other, again].map(|ticket| world.nodes[&1].acked[&ticket].as_ref().unwrap().base_offset);
     assert_eq!(offsets, [1, 2]);
-    let ends: Vec<_> = world.nodes[&2].disk[&part(0)].batches.iter().map(Batch::end_offset).collect();
+    let ends: Vec<_> = world.nodes[&2].disk[&part(0)]
+        .batches
+        .iter()
+        .map(Batch::end_offset)
+        .collect();
     assert_eq!(ends, [1, 3]);
 }
 
@@ -519,7 +684,10 @@ fn publishers_that_do_not_wait_for_followers_are_not_held_up_by_one_that_is_sile
     assert_eq!(world.view(1).log_end, 1);
     let hasty = world.publish(1, records(1, "hasty"), Acks::Leader);
     (0..4).for_each(|_| world.sync(1));
-    assert_eq!(world.nodes[&1].acked[&hasty].as_ref().unwrap().base_offset, 2);
+    assert_eq!(
+        world.nodes[&1].acked[&hasty].as_ref().unwrap().base_offset,
+        2
+    );
     assert!(!world.nodes[&1].acked.contains_key(&held));
 }
 
@@ -531,7 +699,10 @@ fn records_that_still_wait_when_leadership_ends_were_definitely_not_written() {
     world.elect(2);
     world.learn(1);
     assert_eq!(world.nodes[&1].acked[&written], Err(AppendError::Unknown));
-    assert!(matches!(world.nodes[&1].acked[&waiting], Err(AppendError::NotLeader { .. })));
+    assert!(matches!(
+        world.nodes[&1].acked[&waiting],
+        Err(AppendError::NotLeader { .. })
+    ));
 }
 
 #[test]
@@ -547,8 +718,20 @@ fn followers_get_records_before_the_leader_has_synced_them() {
     };
     world.step(1, input);
     let now = world.now;
-    let actions = world.node(1).machine.as_mut().unwrap().step(now, Input::Flush { now_ms: 1 });
-    assert!(matches!(actions[..3], [Action::Push { .. }, Action::Push { .. }, Action::Write { .. }]));
+    let actions = world
+        .node(1)
+        .machine
+        .as_mut()
+        .unwrap()
+        .step(now, Input::Flush { now_ms: 1 });
+    assert!(matches!(
+        actions[..3],
+        [
+            Action::Push { .. },
+            Action::Push { .. },
+            Action::Write { .. }
+        ]
+    ));
 }
 
 #[test]
@@ -558,14 +741,22 @@ fn what_can_not_be_taken_is_refused_before_anything_is_written() {
     world.fence(3);
     world.learn(1);
     let few = world.append(1, part(0), records(1, "a"), Acks::All);
-    let error = AppendError::NotEnoughReplicas { alive: 1, min_isr: 2 };
+    let error = AppendError::NotEnoughReplicas {
+        alive: 1,
+        min_isr: 2,
+    };
     assert_eq!(world.nodes[&1].acked[&few], Err(error));
     world.step(1, Input::Storage { healthy: false });
     let full = world.append(1, part(0), records(1, "a"), Acks::Leader);
     assert_eq!(world.nodes[&1].acked[&full], Err(AppendError::StorageFull));
     let elsewhere = world.append(2, part(0), records(1, "a"), Acks::All);
     world.learn(2);
-    assert_eq!(world.nodes[&2].acked[&elsewhere], Err(AppendError::NotLeader { leader: Some(BrokerId(1)) }));
+    assert_eq!(
+        world.nodes[&2].acked[&elsewhere],
+        Err(AppendError::NotLeader {
+            leader: Some(BrokerId(1))
+        })
+    );
     world.step(1, Input::Storage { healthy: true });
     let input = Input::Append {
         ticket: Ticket(500),
@@ -576,9 +767,15 @@ fn what_can_not_be_taken_is_refused_before_anything_is_written() {
     };
     world.step(1, input);
     world.step(1, Input::Flush { now_ms: 5 });
-    assert!(!world.nodes[&1].acked.contains_key(&500), "it has not proven yet that it leads");
+    assert!(
+        !world.nodes[&1].acked.contains_key(&500),
+        "it has not proven yet that it leads"
+    );
     world.settle();
-    assert_eq!(world.nodes[&1].acked[&500], Err(AppendError::UnexpectedEnd { log_end: 0 }));
+    assert_eq!(
+        world.nodes[&1].acked[&500],
+        Err(AppendError::UnexpectedEnd { log_end: 0 })
+    );
     assert!(world.nodes[&1].unsynced.is_empty());
 }
 
@@ -618,7 +815,10 @@ fn empty_image_deletes_everything() {
     assert!(!world.nodes[&1].disk.contains_key(&part(0)));
     world.learn(2);
     world.settle();
-    assert!(!world.nodes[&2].disk.contains_key(&part(0)), "quarantined data goes with the tombstone, too");
+    assert!(
+        !world.nodes[&2].disk.contains_key(&part(0)),
+        "quarantined data goes with the tombstone, too"
+    );
 }
 
 /// The leader did not hear how far the follower came, and compacted its own log meanwhile.
@@ -638,9 +838,21 @@ fn of_a_gap_a_follower_takes_what_its_log_lacks() {
         log_start: 0,
     };
     let epoch = |id| world.image.brokers[&BrokerId(id)].broker_epoch;
-    let request = ReplicateRequest { from_epoch: epoch(1), to_epoch: epoch(3), items: vec![item] };
-    world.deliver(Packet::Request { from: 1, run: world.nodes[&1].run, to: 3, request });
+    let request = ReplicateRequest {
+        from_epoch: epoch(1),
+        to_epoch: epoch(3),
+        items: vec![item],
+    };
+    world.deliver(Packet::Request {
+        from: 1,
+        run: world.nodes[&1].run,
+        to: 3,
+        request,
+    });
     world.sync(3);
-    assert_eq!((world.log(3), world.view(3).high_watermark), (vec![(0, 1), (2, 1)], 5));
+    assert_eq!(
+        (world.log(3), world.view(3).high_watermark),
+        (vec![(0, 1), (2, 1)], 5)
+    );
     assert!(world.alarms.is_empty(), "{:?}", world.alarms);
 }

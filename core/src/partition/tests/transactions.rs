@@ -16,7 +16,12 @@ fn first(producer: ProducerEpoch, sequence: u32, number: u32) -> Batch {
 }
 
 fn marker(producer: ProducerEpoch, number: u32, commits: bool) -> Batch {
-    Marker { producer, commits, number: Some(TransactionNumber(number)) }.batch(0)
+    Marker {
+        producer,
+        commits,
+        number: Some(TransactionNumber(number)),
+    }
+    .batch(0)
 }
 
 fn settled() -> World {
@@ -31,37 +36,70 @@ fn append(world: &mut World, batch: Batch) -> Result<Offset, AppendError> {
     let ticket = world.publish(leader, batch, Acks::All);
     world.settle();
     world.run(5);
-    world.nodes[&leader].acked[&ticket].clone().map(|appended| appended.base_offset)
+    world.nodes[&leader].acked[&ticket]
+        .clone()
+        .map(|appended| appended.base_offset)
 }
 
 #[test]
 fn a_delayed_write_does_not_reopen_a_transaction_and_a_repeated_marker_does_not_end_the_next() {
     let (mut world, me) = (settled(), of(7, 0));
-    assert_eq!(append(&mut world, sample(me, 0)), Err(AppendError::NotInTransaction));
+    assert_eq!(
+        append(&mut world, sample(me, 0)),
+        Err(AppendError::NotInTransaction)
+    );
     assert_eq!(append(&mut world, first(me, 0, 1)), Ok(0));
-    assert_eq!(append(&mut world, sample(me, 1).without_transaction()), Err(AppendError::NotInTransaction));
+    assert_eq!(
+        append(&mut world, sample(me, 1).without_transaction()),
+        Err(AppendError::NotInTransaction)
+    );
     assert_eq!(append(&mut world, marker(me, 1, true)), Ok(1));
     world.elect(2);
     world.learn_all();
     world.settle();
-    assert_eq!(append(&mut world, first(me, 1, 1)), Err(AppendError::NotInTransaction));
+    assert_eq!(
+        append(&mut world, first(me, 1, 1)),
+        Err(AppendError::NotInTransaction)
+    );
     assert_eq!(append(&mut world, first(me, 1, 2)), Ok(2));
-    assert_eq!(append(&mut world, first(me, 2, 1)), Err(AppendError::NotInTransaction));
+    assert_eq!(
+        append(&mut world, first(me, 2, 1)),
+        Err(AppendError::NotInTransaction)
+    );
     assert_eq!(append(&mut world, marker(me, 1, true)), Ok(1));
     assert!(world.view(2).has_open(me));
     assert_eq!(append(&mut world, marker(of(7, 1), 2, false)), Ok(3));
-    assert_eq!(append(&mut world, first(me, 2, 3)), Err(AppendError::ProducerFenced { epoch: 1 }));
-    assert_eq!((world.view(2).visible_end(), world.view(2).last_stable()), (1, 4));
+    assert_eq!(
+        append(&mut world, first(me, 2, 3)),
+        Err(AppendError::ProducerFenced { epoch: 1 })
+    );
+    assert_eq!(
+        (world.view(2).visible_end(), world.view(2).last_stable()),
+        (1, 4)
+    );
 }
 
 #[test]
 fn a_marker_without_a_number_ends_only_the_open_transaction_that_it_names() {
     let mut world = settled();
-    let forced = |producer| Marker { producer, commits: false, number: None }.batch(0);
+    let forced = |producer| {
+        Marker {
+            producer,
+            commits: false,
+            number: None,
+        }
+        .batch(0)
+    };
     append(&mut world, first(of(7, 1), 0, 1)).unwrap();
-    assert_eq!(append(&mut world, forced(of(7, 0))), Err(AppendError::NotInTransaction));
+    assert_eq!(
+        append(&mut world, forced(of(7, 0))),
+        Err(AppendError::NotInTransaction)
+    );
     assert_eq!(append(&mut world, forced(of(7, 1))), Ok(1));
-    assert_eq!(append(&mut world, forced(of(7, 1))), Err(AppendError::NotInTransaction));
+    assert_eq!(
+        append(&mut world, forced(of(7, 1))),
+        Err(AppendError::NotInTransaction)
+    );
 }
 
 #[test]
@@ -72,7 +110,10 @@ fn a_marker_that_was_never_committed_leaves_its_transaction_open() {
     world.crash(3);
     world.publish(1, marker(me, 1, true), Acks::All);
     world.settle();
-    assert_eq!((world.view(1).has_open(me), world.view(1).last_stable()), (false, 0));
+    assert_eq!(
+        (world.view(1).has_open(me), world.view(1).last_stable()),
+        (false, 0)
+    );
     for id in [2, 3] {
         world.start(id);
         world.register(id);
@@ -83,7 +124,11 @@ fn a_marker_that_was_never_committed_leaves_its_transaction_open() {
     append(&mut world, records(1, "other")).unwrap();
     world.run(1_000);
     assert_eq!(
-        (world.view(1).has_open(me), world.view(1).last_stable(), world.view(1).high_watermark),
+        (
+            world.view(1).has_open(me),
+            world.view(1).last_stable(),
+            world.view(1).high_watermark
+        ),
         (true, 0, 2)
     );
 }
@@ -94,23 +139,37 @@ fn a_producer_with_an_open_transaction_is_not_forgotten() {
     let placed = |batch: Batch, offset| batch.placed(offset, LeaderEpoch(1), 0);
     producers.enter(&placed(sample(of(0, 0), 0), 0), 0, WriteId(0));
     for id in (1..).take(PRODUCERS_MAX + 1) {
-        producers.enter(&placed(sample(of(id, 0), 0).without_transaction(), id), id, WriteId(0));
+        producers.enter(
+            &placed(sample(of(id, 0), 0).without_transaction(), id),
+            id,
+            WriteId(0),
+        );
     }
-    let is_known = |id| producers.last(crate::record::Producer::kafka_id(id)).is_some();
+    let is_known = |id| {
+        producers
+            .last(crate::record::Producer::kafka_id(id))
+            .is_some()
+    };
     assert_eq!([0, 1, 2, 3].map(is_known), [true, false, false, true]);
 }
 
 /// Returns the last stable offset, the visible end and the aborted offsets, by a scan of single-record batches.
 fn scanned(log: &[Batch], view: &ReplicaView) -> (Offset, Offset, Vec<Offset>) {
-    let committed =
-        log.iter().filter(|batch| (view.log_start..view.high_watermark).contains(&batch.base_offset()));
-    let committed: Vec<_> = committed.map(|batch| (batch.base_offset(), batch.transaction())).collect();
+    let committed = log
+        .iter()
+        .filter(|batch| (view.log_start..view.high_watermark).contains(&batch.base_offset()));
+    let committed: Vec<_> = committed
+        .map(|batch| (batch.base_offset(), batch.transaction()))
+        .collect();
     let (mut visible_end, mut aborted) = (view.log_start, Vec::new());
     for (index, (offset, transaction)) in committed.iter().enumerate() {
         let later = committed[index..].iter().filter_map(|(_, later)| *later);
-        let mut markers =
-            later.filter(|(by, part)| Some(*by) == transaction.map(|it| it.0) && *part != Part::Records);
-        match (transaction.map(|(_, part)| part), markers.next().map(|(_, part)| part)) {
+        let mut markers = later
+            .filter(|(by, part)| Some(*by) == transaction.map(|it| it.0) && *part != Part::Records);
+        match (
+            transaction.map(|(_, part)| part),
+            markers.next().map(|(_, part)| part),
+        ) {
             (None, _) | (Some(Part::Records), Some(Part::Commit)) => visible_end = offset + 1,
             (Some(Part::Records), Some(_)) => aborted.push(*offset),
             (Some(Part::Records), None) => return (*offset, visible_end, aborted),
@@ -169,6 +228,9 @@ fn committed_transactions_leave_nothing_behind_in_the_store() {
     }
     world.run(1_100);
     for id in 1..=3 {
-        assert!(world.nodes[&id].disk[&part(0)].transactions.len() <= 3, "broker {id}");
+        assert!(
+            world.nodes[&id].disk[&part(0)].transactions.len() <= 3,
+            "broker {id}"
+        );
     }
 }

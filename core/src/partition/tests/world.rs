@@ -13,7 +13,10 @@ use uuid::Uuid;
 pub(super) const TOPIC: TopicId = TopicId(Uuid::from_u128(0x70));
 
 pub(super) fn part(partition: u32) -> TopicPartition {
-    TopicPartition { topic: TOPIC, partition }
+    TopicPartition {
+        topic: TOPIC,
+        partition,
+    }
 }
 
 pub(super) fn records(count: u32, value: &str) -> Batch {
@@ -38,28 +41,42 @@ pub(super) struct Disk {
 
 impl Disk {
     pub(super) fn log_end(&self) -> Offset {
-        self.batches.last().map_or(self.log_start, Batch::end_offset)
+        self.batches
+            .last()
+            .map_or(self.log_start, Batch::end_offset)
     }
 
     fn apply(&mut self, write: &ReplicaWrite) {
         write.remember(&mut self.producers);
         if let Some(to) = write.truncate_to {
-            assert!(self.batches.iter().all(|batch| batch.end_offset() <= to || batch.base_offset() >= to));
+            assert!(
+                self.batches
+                    .iter()
+                    .all(|batch| batch.end_offset() <= to || batch.base_offset() >= to)
+            );
             self.batches.retain(|batch| batch.end_offset() <= to);
             self.epochs.retain(|start| start.1 < to);
         }
         if let Some(to) = write.reset_to {
             let producers = std::mem::take(&mut self.producers);
-            *self = Self { log_start: to, producers, ..Self::default() };
+            *self = Self {
+                log_start: to,
+                producers,
+                ..Self::default()
+            };
         }
         write.remember_transactions(&mut self.transactions);
         self.epochs.extend(&write.epoch_starts);
         for batch in &write.batches {
             let end = self.log_end();
-            assert!(batch.base_offset() == end || self.batches.is_empty(), "{batch:?} at {end}");
+            assert!(
+                batch.base_offset() == end || self.batches.is_empty(),
+                "{batch:?} at {end}"
+            );
             self.batches.push(batch.clone());
         }
-        self.batches.retain(|batch| batch.end_offset() > write.log_start);
+        self.batches
+            .retain(|batch| batch.end_offset() > write.log_start);
         self.leader_epoch = write.leader_epoch;
         self.log_start = write.log_start;
         self.high_watermark = write.high_watermark;
@@ -72,9 +89,13 @@ impl Disk {
         self.high_watermark = self.high_watermark.max(high_watermark);
         let mut left: Vec<Batch> = Vec::new();
         for batch in self.batches.drain(..) {
-            let goes = batch.end_offset() <= high_watermark && dead >> (batch.base_offset() % 64) & 1 == 1;
+            let goes =
+                batch.end_offset() <= high_watermark && dead >> (batch.base_offset() % 64) & 1 == 1;
             let gap = goes.then(|| batch.gap_after(left.last()));
-            if gap.as_ref().is_some_and(|gap| gap.base_offset() < batch.base_offset()) {
+            if gap
+                .as_ref()
+                .is_some_and(|gap| gap.base_offset() < batch.base_offset())
+            {
                 left.pop();
             }
             left.push(gap.unwrap_or(batch));
@@ -85,7 +106,11 @@ impl Disk {
     fn read(&self, from: Offset, bytes_max: usize) -> Vec<Batch> {
         let mut bytes = 0;
         let mut found: Vec<Batch> = Vec::new();
-        for batch in self.batches.iter().filter(|batch| batch.end_offset() > from) {
+        for batch in self
+            .batches
+            .iter()
+            .filter(|batch| batch.end_offset() > from)
+        {
             bytes += batch.bytes().len();
             if bytes > bytes_max && !found.is_empty() {
                 break;
@@ -113,8 +138,18 @@ pub(super) struct Node {
 
 #[derive(Clone, Debug)]
 pub(super) enum Packet {
-    Request { from: u32, run: RunId, to: u32, request: ReplicateRequest },
-    Reply { from: u32, to: u32, run: RunId, reply: Option<ReplicateReply> },
+    Request {
+        from: u32,
+        run: RunId,
+        to: u32,
+        request: ReplicateRequest,
+    },
+    Reply {
+        from: u32,
+        to: u32,
+        run: RunId,
+        reply: Option<ReplicateReply>,
+    },
     Alter(AlterIsr),
 }
 
@@ -166,7 +201,10 @@ impl World {
         };
         let image = Image {
             cluster_id: ClusterId(Uuid::from_u128(1)),
-            at: At { epoch: ControllerEpoch(1), version: 1 },
+            at: At {
+                epoch: ControllerEpoch(1),
+                version: 1,
+            },
             hash: ImageHash::default(),
             feature_level: 1,
             voters: BTreeMap::new(),
@@ -214,7 +252,14 @@ impl World {
             };
             world.nodes.insert(id, node);
             world.start(id);
-            world.edit(|image| register(image, id, RunId(Uuid::from_u128(u128::from(id))), u128::from(id)));
+            world.edit(|image| {
+                register(
+                    image,
+                    id,
+                    RunId(Uuid::from_u128(u128::from(id))),
+                    u128::from(id),
+                )
+            });
         }
         world
     }
@@ -222,7 +267,11 @@ impl World {
     /// Disables keep-alives. With few partitions they would soon repair whatever a rule forgot to send.
     pub(super) fn without_keep_alives(mut self) -> Self {
         self.keep_alives = false;
-        for machine in self.nodes.values_mut().filter_map(|node| node.machine.as_mut()) {
+        for machine in self
+            .nodes
+            .values_mut()
+            .filter_map(|node| node.machine.as_mut())
+        {
             machine.keep_alive.armed = true;
         }
         self
@@ -255,7 +304,12 @@ impl World {
                 .map(|(_, row)| row.clone())
                 .collect(),
         });
-        let config = ReplicasConfig { me: BrokerId(id), run_id: run, timeout_scale: 1, rules };
+        let config = ReplicasConfig {
+            me: BrokerId(id),
+            run_id: run,
+            timeout_scale: 1,
+            rules,
+        };
         let mut machine = Replicas::new(now, config, stored.collect());
         machine.keep_alive.armed = !keep_alives;
         node.machine = Some(machine);
@@ -272,7 +326,12 @@ impl World {
         let waiting = std::mem::take(&mut node.asked_by);
         node.views.clear();
         for (to, run) in waiting.into_values() {
-            self.packets.push(Packet::Reply { from: id, to, run, reply: None });
+            self.packets.push(Packet::Reply {
+                from: id,
+                to,
+                run,
+                reply: None,
+            });
         }
     }
 
@@ -315,11 +374,15 @@ impl World {
     }
 
     pub(super) fn fence(&mut self, id: u32) {
-        self.edit(|image| image.brokers.get_mut(&BrokerId(id)).unwrap().state = BrokerState::Fenced);
+        self.edit(|image| {
+            image.brokers.get_mut(&BrokerId(id)).unwrap().state = BrokerState::Fenced
+        });
     }
 
     pub(super) fn unfence(&mut self, id: u32) {
-        self.edit(|image| image.brokers.get_mut(&BrokerId(id)).unwrap().state = BrokerState::Active);
+        self.edit(|image| {
+            image.brokers.get_mut(&BrokerId(id)).unwrap().state = BrokerState::Active
+        });
     }
 
     pub(super) fn entry(&self) -> &PartitionEntry {
@@ -335,27 +398,50 @@ impl World {
     pub(super) fn step(&mut self, id: u32, input: Input) {
         let now = self.now;
         let node = self.nodes.get_mut(&id).unwrap();
-        let Some(machine) = node.machine.as_mut() else { return };
+        let Some(machine) = node.machine.as_mut() else {
+            return;
+        };
         for action in machine.step(now, input) {
             match action {
                 Action::Write { id, writes } => node.unsynced.push_back((id, writes)),
                 Action::Push { to, request } => {
                     self.pushes += 1;
                     self.items += request.items.len();
-                    self.packets.push(Packet::Request { from: id, run: node.run, to: to.0, request });
+                    self.packets.push(Packet::Request {
+                        from: id,
+                        run: node.run,
+                        to: to.0,
+                        request,
+                    });
                 }
-                Action::Load { to, partition, from, bytes_max } => {
+                Action::Load {
+                    to,
+                    partition,
+                    from,
+                    bytes_max,
+                } => {
                     node.loads.push_back((to, partition, from, bytes_max));
                 }
                 Action::Answer { id: request, reply } => {
                     let (to, run) = node.asked_by.remove(&request.0).unwrap();
-                    self.packets.push(Packet::Reply { from: id, to, run, reply: Some(reply) });
+                    self.packets.push(Packet::Reply {
+                        from: id,
+                        to,
+                        run,
+                        reply: Some(reply),
+                    });
                 }
                 Action::Acked { ticket, result } => {
-                    assert!(node.acked.insert(ticket.0, result).is_none(), "answered twice");
+                    assert!(
+                        node.acked.insert(ticket.0, result).is_none(),
+                        "answered twice"
+                    );
                 }
                 Action::Confirmed { ticket, leads } => {
-                    assert!(node.confirmed.insert(ticket.0, leads).is_none(), "answered twice");
+                    assert!(
+                        node.confirmed.insert(ticket.0, leads).is_none(),
+                        "answered twice"
+                    );
                 }
                 Action::Visible { partition, view } => match view {
                     Some(view) => {
@@ -382,15 +468,26 @@ impl World {
     fn check(&mut self, id: u32) {
         let node = &self.nodes[&id];
         for (partition, view) in &node.views {
-            let Some(disk) = node.disk.get(partition) else { continue };
+            let Some(disk) = node.disk.get(partition) else {
+                continue;
+            };
             let chain = self.committed.entry(*partition).or_default();
             // What lies below the log start stays on disk until the write that drops it is synced, but nobody can read it.
             let readable = view.log_start + 1..=view.high_watermark;
-            let shown = disk.batches.iter().filter(|batch| readable.contains(&batch.end_offset()));
+            let shown = disk
+                .batches
+                .iter()
+                .filter(|batch| readable.contains(&batch.end_offset()));
             for batch in shown.filter(|batch| !batch.is_gap()) {
-                match chain.iter().find(|known| known.end_offset() > batch.base_offset()) {
+                match chain
+                    .iter()
+                    .find(|known| known.end_offset() > batch.base_offset())
+                {
                     Some(known) => {
-                        assert_eq!(known, batch, "broker {id} shows other records than were committed")
+                        assert_eq!(
+                            known, batch,
+                            "broker {id} shows other records than were committed"
+                        )
                     }
                     None => {
                         assert_eq!(
@@ -421,18 +518,40 @@ impl World {
         ticket
     }
 
-    pub(super) fn append(&mut self, id: u32, partition: TopicPartition, batch: Batch, acks: Acks) -> u64 {
+    pub(super) fn append(
+        &mut self,
+        id: u32,
+        partition: TopicPartition,
+        batch: Batch,
+        acks: Acks,
+    ) -> u64 {
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
-        self.step(id, Input::Append { ticket, partition, batch, acks, expected_offset: None });
+        self.step(
+            id,
+            Input::Append {
+                ticket,
+                partition,
+                batch,
+                acks,
+                expected_offset: None,
+            },
+        );
         self.tickets
     }
 
     pub(super) fn sync(&mut self, id: u32) {
         let node = self.node(id);
-        let Some((write, writes)) = node.unsynced.pop_front() else { return };
+        let Some((write, writes)) = node.unsynced.pop_front() else {
+            return;
+        };
         for write in writes {
-            node.receipts.extend(write.receipts.iter().map(|row| (row.id, (write.partition, row.clone()))));
+            node.receipts.extend(
+                write
+                    .receipts
+                    .iter()
+                    .map(|row| (row.id, (write.partition, row.clone()))),
+            );
             for id in &write.removed_receipts {
                 node.receipts.remove(id);
             }
@@ -447,30 +566,72 @@ impl World {
 
     pub(super) fn load(&mut self, id: u32) {
         let node = self.node(id);
-        let Some((to, partition, from, bytes_max)) = node.loads.pop_front() else { return };
-        let batches = node.disk.get(&partition).map(|disk| disk.read(from, bytes_max)).unwrap_or_default();
-        self.step(id, Input::Loaded { to, partition, from, batches });
+        let Some((to, partition, from, bytes_max)) = node.loads.pop_front() else {
+            return;
+        };
+        let batches = node
+            .disk
+            .get(&partition)
+            .map(|disk| disk.read(from, bytes_max))
+            .unwrap_or_default();
+        self.step(
+            id,
+            Input::Loaded {
+                to,
+                partition,
+                from,
+                batches,
+            },
+        );
     }
 
     /// Delivers one packet; a cut link or a dead receiver fails it.
     pub(super) fn deliver(&mut self, packet: Packet) {
         match packet {
-            Packet::Request { from, run, to, request } => {
+            Packet::Request {
+                from,
+                run,
+                to,
+                request,
+            } => {
                 let dead = self.nodes[&to].machine.is_none();
                 if dead || self.cut.contains(&(from, to)) {
-                    self.packets.push(Packet::Reply { from: to, to: from, run, reply: None });
+                    self.packets.push(Packet::Reply {
+                        from: to,
+                        to: from,
+                        run,
+                        reply: None,
+                    });
                     return;
                 }
                 let node = self.node(to);
                 node.requests += 1;
                 let id = RequestId(node.requests);
                 node.asked_by.insert(id.0, (from, run));
-                self.step(to, Input::Request { id, from: BrokerId(from), request });
+                self.step(
+                    to,
+                    Input::Request {
+                        id,
+                        from: BrokerId(from),
+                        request,
+                    },
+                );
             }
-            Packet::Reply { from, to, run, reply } => {
+            Packet::Reply {
+                from,
+                to,
+                run,
+                reply,
+            } => {
                 if self.nodes[&to].run == run {
                     let reply = reply.filter(|_| !self.cut.contains(&(from, to)));
-                    self.step(to, Input::Reply { from: BrokerId(from), reply });
+                    self.step(
+                        to,
+                        Input::Reply {
+                            from: BrokerId(from),
+                            reply,
+                        },
+                    );
                 }
             }
             Packet::Alter(alter) => self.alter(&alter),
@@ -484,7 +645,8 @@ impl World {
         let entry = &image.topics[&TOPIC].partitions[index];
         let known = |(id, epoch): &(BrokerId, BrokerEpoch)| {
             let broker = &image.brokers[id];
-            let same = broker.broker_epoch == *epoch || self.rules.without(Weakening::NoBrokerEpoch);
+            let same =
+                broker.broker_epoch == *epoch || self.rules.without(Weakening::NoBrokerEpoch);
             same && (broker.state == BrokerState::Active || entry.isr.contains(id))
         };
         let fits = entry.leader == Some(alter.leader)
@@ -537,7 +699,12 @@ impl World {
     }
 
     pub(super) fn view(&self, id: u32) -> ReplicaView {
-        self.nodes[&id].machine.as_ref().unwrap().view(part(0)).unwrap()
+        self.nodes[&id]
+            .machine
+            .as_ref()
+            .unwrap()
+            .view(part(0))
+            .unwrap()
     }
 
     /// Returns offset and epoch of all batches of partition 0 on a broker's disk.
@@ -554,14 +721,18 @@ impl World {
         let disk = self.nodes[&id].disk.get(&part(0));
         let batches = disk.into_iter().flat_map(|disk| &disk.batches);
         batches
-            .flat_map(|at| (at.base_offset()..at.end_offset()).map(|offset| (offset, at.leader_epoch().0)))
+            .flat_map(|at| {
+                (at.base_offset()..at.end_offset()).map(|offset| (offset, at.leader_epoch().0))
+            })
             .collect()
     }
 
     pub(super) fn compact(&mut self, id: u32, dead: u64) {
         let node = self.node(id);
         // What a process has not shown yet it has not read either.
-        let Some(shown) = node.views.get(&part(0)).map(|view| view.high_watermark) else { return };
+        let Some(shown) = node.views.get(&part(0)).map(|view| view.high_watermark) else {
+            return;
+        };
         if let Some(disk) = node.disk.get_mut(&part(0)) {
             disk.compact(shown, dead);
         }
@@ -604,7 +775,10 @@ fn register(image: &mut Image, id: u32, run: RunId, volume: u128) {
                 entry.part_epoch.0 += 1;
             }
             if led {
-                let heir = entry.replicas.iter().find(|member| entry.isr.contains(member) && member.0 != id);
+                let heir = entry
+                    .replicas
+                    .iter()
+                    .find(|member| entry.isr.contains(member) && member.0 != id);
                 let own = entry.isr.contains(&BrokerId(id)).then_some(BrokerId(id));
                 entry.leader = heir.copied().or(own);
                 entry.leader_epoch.0 += 1;

@@ -21,7 +21,11 @@ impl Aborted {
     /// Adds a range above all others.
     pub(super) fn push(&mut self, range: Range<Offset>) {
         let chunks = Arc::make_mut(&mut self.0);
-        let Some(chunk) = chunks.last_mut().filter(|chunk| chunk.len() < CHUNK).map(Arc::make_mut) else {
+        let Some(chunk) = chunks
+            .last_mut()
+            .filter(|chunk| chunk.len() < CHUNK)
+            .map(Arc::make_mut)
+        else {
             return chunks.push(Arc::new(vec![range]));
         };
         match chunk.last_mut().filter(|last| last.end == range.start) {
@@ -39,7 +43,8 @@ impl Aborted {
     }
 
     fn chunks_below(&self, offset: Offset) -> usize {
-        self.0.partition_point(|chunk| chunk.last().is_some_and(|last| last.end <= offset))
+        self.0
+            .partition_point(|chunk| chunk.last().is_some_and(|last| last.end <= offset))
     }
 }
 
@@ -55,10 +60,16 @@ mod tests {
         aborted.push(5_999..6_001);
         aborted.forget_below(3_000);
         assert!(
-            (0..6_010).all(|offset| before.end_of(offset).is_some() == (offset < 6_000 && offset % 3 != 2))
+            (0..6_010).all(
+                |offset| before.end_of(offset).is_some() == (offset < 6_000 && offset % 3 != 2)
+            )
         );
-        let expected = |offset| (offset < 6_000 && offset % 3 != 2) || (5_999..6_001).contains(&offset);
+        let expected =
+            |offset| (offset < 6_000 && offset % 3 != 2) || (5_999..6_001).contains(&offset);
         assert!((3_000..6_010).all(|offset| aborted.end_of(offset).is_some() == expected(offset)));
-        assert_eq!((aborted.end_of(0), aborted.end_of(5_997)), (None, Some(6_001)));
+        assert_eq!(
+            (aborted.end_of(0), aborted.end_of(5_997)),
+            (None, Some(6_001))
+        );
     }
 }

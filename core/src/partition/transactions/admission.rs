@@ -12,7 +12,9 @@ impl Log {
         let is_open = |id| self.producers.transactions.open(id).is_some();
         match batch.transaction() {
             Some((producer, Part::Records)) => self.judge_records(batch, producer, rules),
-            Some((producer, Part::Commit | Part::Abort)) => self.judge_marker(batch, producer, rules),
+            Some((producer, Part::Commit | Part::Abort)) => {
+                self.judge_marker(batch, producer, rules)
+            }
             None => match batch.producer() {
                 Some(producer)
                     if producer.is_of_markers() || producer.kafka_number().is_some_and(is_open) =>
@@ -25,22 +27,34 @@ impl Log {
     }
 
     fn judge_sequence(&self, batch: &Batch, rules: Rules) -> Verdict {
-        let producer = batch.producer().filter(|_| !rules.without(Weakening::NoSequenceCheck));
-        producer.map_or(Verdict::New, |producer| self.producers.judge(producer, batch.count(), self.start))
+        let producer = batch
+            .producer()
+            .filter(|_| !rules.without(Weakening::NoSequenceCheck));
+        producer.map_or(Verdict::New, |producer| {
+            self.producers.judge(producer, batch.count(), self.start)
+        })
     }
 
     fn judge_records(&self, batch: &Batch, producer: ProducerEpoch, rules: Rules) -> Verdict {
         let is_checked = !rules.without(Weakening::UnverifiedTransactions);
-        let last_marker = self.producers.last(Producer::markers_id(producer.id)).filter(|_| is_checked);
+        let last_marker = self
+            .producers
+            .last(Producer::markers_id(producer.id))
+            .filter(|_| is_checked);
         let last_marker = last_marker.map(|marker| marker.producer);
-        if let Some(Producer { epoch, .. }) = last_marker.filter(|marker| marker.epoch > producer.epoch) {
+        if let Some(Producer { epoch, .. }) =
+            last_marker.filter(|marker| marker.epoch > producer.epoch)
+        {
             return Verdict::Refused(ProducerFenced { epoch });
         }
         let has_not_ended = |number: TransactionNumber| {
-            last_marker.is_none_or(|marker| number.is_after(TransactionNumber(marker.first_sequence)))
+            last_marker
+                .is_none_or(|marker| number.is_after(TransactionNumber(marker.first_sequence)))
         };
         let belongs = match self.producers.transactions.open(producer.id) {
-            Some(open) => open.producer == producer && batch.verified_for().is_none_or(has_not_ended),
+            Some(open) => {
+                open.producer == producer && batch.verified_for().is_none_or(has_not_ended)
+            }
             None => batch.verified_for().is_some_and(has_not_ended),
         };
         match self.judge_sequence(batch, rules) {
@@ -50,19 +64,31 @@ impl Log {
     }
 
     fn judge_marker(&self, batch: &Batch, producer: ProducerEpoch, rules: Rules) -> Verdict {
-        let open = self.producers.transactions.open(producer.id).map(|open| open.producer);
+        let open = self
+            .producers
+            .transactions
+            .open(producer.id)
+            .map(|open| open.producer);
         let Some(numbered) = batch.producer() else {
-            return if open == Some(producer) { Verdict::New } else { Verdict::Refused(NotInTransaction) };
+            return if open == Some(producer) {
+                Verdict::New
+            } else {
+                Verdict::Refused(NotInTransaction)
+            };
         };
         if rules.without(Weakening::RepeatedMarkers) {
             return Verdict::New;
         }
         let number = TransactionNumber(numbered.first_sequence);
         let last = self.producers.last(numbered.id);
-        match (last.filter(|last| !number.is_after(TransactionNumber(last.producer.first_sequence))), open) {
-            (Some(last), _) => {
-                Verdict::Held { base_offset: last.base_offset, timestamp_ms: last.timestamp_ms }
-            }
+        match (
+            last.filter(|last| !number.is_after(TransactionNumber(last.producer.first_sequence))),
+            open,
+        ) {
+            (Some(last), _) => Verdict::Held {
+                base_offset: last.base_offset,
+                timestamp_ms: last.timestamp_ms,
+            },
             (None, Some(ProducerEpoch { epoch, .. })) if epoch > producer.epoch => {
                 Verdict::Refused(ProducerFenced { epoch })
             }

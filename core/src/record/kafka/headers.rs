@@ -30,7 +30,10 @@ impl<'a> Headers<'a> {
         let count = u32::try_from(take_varint(&mut bytes)?).ok()?;
         let mut rest = bytes;
         (0..count).try_for_each(|_| take_header(&mut rest).map(drop))?;
-        rest.is_empty().then_some(Self { count, bytes: bytes.into() })
+        rest.is_empty().then_some(Self {
+            count,
+            bytes: bytes.into(),
+        })
     }
 
     pub(super) fn write(&self, out: &mut Vec<u8>) {
@@ -62,7 +65,8 @@ impl<'a> Headers<'a> {
             take_header(&mut rest);
         }
         let name = |start: &u32| take_bytes(&mut &self.bytes[*start as usize..]);
-        let header = |start: &u32| take_header(&mut &self.bytes[*start as usize..]).expect("it was parsed");
+        let header =
+            |start: &u32| take_header(&mut &self.bytes[*start as usize..]).expect("it was parsed");
         starts.sort_unstable_by_key(|start| (name(start), *start));
         let mut out = Vec::new();
         for same in starts.chunk_by(|a, b| name(a) == name(b)) {
@@ -85,7 +89,9 @@ impl<'a> Headers<'a> {
 impl<'h> FromIterator<Header<'h>> for Headers<'_> {
     fn from_iter<I: IntoIterator<Item = Header<'h>>>(headers: I) -> Self {
         let mut all = Self::default();
-        headers.into_iter().for_each(|(name, value)| all.push(name, value));
+        headers
+            .into_iter()
+            .for_each(|(name, value)| all.push(name, value));
         all
     }
 }
@@ -115,7 +121,9 @@ pub(in crate::record) struct Reader {
 
 impl Reader {
     pub(in crate::record) fn new() -> Self {
-        Self { repeated_bytes_left: REPEATED_BYTES_MAX }
+        Self {
+            repeated_bytes_left: REPEATED_BYTES_MAX,
+        }
     }
 
     /// Returns the headers of one record: first those that `order` names, in that order, then the others.
@@ -139,13 +147,17 @@ impl Reader {
             }
         }
         for (name, values) in by_name {
-            values.into_iter().for_each(|value| all.push(&name, bytes(value).as_deref()));
+            values
+                .into_iter()
+                .for_each(|value| all.push(&name, bytes(value).as_deref()));
         }
         all
     }
 
     fn may_repeat(&mut self, name: &str, times: usize) -> bool {
-        let left = self.repeated_bytes_left.checked_sub(name.len().saturating_mul(times));
+        let left = self
+            .repeated_bytes_left
+            .checked_sub(name.len().saturating_mul(times));
         self.repeated_bytes_left = left.unwrap_or(self.repeated_bytes_left);
         left.is_some()
     }
@@ -157,7 +169,10 @@ fn bytes(value: Value) -> Option<Vec<u8>> {
         Value::Null => None,
         Value::String(text) => Some(text.into_bytes()),
         Value::Object(ref one) if one.len() == 1 => {
-            let packed = one.get(BASE64).and_then(Value::as_str).and_then(|text| STANDARD.decode(text).ok());
+            let packed = one
+                .get(BASE64)
+                .and_then(Value::as_str)
+                .and_then(|text| STANDARD.decode(text).ok());
             Some(packed.unwrap_or_else(|| value.to_string().into_bytes()))
         }
         other => Some(other.to_string().into_bytes()),
@@ -193,8 +208,12 @@ mod tests {
     #[test]
     fn a_list_whose_repeated_name_would_be_huge_stays_one_header() {
         let (name, list) = ("n".repeat(500_000), format!("[{}0]", "0,".repeat(200_000)));
-        let headers = Reader::new().read(format!(r#"{{"a":[1,2],"{name}":{list}}}"#).as_bytes(), &[]);
-        let values: Vec<_> = headers.iter().filter_map(|(_, value)| value.map(<[u8]>::to_vec)).collect();
+        let headers =
+            Reader::new().read(format!(r#"{{"a":[1,2],"{name}":{list}}}"#).as_bytes(), &[]);
+        let values: Vec<_> = headers
+            .iter()
+            .filter_map(|(_, value)| value.map(<[u8]>::to_vec))
+            .collect();
         assert!(values == [b"1".to_vec(), b"2".to_vec(), list.into_bytes()]);
     }
 }

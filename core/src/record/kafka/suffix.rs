@@ -33,9 +33,13 @@ impl Batch {
             (records > 0).then(|| self.spanning(start, count, self.flags(), &inner))
         } else {
             let frames = frames_from(&self.frames()?, skipped)?;
-            let plain =
-                (!frames.is_empty()).then(|| self.spanning(start, count, self.flags() & SPARSE, &frames));
-            plain.map(|plain| self.compression().and_then(|how| plain.compressed(how)).unwrap_or(plain))
+            let plain = (!frames.is_empty())
+                .then(|| self.spanning(start, count, self.flags() & SPARSE, &frames));
+            plain.map(|plain| {
+                self.compression()
+                    .and_then(|how| plain.compressed(how))
+                    .unwrap_or(plain)
+            })
         };
         Ok(cut.map(|cut| cut.without_producer()))
     }
@@ -74,7 +78,10 @@ fn kafka_records_from(mut rest: &[u8], skipped: u32) -> Result<(u32, Vec<u8>), B
             record.extend_from_slice(before);
             put_varint(&mut record, delta - i64::from(skipped));
             record.extend_from_slice(after);
-            put_varint(&mut kept, i64::try_from(record.len()).expect("bounded by limits"));
+            put_varint(
+                &mut kept,
+                i64::try_from(record.len()).expect("bounded by limits"),
+            );
             kept.extend_from_slice(&record);
             count += 1;
         }
@@ -102,10 +109,18 @@ mod tests {
     fn forms() -> Vec<Batch> {
         let mut builder = BatchBuilder::new();
         for index in 0..200 {
-            builder.push(Some(b"key"), br#"{"h":"1"}"#, ValueKind::Json, index.to_string().as_bytes());
+            builder.push(
+                Some(b"key"),
+                br#"{"h":"1"}"#,
+                ValueKind::Json,
+                index.to_string().as_bytes(),
+            );
         }
         let plain = builder.build(100, LeaderEpoch(2), 1_000).unwrap();
-        let kafka = Batch::of_kafka(&plain.to_kafka().unwrap()).unwrap().0.placed(100, LeaderEpoch(2), 1_000);
+        let kafka = Batch::of_kafka(&plain.to_kafka().unwrap())
+            .unwrap()
+            .0
+            .placed(100, LeaderEpoch(2), 1_000);
         let whole = [plain.compressed(Compression::Zstd).unwrap(), plain, kafka];
         let thin = |batch: &Batch| match batch.thinned(|record| record.offset % 7 == 0).unwrap().0 {
             Thinned::Some(thin) => thin,
@@ -116,13 +131,19 @@ mod tests {
 
     fn records_from(batch: &Batch, start: Offset) -> Vec<String> {
         let dense = batch.dense().unwrap();
-        let records = dense.iter().flat_map(Batch::records).filter(|record| record.offset >= start);
+        let records = dense
+            .iter()
+            .flat_map(Batch::records)
+            .filter(|record| record.offset >= start);
         records.map(|record| format!("{record:?}")).collect()
     }
 
     #[test]
     fn a_suffix_is_a_valid_batch_with_the_same_records_from_its_start_on() {
-        for (batch, start) in forms().iter().flat_map(|batch| (0..=301).map(move |start| (batch, start))) {
+        for (batch, start) in forms()
+            .iter()
+            .flat_map(|batch| (0..=301).map(move |start| (batch, start)))
+        {
             let expected = records_from(batch, start);
             let Some(suffix) = batch.suffix(start).unwrap() else {
                 assert!(expected.is_empty(), "{batch:?} from {start}");
@@ -130,8 +151,14 @@ mod tests {
             };
             let suffix = Batch::decode(suffix.bytes().clone()).unwrap();
             suffix.check_stored().unwrap();
-            assert_eq!((suffix.base_offset(), suffix.end_offset()), (start.max(100), 300));
-            assert_eq!((suffix.is_kafka(), suffix.is_sparse()), (batch.is_kafka(), batch.is_sparse()));
+            assert_eq!(
+                (suffix.base_offset(), suffix.end_offset()),
+                (start.max(100), 300)
+            );
+            assert_eq!(
+                (suffix.is_kafka(), suffix.is_sparse()),
+                (batch.is_kafka(), batch.is_sparse())
+            );
             assert_eq!(records_from(&suffix, 0), expected, "{batch:?} from {start}");
         }
     }

@@ -14,7 +14,8 @@ const NO_TIMESTAMP: i64 = -1;
 impl Batch {
     /// Returns whether this is a Kafka batch whose records all have the time of its append.
     pub fn uses_append_time(&self) -> bool {
-        self.has_kafka_header() && u16::from_be_bytes(be(&self.bytes, ATTRIBUTES_AT)) & LOG_APPEND_TIME != 0
+        self.has_kafka_header()
+            && u16::from_be_bytes(be(&self.bytes, ATTRIBUTES_AT)) & LOG_APPEND_TIME != 0
     }
 
     /// Marks a Kafka batch so that [`Batch::placed`] replaces its producer's timestamps. Other batches have only the leader's.
@@ -30,7 +31,8 @@ impl Batch {
 
     /// Corrects a producer's header as Kafka does: some clients omit the greatest timestamp, which searches rely on.
     pub(super) fn with_create_time(self, delta_max: i64) -> Self {
-        let greatest = i64::from_be_bytes(be(&self.bytes, FIRST_TIMESTAMP_AT)).wrapping_add(delta_max);
+        let greatest =
+            i64::from_be_bytes(be(&self.bytes, FIRST_TIMESTAMP_AT)).wrapping_add(delta_max);
         if greatest == self.max_producer_timestamp_ms() && !self.uses_append_time() {
             return self;
         }
@@ -43,7 +45,10 @@ impl Batch {
     ///
     /// # Errors
     /// As [`Batch::plain`].
-    pub fn timestamp_outside(&self, allowed: &RangeInclusive<i64>) -> Result<Option<i64>, BatchError> {
+    pub fn timestamp_outside(
+        &self,
+        allowed: &RangeInclusive<i64>,
+    ) -> Result<Option<i64>, BatchError> {
         for record in records(&self.kafka_body()?, 0) {
             let timestamp_ms = self.kafka_timestamp_ms(&record?);
             if timestamp_ms != NO_TIMESTAMP && !allowed.contains(&timestamp_ms) {
@@ -83,21 +88,33 @@ mod tests {
     fn only_a_marked_batch_gets_the_time_of_its_append_and_its_checksums_stay_valid() {
         let mut builder = BatchBuilder::new();
         builder.push(None, b"", ValueKind::Json, b"1");
-        let sent = builder.build(0, LeaderEpoch(0), 50).unwrap().to_kafka().unwrap();
+        let sent = builder
+            .build(0, LeaderEpoch(0), 50)
+            .unwrap()
+            .to_kafka()
+            .unwrap();
         let batch = Batch::of_kafka(&sent).unwrap().0;
         for kind in [0, LOG_APPEND_TIME] {
             let mut wrong = batch.bytes().to_vec();
             set_timestamp(&mut wrong, kind, -1);
-            assert_eq!(Batch::of_kafka(&wrong[HEADER_BYTES..]).unwrap().0, batch, "the header is corrected");
+            assert_eq!(
+                Batch::of_kafka(&wrong[HEADER_BYTES..]).unwrap().0,
+                batch,
+                "the header is corrected"
+            );
         }
         assert_eq!(
             [50..=60, 51..=60].map(|range| batch.timestamp_outside(&range).unwrap()),
             [None, Some(50)]
         );
         for (batch, expected) in [(batch.clone(), 50), (batch.with_append_time(), 900)] {
-            let stored = Batch::decode(batch.placed(7, LeaderEpoch(1), 900).bytes().clone()).unwrap();
+            let stored =
+                Batch::decode(batch.placed(7, LeaderEpoch(1), 900).bytes().clone()).unwrap();
             stored.check_kafka().unwrap();
-            assert_eq!(stored.kafka_forms(7..8).unwrap()[0].1.timestamp_ms, expected);
+            assert_eq!(
+                stored.kafka_forms(7..8).unwrap()[0].1.timestamp_ms,
+                expected
+            );
             assert_eq!(stored.max_producer_timestamp_ms(), expected);
         }
     }

@@ -16,7 +16,11 @@ impl Writer {
     pub(in crate::record) fn new(capacity: usize) -> Self {
         let mut out = Vec::with_capacity(HEAD + capacity);
         out.resize(HEAD, 0);
-        Self { out, record: Vec::new(), count: 0 }
+        Self {
+            out,
+            record: Vec::new(),
+            count: 0,
+        }
     }
 
     pub(in crate::record) fn push(&mut self, record: &KafkaRecord<'_>) {
@@ -57,7 +61,10 @@ impl Writer {
 
 /// Writes a plain batch that spans so many offsets in Kafka's format.
 pub(super) fn write_batch(plain: &Batch, span: u32) -> BytesMut {
-    let first = plain.records().next().map_or(0, |record| record.timestamp_ms);
+    let first = plain
+        .records()
+        .next()
+        .map_or(0, |record| record.timestamp_ms);
     let (mut out, mut reader) = (Writer::new(plain.bytes().len()), headers::Reader::new());
     for record in plain.records() {
         let headers = reader.read(record.headers, &[]);

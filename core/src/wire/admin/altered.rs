@@ -23,7 +23,8 @@ impl TopicAltered {
     /// Describes a topic that was `before` and is `topic` now.
     pub fn new(before: Option<&TopicEntry>, topic: TopicDescription) -> Self {
         let keys_moved = before.is_some_and(|before| {
-            before.partitions.len() < topic.partition_count || (before.grown && !before.config.compact)
+            before.partitions.len() < topic.partition_count
+                || (before.grown && !before.config.compact)
         });
         let warning = (keys_moved && topic.config.compact).then(|| {
             format!(
@@ -43,7 +44,10 @@ impl TopicAltered {
                 topic.name
             )
         });
-        Self { topic, warnings: warning.into_iter().chain(repartitioned).collect() }
+        Self {
+            topic,
+            warnings: warning.into_iter().chain(repartitioned).collect(),
+        }
     }
 }
 
@@ -51,8 +55,12 @@ impl TopicAltered {
 impl<'de> Deserialize<'de> for TopicAltered {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let body = Value::deserialize(deserializer)?;
-        let warnings = Option::<Vec<String>>::deserialize(&body["warnings"]).map_err(D::Error::custom)?;
+        let warnings =
+            Option::<Vec<String>>::deserialize(&body["warnings"]).map_err(D::Error::custom)?;
         let topic = serde_json::from_value(body).map_err(D::Error::custom)?;
-        Ok(Self { topic, warnings: warnings.unwrap_or_default() })
+        Ok(Self {
+            topic,
+            warnings: warnings.unwrap_or_default(),
+        })
     }
 }

@@ -70,7 +70,14 @@ impl GroupStatus {
         partitions: Vec<GroupPartition>,
         work: Vec<WorkStatus>,
     ) -> Self {
-        Self { group_id, epoch, members, partitions, work, assignment: None }
+        Self {
+            group_id,
+            epoch,
+            members,
+            partitions,
+            work,
+            assignment: None,
+        }
     }
 }
 

@@ -32,7 +32,10 @@ pub struct TopicOptions {
 impl TopicOptions {
     /// Returns the options that make a new topic like another one.
     pub fn like(config: &TopicConfig) -> Self {
-        let settings = config.kafka_settings.iter().map(|(name, value)| (name.clone(), Some(value.clone())));
+        let settings = config
+            .kafka_settings
+            .iter()
+            .map(|(name, value)| (name.clone(), Some(value.clone())));
         Self {
             partitioner: Some(config.partitioner).filter(|partitioner| !partitioner.is_default()),
             dedup_window_ms: config.dedup_window_ms.map(Some),
@@ -43,13 +46,19 @@ impl TopicOptions {
     /// Returns these options with another partitioner.
     #[must_use]
     pub fn with_partitioner(self, partitioner: Option<Partitioner>) -> Self {
-        Self { partitioner, ..self }
+        Self {
+            partitioner,
+            ..self
+        }
     }
 
     /// Returns these options with another deduplication window. `Some(None)` restores the default.
     #[must_use]
     pub fn with_dedup_window_ms(self, dedup_window_ms: Option<Option<u64>>) -> Self {
-        Self { dedup_window_ms, ..self }
+        Self {
+            dedup_window_ms,
+            ..self
+        }
     }
 }
 
@@ -90,7 +99,10 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for Body<T> {
 
     fn visit_map<A: MapAccess<'de>>(self, members: A) -> Result<Self::Value, A::Error> {
         let mut options = TopicOptions::default();
-        let request = T::deserialize(MapAccessDeserializer::new(Others { members, options: &mut options }))?;
+        let request = T::deserialize(MapAccessDeserializer::new(Others {
+            members,
+            options: &mut options,
+        }))?;
         Ok(WithOptions { request, options })
     }
 }
@@ -104,7 +116,10 @@ struct Others<'a, A> {
 impl<'de, A: MapAccess<'de>> MapAccess<'de> for Others<'_, A> {
     type Error = A::Error;
 
-    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, mut seed: K) -> Result<Option<K::Value>, A::Error> {
+    fn next_key_seed<K: DeserializeSeed<'de>>(
+        &mut self,
+        mut seed: K,
+    ) -> Result<Option<K::Value>, A::Error> {
         loop {
             seed = match self.members.next_key_seed(KeySeed(seed))? {
                 None => return Ok(None),
@@ -159,7 +174,10 @@ impl<'de, K: DeserializeSeed<'de>> Visitor<'de> for KeySeed<K> {
             "partitioner" => Ok(Key::Partitioner(self.0)),
             "dedup_window_ms" => Ok(Key::DedupWindow(self.0)),
             "kafka_settings" => Ok(Key::KafkaSettings(self.0)),
-            _ => self.0.deserialize(StrDeserializer::new(name)).map(Key::Other),
+            _ => self
+                .0
+                .deserialize(StrDeserializer::new(name))
+                .map(Key::Other),
         }
     }
 }
@@ -173,11 +191,17 @@ mod tests {
     #[test]
     fn options_share_an_object_with_the_settings_and_unknown_members_are_refused() {
         let read = serde_json::from_str::<WithOptions<TopicSettings>>;
-        let text = r#"{"retention_ms":null,"partitioner":"murmur2","kafka_settings":{"a":"1","b":null}}"#;
+        let text =
+            r#"{"retention_ms":null,"partitioner":"murmur2","kafka_settings":{"a":"1","b":null}}"#;
         let body = read(text).unwrap();
         assert_eq!(body.request.retention_ms, Some(None));
         assert_eq!(body.options.partitioner, Some(Partitioner::Murmur2));
         assert_eq!(serde_json::to_string(&body).unwrap(), text);
-        assert!(read(r#"{"partitioner":"murmur2","other":1}"#).unwrap_err().to_string().contains("`other`"));
+        assert!(
+            read(r#"{"partitioner":"murmur2","other":1}"#)
+                .unwrap_err()
+                .to_string()
+                .contains("`other`")
+        );
     }
 }

@@ -49,7 +49,11 @@ fn murmur2(key: &[u8]) -> u32 {
         hash = hash.wrapping_mul(FACTOR) ^ (word ^ (word >> 24)).wrapping_mul(FACTOR);
     }
     if !tail.is_empty() {
-        hash = (hash ^ tail.iter().rfold(0, |word, byte| word << 8 | u32::from(*byte))).wrapping_mul(FACTOR);
+        hash = (hash
+            ^ tail
+                .iter()
+                .rfold(0, |word, byte| word << 8 | u32::from(*byte)))
+        .wrapping_mul(FACTOR);
     }
     hash = (hash ^ (hash >> 13)).wrapping_mul(FACTOR);
     hash ^ (hash >> 15)

@@ -55,11 +55,19 @@ impl TopicSettings {
     /// Returns the settings of a topic after this was asked for. What nobody chose of the fewest in-sync replicas follows the copies:
     /// the floor of three would stop a topic of two at every restart.
     pub(crate) fn settled(&self, before: Option<&TopicConfig>, usual_copies: u32) -> TopicConfig {
-        let copies = self.replication_factor.or(before.map(|before| before.replication_factor));
+        let copies = self
+            .replication_factor
+            .or(before.map(|before| before.replication_factor));
         let copies = copies.unwrap_or(usual_copies);
-        let chosen = before.filter(|before| before.min_isr != min_isr_default(before.replication_factor));
-        let min_isr = self.min_isr.or(chosen.map(|before| before.min_isr)).unwrap_or(min_isr_default(copies));
-        let before = before.cloned().unwrap_or_else(|| TopicConfig::with_copies(copies, min_isr));
+        let chosen =
+            before.filter(|before| before.min_isr != min_isr_default(before.replication_factor));
+        let min_isr = self
+            .min_isr
+            .or(chosen.map(|before| before.min_isr))
+            .unwrap_or(min_isr_default(copies));
+        let before = before
+            .cloned()
+            .unwrap_or_else(|| TopicConfig::with_copies(copies, min_isr));
         TopicConfig {
             replication_factor: copies,
             min_isr,

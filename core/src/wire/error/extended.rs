@@ -66,7 +66,9 @@ impl ExtendedCode {
         match self {
             Self::TenantNotFound => "No such tenant.",
             Self::KeyNotFound => "The topic has no record with this key, or the key was deleted.",
-            Self::DelayedRecordNotFound => "No delayed record with this id can be cancelled in the topic.",
+            Self::DelayedRecordNotFound => {
+                "No delayed record with this id can be cancelled in the topic."
+            }
             Self::RateLimited => {
                 "A tenant is over its quota for a rate or for connections; `detail` names it. Retry after `Retry-After`."
             }
@@ -112,13 +114,20 @@ impl Problem {
 
     /// Returns the problem's code if it is an extended one.
     pub fn extended_code(&self) -> Option<ExtendedCode> {
-        let name = self.kind.strip_prefix(TYPE_PREFIX).filter(|_| self.code == ErrorCode::Other)?;
-        ExtendedCode::ALL.iter().copied().find(|code| code.as_str() == name)
+        let name = self
+            .kind
+            .strip_prefix(TYPE_PREFIX)
+            .filter(|_| self.code == ErrorCode::Other)?;
+        ExtendedCode::ALL
+            .iter()
+            .copied()
+            .find(|code| code.as_str() == name)
     }
 
     /// Returns the name of the problem's code, whether it is extended or not.
     pub fn code_name(&self) -> &'static str {
-        self.extended_code().map_or(self.code.as_str(), ExtendedCode::as_str)
+        self.extended_code()
+            .map_or(self.code.as_str(), ExtendedCode::as_str)
     }
 }
 
@@ -138,7 +147,15 @@ impl Serialize for Problem {
         map.serialize_entry("status", &self.status)?;
         map.serialize_entry("detail", &self.detail)?;
         map.serialize_entry("code", self.code_name())?;
-        optional!(leader, leader_api_base, log_end, next_sequence, partition, owner, taken_over);
+        optional!(
+            leader,
+            leader_api_base,
+            log_end,
+            next_sequence,
+            partition,
+            owner,
+            taken_over
+        );
         if !self.refused.is_empty() {
             map.serialize_entry("refused", &self.refused)?;
         }
@@ -160,9 +177,16 @@ mod tests {
             let sent = serde_json::to_value(Problem::extended(*code, "why")).unwrap();
             assert_eq!(sent["code"], code.as_str());
             let read: Problem = serde_json::from_value(sent.clone()).unwrap();
-            assert_eq!((read.code, read.extended_code()), (ErrorCode::Other, Some(*code)));
+            assert_eq!(
+                (read.code, read.extended_code()),
+                (ErrorCode::Other, Some(*code))
+            );
             assert_eq!(serde_json::to_value(read).unwrap(), sent);
-            assert!(ErrorCode::ALL.iter().all(|released| released.as_str() != code.as_str()));
+            assert!(
+                ErrorCode::ALL
+                    .iter()
+                    .all(|released| released.as_str() != code.as_str())
+            );
         }
     }
 

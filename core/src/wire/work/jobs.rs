@@ -42,7 +42,13 @@ pub struct OpenJob {
 
 impl JobList {
     /// Describes a page that a coordinator has just reported. `now_ms` is in ms since 1970.
-    pub fn new(group: String, topic: String, page: Vec<JobReport>, more: bool, now_ms: i64) -> Self {
+    pub fn new(
+        group: String,
+        topic: String,
+        page: Vec<JobReport>,
+        more: bool,
+        now_ms: i64,
+    ) -> Self {
         let next = page.last().filter(|_| more).map(|job| job.id.to_string());
         let jobs = page.into_iter().map(|job| OpenJob {
             partition: job.id.partition,
@@ -50,9 +56,16 @@ impl JobList {
             state: job.state,
             attempts: job.attempts,
             last_error: job.last_error,
-            next_attempt_ms: job.wait_ms.map(|wait_ms| now_ms.saturating_add_unsigned(wait_ms)),
+            next_attempt_ms: job
+                .wait_ms
+                .map(|wait_ms| now_ms.saturating_add_unsigned(wait_ms)),
         });
-        Self { group, topic, jobs: jobs.collect(), next }
+        Self {
+            group,
+            topic,
+            jobs: jobs.collect(),
+            next,
+        }
     }
 }
 
@@ -72,7 +85,10 @@ pub struct RetryRequest {
 impl RetryRequest {
     /// Returns the request for these jobs, or for all waiting jobs.
     pub fn new(topic: impl Into<String>, jobs: Option<Vec<JobId>>) -> Self {
-        Self { topic: topic.into(), jobs }
+        Self {
+            topic: topic.into(),
+            jobs,
+        }
     }
 }
 
@@ -92,7 +108,11 @@ pub struct Retried {
 impl Retried {
     /// Describes the result.
     pub fn new(group: String, topic: String, retried: u64) -> Self {
-        Self { group, topic, retried }
+        Self {
+            group,
+            topic,
+            retried,
+        }
     }
 }
 
@@ -116,6 +136,12 @@ pub struct LagTotal {
 impl LagTotal {
     /// Describes a group's lag in a topic.
     pub fn new(group: String, topic: String, lag: u64, paused: bool) -> Self {
-        Self { group, topic, lag, paused, backlog: if paused { 0 } else { lag } }
+        Self {
+            group,
+            topic,
+            lag,
+            paused,
+            backlog: if paused { 0 } else { lag },
+        }
     }
 }

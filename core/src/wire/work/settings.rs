@@ -83,8 +83,12 @@ impl WorkSettings {
             dead_letters: self.dead_letters.filter(|mode| !mode.is_own()),
             paused: self.paused.filter(|paused| *paused),
             max_in_flight: self.max_in_flight.filter(|limit| *limit > 0),
-            backoff_initial_ms: self.backoff_initial_ms.filter(|ms| *ms != backoff.initial_ms),
-            backoff_multiplier: self.backoff_multiplier.filter(|factor| *factor != backoff.multiplier),
+            backoff_initial_ms: self
+                .backoff_initial_ms
+                .filter(|ms| *ms != backoff.initial_ms),
+            backoff_multiplier: self
+                .backoff_multiplier
+                .filter(|factor| *factor != backoff.multiplier),
             backoff_max_ms: self.backoff_max_ms.filter(|ms| *ms != backoff.max_ms),
             ..self
         }
@@ -164,7 +168,10 @@ impl WorkStatus {
     pub fn new(topic: String, working_on: &WorkingOn) -> Self {
         let settings = working_on.settings.clone();
         let mut counts = OpenRecords::default();
-        working_on.partitions.iter().for_each(|partition| counts += *partition);
+        working_on
+            .partitions
+            .iter()
+            .for_each(|partition| counts += *partition);
         Self {
             dead_letter_topic: settings
                 .dead_letter_topic
@@ -175,7 +182,11 @@ impl WorkStatus {
             ack_wait_ms: settings.ack_wait_ms,
             ordered: settings.ordered,
             filter: settings.filter,
-            from: if settings.from_end { BeginAt::Latest } else { BeginAt::Earliest },
+            from: if settings.from_end {
+                BeginAt::Latest
+            } else {
+                BeginAt::Earliest
+            },
             dead_letters: settings.dead_letters,
             paused: settings.paused,
             max_in_flight: settings.max_in_flight.map_or(0, NonZeroU32::get),

@@ -8,16 +8,33 @@ use serde_json::{Value, json};
 /// What the brokers have for `Topic` objects of namespace `n`, each with two partitions.
 fn owned(names: &[(&str, &str)]) -> Known {
     let found = |(object, name): &(&str, &str)| {
-        let key = Key { namespace: "n".to_owned(), name: (*object).to_owned() };
-        (key, TopicDescription { name: (*name).to_owned(), ..topic(2, 3) })
+        let key = Key {
+            namespace: "n".to_owned(),
+            name: (*object).to_owned(),
+        };
+        (
+            key,
+            TopicDescription {
+                name: (*name).to_owned(),
+                ..topic(2, 3)
+            },
+        )
     };
-    Known { owned: names.iter().map(found).collect(), ..Known::default() }
+    Known {
+        owned: names.iter().map(found).collect(),
+        ..Known::default()
+    }
 }
 
 fn wanted(spec: &Value) -> Wanted {
     let object = subscription("mailers", 0, spec);
     let owned = owned(&[("orders", "shop.orders"), ("failed", "shop.failed")]);
-    plan(&object, &Firsts::of([&object].into_iter(), &Tenancy::default()), &owned).unwrap()
+    plan(
+        &object,
+        &Firsts::of([&object].into_iter(), &Tenancy::default()),
+        &owned,
+    )
+    .unwrap()
 }
 
 fn refused(planned: Result<Wanted, Outcome>) -> (&'static str, String) {
@@ -29,7 +46,12 @@ fn refused(planned: Result<Wanted, Outcome>) -> (&'static str, String) {
 
 /// A group that works on a topic as if nobody had said how.
 fn working_on(topic: &str) -> Value {
-    let Settings { max_attempts, ack_wait_ms, ordered, .. } = Settings::default();
+    let Settings {
+        max_attempts,
+        ack_wait_ms,
+        ordered,
+        ..
+    } = Settings::default();
     json!({
         "topic": topic, "max_attempts": max_attempts, "ack_wait_ms": ack_wait_ms,
         "dead_letter_topic": format!("{topic}.dead"), "ordered": ordered, "from": "earliest",
@@ -44,10 +66,14 @@ fn group(work: &[Value], partitions: &[(u32, Option<u64>)], polls: &[&str]) -> G
             "high_watermark": null, "lag": lag, "consumer_id": null, "stuck": false,
         })
     };
-    let assigned: Vec<_> = polls.iter().map(|topic| json!({"topic": topic, "partition": 0})).collect();
+    let assigned: Vec<_> = polls
+        .iter()
+        .map(|topic| json!({"topic": topic, "partition": 0}))
+        .collect();
     let partitions: Vec<_> = partitions.iter().map(partition).collect();
     let members = json!([{"consumer_id": "c", "assigned": assigned, "expires_in_ms": 1}]);
-    let group = json!({"group_id": "mailers", "members": members, "partitions": partitions, "work": work});
+    let group =
+        json!({"group_id": "mailers", "members": members, "partitions": partitions, "work": work});
     serde_json::from_value(group).unwrap()
 }
 
@@ -76,14 +102,24 @@ fn a_spec_becomes_all_settings_with_the_names_that_topics_have_at_the_brokers() 
 fn only_topics_of_its_own_namespace_can_be_named() {
     let planned = |spec: Value, names: &[(&str, &str)]| {
         let object = subscription("mailers", 0, &spec);
-        refused(plan(&object, &Firsts::of([&object].into_iter(), &Tenancy::default()), &owned(names)))
+        refused(plan(
+            &object,
+            &Firsts::of([&object].into_iter(), &Tenancy::default()),
+            &owned(names),
+        ))
     };
     let (reason, message) = planned(json!({"topic": "orders"}), &[("other", "orders")]);
-    assert_eq!(reason, "TopicMissing", "another object has the topic of that name");
+    assert_eq!(
+        reason, "TopicMissing",
+        "another object has the topic of that name"
+    );
     assert!(message.contains("orders"), "{message}");
     let spec = json!({"topic": "orders", "deadLetterTopic": "secrets"});
     let (reason, message) = planned(spec, &[("orders", "orders")]);
-    assert!(reason == "TopicMissing" && message.contains("secrets"), "{message}");
+    assert!(
+        reason == "TopicMissing" && message.contains("secrets"),
+        "{message}"
+    );
     let spec = json!({"topic": "orders", "ackWait": "0s"});
     assert_eq!(planned(spec, &[("orders", "orders")]).0, "RejectedByBroker");
 }
@@ -104,12 +140,22 @@ fn of_two_objects_of_one_group_and_topic_the_older_one_counts() {
             .iter()
             .map(|object| {
                 firsts
-                    .before(object, &Group { name: object.group().to_owned(), ..Group::default() })
+                    .before(
+                        object,
+                        &Group {
+                            name: object.group().to_owned(),
+                            ..Group::default()
+                        },
+                    )
                     .map(str::to_owned)
             })
             .collect()
     };
-    assert_eq!(before(&objects), [Some("a".to_owned()), None, None, None], "of one second the first by name");
+    assert_eq!(
+        before(&objects),
+        [Some("a".to_owned()), None, None, None],
+        "of one second the first by name"
+    );
     let mut older = objects.clone();
     older[0] = subscription("b", 3, &orders);
     assert_eq!(before(&older), [None, Some("b".to_owned()), None, None]);
@@ -118,16 +164,27 @@ fn of_two_objects_of_one_group_and_topic_the_older_one_counts() {
         &Firsts::of(older.iter(), &Tenancy::default()),
         &owned(&[("orders", "orders")]),
     ));
-    assert!(reason == "GroupConflict" && message.contains("Subscription b"), "{message}");
+    assert!(
+        reason == "GroupConflict" && message.contains("Subscription b"),
+        "{message}"
+    );
     older[0].metadata.namespace = Some("elsewhere".to_owned());
-    assert_eq!(before(&older), [None, None, None, None], "that is another topic");
+    assert_eq!(
+        before(&older),
+        [None, None, None, None],
+        "that is another topic"
+    );
 }
 
 #[test]
 fn settings_are_brought_if_anything_differs_and_only_then() {
     let plain = wanted(&json!({"topic": "orders"}));
     let with = |work: Value| group(&[working_on("other"), work], &[], &[]);
-    assert!(plain.met_by(Some(&with(working_on("shop.orders")))).is_some());
+    assert!(
+        plain
+            .met_by(Some(&with(working_on("shop.orders"))))
+            .is_some()
+    );
     assert!(plain.met_by(None).is_none() && plain.met_by(Some(&group(&[], &[], &[]))).is_none());
     for (field, value) in [
         ("max_attempts", json!(9)),
@@ -149,8 +206,10 @@ fn settings_are_brought_if_anything_differs_and_only_then() {
 
 #[test]
 fn the_dead_letter_mode_is_sent_only_if_it_is_or_was_not_the_default() {
-    let (own, all) =
-        (wanted(&json!({"topic": "orders"})), wanted(&json!({"topic": "orders", "deadLetters": "all"})));
+    let (own, all) = (
+        wanted(&json!({"topic": "orders"})),
+        wanted(&json!({"topic": "orders", "deadLetters": "all"})),
+    );
     for (wanted, observed, met, sent) in [
         (&own, "own", true, None),
         (&own, "all", false, Some(DeadLetterMode::Own)),
@@ -161,7 +220,10 @@ fn the_dead_letter_mode_is_sent_only_if_it_is_or_was_not_the_default() {
         work["dead_letters"] = json!(observed);
         let group = group(&[work], &[], &[]);
         assert_eq!(
-            (wanted.met_by(Some(&group)).is_some(), wanted.request(Some(&group)).dead_letters),
+            (
+                wanted.met_by(Some(&group)).is_some(),
+                wanted.request(Some(&group)).dead_letters
+            ),
             (met, sent)
         );
     }
@@ -169,15 +231,21 @@ fn the_dead_letter_mode_is_sent_only_if_it_is_or_was_not_the_default() {
 
 #[test]
 fn a_pause_is_undone_only_by_a_spec_that_mentions_it() {
-    for (declared, observed, met) in
-        [(None, true, true), (Some(false), true, false), (Some(true), false, false), (Some(true), true, true)]
-    {
+    for (declared, observed, met) in [
+        (None, true, true),
+        (Some(false), true, false),
+        (Some(true), false, false),
+        (Some(true), true, true),
+    ] {
         let wanted = wanted(&json!({"topic": "orders", "paused": declared}));
         let mut work = working_on("shop.orders");
         work["paused"] = json!(observed);
         let group = group(&[work], &[], &[]);
         assert_eq!(
-            (wanted.met_by(Some(&group)).is_some(), wanted.request(Some(&group)).paused),
+            (
+                wanted.met_by(Some(&group)).is_some(),
+                wanted.request(Some(&group)).paused
+            ),
             (met, declared)
         );
     }
@@ -189,14 +257,24 @@ fn concurrency_and_backoff_are_applied_and_reverted() {
         "topic": "orders", "maxInFlight": 5, "backoffInitial": "0s", "backoffMultiplier": 1.5, "backoffMax": "1m",
     }));
     let plain = wanted(&json!({"topic": "orders"}));
-    let fields = ["max_in_flight", "backoff_initial_ms", "backoff_multiplier", "backoff_max_ms"];
+    let fields = [
+        "max_in_flight",
+        "backoff_initial_ms",
+        "backoff_multiplier",
+        "backoff_max_ms",
+    ];
     let values = |request: WorkSettings| json!(fields.map(|field| json!(request)[field].clone()));
     assert_eq!(values(tuned.request(None)), json!([5, 0, 1.5, 60_000]));
     let mut work = working_on("shop.orders");
-    fields.into_iter().for_each(|field| work[field] = json!(tuned.settings)[field].clone());
+    fields
+        .into_iter()
+        .for_each(|field| work[field] = json!(tuned.settings)[field].clone());
     let group = group(&[work], &[], &[]);
     assert!(tuned.met_by(Some(&group)).is_some() && plain.met_by(Some(&group)).is_none());
-    assert_eq!(values(plain.request(Some(&group))), json!([0, 1_000, 4, 600_000]));
+    assert_eq!(
+        values(plain.request(Some(&group))),
+        json!([0, 1_000, 4, 600_000])
+    );
 }
 
 #[test]
@@ -204,21 +282,36 @@ fn what_is_unfinished_is_known_for_all_partitions_or_not_said() {
     let plain = wanted(&json!({"topic": "orders"}));
     // Each partition holds seven records.
     let whole = topic(2, 3);
-    let unfinished = |positions: &[(u32, Option<u64>)], from: &str, ends: Option<&TopicDescription>| {
-        let mut work = working_on("shop.orders");
-        work["from"] = json!(from);
-        let group = group(std::slice::from_ref(&work), positions, &[]);
-        let work = serde_json::from_value(work).unwrap();
-        match plain.progress(Some(&group), work, ends) {
-            Outcome::Taking(at) => at.unfinished,
-            other => panic!("{other:?}"),
-        }
-    };
-    assert_eq!(unfinished(&[(0, Some(1)), (1, Some(2))], "earliest", None), Some(3));
-    assert_eq!(unfinished(&[(0, Some(1)), (1, None)], "earliest", Some(&whole)), None);
-    assert_eq!(unfinished(&[(0, Some(1))], "earliest", Some(&whole)), Some(8), "it has to begin yet");
+    let unfinished =
+        |positions: &[(u32, Option<u64>)], from: &str, ends: Option<&TopicDescription>| {
+            let mut work = working_on("shop.orders");
+            work["from"] = json!(from);
+            let group = group(std::slice::from_ref(&work), positions, &[]);
+            let work = serde_json::from_value(work).unwrap();
+            match plain.progress(Some(&group), work, ends) {
+                Outcome::Taking(at) => at.unfinished,
+                other => panic!("{other:?}"),
+            }
+        };
+    assert_eq!(
+        unfinished(&[(0, Some(1)), (1, Some(2))], "earliest", None),
+        Some(3)
+    );
+    assert_eq!(
+        unfinished(&[(0, Some(1)), (1, None)], "earliest", Some(&whole)),
+        None
+    );
+    assert_eq!(
+        unfinished(&[(0, Some(1))], "earliest", Some(&whole)),
+        Some(8),
+        "it has to begin yet"
+    );
     assert_eq!(unfinished(&[(0, Some(1))], "earliest", None), None);
-    assert_eq!(unfinished(&[(0, Some(1))], "latest", Some(&whole)), Some(8), "it was added since");
+    assert_eq!(
+        unfinished(&[(0, Some(1))], "latest", Some(&whole)),
+        Some(8),
+        "it was added since"
+    );
     assert!(plain.needs_ends(None) && plain.needs_ends(Some(&group(&[], &[(0, None)], &[]))));
     assert!(!plain.needs_ends(Some(&group(&[], &[(0, None), (1, None)], &[]))));
 }
@@ -231,7 +324,9 @@ fn a_group_whose_members_read_the_topic_in_order_is_not_ready_for_workers() {
         plain.progress(Some(&group(&[], &[], polls)), work, None)
     };
     assert!(matches!(outcome(&["shop.orders"]), Outcome::Polled(_)));
-    let Outcome::Taking(at) = outcome(&["other"]) else { panic!("it reads something else") };
+    let Outcome::Taking(at) = outcome(&["other"]) else {
+        panic!("it reads something else")
+    };
     assert_eq!((at.out, at.retries, at.waiting_workers), (2, 3, 1));
 }
 
@@ -239,7 +334,10 @@ fn a_group_whose_members_read_the_topic_in_order_is_not_ready_for_workers() {
 fn a_failure_says_what_to_do() {
     let refused = |code: ErrorCode| {
         let problem = Box::new(Problem::new(code, "because"));
-        failed(&CallError::Refused { broker: "http://b".to_owned(), problem })
+        failed(&CallError::Refused {
+            broker: "http://b".to_owned(),
+            problem,
+        })
     };
     for (code, reason) in [
         (ErrorCode::Unsupported, "OlderBroker"),
@@ -247,9 +345,18 @@ fn a_failure_says_what_to_do() {
         (ErrorCode::TopicNotFound, "TopicMissing"),
         (ErrorCode::ValidationFailed, "RejectedByBroker"),
     ] {
-        assert!(matches!(refused(code), Outcome::Refused(found, _) if found == reason), "{code:?}");
+        assert!(
+            matches!(refused(code), Outcome::Refused(found, _) if found == reason),
+            "{code:?}"
+        );
     }
-    let error =
-        CallError::Unavailable { tries: 3, waited: std::time::Duration::ZERO, last: "gone".to_owned() };
-    assert!(matches!(failed(&error), Outcome::Unknown("BrokersUnreachable", _)));
+    let error = CallError::Unavailable {
+        tries: 3,
+        waited: std::time::Duration::ZERO,
+        last: "gone".to_owned(),
+    };
+    assert!(matches!(
+        failed(&error),
+        Outcome::Unknown("BrokersUnreachable", _)
+    ));
 }

@@ -79,11 +79,7 @@ pub enum Message {
         image: Image,
     },
     /// Names the asked place by its image's length; the epoch is the image's.
-    Accepted {
-        from: Volume,
-        to: u8,
-        image: Image,
-    },
+    Accepted { from: Volume, to: u8, image: Image },
 }
 
 /// All volumes and all messages ever sent.

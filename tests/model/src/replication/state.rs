@@ -50,9 +50,26 @@ pub struct Replica {
 /// A message between brokers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Message {
-    Replicate { leader_epoch: u8, from: u8, log: Vec<Record>, high_watermark: u8, to: [u8; REPLICAS] },
-    Matched { leader_epoch: u8, from: u8, to: u8, end: u8, process: u8 },
-    AlterIsr { leader_epoch: u8, part_epoch: u8, isr: Set, registered: [u8; REPLICAS] },
+    Replicate {
+        leader_epoch: u8,
+        from: u8,
+        log: Vec<Record>,
+        high_watermark: u8,
+        to: [u8; REPLICAS],
+    },
+    Matched {
+        leader_epoch: u8,
+        from: u8,
+        to: u8,
+        end: u8,
+        process: u8,
+    },
+    AlterIsr {
+        leader_epoch: u8,
+        part_epoch: u8,
+        isr: Set,
+        registered: [u8; REPLICAS],
+    },
 }
 
 /// Everything at one moment.

@@ -28,10 +28,17 @@ impl Alerts {
         let rendered = std::fs::read_to_string(checkout(RENDERED))?;
         let objects = serde_yaml::Deserializer::from_str(&rendered).map(Value::deserialize);
         let objects: Vec<Value> = objects.collect::<Result<_, _>>()?;
-        let rules = objects.iter().find(|object| object["kind"] == "PrometheusRule").context("no rules")?;
-        std::fs::write(world.cluster.dir().join("rules.yaml"), serde_yaml::to_string(&rules["spec"])?)?;
+        let rules = objects
+            .iter()
+            .find(|object| object["kind"] == "PrometheusRule")
+            .context("no rules")?;
+        std::fs::write(
+            world.cluster.dir().join("rules.yaml"),
+            serde_yaml::to_string(&rules["spec"])?,
+        )?;
 
-        let promtool = output_of(Command::new(checkout("scripts/prometheus.sh")).arg("promtool")).await?;
+        let promtool =
+            output_of(Command::new(checkout("scripts/prometheus.sh")).arg("promtool")).await?;
         Ok(Self { promtool })
     }
 
@@ -41,18 +48,26 @@ impl Alerts {
         let firing = |matchers: &String| format!(r#"ALERTS{{alertstate="firing",{matchers}}}"#);
         let right = Vec::from_iter(injection.right_labels().iter().map(firing)).join(" or ");
         let expectations = [
-            expect(format!("group({right})"), json!([{"labels": "{}", "value": 1}])),
+            expect(
+                format!("group({right})"),
+                json!([{"labels": "{}", "value": 1}]),
+            ),
             expect(firing(&injection.wrong_labels()), json!([])),
         ];
 
-        let test =
-            json!({"interval": "1m", "input_series": scrape(world).await, "promql_expr_test": expectations});
+        let test = json!({"interval": "1m", "input_series": scrape(world).await, "promql_expr_test": expectations});
         let file = world.cluster.dir().join("alerts.yaml");
         std::fs::write(
             &file,
             serde_yaml::to_string(&json!({"rule_files": ["rules.yaml"], "tests": [test]}))?,
         )?;
-        output_of(Command::new(&self.promtool).args(["test", "rules"]).arg(file)).await.map(drop)
+        output_of(
+            Command::new(&self.promtool)
+                .args(["test", "rules"])
+                .arg(file),
+        )
+        .await
+        .map(drop)
     }
 }
 
@@ -60,12 +75,23 @@ async fn scrape(world: &World) -> Vec<Value> {
     let mut all = Vec::new();
     for id in world.cluster.ids() {
         let url = format!("{}/metrics", world.cluster.url(id));
-        let Ok(response) = world.http.try_send("GET", &url, Content::default(), SCRAPE_TIMEOUT).await else {
+        let Ok(response) = world
+            .http
+            .try_send("GET", &url, Content::default(), SCRAPE_TIMEOUT)
+            .await
+        else {
             continue;
         };
 
-        for (series, value) in response.text().lines().filter_map(|line| line.rsplit_once(' ')) {
-            let (name, labels) = series.trim_end_matches('}').split_once('{').unwrap_or((series, ""));
+        for (series, value) in response
+            .text()
+            .lines()
+            .filter_map(|line| line.rsplit_once(' '))
+        {
+            let (name, labels) = series
+                .trim_end_matches('}')
+                .split_once('{')
+                .unwrap_or((series, ""));
             if METRICS.contains(&name) {
                 let series = format!(r#"{name}{{{TARGET},pod="{id}",{labels}}}"#);
                 all.push(json!({"series": series, "values": format!("{value}+0x{MINUTES}")}));
@@ -77,7 +103,8 @@ async fn scrape(world: &World) -> Vec<Value> {
 
 async fn output_of(command: &mut Command) -> anyhow::Result<String> {
     let output = command.kill_on_drop(true).output().await?;
-    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    let [stdout, stderr] =
+        [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
     ensure!(output.status.success(), "{stdout}{stderr}");
     Ok(stdout.trim().to_owned())
 }

@@ -24,7 +24,11 @@ const READINESS_TIMEOUT: Duration = Duration::from_secs(2);
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
 
 /// Waits until publishes to every partition and offset commits are fast again.
-pub(super) async fn serves(world: &World, injection: &Injection, leader: u32) -> anyhow::Result<()> {
+pub(super) async fn serves(
+    world: &World,
+    injection: &Injection,
+    leader: u32,
+) -> anyhow::Result<()> {
     let started = Instant::now();
     let witness = injection.witness(world, leader);
 
@@ -45,14 +49,28 @@ pub(super) async fn serves(world: &World, injection: &Injection, leader: u32) ->
 }
 
 /// Checks that every broker that a Kubernetes Service would still use serves, as curl needs it: without a retry.
-pub(super) async fn ready_brokers_serve(world: &World, injection: &Injection) -> anyhow::Result<()> {
+pub(super) async fn ready_brokers_serve(
+    world: &World,
+    injection: &Injection,
+) -> anyhow::Result<()> {
     world.lasts(RECOVERY).await;
 
-    for id in world.cluster.ids().into_iter().filter(|id| injection.has_evidence(*id)) {
+    for id in world
+        .cluster
+        .ids()
+        .into_iter()
+        .filter(|id| injection.has_evidence(*id))
+    {
         let url = format!("{}/readyz", world.cluster.url(id));
-        let readiness = world.http.try_send("GET", &url, Content::default(), scaled(READINESS_TIMEOUT)).await;
+        let readiness = world
+            .http
+            .try_send("GET", &url, Content::default(), scaled(READINESS_TIMEOUT))
+            .await;
         if !readiness.is_ok_and(|response| response.status == 200) {
-            ensure!(injection.may_be_unready(id), "the healthy broker {id} is not ready");
+            ensure!(
+                injection.may_be_unready(id),
+                "the healthy broker {id} is not ready"
+            );
             continue;
         }
 
@@ -68,8 +86,15 @@ pub(super) async fn ready_brokers_serve(world: &World, injection: &Injection) ->
 async fn probe(world: &World, via: u32, partition: u32, timeout: Duration) -> anyhow::Result<()> {
     let post = async |path: &str, body: Value| {
         let url = format!("{}{path}", world.cluster.url(via));
-        let response =
-            world.http.try_send("POST", &url, Content::json(body.to_string()), scaled(timeout)).await?;
+        let response = world
+            .http
+            .try_send(
+                "POST",
+                &url,
+                Content::json(body.to_string()),
+                scaled(timeout),
+            )
+            .await?;
         ensure!(response.status == 200, "{response}");
         Ok(response.json())
     };
@@ -77,31 +102,56 @@ async fn probe(world: &World, via: u32, partition: u32, timeout: Duration) -> an
     let path = format!("/topics/{EXTERNAL}/publish?acks=all&partition={partition}");
     let offset = post(&path, json!({"value": "probe"})).await?["offset"].take();
     let consumer = group_beside_readers("probe");
-    let commit =
-        json!({"topic": EXTERNAL, "partition": partition, "consumer_id": consumer, "offset": offset});
+    let commit = json!({"topic": EXTERNAL, "partition": partition, "consumer_id": consumer, "offset": offset});
     post("/commit", commit).await.map(drop)
 }
 
 /// Checks that health, the metric and an alert name the fault, and blame no healthy broker, once the cluster has had time to recover.
-pub(super) async fn is_named(world: &World, injection: &Injection, alerts: &Alerts) -> anyhow::Result<()> {
+pub(super) async fn is_named(
+    world: &World,
+    injection: &Injection,
+    alerts: &Alerts,
+) -> anyhow::Result<()> {
     let witness = injection.witness(world, injection.victim);
     world.lasts(RECOVERY).await;
 
-    within("health, the metric and an alert name the fault", scaled(WORKLOAD_TIMEOUT), async || {
-        let health = world.get_json(witness, "/healthz/cluster").await?;
-        let faults = health["faults"].as_array().context("health has no faults")?;
-        let reported = format!("broker {witness} reports {} with {}", health["status"], health["faults"]);
+    within(
+        "health, the metric and an alert name the fault",
+        scaled(WORKLOAD_TIMEOUT),
+        async || {
+            let health = world.get_json(witness, "/healthz/cluster").await?;
+            let faults = health["faults"]
+                .as_array()
+                .context("health has no faults")?;
+            let reported = format!(
+                "broker {witness} reports {} with {}",
+                health["status"], health["faults"]
+            );
 
-        let entry = faults.iter().find(|entry| injection.is_described_by(entry)).context(reported.clone())?;
-        ensure!(
-            health["status"] != "ok" && !faults.iter().any(|entry| injection.is_contradicted_by(entry)),
-            reported
-        );
+            let entry = faults
+                .iter()
+                .find(|entry| injection.is_described_by(entry))
+                .context(reported.clone())?;
+            ensure!(
+                health["status"] != "ok"
+                    && !faults
+                        .iter()
+                        .any(|entry| injection.is_contradicted_by(entry)),
+                reported
+            );
 
-        let metrics = world.http.get(&format!("{}/metrics", world.cluster.url(witness))).await?.text();
-        ensure!(metrics.lines().any(|line| is_series_of(entry, line)), "no series for {entry}");
-        alerts.check(world, injection).await
-    })
+            let metrics = world
+                .http
+                .get(&format!("{}/metrics", world.cluster.url(witness)))
+                .await?
+                .text();
+            ensure!(
+                metrics.lines().any(|line| is_series_of(entry, line)),
+                "no series for {entry}"
+            );
+            alerts.check(world, injection).await
+        },
+    )
     .await
 }
 
@@ -118,7 +168,8 @@ fn is_series_of(entry: &Value, line: &str) -> bool {
 
 /// Returns the workload's clients that had no success in the second half of a fault. Earlier ones can precede its effect.
 pub(super) fn stuck_clients(history: &History, fault: Span) -> Vec<Violation> {
-    let allowed = u64::try_from(scaled(RECOVERY + WORKLOAD_TIMEOUT).as_millis()).expect("a few seconds");
+    let allowed =
+        u64::try_from(scaled(RECOVERY + WORKLOAD_TIMEOUT).as_millis()).expect("a few seconds");
     let window = fault.began + allowed / 2..fault.ended.min(fault.began + allowed);
 
     let mut has_followed = BTreeMap::<String, bool>::new();
@@ -127,21 +178,38 @@ pub(super) fn stuck_clients(history: &History, fault: Span) -> Vec<Violation> {
     };
 
     for publish in &history.publishes {
-        record(format!("publisher {}", publish.publisher), publish.span, publish.outcome.acked().is_some());
+        record(
+            format!("publisher {}", publish.publisher),
+            publish.span,
+            publish.outcome.acked().is_some(),
+        );
     }
     for commit in &history.commits {
-        record(format!("the group in {}", commit.place), commit.span, commit.outcome.acked().is_some());
+        record(
+            format!("the group in {}", commit.place),
+            commit.span,
+            commit.outcome.acked().is_some(),
+        );
     }
     for job in &history.handled {
         if let Some(ack) = &job.said {
-            record(format!("the workers in {}", job.place), ack.span, ack.outcome.acked().is_some());
+            record(
+                format!("the workers in {}", job.place),
+                ack.span,
+                ack.outcome.acked().is_some(),
+            );
         }
     }
 
-    let stuck = has_followed.into_iter().filter(|(_, has_followed)| !has_followed);
+    let stuck = has_followed
+        .into_iter()
+        .filter(|(_, has_followed)| !has_followed);
     stuck
         .map(|(client, _)| {
-            Violation::of(Rule::ClientsFollow, format!("{client} had no success in {window:?} ms"))
+            Violation::of(
+                Rule::ClientsFollow,
+                format!("{client} had no success in {window:?} ms"),
+            )
         })
         .collect()
 }

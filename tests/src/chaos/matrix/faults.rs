@@ -95,17 +95,29 @@ impl Injection {
     pub(super) fn plan(world: &World, fault: Fault, role: Role, roles: &Roles) -> Self {
         let victim = roles.broker(role);
         let mut peers = world.cluster.others(victim);
-        let other = |choice: u32| [choice, roles.follower, roles.leader].into_iter().find(|id| *id != victim);
+        let other = |choice: u32| {
+            [choice, roles.follower, roles.leader]
+                .into_iter()
+                .find(|id| *id != victim)
+        };
 
         if fault == Fault::ReplicasCut {
             peers.retain(|id| Some(*id) != other(roles.controller));
         } else if fault == Fault::OneLink {
             // The leader's cell already cuts the link between leader and follower.
-            let end = other(if role == Role::Follower { roles.controller } else { roles.leader });
+            let end = other(if role == Role::Follower {
+                roles.controller
+            } else {
+                roles.leader
+            });
             peers.retain(|id| Some(*id) == end);
         }
 
-        Self { fault, victim, peers }
+        Self {
+            fault,
+            victim,
+            peers,
+        }
     }
 
     /// Injects the fault, and keeps it up until the future is dropped and the cluster is healed.
@@ -143,13 +155,16 @@ impl Injection {
     /// Returns a broker that is not faulty. Either end of a single cut link may be the one that the cluster drops.
     pub(super) fn witness(&self, world: &World, leader: u32) -> u32 {
         let others = world.cluster.others(self.victim).into_iter();
-        others.min_by_key(|id| (self.peers.contains(id), *id != leader)).expect("there are several brokers")
+        others
+            .min_by_key(|id| (self.peers.contains(id), *id != leader))
+            .expect("there are several brokers")
     }
 
     /// Returns whether an entry of health's `faults` describes this fault.
     pub(super) fn is_described_by(&self, entry: &Value) -> bool {
-        let is_link =
-            |from: &Value, to: &Value| *from == self.victim && self.peers.iter().any(|peer| to == peer);
+        let is_link = |from: &Value, to: &Value| {
+            *from == self.victim && self.peers.iter().any(|peer| to == peer)
+        };
         let (broker, peer) = (&entry["broker"], &entry["peer"]);
         let names_it = if peer.is_null() {
             *broker == self.victim
@@ -157,16 +172,31 @@ impl Injection {
             is_link(broker, peer) || is_link(peer, broker)
         };
 
-        names_it && self.fault.causes().iter().any(|cause| entry["cause"] == *cause)
+        names_it
+            && self
+                .fault
+                .causes()
+                .iter()
+                .any(|cause| entry["cause"] == *cause)
     }
 
     /// Returns the PromQL matchers of the alerts that describe this fault.
     pub(super) fn right_labels(&self) -> Vec<String> {
         let (victim, causes) = (self.victim, self.fault.causes());
         let links = self.peers.iter().filter(|_| causes.contains(&"link_down"));
-        let links =
-            links.map(|peer| format!(r#"broker="{}",peer="{}""#, victim.min(*peer), victim.max(*peer)));
-        links.chain([format!(r#"broker="{victim}",cause=~"{}""#, causes.join("|"))]).collect()
+        let links = links.map(|peer| {
+            format!(
+                r#"broker="{}",peer="{}""#,
+                victim.min(*peer),
+                victim.max(*peer)
+            )
+        });
+        links
+            .chain([format!(
+                r#"broker="{victim}",cause=~"{}""#,
+                causes.join("|")
+            )])
+            .collect()
     }
 
     /// Returns the PromQL matchers of the alerts that blame only other brokers.

@@ -64,12 +64,18 @@ impl Programs {
         leader: u32,
         first: u32,
     ) -> anyhow::Result<Self> {
-        world.create(EXTERNAL, &format!("rf=3&partitions={PARTITIONS}&owner_id={leader}")).await?;
+        world
+            .create(
+                EXTERNAL,
+                &format!("rf=3&partitions={PARTITIONS}&owner_id={leader}"),
+            )
+            .await?;
 
         let cluster = &world.cluster;
         let ids = [vec![first], cluster.others(first)].concat();
         let http = Vec::from_iter(ids.iter().map(|id| cluster.url(*id))).join(",");
-        let kafka = Vec::from_iter(ids.iter().map(|id| cluster.place(*id).kafka.to_string())).join(",");
+        let kafka =
+            Vec::from_iter(ids.iter().map(|id| cluster.place(*id).kafka.to_string())).join(",");
         let spawn = |name, timeout, program: &Path, arguments: &[&str]| {
             Program::spawn(
                 name,
@@ -80,14 +86,31 @@ impl Programs {
         };
 
         let mut programs = Self::default();
-        let Self { producers, consumers, .. } = &mut programs;
+        let Self {
+            producers,
+            consumers,
+            ..
+        } = &mut programs;
         let pubsub = binary("pubsub");
-        producers.push(spawn("cli-producer", PUBSUB_TIMEOUT, &pubsub, &["publish", EXTERNAL])?);
-        consumers.push(spawn("cli-consumer", PUBSUB_TIMEOUT, &pubsub, &["subscribe", EXTERNAL])?);
+        producers.push(spawn(
+            "cli-producer",
+            PUBSUB_TIMEOUT,
+            &pubsub,
+            &["publish", EXTERNAL],
+        )?);
+        consumers.push(spawn(
+            "cli-consumer",
+            PUBSUB_TIMEOUT,
+            &pubsub,
+            &["subscribe", EXTERNAL],
+        )?);
 
         if let Clients::All(directory) = clients {
-            let (python, node, java) =
-                (directory.join("venv/bin/python"), Path::new("node"), Path::new("java"));
+            let (python, node, java) = (
+                directory.join("venv/bin/python"),
+                Path::new("node"),
+                Path::new("java"),
+            );
             consumers.push(spawn(
                 "python-stream",
                 PUBSUB_TIMEOUT,
@@ -102,7 +125,13 @@ impl Programs {
             )?);
 
             let classes = format!("{0}/programs/java:{0}/programs/java/*", directory.display());
-            let jvm = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", &classes, "Client"];
+            let jvm = [
+                "-XX:TieredStopAtLevel=1",
+                "-XX:+UseSerialGC",
+                "-cp",
+                &classes,
+                "Client",
+            ];
             for (producer, consumer, timeout, program, prefix) in [
                 (
                     "librdkafka-producer",
@@ -111,7 +140,13 @@ impl Programs {
                     &*python,
                     &["kafka/librdkafka.py"][..],
                 ),
-                ("java-producer", "java-consumer", JAVA_TIMEOUT, java, &jvm[..]),
+                (
+                    "java-producer",
+                    "java-consumer",
+                    JAVA_TIMEOUT,
+                    java,
+                    &jvm[..],
+                ),
             ] {
                 let group = group_beside_readers(consumer);
                 producers.push(spawn(
@@ -133,8 +168,13 @@ impl Programs {
             .iter_mut()
             .map(|one| (one.name, one.child.stdin.take().expect("it is piped")))
             .collect();
-        programs.feeder.spawn(feed(inputs, Arc::clone(&programs.lines)));
-        programs.await_lines(10).await.context("the clients start")?;
+        programs
+            .feeder
+            .spawn(feed(inputs, Arc::clone(&programs.lines)));
+        programs
+            .await_lines(10)
+            .await
+            .context("the clients start")?;
         Ok(programs)
     }
 
@@ -151,7 +191,10 @@ impl Programs {
 
         for pair @ (producer, consumer) in &pairs {
             let left = timeout(pair).saturating_sub(recovered.elapsed());
-            within("the clients follow", left, async || consumer.has_printed(producer, lines)).await?;
+            within("the clients follow", left, async || {
+                consumer.has_printed(producer, lines)
+            })
+            .await?;
         }
 
         world.note(format!(
@@ -175,16 +218,23 @@ impl Programs {
     }
 
     async fn await_lines(&self, lines: u64) -> anyhow::Result<()> {
-        within("every consumer gets every line", scaled(DEADLINE), async || {
-            self.pairs().try_for_each(|(producer, consumer)| consumer.has_printed(producer, lines))
-        })
+        within(
+            "every consumer gets every line",
+            scaled(DEADLINE),
+            async || {
+                self.pairs()
+                    .try_for_each(|(producer, consumer)| consumer.has_printed(producer, lines))
+            },
+        )
         .await
     }
 
     fn pairs(&self) -> impl Iterator<Item = (&Program, &Program)> {
-        self.producers
-            .iter()
-            .flat_map(|producer| self.consumers.iter().map(move |consumer| (producer, consumer)))
+        self.producers.iter().flat_map(|producer| {
+            self.consumers
+                .iter()
+                .map(move |consumer| (producer, consumer))
+        })
     }
 }
 
@@ -196,17 +246,25 @@ impl Program {
         logs: &Path,
     ) -> anyhow::Result<Self> {
         let output = logs.join(format!("{name}.out"));
-        command.stdout(File::create(&output)?).stderr(File::create(output.with_extension("log"))?);
+        command
+            .stdout(File::create(&output)?)
+            .stderr(File::create(output.with_extension("log"))?);
 
         let child = command.spawn().with_context(|| format!("start {name}"))?;
-        Ok(Self { name, request_timeout, child, output })
+        Ok(Self {
+            name,
+            request_timeout,
+            child,
+            output,
+        })
     }
 
     fn has_printed(&self, producer: &Self, lines: u64) -> anyhow::Result<()> {
         let output = std::fs::read_to_string(&self.output)?;
         // Kafka consumers get the CLI's lines as JSON strings.
         let values = output.lines().map(|line| line.trim_matches('"'));
-        let numbers = values.filter_map(|line| line.strip_prefix(producer.name)?.trim().parse().ok());
+        let numbers =
+            values.filter_map(|line| line.strip_prefix(producer.name)?.trim().parse().ok());
         let printed: BTreeSet<u64> = numbers.collect();
 
         for line in 0..lines {
@@ -223,17 +281,30 @@ impl Program {
 
 fn command(program: impl AsRef<OsStr>, arguments: &[&str]) -> Command {
     let mut command = Command::new(program);
-    command.args(arguments).current_dir(env!("CARGO_MANIFEST_DIR")).stdin(Stdio::piped()).kill_on_drop(true);
-    command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
-    command.env("PYTHONPATH", "../clients/python/src").env("PYTHONDONTWRITEBYTECODE", "1");
+    command
+        .args(arguments)
+        .current_dir(env!("CARGO_MANIFEST_DIR"))
+        .stdin(Stdio::piped())
+        .kill_on_drop(true);
+    command
+        .env_clear()
+        .env("PATH", std::env::var_os("PATH").unwrap_or_default());
+    command
+        .env("PYTHONPATH", "../clients/python/src")
+        .env("PYTHONDONTWRITEBYTECODE", "1");
     command
 }
 
-async fn feed(mut inputs: Vec<(&'static str, ChildStdin)>, lines: Arc<AtomicU64>) -> std::io::Result<()> {
+async fn feed(
+    mut inputs: Vec<(&'static str, ChildStdin)>,
+    lines: Arc<AtomicU64>,
+) -> std::io::Result<()> {
     loop {
         let line = lines.load(Ordering::Relaxed);
         for (name, input) in &mut inputs {
-            input.write_all(format!("{name} {line}\n").as_bytes()).await?;
+            input
+                .write_all(format!("{name} {line}\n").as_bytes())
+                .await?;
         }
 
         lines.store(line + 1, Ordering::Relaxed);

@@ -51,7 +51,11 @@ impl Soak {
                 "soak-busy-cpu"
             }
             Self::SlowSyncs => {
-                world.cluster.ids().into_iter().for_each(|id| world.cluster.slow_syncs(id, SYNC_DELAY));
+                world
+                    .cluster
+                    .ids()
+                    .into_iter()
+                    .for_each(|id| world.cluster.slow_syncs(id, SYNC_DELAY));
                 "soak-slow-syncs"
             }
         };
@@ -113,5 +117,7 @@ async fn keeps_serving(world: &World, duration: Duration) -> anyhow::Result<()> 
 
 async fn controller_epoch(world: &World) -> anyhow::Result<u64> {
     let controller = world.controller().await?;
-    Ok(leader_answer(&world.http, &world.cluster.url(controller)).await?.1)
+    Ok(leader_answer(&world.http, &world.cluster.url(controller))
+        .await?
+        .1)
 }

@@ -13,7 +13,11 @@ struct State {
     replicas: BTreeMap<u32, bool>,
 }
 
-const ABSENT: State = State { exists: false, mark: None, replicas: BTreeMap::new() };
+const ABSENT: State = State {
+    exists: false,
+    mark: None,
+    replicas: BTreeMap::new(),
+};
 
 impl State {
     fn with(&self, change: &Change) -> Self {
@@ -36,7 +40,9 @@ impl State {
 
     /// Brokers that were `drained` hold nothing; what they held is on others then, which may be any.
     fn fits(&self, found: Option<&TopicEnding>, drained: &BTreeSet<u32>) -> bool {
-        let Some(found) = found else { return !self.exists };
+        let Some(found) = found else {
+            return !self.exists;
+        };
         let there = |broker: &u32, wanted: bool| {
             let holds = found.replicas.contains(broker);
             holds == wanted || drained.contains(broker) || (holds && !drained.is_empty())
@@ -44,7 +50,10 @@ impl State {
         self.exists
             && self.mark == found.mark
             && found.replicas.is_disjoint(drained)
-            && self.replicas.iter().all(|(broker, wanted)| there(broker, *wanted))
+            && self
+                .replicas
+                .iter()
+                .all(|(broker, wanted)| there(broker, *wanted))
     }
 }
 
@@ -59,13 +68,19 @@ pub(super) fn check(history: &History, ending: &Ending) -> Vec<Violation> {
         broken.extend(denied(history, topic, &changes));
         let states = possible(&changes);
         let found = ending.topics.get(topic);
-        if !states.iter().any(|state| state.fits(found, &history.drained)) {
+        if !states
+            .iter()
+            .any(|state| state.fits(found, &history.drained))
+        {
             let shown: Vec<String> = changes
                 .iter()
                 .map(|change| format!("{:?} {}", change.change, change.outcome.kind()))
                 .collect();
             let is = found.map(|found| (found.mark, &found.replicas));
-            let what = format!("after {} topic {topic} is {is:?} (mark, replicas)", shown.join(", "));
+            let what = format!(
+                "after {} topic {topic} is {is:?} (mark, replicas)",
+                shown.join(", ")
+            );
             broken.push(Violation::of(Rule::ChangeIsKept, what));
         }
     }
@@ -75,22 +90,37 @@ pub(super) fn check(history: &History, ending: &Ending) -> Vec<Violation> {
 /// Finds requests that were told that there is no such topic although its creation had been acknowledged, and nobody had
 /// begun to delete it.
 fn denied(history: &History, topic: &str, changes: &[&AdminChange]) -> Vec<Violation> {
-    let made =
-        changes.iter().find(|change| change.change == Change::Create && change.outcome.acked().is_some());
-    let Some(made) = made.map(|made| made.span) else { return Vec::new() };
-    let deleted =
-        changes.iter().filter(|change| change.change == Change::Delete).map(|change| change.span.began).min();
-    let exists = |span: Span| made.before(&span) && deleted.is_none_or(|deleted| span.ended < deleted);
+    let made = changes
+        .iter()
+        .find(|change| change.change == Change::Create && change.outcome.acked().is_some());
+    let Some(made) = made.map(|made| made.span) else {
+        return Vec::new();
+    };
+    let deleted = changes
+        .iter()
+        .filter(|change| change.change == Change::Delete)
+        .map(|change| change.span.began)
+        .min();
+    let exists =
+        |span: Span| made.before(&span) && deleted.is_none_or(|deleted| span.ended < deleted);
     let told = |via: u32, span: Span, why: &str| {
         let denied = exists(span) && why.contains("TOPIC_NOT_FOUND");
-        let what = || format!("topic {topic} exists, and broker {via} says at {} ms: {why}", span.ended);
+        let what = || {
+            format!(
+                "topic {topic} exists, and broker {via} says at {} ms: {why}",
+                span.ended
+            )
+        };
         denied.then(|| Violation::of(Rule::ChangeIsKept, what()))
     };
     let later = changes.iter().filter_map(|change| match &change.outcome {
         Outcome::Refused(why) => told(change.via, change.span, why),
         Outcome::Acked(()) | Outcome::Unknown(_) => None,
     });
-    let publishes = history.publishes.iter().filter(|publish| publish.place.topic == topic);
+    let publishes = history
+        .publishes
+        .iter()
+        .filter(|publish| publish.place.topic == topic);
     let publishes = publishes.filter_map(|publish| match &publish.outcome {
         Outcome::Refused(why) => told(publish.via, publish.span, why),
         Outcome::Acked(_) | Outcome::Unknown(_) => None,
@@ -103,7 +133,12 @@ fn possible(changes: &[&AdminChange]) -> BTreeSet<State> {
     let mut pending: Vec<&Change> = Vec::new();
     for change in changes {
         match &change.outcome {
-            Outcome::Acked(()) => states = states.iter().map(|state| state.with(&change.change)).collect(),
+            Outcome::Acked(()) => {
+                states = states
+                    .iter()
+                    .map(|state| state.with(&change.change))
+                    .collect()
+            }
             Outcome::Refused(_) => {}
             Outcome::Unknown(_) => pending.push(&change.change),
         }

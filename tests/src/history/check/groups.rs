@@ -21,7 +21,10 @@ pub(super) fn check(history: &History, ending: &Ending) -> Vec<Violation> {
     let partitions = gather(history);
     for ((group, place), partition) in &partitions {
         let mut say = |rule, what: String| {
-            broken.push(Violation::of(rule, format!("group {group} in {place}: {what}")));
+            broken.push(Violation::of(
+                rule,
+                format!("group {group} in {place}: {what}"),
+            ));
         };
         partition.real(&mut say);
         partition.kept(&mut say);
@@ -30,7 +33,9 @@ pub(super) fn check(history: &History, ending: &Ending) -> Vec<Violation> {
             .get(&place.topic)
             .and_then(|topic| topic.partitions.get(&place.partition))
             .map(|end| end.log().len() as u64);
-        let position = ending.positions.get(&((*group).to_owned(), (*place).clone()));
+        let position = ending
+            .positions
+            .get(&((*group).to_owned(), (*place).clone()));
         if let (Some(log_end), Some(position)) = (log_end, position) {
             partition.complete(log_end, *position, &mut say);
         }
@@ -41,10 +46,18 @@ pub(super) fn check(history: &History, ending: &Ending) -> Vec<Violation> {
 fn gather(history: &History) -> BTreeMap<Key<'_>, Partition<'_>> {
     let mut partitions: BTreeMap<Key<'_>, Partition<'_>> = BTreeMap::new();
     for commit in &history.commits {
-        partitions.entry((&commit.group, &commit.place)).or_default().commits.push(commit);
+        partitions
+            .entry((&commit.group, &commit.place))
+            .or_default()
+            .commits
+            .push(commit);
     }
     for standing in &history.standings {
-        partitions.entry((&standing.group, &standing.place)).or_default().standings.push(standing);
+        partitions
+            .entry((&standing.group, &standing.place))
+            .or_default()
+            .standings
+            .push(standing);
     }
     for read in &history.reads {
         if let Some(group) = &read.group {
@@ -67,8 +80,12 @@ struct Highest(Vec<(Ms, i64)>);
 
 impl Highest {
     fn of(commits: &[&Commit]) -> Self {
-        let acked = commits.iter().filter(|commit| commit.outcome.acked().is_some());
-        let mut ended: Vec<(Ms, i64)> = acked.map(|commit| (commit.span.ended, commit.offset)).collect();
+        let acked = commits
+            .iter()
+            .filter(|commit| commit.outcome.acked().is_some());
+        let mut ended: Vec<(Ms, i64)> = acked
+            .map(|commit| (commit.span.ended, commit.offset))
+            .collect();
         ended.sort_unstable();
         let mut highest = i64::MIN;
         for (_, offset) in &mut ended {
@@ -94,9 +111,15 @@ impl Partition<'_> {
                     && !matches!(commit.outcome, Outcome::Refused(_))
             })
         };
-        let invented = self.standings.iter().filter(|standing| standing.committed >= 0 && !tried(standing));
+        let invented = self
+            .standings
+            .iter()
+            .filter(|standing| standing.committed >= 0 && !tried(standing));
         let shown = invented.map(|standing| {
-            format!("at {} ms it was {}, which nobody committed", standing.span.ended, standing.committed)
+            format!(
+                "at {} ms it was {}, which nobody committed",
+                standing.span.ended, standing.committed
+            )
         });
         first_of(shown.collect(), Rule::PositionIsReal, say);
     }
@@ -114,16 +137,23 @@ impl Partition<'_> {
         };
         // What was acknowledged before an operation began, if the operation knows nothing of it.
         let fell_behind = |offset: i64, span: Span| {
-            let before = highest.before(span.began).filter(|before| *before > offset)?;
+            let before = highest
+                .before(span.began)
+                .filter(|before| *before > offset)?;
             (!set_back(offset, span.ended)).then_some((before, span))
         };
         let stood = self.standings.iter().filter_map(|standing| {
             let (before, Span { began, ended }) = fell_behind(standing.committed, standing.span)?;
             let position = standing.committed;
-            Some(format!("{before} was acknowledged, and at {began} to {ended} ms it was {position}"))
+            Some(format!(
+                "{before} was acknowledged, and at {began} to {ended} ms it was {position}"
+            ))
         });
         first_of(stood.collect(), Rule::PositionIsKept, say);
-        let acked = self.commits.iter().filter(|commit| commit.outcome.acked().is_some());
+        let acked = self
+            .commits
+            .iter()
+            .filter(|commit| commit.outcome.acked().is_some());
         let allowed = acked.filter_map(|commit| {
             let (before, Span { began, ended }) = fell_behind(commit.offset, commit.span)?;
             let (member, offset) = (&commit.member, commit.offset);
@@ -138,10 +168,14 @@ impl Partition<'_> {
     fn complete(&self, log_end: u64, position: i64, say: &mut impl FnMut(Rule, String)) {
         let next = u64::try_from(position + 1).unwrap_or_default();
         if next > log_end {
-            say(Rule::PositionIsReal, format!("it is {position}, and the log ends at {log_end}"));
+            say(
+                Rule::PositionIsReal,
+                format!("it is {position}, and the log ends at {log_end}"),
+            );
         }
-        let missing: Vec<u64> =
-            (0..next.min(log_end)).filter(|offset| !self.given.contains(offset)).collect();
+        let missing: Vec<u64> = (0..next.min(log_end))
+            .filter(|offset| !self.given.contains(offset))
+            .collect();
         if let (Some(first), count) = (missing.first(), missing.len()) {
             let what = format!("{count} records were given to no member, offset {first} the first");
             say(Rule::GroupSkipsNothing, what);

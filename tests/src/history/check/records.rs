@@ -23,9 +23,19 @@ pub(super) fn check<'a>(
     place: &'a Place,
     log: &'a [Stored],
 ) -> Vec<Violation> {
-    let publishes = history.publishes.iter().filter(|publish| publish.place == *place).collect();
-    let mut partition =
-        Partition { place, deletions, log, offsets: BTreeMap::new(), publishes, broken: Vec::new() };
+    let publishes = history
+        .publishes
+        .iter()
+        .filter(|publish| publish.place == *place)
+        .collect();
+    let mut partition = Partition {
+        place,
+        deletions,
+        log,
+        offsets: BTreeMap::new(),
+        publishes,
+        broken: Vec::new(),
+    };
     partition.stored();
     partition.outcomes();
     partition.offsets_given();
@@ -36,7 +46,8 @@ pub(super) fn check<'a>(
 
 impl<'a> Partition<'a> {
     fn say(&mut self, rule: Rule, what: String) {
-        self.broken.push(Violation::of(rule, format!("{}: {what}", self.place)));
+        self.broken
+            .push(Violation::of(rule, format!("{}: {what}", self.place)));
     }
 
     fn value_at(&self, offset: u64) -> Option<&'a str> {
@@ -45,19 +56,27 @@ impl<'a> Partition<'a> {
 
     /// Everything stored was published here, and once.
     fn stored(&mut self) {
-        let sent: BTreeMap<&str, &Publish> =
-            self.publishes.iter().flat_map(|p| p.values.iter().map(|value| (value.as_str(), *p))).collect();
+        let sent: BTreeMap<&str, &Publish> = self
+            .publishes
+            .iter()
+            .flat_map(|p| p.values.iter().map(|value| (value.as_str(), *p)))
+            .collect();
         for record in self.log {
             let value = record.value.as_str().unwrap_or_default();
             if !sent.contains_key(value) {
-                let what =
-                    format!("offset {} holds {}, which nobody published here", record.offset, record.value);
+                let what = format!(
+                    "offset {} holds {}, which nobody published here",
+                    record.offset, record.value
+                );
                 self.say(Rule::NothingFromNowhere, what);
             }
             if let Some(before) = self.offsets.insert(value, record.offset) {
                 self.say(
                     Rule::StoredOnce,
-                    format!("{value:?} is stored at {before} and again at {}", record.offset),
+                    format!(
+                        "{value:?} is stored at {before} and again at {}",
+                        record.offset
+                    ),
                 );
             }
         }
@@ -102,8 +121,9 @@ impl<'a> Partition<'a> {
                     self.say(Rule::AcknowledgedIsKept, what);
                 }
                 Fate::Gone if self.offsets.contains_key(value.as_str()) => {
-                    let what =
-                        format!("{value:?} was acknowledged before the topic was deleted, and is stored");
+                    let what = format!(
+                        "{value:?} was acknowledged before the topic was deleted, and is stored"
+                    );
                     self.say(Rule::DeletedIsGone, what);
                 }
                 Fate::Kept | Fate::Gone | Fate::Open => {}
@@ -112,18 +132,28 @@ impl<'a> Partition<'a> {
     }
 
     fn whole(&mut self, publish: &Publish) {
-        let offsets: Vec<u64> =
-            publish.values.iter().filter_map(|value| self.offsets.get(value.as_str()).copied()).collect();
+        let offsets: Vec<u64> = publish
+            .values
+            .iter()
+            .filter_map(|value| self.offsets.get(value.as_str()).copied())
+            .collect();
         let together = offsets.windows(2).all(|pair| pair[1] == pair[0] + 1);
         if !offsets.is_empty() && (offsets.len() != publish.values.len() || !together) {
-            let what = format!("of one publish {:?} only offsets {offsets:?} are stored", publish.values);
+            let what = format!(
+                "of one publish {:?} only offsets {offsets:?} are stored",
+                publish.values
+            );
             self.say(Rule::BatchIsWhole, what);
         }
     }
 
     fn kept(&self) -> Vec<(&'a Publish, u64)> {
-        let kept = self.publishes.iter().filter(|publish| self.deletions.fate(publish) == Fate::Kept);
-        kept.filter_map(|publish| Some((*publish, *publish.outcome.acked()?))).collect()
+        let kept = self
+            .publishes
+            .iter()
+            .filter(|publish| self.deletions.fate(publish) == Fate::Kept);
+        kept.filter_map(|publish| Some((*publish, *publish.outcome.acked()?)))
+            .collect()
     }
 
     fn offsets_given(&mut self) {
@@ -155,12 +185,18 @@ impl<'a> Partition<'a> {
         // A sequence number orders what is stored, whatever the publisher was told.
         let mut stored: BTreeMap<usize, (u64, u64)> = BTreeMap::new();
         for publish in self.publishes.clone() {
-            let (Some(sequence), Some(offset)) =
-                (publish.sequence, publish.values.first().and_then(|value| self.offsets.get(value.as_str())))
-            else {
+            let (Some(sequence), Some(offset)) = (
+                publish.sequence,
+                publish
+                    .values
+                    .first()
+                    .and_then(|value| self.offsets.get(value.as_str())),
+            ) else {
                 continue;
             };
-            let (before, at) = stored.insert(publish.publisher, (sequence, *offset)).unwrap_or((0, 0));
+            let (before, at) = stored
+                .insert(publish.publisher, (sequence, *offset))
+                .unwrap_or((0, 0));
             if at > *offset && before < sequence {
                 let what = format!(
                     "sequence {sequence} of publisher {} is at {offset}, before sequence {before} at {at}",
@@ -174,19 +210,29 @@ impl<'a> Partition<'a> {
     fn reads(&mut self, history: &'a History) {
         let deleted = self.deletions.any(&self.place.topic);
         let mut next: BTreeMap<&str, u64> = BTreeMap::new();
-        for read in history.reads.iter().filter(|read| read.place == *self.place) {
+        for read in history
+            .reads
+            .iter()
+            .filter(|read| read.place == *self.place)
+        {
             self.contiguous(read);
             if let (Some(from), false) = (read.from, deleted) {
                 let expected = next.get(read.reader.as_str()).copied().unwrap_or(from);
                 if from != expected {
-                    let what = format!("reader {} asks from {from} after it read to {expected}", read.reader);
+                    let what = format!(
+                        "reader {} asks from {from} after it read to {expected}",
+                        read.reader
+                    );
                     self.say(Rule::ReadInOrder, what);
                 }
             }
             if let Some((offset, _)) = read.records.last() {
                 next.insert(&read.reader, offset + 1);
             }
-            let other = read.records.iter().find(|(offset, value)| self.value_at(*offset) != Some(value));
+            let other = read
+                .records
+                .iter()
+                .find(|(offset, value)| self.value_at(*offset) != Some(value));
             if let Some((offset, value)) = other.filter(|_| !deleted) {
                 let what = format!(
                     "broker {} gave {} {value:?} at offset {offset} at {} ms; in the end there is {:?}",
@@ -201,15 +247,25 @@ impl<'a> Partition<'a> {
     }
 
     fn contiguous(&mut self, read: &Read) {
-        let Some((first, _)) = read.records.first() else { return };
+        let Some((first, _)) = read.records.first() else {
+            return;
+        };
         if let Some(from) = read.from.filter(|from| from != first) {
-            let what = format!("broker {} gave {} offset {first} instead of {from}", read.via, read.reader);
+            let what = format!(
+                "broker {} gave {} offset {first} instead of {from}",
+                read.via, read.reader
+            );
             self.say(Rule::ReadInOrder, what);
         }
-        let jump = read.records.windows(2).find(|pair| pair[1].0 != pair[0].0 + 1);
+        let jump = read
+            .records
+            .windows(2)
+            .find(|pair| pair[1].0 != pair[0].0 + 1);
         if let Some(pair) = jump {
-            let what =
-                format!("broker {} gave {} offset {} after {}", read.via, read.reader, pair[1].0, pair[0].0);
+            let what = format!(
+                "broker {} gave {} offset {} after {}",
+                read.via, read.reader, pair[1].0, pair[0].0
+            );
             self.say(Rule::ReadInOrder, what);
         }
     }

@@ -12,7 +12,10 @@ fn place() -> Place {
 }
 
 fn span(began: Ms) -> Span {
-    Span { began, ended: began + 5 }
+    Span {
+        began,
+        ended: began + 5,
+    }
 }
 
 fn publish(publisher: usize, began: Ms, values: &[&str], outcome: Outcome<u64>) -> Publish {
@@ -52,7 +55,10 @@ fn end(values: &[&str]) -> Ending {
 }
 
 fn read(reader: &str, from: u64, values: &[&str]) -> Read {
-    let records = (from..).zip(values).map(|(offset, value)| (offset, (*value).to_owned())).collect();
+    let records = (from..)
+        .zip(values)
+        .map(|(offset, value)| (offset, (*value).to_owned()))
+        .collect();
     Read {
         reader: reader.to_owned(),
         group: None,
@@ -86,7 +92,10 @@ const LOG: &[&str] = &["a", "e", "c", "x", "y"];
 #[track_caller]
 fn assert_finds(history: &History, ending: &Ending, rule: Rule) {
     let broken = check(history, ending);
-    assert!(broken.iter().any(|violation| violation.rule == rule), "{rule:?} is not among {broken:?}");
+    assert!(
+        broken.iter().any(|violation| violation.rule == rule),
+        "{rule:?} is not among {broken:?}"
+    );
 }
 
 #[track_caller]
@@ -108,7 +117,10 @@ fn a_lost_a_moved_and_an_invented_record_are_found() {
         (&["a", "e", "c", "x", "y", "d"], Rule::RefusedIsNotStored),
         (&["a", "e", "c", "x", "y", "a"], Rule::StoredOnce),
         (&["a", "e", "c", "x", "y", "b", "b"], Rule::StoredOnce),
-        (&["a", "e", "c", "x", "y", "stranger"], Rule::NothingFromNowhere),
+        (
+            &["a", "e", "c", "x", "y", "stranger"],
+            Rule::NothingFromNowhere,
+        ),
     ] {
         assert_finds(&history(), &end(values), rule);
     }
@@ -121,17 +133,29 @@ fn a_torn_batch_of_unknown_outcome_is_found() {
     torn.publishes.push(publish(2, 40, &["p", "q"], unknown()));
     assert_right(&torn, &end(LOG));
     assert_right(&torn, &end(&["a", "e", "c", "x", "y", "p", "q"]));
-    assert_finds(&torn, &end(&["a", "e", "c", "x", "y", "p"]), Rule::BatchIsWhole);
-    assert_finds(&torn, &end(&["a", "e", "c", "x", "y", "p", "b", "q"]), Rule::BatchIsWhole);
+    assert_finds(
+        &torn,
+        &end(&["a", "e", "c", "x", "y", "p"]),
+        Rule::BatchIsWhole,
+    );
+    assert_finds(
+        &torn,
+        &end(&["a", "e", "c", "x", "y", "p", "b", "q"]),
+        Rule::BatchIsWhole,
+    );
 }
 
 #[test]
 fn an_offset_given_twice_and_a_broken_order_are_found() {
     let mut twice = history();
-    twice.publishes.push(publish(2, 40, &["f"], Outcome::Acked(2)));
+    twice
+        .publishes
+        .push(publish(2, 40, &["f"], Outcome::Acked(2)));
     assert_finds(&twice, &end(LOG), Rule::OffsetGivenOnce);
     let mut order = history();
-    order.publishes.push(publish(0, 40, &["f"], Outcome::Acked(1)));
+    order
+        .publishes
+        .push(publish(0, 40, &["f"], Outcome::Acked(1)));
     assert_finds(&order, &end(LOG), Rule::PublisherOrder);
 }
 
@@ -140,24 +164,56 @@ fn records_with_sequence_numbers_are_in_their_order_even_if_their_outcome_is_unk
     let mut sequenced = history();
     for (sequence, value) in (1..).zip(["p", "q"]) {
         let one = publish(2, 40 + sequence, &[value], unknown());
-        sequenced.publishes.push(Publish { sequence: Some(sequence), ..one });
+        sequenced.publishes.push(Publish {
+            sequence: Some(sequence),
+            ..one
+        });
     }
     assert_right(&sequenced, &end(&["a", "e", "c", "x", "y", "p", "q"]));
-    assert_finds(&sequenced, &end(&["a", "e", "c", "x", "y", "q", "p"]), Rule::PublisherOrder);
+    assert_finds(
+        &sequenced,
+        &end(&["a", "e", "c", "x", "y", "q", "p"]),
+        Rule::PublisherOrder,
+    );
 }
 
 #[test]
 fn replicas_that_differ_are_found() {
     let ending = |other: &[&str]| {
         let mut ending = end(LOG);
-        ending.topics.get_mut("t").unwrap().partitions.get_mut(&0).unwrap().logs.insert(2, log(other));
+        ending
+            .topics
+            .get_mut("t")
+            .unwrap()
+            .partitions
+            .get_mut(&0)
+            .unwrap()
+            .logs
+            .insert(2, log(other));
         ending
     };
     assert_right(&history(), &ending(LOG));
-    assert_finds(&history(), &ending(&["a", "e", "c", "x"]), Rule::ReplicasAreEqual);
-    assert_finds(&history(), &ending(&["a", "e", "c", "y", "x"]), Rule::ReplicasAreEqual);
+    assert_finds(
+        &history(),
+        &ending(&["a", "e", "c", "x"]),
+        Rule::ReplicasAreEqual,
+    );
+    assert_finds(
+        &history(),
+        &ending(&["a", "e", "c", "y", "x"]),
+        Rule::ReplicasAreEqual,
+    );
     let mut gap = end(LOG);
-    gap.topics.get_mut("t").unwrap().partitions.get_mut(&0).unwrap().logs.get_mut(&0).unwrap().remove(1);
+    gap.topics
+        .get_mut("t")
+        .unwrap()
+        .partitions
+        .get_mut(&0)
+        .unwrap()
+        .logs
+        .get_mut(&0)
+        .unwrap()
+        .remove(1);
     assert_finds(&history(), &gap, Rule::ReplicasAreEqual);
 }
 
@@ -168,10 +224,25 @@ fn reads_of_what_is_not_there_and_reads_that_jump_or_repeat_are_found() {
         history.reads.push(read);
         history
     };
-    assert_finds(&with(read("s", 0, &["a", "lost"])), &end(LOG), Rule::ReadIsCommitted);
-    assert_finds(&with(read("s", 4, &["y", "later"])), &end(LOG), Rule::ReadIsCommitted);
+    assert_finds(
+        &with(read("s", 0, &["a", "lost"])),
+        &end(LOG),
+        Rule::ReadIsCommitted,
+    );
+    assert_finds(
+        &with(read("s", 4, &["y", "later"])),
+        &end(LOG),
+        Rule::ReadIsCommitted,
+    );
     assert_finds(&with(read("r", 2, &["c"])), &end(LOG), Rule::ReadInOrder);
-    assert_finds(&with(Read { from: Some(1), ..read("s", 2, &["c"]) }), &end(LOG), Rule::ReadInOrder);
+    assert_finds(
+        &with(Read {
+            from: Some(1),
+            ..read("s", 2, &["c"])
+        }),
+        &end(LOG),
+        Rule::ReadInOrder,
+    );
     let mut jump = read("s", 0, &["a"]);
     jump.records.push((2, "c".to_owned()));
     assert_finds(&with(jump), &end(LOG), Rule::ReadInOrder);
@@ -189,11 +260,20 @@ fn commit(member: &str, began: Ms, offset: i64, outcome: Outcome<()>) -> Commit 
 }
 
 fn standing(began: Ms, committed: i64) -> Standing {
-    Standing { group: "g".to_owned(), place: place(), committed, span: span(began) }
+    Standing {
+        group: "g".to_owned(),
+        place: place(),
+        committed,
+        span: span(began),
+    }
 }
 
 fn given(values: &[&str]) -> Read {
-    Read { group: Some("g".to_owned()), from: None, ..read("g.m", 0, values) }
+    Read {
+        group: Some("g".to_owned()),
+        from: None,
+        ..read("g.m", 0, values)
+    }
 }
 
 fn grouped(commits: Vec<Commit>, standings: Vec<Standing>) -> History {
@@ -212,8 +292,16 @@ fn drained(position: i64) -> Ending {
 
 #[test]
 fn a_right_group_passes() {
-    let commits = vec![commit("m", 0, 1, Outcome::Acked(())), commit("m", 20, 4, Outcome::Acked(()))];
-    let standings = vec![standing(0, -1), standing(10, 1), standing(18, 4), standing(30, 4)];
+    let commits = vec![
+        commit("m", 0, 1, Outcome::Acked(())),
+        commit("m", 20, 4, Outcome::Acked(())),
+    ];
+    let standings = vec![
+        standing(0, -1),
+        standing(10, 1),
+        standing(18, 4),
+        standing(30, 4),
+    ];
     // A position may be seen while its commit is under way, but not before it was begun.
     let mut early = standings.clone();
     early.push(standing(10, 4));
@@ -223,8 +311,15 @@ fn a_right_group_passes() {
 
 #[test]
 fn a_position_that_falls_back_is_found_unless_a_late_commit_explains_it() {
-    let commits = vec![commit("m", 0, 1, Outcome::Acked(())), commit("m", 20, 3, Outcome::Acked(()))];
-    assert_finds(&grouped(commits.clone(), vec![standing(30, 1)]), &drained(4), Rule::PositionIsKept);
+    let commits = vec![
+        commit("m", 0, 1, Outcome::Acked(())),
+        commit("m", 20, 3, Outcome::Acked(())),
+    ];
+    assert_finds(
+        &grouped(commits.clone(), vec![standing(30, 1)]),
+        &drained(4),
+        Rule::PositionIsKept,
+    );
     let mut late = commits.clone();
     late.push(commit("m", 10, 1, unknown()));
     assert_right(&grouped(late, vec![standing(30, 1)]), &drained(4));
@@ -236,13 +331,21 @@ fn a_position_that_falls_back_is_found_unless_a_late_commit_explains_it() {
 #[test]
 fn an_invented_position_and_skipped_records_are_found() {
     let one = vec![commit("m", 0, 1, Outcome::Acked(()))];
-    assert_finds(&grouped(one.clone(), vec![standing(10, 2)]), &drained(4), Rule::PositionIsReal);
+    assert_finds(
+        &grouped(one.clone(), vec![standing(10, 2)]),
+        &drained(4),
+        Rule::PositionIsReal,
+    );
     assert_finds(
         &grouped(vec![commit("m", 0, 2, refused())], vec![standing(10, 2)]),
         &end(LOG),
         Rule::PositionIsReal,
     );
-    assert_finds(&grouped(one.clone(), vec![]), &drained(7), Rule::PositionIsReal);
+    assert_finds(
+        &grouped(one.clone(), vec![]),
+        &drained(7),
+        Rule::PositionIsReal,
+    );
     let mut skipped = grouped(one, vec![]);
     skipped.reads.last_mut().unwrap().records.truncate(3);
     assert_right(&skipped, &drained(2));
@@ -250,19 +353,36 @@ fn an_invented_position_and_skipped_records_are_found() {
 }
 
 fn change(began: Ms, change: Change, outcome: Outcome<()>) -> AdminChange {
-    AdminChange { topic: "a".to_owned(), change, via: 1, span: span(began), outcome }
+    AdminChange {
+        topic: "a".to_owned(),
+        change,
+        via: 1,
+        span: span(began),
+        outcome,
+    }
 }
 
 fn with_topic(mark: Option<u64>, replicas: &[u32]) -> Ending {
     let replicas = replicas.iter().copied().collect::<BTreeSet<_>>();
-    let topic = TopicEnding { mark, replicas, ..TopicEnding::default() };
-    Ending { topics: BTreeMap::from([("a".to_owned(), topic)]), ..Ending::default() }
+    let topic = TopicEnding {
+        mark,
+        replicas,
+        ..TopicEnding::default()
+    };
+    Ending {
+        topics: BTreeMap::from([("a".to_owned(), topic)]),
+        ..Ending::default()
+    }
 }
 
 fn changed(changes: &[(Change, Outcome<()>)]) -> History {
-    let changes =
-        (0..).zip(changes).map(|(at, (what, outcome))| change(at * 10, what.clone(), outcome.clone()));
-    History { changes: changes.collect(), ..History::default() }
+    let changes = (0..)
+        .zip(changes)
+        .map(|(at, (what, outcome))| change(at * 10, what.clone(), outcome.clone()));
+    History {
+        changes: changes.collect(),
+        ..History::default()
+    }
 }
 
 #[test]
@@ -288,7 +408,11 @@ fn changes_that_were_acknowledged_are_there_and_refused_ones_are_not() {
     let deleted = changed(&[(Change::Create, acked()), (Change::Delete, acked())]);
     assert_right(&deleted, &Ending::default());
     assert_finds(&deleted, &with_topic(None, &[]), Rule::ChangeIsKept);
-    assert_finds(&changed(&[(Change::Create, refused())]), &with_topic(None, &[]), Rule::ChangeIsKept);
+    assert_finds(
+        &changed(&[(Change::Create, refused())]),
+        &with_topic(None, &[]),
+        Rule::ChangeIsKept,
+    );
 }
 
 #[test]
@@ -300,7 +424,10 @@ fn brokers_that_were_drained_hold_nothing_and_others_hold_it_instead() {
         (Change::AddReplica(3), acked()),
         (Change::AddReplica(5), acked()),
     ];
-    let drained = History { drained: BTreeSet::from([5]), ..changed(&changes) };
+    let drained = History {
+        drained: BTreeSet::from([5]),
+        ..changed(&changes)
+    };
     for right in [&[1, 2, 3][..], &[2, 3, 4]] {
         assert_right(&drained, &with_topic(None, right));
     }
@@ -325,7 +452,10 @@ fn a_change_of_unknown_outcome_may_come_at_any_time_or_never() {
 #[test]
 fn a_topic_that_exists_is_not_denied() {
     let not_found = || Outcome::Refused("TOPIC_NOT_FOUND".to_owned());
-    let denied = changed(&[(Change::Create, Outcome::Acked(())), (Change::Mark(1), not_found())]);
+    let denied = changed(&[
+        (Change::Create, Outcome::Acked(())),
+        (Change::Mark(1), not_found()),
+    ]);
     assert_finds(&denied, &with_topic(None, &[]), Rule::ChangeIsKept);
     let gone = changed(&[
         (Change::Create, Outcome::Acked(())),
@@ -336,7 +466,10 @@ fn a_topic_that_exists_is_not_denied() {
     let mut publishes = changed(&[(Change::Create, Outcome::Acked(()))]);
     let place = Place::of("a", 0);
     let refused = Outcome::Refused("503 TOPIC_NOT_FOUND".to_owned());
-    publishes.publishes.push(Publish { place, ..publish(0, 50, &["v"], refused) });
+    publishes.publishes.push(Publish {
+        place,
+        ..publish(0, 50, &["v"], refused)
+    });
     assert_finds(&publishes, &with_topic(None, &[]), Rule::ChangeIsKept);
 }
 
@@ -351,7 +484,10 @@ fn records_of_a_deleted_topic_may_go_but_not_come_back() {
         ..History::default()
     };
     for (at, what) in [(20, Change::Delete), (30, Change::Create)] {
-        history.changes.push(AdminChange { topic: "t".to_owned(), ..change(at, what, Outcome::Acked(())) });
+        history.changes.push(AdminChange {
+            topic: "t".to_owned(),
+            ..change(at, what, Outcome::Acked(()))
+        });
     }
     assert_right(&history, &end(&["new"]));
     assert_right(&history, &end(&["new", "between"]));
@@ -371,6 +507,8 @@ fn two_controllers_of_one_epoch_are_found() {
 #[test]
 fn what_an_observer_noticed_is_reported() {
     let mut history = history();
-    history.noticed.push(Violation::of(Rule::NoAlarm, "broker 1 panicked"));
+    history
+        .noticed
+        .push(Violation::of(Rule::NoAlarm, "broker 1 panicked"));
     assert_finds(&history, &end(LOG), Rule::NoAlarm);
 }

@@ -11,11 +11,17 @@ pub(super) const DEAD: &str = ".dead";
 pub(super) fn check(history: &History, ending: &Ending) -> Vec<Violation> {
     let mut of_record: BTreeMap<(&str, &Place, u64), Vec<&Handling>> = BTreeMap::new();
     for one in &history.handled {
-        of_record.entry((&one.group, &one.place, one.offset)).or_default().push(one);
+        of_record
+            .entry((&one.group, &one.place, one.offset))
+            .or_default()
+            .push(one);
     }
     let mut broken = came_again(&of_record);
     for ((group, place), position) in &ending.positions {
-        let end = ending.topics.get(&place.topic).and_then(|topic| topic.partitions.get(&place.partition));
+        let end = ending
+            .topics
+            .get(&place.topic)
+            .and_then(|topic| topic.partitions.get(&place.partition));
         let (Some(end), true) = (end, history.handled.iter().any(|one| one.group == *group)) else {
             continue;
         };
@@ -25,11 +31,17 @@ pub(super) fn check(history: &History, ending: &Ending) -> Vec<Violation> {
             .log()
             .iter()
             .filter(|record| {
-                record.offset < behind && !record.value.as_str().is_some_and(|value| dead.contains(value))
+                record.offset < behind
+                    && !record
+                        .value
+                        .as_str()
+                        .is_some_and(|value| dead.contains(value))
             })
             .map(|record| record.offset)
             .filter(|offset| {
-                !of_record.get(&(group.as_str(), place, *offset)).is_some_and(|all| may_be_done(all))
+                !of_record
+                    .get(&(group.as_str(), place, *offset))
+                    .is_some_and(|all| may_be_done(all))
             })
             .collect();
         if let Some(first) = lost.first() {
@@ -46,7 +58,9 @@ pub(super) fn check(history: &History, ending: &Ending) -> Vec<Violation> {
 fn may_be_done(all: &[&Handling]) -> bool {
     let done = |one: &&Handling| {
         let said = one.said.as_ref();
-        said.is_some_and(|said| said.what == Saying::Done && !matches!(said.outcome, Outcome::Refused(_)))
+        said.is_some_and(|said| {
+            said.what == Saying::Done && !matches!(said.outcome, Outcome::Refused(_))
+        })
     };
     all.iter().any(done)
 }
@@ -54,7 +68,9 @@ fn may_be_done(all: &[&Handling]) -> bool {
 fn dead_letters<'a>(ending: &'a Ending, topic: &str) -> BTreeSet<&'a str> {
     let dead = ending.topics.get(&format!("{topic}{DEAD}"));
     let logs = dead.into_iter().flat_map(|topic| topic.partitions.values());
-    logs.flat_map(|end| end.log()).filter_map(|record| record.value.as_str()).collect()
+    logs.flat_map(|end| end.log())
+        .filter_map(|record| record.value.as_str())
+        .collect()
 }
 
 /// A record that a worker finished, and was told so, is never handed out again.
@@ -65,7 +81,9 @@ fn came_again(of_record: &BTreeMap<(&str, &Place, u64), Vec<&Handling>>) -> Vec<
     };
     let mut broken = Vec::new();
     for ((group, place, offset), all) in of_record {
-        let Some(ended) = all.iter().filter_map(ended).min() else { continue };
+        let Some(ended) = all.iter().filter_map(ended).min() else {
+            continue;
+        };
         if let Some(again) = all.iter().find(|one| one.taken.began > ended) {
             let at = again.taken.began;
             let what = format!(

@@ -10,27 +10,56 @@ use pubsub_core::invariants::Invariant;
 /// B1 or B2.
 pub(super) fn check(before: &Image, image: &Image) -> Checked {
     let is_whole = |entry: &PartitionEntry| {
-        entry.replicas.iter().all(|id| entry.isr.contains(id) || entry.adding.contains(id))
+        entry
+            .replicas
+            .iter()
+            .all(|id| entry.isr.contains(id) || entry.adding.contains(id))
     };
     let is_healthy = || {
-        image.brokers.iter().all(|(id, entry)| entry.draining || image.is_alive(*id))
+        image
+            .brokers
+            .iter()
+            .all(|(id, entry)| entry.draining || image.is_alive(*id))
             && image.partitions().all(|(.., entry)| is_whole(entry))
     };
     for (at, _, entry) in image.partitions() {
-        ensure(entry.replicas.iter().all(|id| image.brokers.contains_key(id)), Invariant::B2, || {
-            format!("{} has a replica of {at} on a forgotten broker: {entry:?}", image.at)
-        })?;
-        let Some(old) = before.partition(at) else { continue };
-        let Some(planned) = old.placement.planned() else { continue };
-        // A drain or a request may begin the same move, but ends the plan in another way.
-        let is_planned = image.balancing == before.balancing && entry.placement == Default::default();
-        if is_planned && !entry.adding.is_empty() && !old.is_moving() && entry.replicas.starts_with(planned) {
-            ensure(is_healthy() && entry.adding.len() >= entry.removing.len(), Invariant::B1, || {
+        ensure(
+            entry
+                .replicas
+                .iter()
+                .all(|id| image.brokers.contains_key(id)),
+            Invariant::B2,
+            || {
                 format!(
-                    "{} moves {at} in a cluster that is not healthy, or drops a replica: {entry:?}",
+                    "{} has a replica of {at} on a forgotten broker: {entry:?}",
                     image.at
                 )
-            })?;
+            },
+        )?;
+        let Some(old) = before.partition(at) else {
+            continue;
+        };
+        let Some(planned) = old.placement.planned() else {
+            continue;
+        };
+        // A drain or a request may begin the same move, but ends the plan in another way.
+        let is_planned =
+            image.balancing == before.balancing && entry.placement == Default::default();
+        if is_planned
+            && !entry.adding.is_empty()
+            && !old.is_moving()
+            && entry.replicas.starts_with(planned)
+        {
+            ensure(
+                is_healthy() && entry.adding.len() >= entry.removing.len(),
+                Invariant::B1,
+                || {
+                    format!(
+                        "{} moves {at} in a cluster that is not healthy, or drops a replica: {entry:?}",
+                        image.at
+                    )
+                },
+            )?;
         }
     }
     Ok(())

@@ -35,13 +35,18 @@ impl GroupChecks {
     /// G1 or G3.
     pub fn committed(&mut self, extended: &Extended) -> Checked {
         for record in extended.batches.iter().flat_map(Batch::records) {
-            let Ok(key) = std::str::from_utf8(record.key.unwrap_or_default()) else { continue };
-            let value = (record.kind != ValueKind::None).then(|| serde_json::from_slice(record.value).ok());
+            let Ok(key) = std::str::from_utf8(record.key.unwrap_or_default()) else {
+                continue;
+            };
+            let value =
+                (record.kind != ValueKind::None).then(|| serde_json::from_slice(record.value).ok());
             if key.starts_with("g/") {
                 self.members(value.flatten().unwrap_or_default())?;
-            } else if let (Some((topic, partition)), Some(Some(value))) =
-                (key.strip_prefix("o/readers/").and_then(|place| place.split_once('/')), value)
-            {
+            } else if let (Some((topic, partition)), Some(Some(value))) = (
+                key.strip_prefix("o/readers/")
+                    .and_then(|place| place.split_once('/')),
+                value,
+            ) {
                 let partition = place(topic, partition);
                 self.position(partition, &value)?;
             }
@@ -53,7 +58,9 @@ impl GroupChecks {
         self.owners.clear();
         if let Some(epoch) = group["group_epoch"].as_u64() {
             let before = std::mem::replace(&mut self.epoch, epoch);
-            ensure(epoch >= before, Invariant::G1, || format!("the group's epoch {before} became {epoch}"))?;
+            ensure(epoch >= before, Invariant::G1, || {
+                format!("the group's epoch {before} became {epoch}")
+            })?;
         }
         for (topic, sharing) in group["topics"].as_object().into_iter().flatten() {
             for partition in 0..sharing["partitions"].as_u64().unwrap_or_default() {
@@ -67,7 +74,10 @@ impl GroupChecks {
             }
             for (name, member) in sharing["members"].as_object().into_iter().flatten() {
                 for (partition, since) in member["assigned"].as_object().into_iter().flatten() {
-                    let owner = Owner { name: name.clone(), since: since.as_u64().unwrap_or_default() };
+                    let owner = Owner {
+                        name: name.clone(),
+                        since: since.as_u64().unwrap_or_default(),
+                    };
                     let other = self.owners.insert(place(topic, partition), owner);
                     ensure(other.is_none(), Invariant::G1, || {
                         format!("{name} and {other:?} own partition {partition}: {group}")
@@ -112,9 +122,9 @@ impl GroupChecks {
             format!("{offset} of partition {partition} was acknowledged, {position} is committed")
         })?;
         let taken = self.commits.get(&(partition, offset)).into_iter().flatten();
-        let own = taken
-            .clone()
-            .any(|(owner, epoch)| owner.name == name && (owner.since..=*epoch).contains(&member_epoch));
+        let own = taken.clone().any(|(owner, epoch)| {
+            owner.name == name && (owner.since..=*epoch).contains(&member_epoch)
+        });
         ensure(own, Invariant::G1, || {
             let taken: Vec<_> = taken.collect();
             format!(
@@ -126,5 +136,8 @@ impl GroupChecks {
 
 fn place(topic: &str, partition: &str) -> TopicPartition {
     let topic = TopicId(topic.parse().expect("group records name topics by id"));
-    TopicPartition { topic, partition: partition.parse().expect("a partition number") }
+    TopicPartition {
+        topic,
+        partition: partition.parse().expect("a partition number"),
+    }
 }

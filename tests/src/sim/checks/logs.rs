@@ -31,8 +31,12 @@ impl Known {
     }
 
     fn range(&self, from: Offset, end: Offset) -> &[Batch] {
-        let first = self.committed.partition_point(|batch| batch.end_offset() <= from);
-        let last = self.committed.partition_point(|batch| batch.base_offset() < end);
+        let first = self
+            .committed
+            .partition_point(|batch| batch.end_offset() <= from);
+        let last = self
+            .committed
+            .partition_point(|batch| batch.base_offset() < end);
         &self.committed[first.min(last)..last]
     }
 }
@@ -69,18 +73,28 @@ pub struct Extended {
 impl LogChecks {
     /// Returns the committed batches of a partition in `[from, end)`.
     pub fn committed(&self, partition: TopicPartition, from: Offset, end: Offset) -> &[Batch] {
-        self.partitions.get(&partition).map_or(&[], |known| known.range(from, end))
+        self.partitions
+            .get(&partition)
+            .map_or(&[], |known| known.range(from, end))
     }
 
     /// Returns which publish is committed at an offset.
     pub fn publish_at(&self, partition: TopicPartition, offset: Offset) -> Option<u64> {
-        let batch = self.committed(partition, offset, offset + 1).first().filter(|batch| batch.is_plain())?;
-        batch.records().find(|record| record.offset == offset).and_then(|record| ticket_of(record.value))
+        let batch = self
+            .committed(partition, offset, offset + 1)
+            .first()
+            .filter(|batch| batch.is_plain())?;
+        batch
+            .records()
+            .find(|record| record.offset == offset)
+            .and_then(|record| ticket_of(record.value))
     }
 
     /// Returns below which offset records of a partition may be deleted.
     pub fn start(&self, partition: TopicPartition) -> Offset {
-        self.partitions.get(&partition).map_or(0, |known| known.start)
+        self.partitions
+            .get(&partition)
+            .map_or(0, |known| known.start)
     }
 
     /// Returns the end of the committed records of a partition.
@@ -90,7 +104,11 @@ impl LogChecks {
 
     /// Returns the number of committed batches of all partitions.
     pub fn committed_batches(&self) -> u64 {
-        let count: usize = self.partitions.values().map(|known| known.committed.len()).sum();
+        let count: usize = self
+            .partitions
+            .values()
+            .map(|known| known.committed.len())
+            .sum();
         u64::try_from(count).expect("a count fits 64 bits")
     }
 
@@ -115,24 +133,37 @@ impl LogChecks {
 
     /// Notes the loss of a broker's volume, with all that was or should have been on it.
     pub fn volume_lost(&mut self, broker: BrokerId, disk: &Disk, image: Option<&Image>) {
-        let mut lost: BTreeSet<_> = disk.written.keys().chain(disk.durable.keys()).copied().collect();
-        let placed =
-            image.into_iter().flat_map(partitions).filter(|(_, _, entry)| entry.replicas.contains(&broker));
+        let mut lost: BTreeSet<_> = disk
+            .written
+            .keys()
+            .chain(disk.durable.keys())
+            .copied()
+            .collect();
+        let placed = image
+            .into_iter()
+            .flat_map(partitions)
+            .filter(|(_, _, entry)| entry.replicas.contains(&broker));
         lost.extend(placed.map(|(partition, _, _)| partition));
-        let floors: BTreeMap<_, _> =
-            image.into_iter().flat_map(partitions).map(|(partition, floor, _)| (partition, floor)).collect();
+        let floors: BTreeMap<_, _> = image
+            .into_iter()
+            .flat_map(partitions)
+            .map(|(partition, floor, _)| (partition, floor))
+            .collect();
         for partition in lost {
             let known = self.partitions.entry(partition).or_default();
             known.losses += 1;
             // The floor may rise later, over what is lost by now.
-            known.excused |= floors.get(&partition).is_some_and(|floor| known.losses >= *floor);
+            known.excused |= floors
+                .get(&partition)
+                .is_some_and(|floor| known.losses >= *floor);
         }
         self.process_gone(broker);
     }
 
     /// Notes that a volume is an older copy of itself now: what was seen on it is to be looked at again.
     pub fn rolled_back(&mut self, broker: BrokerId, storage: StorageId) {
-        self.durable.retain(|(id, volume, _), _| (*id, *volume) != (broker, storage));
+        self.durable
+            .retain(|(id, volume, _), _| (*id, *volume) != (broker, storage));
     }
 
     /// Notes that a process ended: nothing that it showed binds the next one.
@@ -170,11 +201,15 @@ impl LogChecks {
             Invariant::T1,
             || format!("broker {broker} wrote {write:?}: start <= watermark <= end does not hold"),
         )?;
-        let Some(to) = write.truncate_to else { return Ok(()) };
+        let Some(to) = write.truncate_to else {
+            return Ok(());
+        };
         if let Some(verified) = self.durable.get_mut(&key) {
             *verified = to.min(*verified);
         }
-        let Some(shown) = self.shown.get_mut(&(broker, write.partition)) else { return Ok(()) };
+        let Some(shown) = self.shown.get_mut(&(broker, write.partition)) else {
+            return Ok(());
+        };
         shown.verified = to.min(shown.verified);
         ensure(to >= shown.high_watermark, Invariant::R5, || {
             format!(
@@ -197,29 +232,46 @@ impl LogChecks {
         log: &Log,
     ) -> Result<Option<Extended>, super::Broken> {
         let known = self.partitions.entry(partition).or_default();
-        let before = self.shown.get(&(broker, partition)).filter(|shown| shown.process == process).copied();
+        let before = self
+            .shown
+            .get(&(broker, partition))
+            .filter(|shown| shown.process == process)
+            .copied();
         let says = || format!("broker {broker} on {partition}: {view:?} after {before:?}");
         if let Some(before) = before.filter(|before| before.epoch == view.leader_epoch) {
-            ensure(view.high_watermark >= before.high_watermark, Invariant::R3, says)?;
+            ensure(
+                view.high_watermark >= before.high_watermark,
+                Invariant::R3,
+                says,
+            )?;
             let led = before.role == Role::Leader && view.role == Role::Leader;
             ensure(!led || view.log_end >= before.log_end, Invariant::R3, says)?;
         }
         let mut verified = before.map_or(0, |before| before.verified);
         if view.role == Role::Leader {
             known.start = known.start.max(view.log_start);
-            let first = *known.leaders.entry(view.leader_epoch).or_insert((broker, process));
+            let first = *known
+                .leaders
+                .entry(view.leader_epoch)
+                .or_insert((broker, process));
             ensure(first == (broker, process), Invariant::R4, || {
                 format!("{}; led by broker {} before", says(), first.0)
             })?;
-            let newest = known.leaders.last_key_value().is_some_and(|(epoch, _)| *epoch == view.leader_epoch);
+            let newest = known
+                .leaders
+                .last_key_value()
+                .is_some_and(|(epoch, _)| *epoch == view.leader_epoch);
             if newest
-                && before
-                    .is_none_or(|before| before.role != Role::Leader || before.epoch != view.leader_epoch)
+                && before.is_none_or(|before| {
+                    before.role != Role::Leader || before.epoch != view.leader_epoch
+                })
             {
                 matches(known, log, verified, known.end()).map_err(|why| {
                     (
                         Invariant::R1,
-                        format!("the new leader {broker} of {partition} lacks committed records: {why}"),
+                        format!(
+                            "the new leader {broker} of {partition} lacks committed records: {why}"
+                        ),
                     )
                 })?;
             }
@@ -231,11 +283,15 @@ impl LogChecks {
         verified = verified.max(reached);
         let mut extended = None;
         if view.high_watermark > end {
-            ensure(view.role == Role::Leader, Invariant::R6, || format!("{}; committed end {end}", says()))?;
+            ensure(view.role == Role::Leader, Invariant::R6, || {
+                format!("{}; committed end {end}", says())
+            })?;
             let batches = log.range(end, view.high_watermark).to_vec();
             let complete = batches.last().map(Batch::end_offset) == Some(view.high_watermark)
                 && batches.first().map(Batch::base_offset) == Some(end);
-            ensure(complete, Invariant::R1, || format!("{}: commits what it has not written", says()))?;
+            ensure(complete, Invariant::R1, || {
+                format!("{}: commits what it has not written", says())
+            })?;
             known.committed.extend(batches.iter().cloned());
             verified = view.high_watermark;
             extended = Some(Extended { partition, batches });
@@ -268,8 +324,13 @@ impl LogChecks {
         partition: TopicPartition,
         disk: &Disk,
     ) -> Checked {
-        let Some(known) = self.partitions.get(&partition) else { return Ok(()) };
-        let verified = self.durable.entry((broker, storage, partition)).or_default();
+        let Some(known) = self.partitions.get(&partition) else {
+            return Ok(());
+        };
+        let verified = self
+            .durable
+            .entry((broker, storage, partition))
+            .or_default();
         let end = known.end();
         if *verified >= end {
             return Ok(());
@@ -279,7 +340,9 @@ impl LogChecks {
         matches(known, log, *verified, end).map_err(|why| {
             (
                 Invariant::R1,
-                format!("broker {broker} is in sync on {partition} without its committed records: {why}"),
+                format!(
+                    "broker {broker} is in sync on {partition} without its committed records: {why}"
+                ),
             )
         })?;
         *verified = end;
@@ -288,7 +351,11 @@ impl LogChecks {
 
     /// Returns the leader of the newest epoch of a partition: broker and process.
     pub fn newest_leader(&self, partition: TopicPartition) -> Option<(BrokerId, u64)> {
-        self.partitions.get(&partition)?.leaders.last_key_value().map(|(_, leader)| *leader)
+        self.partitions
+            .get(&partition)?
+            .leaders
+            .last_key_value()
+            .map(|(_, leader)| *leader)
     }
 
     /// Checks that the newest leader has what was just committed (R1): an older one may still commit what it has.
@@ -296,8 +363,9 @@ impl LogChecks {
     /// # Errors
     /// R1.
     pub fn leader_has(&self, partition: TopicPartition, batches: &[Batch], log: &Log) -> Checked {
-        let held =
-            batches.iter().all(|batch| log.range(batch.base_offset(), batch.end_offset()) == [batch.clone()]);
+        let held = batches
+            .iter()
+            .all(|batch| log.range(batch.base_offset(), batch.end_offset()) == [batch.clone()]);
         ensure(held, Invariant::R1, || {
             format!("records committed on {partition} are not on its newest leader")
         })
@@ -308,10 +376,14 @@ impl LogChecks {
     /// # Errors
     /// R6.
     pub fn read(&self, partition: TopicPartition, from: Offset, batches: &[Batch]) -> Checked {
-        let Some(last) = batches.last() else { return Ok(()) };
+        let Some(last) = batches.last() else {
+            return Ok(());
+        };
         let committed = self.committed(partition, from, last.end_offset());
         ensure(committed == batches, Invariant::R6, || {
-            format!("a reader of {partition} at {from} got {batches:?}, committed are {committed:?}")
+            format!(
+                "a reader of {partition} at {from} got {batches:?}, committed are {committed:?}"
+            )
         })
     }
 }
@@ -319,9 +391,20 @@ impl LogChecks {
 /// Returns the partitions of an image with their topics' `min_isr`.
 pub fn partitions(image: &Image) -> impl Iterator<Item = (TopicPartition, u32, &PartitionEntry)> {
     image.topics.iter().flat_map(|(topic, entry)| {
-        entry.partitions.iter().zip(0_u32..).map(|(partition, index)| {
-            (TopicPartition { topic: *topic, partition: index }, partition.floor(&entry.config), partition)
-        })
+        entry
+            .partitions
+            .iter()
+            .zip(0_u32..)
+            .map(|(partition, index)| {
+                (
+                    TopicPartition {
+                        topic: *topic,
+                        partition: index,
+                    },
+                    partition.floor(&entry.config),
+                    partition,
+                )
+            })
     })
 }
 
@@ -341,7 +424,10 @@ fn matches(known: &Known, log: &Log, from: Offset, end: Offset) -> Result<(), St
     if wanted == found {
         return Ok(());
     }
-    let at = wanted.iter().zip(found).find(|(wanted, found)| wanted != found);
+    let at = wanted
+        .iter()
+        .zip(found)
+        .find(|(wanted, found)| wanted != found);
     Err(format!(
         "in {from}..{end} {} batches are committed, {} are here, first difference {at:?}",
         wanted.len(),

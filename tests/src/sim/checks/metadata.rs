@@ -61,7 +61,8 @@ impl MetadataChecks {
 
     /// Returns whether a settled image deleted the topic.
     pub fn is_tombstoned(&self, topic: TopicId) -> bool {
-        self.newest().is_some_and(|image| image.tombstones.contains_key(&topic))
+        self.newest()
+            .is_some_and(|image| image.tombstones.contains_key(&topic))
     }
 
     /// Notes the loss of a volume: what was only there is not there any more.
@@ -71,7 +72,10 @@ impl MetadataChecks {
 
     /// Notes an image that arrived in a grant: the candidate may build on it.
     pub fn offered(&mut self, process: u64, image: &Arc<Image>) {
-        self.adoptable.entry(process).or_default().insert(image.at, image.hash);
+        self.adoptable
+            .entry(process)
+            .or_default()
+            .insert(image.at, image.hash);
     }
 
     /// Checks what a broker is about to sync against what it had synced (E2), and counts the acceptance (M1).
@@ -87,19 +91,26 @@ impl MetadataChecks {
         volumes_lost: bool,
     ) -> Result<bool, Broken> {
         let who = (new.broker_id, new.storage_id);
-        ensure(old.storage_id == new.storage_id && old.boot == new.boot, Invariant::E2, || {
-            format!("broker {} changed its volume or boot in a write", who.0)
-        })?;
+        ensure(
+            old.storage_id == new.storage_id && old.boot == new.boot,
+            Invariant::E2,
+            || format!("broker {} changed its volume or boot in a write", who.0),
+        )?;
         ensure(new.epoch >= old.epoch, Invariant::E2, || {
-            format!("broker {} went back from epoch {} to {}", who.0, old.epoch, new.epoch)
+            format!(
+                "broker {} went back from epoch {} to {}",
+                who.0, old.epoch, new.epoch
+            )
         })?;
         if new.epoch > old.epoch {
             // Only what this epoch's grants bring counts for a new candidacy.
             self.adoptable.remove(&process);
         }
-        ensure(old.cluster_id.is_none() || old.cluster_id == new.cluster_id, Invariant::M1, || {
-            format!("broker {} moved to another cluster", who.0)
-        })?;
+        ensure(
+            old.cluster_id.is_none() || old.cluster_id == new.cluster_id,
+            Invariant::M1,
+            || format!("broker {} moved to another cluster", who.0),
+        )?;
         if let Some(cluster) = new.cluster_id {
             self.clusters.insert(who, cluster);
             let other = self.clusters.values().find(|other| **other != cluster);
@@ -109,18 +120,26 @@ impl MetadataChecks {
         }
         let before = old.accepted.as_ref().map(|image| (image.at, image.hash));
         let Some(image) = &new.accepted else {
-            return ensure(before.is_none(), Invariant::E2, || format!("broker {} forgot its image", who.0))
-                .map(|()| false);
+            return ensure(before.is_none(), Invariant::E2, || {
+                format!("broker {} forgot its image", who.0)
+            })
+            .map(|()| false);
         };
         if before == Some((image.at, image.hash)) {
             return Ok(false);
         }
         let at_before = before.map(|(at, _)| at).unwrap_or_default();
         ensure(image.at > at_before, Invariant::E2, || {
-            format!("broker {} went back from image {at_before} to {}", who.0, image.at)
+            format!(
+                "broker {} went back from image {at_before} to {}",
+                who.0, image.at
+            )
         })?;
         ensure(image.at.epoch <= new.epoch, Invariant::E2, || {
-            format!("broker {} accepted {} at epoch {}", who.0, image.at, new.epoch)
+            format!(
+                "broker {} accepted {} at epoch {}",
+                who.0, image.at, new.epoch
+            )
         })?;
         self.note_image(process, old, new, image)?;
         if image.at.epoch != new.epoch {
@@ -132,16 +151,25 @@ impl MetadataChecks {
     /// Notes an image that a broker holds; if it is a new one, its proposer must be the one broker of its epoch.
     fn note_image(&mut self, process: u64, old: &Hard, new: &Hard, image: &Arc<Image>) -> Checked {
         let there = *self.places.entry(image.at).or_insert(image.hash);
-        ensure(there == image.hash, Invariant::M1, || format!("two different images at {}", image.at))?;
+        ensure(there == image.hash, Invariant::M1, || {
+            format!("two different images at {}", image.at)
+        })?;
         if self.proposed.contains_key(&image.hash) {
             return Ok(());
         }
         ensure(image.at.epoch == new.epoch, Invariant::M1, || {
-            format!("broker {} holds {} that nobody proposed", new.broker_id, image.at)
+            format!(
+                "broker {} holds {} that nobody proposed",
+                new.broker_id, image.at
+            )
         })?;
         self.proposes(new.broker_id, process, image.at.epoch)?;
         let parent = self.parent_of(process, old, image)?;
-        let proposed = Proposed { image: image.clone(), parent, accepted_by: BTreeSet::new() };
+        let proposed = Proposed {
+            image: image.clone(),
+            parent,
+            accepted_by: BTreeSet::new(),
+        };
         self.proposed.insert(image.hash, proposed);
         Ok(())
     }
@@ -153,23 +181,35 @@ impl MetadataChecks {
     pub fn proposes(&mut self, broker: BrokerId, process: u64, epoch: ControllerEpoch) -> Checked {
         let first = *self.proposers.entry(epoch).or_insert((broker, process));
         ensure(first == (broker, process), Invariant::E1, || {
-            format!("two controllers in epoch {epoch}: broker {} and broker {broker}", first.0)
+            format!(
+                "two controllers in epoch {epoch}: broker {} and broker {broker}",
+                first.0
+            )
         })
     }
 
     /// Finds what a new image was built on: the proposer's own image, or one that a grant brought.
-    fn parent_of(&mut self, process: u64, old: &Hard, image: &Image) -> Result<Option<ImageHash>, Broken> {
+    fn parent_of(
+        &mut self,
+        process: u64,
+        old: &Hard,
+        image: &Image,
+    ) -> Result<Option<ImageHash>, Broken> {
         if image.at.version == 1 {
             return Ok(None);
         }
         let mut candidates = self.adoptable.get(&process).cloned().unwrap_or_default();
         candidates.extend(old.accepted.as_ref().map(|own| (own.at, own.hash)));
-        let parent = candidates.iter().rev().find(|(at, _)| at.version + 1 == image.at.version);
+        let parent = candidates
+            .iter()
+            .rev()
+            .find(|(at, _)| at.version + 1 == image.at.version);
         match parent {
             Some((_, hash)) => Ok(Some(*hash)),
-            None => {
-                Err((Invariant::M1, format!("nobody told the proposer of {} what to build on", image.at)))
-            }
+            None => Err((
+                Invariant::M1,
+                format!("nobody told the proposer of {} what to build on", image.at),
+            )),
         }
     }
 
@@ -179,12 +219,21 @@ impl MetadataChecks {
         image: &Arc<Image>,
         volumes_lost: bool,
     ) -> Result<bool, Broken> {
-        let Some(proposed) = self.proposed.get_mut(&image.hash) else { return Ok(false) };
+        let Some(proposed) = self.proposed.get_mut(&image.hash) else {
+            return Ok(false);
+        };
         proposed.accepted_by.insert(who);
         let voters = &image.voters;
-        let votes =
-            proposed.accepted_by.iter().filter(|(id, storage)| voters.get(id) == Some(storage)).count();
-        if votes * 2 <= voters.len() { Ok(false) } else { self.settle(image.hash, volumes_lost) }
+        let votes = proposed
+            .accepted_by
+            .iter()
+            .filter(|(id, storage)| voters.get(id) == Some(storage))
+            .count();
+        if votes * 2 <= voters.len() {
+            Ok(false)
+        } else {
+            self.settle(image.hash, volumes_lost)
+        }
     }
 
     /// Puts an image and its ancestors onto the chain (M1). Returns whether the chain grew.
@@ -193,12 +242,17 @@ impl MetadataChecks {
         let mut path = Vec::new();
         let mut next = Some(hash);
         while let Some(hash) = next {
-            let Some(proposed) = self.proposed.get(&hash) else { break };
+            let Some(proposed) = self.proposed.get(&hash) else {
+                break;
+            };
             let image = &proposed.image;
             if image.at.version <= top {
                 let there = &self.settled[&image.at.version];
                 ensure(there.hash == hash, Invariant::M1, || {
-                    format!("the committed image {} was lost: {} is chosen beside it", there.at, image.at)
+                    format!(
+                        "the committed image {} was lost: {} is chosen beside it",
+                        there.at, image.at
+                    )
                 })?;
                 break;
             }
@@ -213,7 +267,8 @@ impl MetadataChecks {
         for image in path.into_iter().rev() {
             self.check_topics(&image)?;
             Self::check_partitions(&image, volumes_lost)?;
-            self.newest().map_or(Ok(()), |before| super::balance::check(before, &image))?;
+            self.newest()
+                .map_or(Ok(()), |before| super::balance::check(before, &image))?;
             self.settled.insert(image.at.version, image);
         }
         Ok(grew)
@@ -223,14 +278,30 @@ impl MetadataChecks {
     /// adds may still be catching up, also where the minimum was raised with their number.
     fn check_partitions(image: &Image, volumes_lost: bool) -> Checked {
         for (partition, min_isr, entry) in super::logs::partitions(image) {
-            ensure(entry.leader.is_none_or(|leader| entry.isr.contains(&leader)), Invariant::R1, || {
-                format!("{} gives {partition} to a replica that is not in sync: {entry:?}", image.at)
-            })?;
+            ensure(
+                entry
+                    .leader
+                    .is_none_or(|leader| entry.isr.contains(&leader)),
+                Invariant::R1,
+                || {
+                    format!(
+                        "{} gives {partition} to a replica that is not in sync: {entry:?}",
+                        image.at
+                    )
+                },
+            )?;
             let there = entry.replicas.len() - entry.adding.len();
             let floor = there.min(usize::try_from(min_isr).expect("a small number"));
-            ensure(volumes_lost || entry.isr.len() >= floor, Invariant::R1, || {
-                format!("{} leaves {partition} fewer than {floor} in-sync replicas: {entry:?}", image.at)
-            })?;
+            ensure(
+                volumes_lost || entry.isr.len() >= floor,
+                Invariant::R1,
+                || {
+                    format!(
+                        "{} leaves {partition} fewer than {floor} in-sync replicas: {entry:?}",
+                        image.at
+                    )
+                },
+            )?;
         }
         Ok(())
     }
@@ -239,16 +310,28 @@ impl MetadataChecks {
     fn check_topics(&self, image: &Image) -> Checked {
         for (topic, (at, name)) in &self.created {
             let gone = self.deletes_asked.contains(name) && image.tombstones.contains_key(topic);
-            ensure(image.at < *at || gone || image.topics.contains_key(topic), Invariant::M2, || {
-                format!("topic {topic}, acknowledged at {at}, is missing from {}", image.at)
-            })?;
+            ensure(
+                image.at < *at || gone || image.topics.contains_key(topic),
+                Invariant::M2,
+                || {
+                    format!(
+                        "topic {topic}, acknowledged at {at}, is missing from {}",
+                        image.at
+                    )
+                },
+            )?;
         }
         for (topic, at) in &self.deleted {
-            ensure(image.at < *at || !image.topics.contains_key(topic), Invariant::M2, || {
-                format!("topic {topic}, deleted at {at}, is back in {}", image.at)
-            })?;
+            ensure(
+                image.at < *at || !image.topics.contains_key(topic),
+                Invariant::M2,
+                || format!("topic {topic}, deleted at {at}, is back in {}", image.at),
+            )?;
         }
-        let revenant = self.refused.iter().find(|topic| image.topics.contains_key(topic));
+        let revenant = self
+            .refused
+            .iter()
+            .find(|topic| image.topics.contains_key(topic));
         ensure(revenant.is_none(), Invariant::M2, || {
             format!("a refused topic is in {}: {revenant:?}", image.at)
         })
@@ -263,9 +346,16 @@ impl MetadataChecks {
             format!("broker {broker} applied {} after {before}", image.at)
         })?;
         let there = self.settled.get(&image.at.version);
-        ensure(there.is_some_and(|there| there.hash == image.hash), Invariant::M1, || {
-            format!("broker {broker} applied {}, which is not committed", image.at)
-        })
+        ensure(
+            there.is_some_and(|there| there.hash == image.hash),
+            Invariant::M1,
+            || {
+                format!(
+                    "broker {broker} applied {}, which is not committed",
+                    image.at
+                )
+            },
+        )
     }
 
     /// Checks a control message on its way out against what its sender has synced (E1, E2).
@@ -275,24 +365,45 @@ impl MetadataChecks {
     pub fn sent(&mut self, hard: &Hard, process: u64, to: BrokerId, message: &Message) -> Checked {
         let who = hard.broker_id;
         match message {
-            Message::Grant { epoch, granted: true, .. } => {
+            Message::Grant {
+                epoch,
+                granted: true,
+                ..
+            } => {
                 ensure(hard.epoch >= *epoch, Invariant::E2, || {
                     format!(
                         "broker {who} granted epoch {epoch} to {to} before syncing the promise ({})",
                         hard.epoch
                     )
                 })?;
-                let voter = self.newest().and_then(|image| image.voters.get(&who).copied());
-                ensure(voter.is_none_or(|storage| storage == hard.storage_id), Invariant::E2, || {
-                    format!("broker {who} granted epoch {epoch} with a volume that is not the voter's")
-                })?;
-                let first = *self.grants.entry((who, hard.storage_id, *epoch)).or_insert(to);
-                ensure(first == to || self.proposer(*epoch) == Some(to), Invariant::E2, || {
-                    format!("broker {who} granted epoch {epoch} to both {first} and {to}")
-                })
+                let voter = self
+                    .newest()
+                    .and_then(|image| image.voters.get(&who).copied());
+                ensure(
+                    voter.is_none_or(|storage| storage == hard.storage_id),
+                    Invariant::E2,
+                    || {
+                        format!(
+                            "broker {who} granted epoch {epoch} with a volume that is not the voter's"
+                        )
+                    },
+                )?;
+                let first = *self
+                    .grants
+                    .entry((who, hard.storage_id, *epoch))
+                    .or_insert(to);
+                ensure(
+                    first == to || self.proposer(*epoch) == Some(to),
+                    Invariant::E2,
+                    || format!("broker {who} granted epoch {epoch} to both {first} and {to}"),
+                )
             }
             Message::Accepted { epoch, at, .. } => {
-                let held = hard.accepted.as_ref().map(|image| image.at).unwrap_or_default();
+                let held = hard
+                    .accepted
+                    .as_ref()
+                    .map(|image| image.at)
+                    .unwrap_or_default();
                 ensure(hard.epoch == *epoch && held >= *at, Invariant::E2, || {
                     format!(
                         "broker {who} at epoch {} with {held} synced says it accepted {at} of {epoch}",
@@ -318,7 +429,10 @@ impl MetadataChecks {
     /// E2.
     pub fn follows(&self, hard: &Hard, epoch: ControllerEpoch) -> Checked {
         ensure(epoch >= hard.epoch, Invariant::E2, || {
-            format!("broker {} follows epoch {epoch} after having seen {}", hard.broker_id, hard.epoch)
+            format!(
+                "broker {} follows epoch {epoch} after having seen {}",
+                hard.broker_id, hard.epoch
+            )
         })
     }
 
@@ -327,24 +441,39 @@ impl MetadataChecks {
     /// # Errors
     /// M2.
     pub fn acknowledged(&mut self, outcome: &Outcome, name: &TopicName, deletes: bool) -> Checked {
-        let image = self.settled.get(&outcome.at.version).filter(|image| image.at == outcome.at);
+        let image = self
+            .settled
+            .get(&outcome.at.version)
+            .filter(|image| image.at == outcome.at);
         // Requests that wait for the same commit may undo each other.
         let undone = self.deletes_asked.contains(name);
         let shows = |image: &Arc<Image>| {
             let there = image.topics.contains_key(&outcome.topic);
             let gone = image.tombstones.contains_key(&outcome.topic);
-            if deletes { gone && !there } else { there || (gone && undone) }
+            if deletes {
+                gone && !there
+            } else {
+                there || (gone && undone)
+            }
         };
         ensure(image.is_some_and(shows), Invariant::M2, || {
-            format!("{outcome:?} was acknowledged, but {} is not committed or lacks it", outcome.at)
+            format!(
+                "{outcome:?} was acknowledged, but {} is not committed or lacks it",
+                outcome.at
+            )
         })?;
         if deletes {
             self.deleted.entry(outcome.topic).or_insert(outcome.at);
         } else {
-            self.created.entry(outcome.topic).or_insert_with(|| (outcome.at, name.clone()));
+            self.created
+                .entry(outcome.topic)
+                .or_insert_with(|| (outcome.at, name.clone()));
         }
-        let later: Vec<_> =
-            self.settled.range(outcome.at.version..).map(|(_, image)| image.clone()).collect();
+        let later: Vec<_> = self
+            .settled
+            .range(outcome.at.version..)
+            .map(|(_, image)| image.clone())
+            .collect();
         later.iter().try_for_each(|image| self.check_topics(image))
     }
 
@@ -359,6 +488,7 @@ impl MetadataChecks {
     /// M2 if it is there all the same.
     pub fn refused(&mut self, topic: TopicId) -> Checked {
         self.refused.insert(topic);
-        self.newest().map_or(Ok(()), |image| self.check_topics(image))
+        self.newest()
+            .map_or(Ok(()), |image| self.check_topics(image))
     }
 }

@@ -50,7 +50,8 @@ impl TransactionChecks {
     /// Adds a transaction, and returns its index.
     pub fn begin(&mut self, transaction: Transaction) -> usize {
         let index = self.all.len();
-        self.owners.extend(transaction.values.iter().map(|value| (*value, index)));
+        self.owners
+            .extend(transaction.values.iter().map(|value| (*value, index)));
         self.all.push(transaction);
         index
     }
@@ -61,11 +62,19 @@ impl TransactionChecks {
     /// X1 if nobody asked for the commit, X2 if other evidence contradicts it, X3 if its producer was fenced.
     pub fn ended(&mut self, index: usize, commits: bool, evidence: String) -> Checked {
         let transaction = &mut self.all[index];
-        let before = transaction.result.get_or_insert_with(|| (commits, evidence.clone())).0;
-        let detail = || format!("transaction {index} has commits={commits} by {evidence}: {transaction:?}");
+        let before = transaction
+            .result
+            .get_or_insert_with(|| (commits, evidence.clone()))
+            .0;
+        let detail =
+            || format!("transaction {index} has commits={commits} by {evidence}: {transaction:?}");
         ensure(!commits || !transaction.is_fenced, Invariant::X3, detail)?;
         ensure(before == commits, Invariant::X2, detail)?;
-        ensure(!commits || transaction.asked == Some(true), Invariant::X1, detail)
+        ensure(
+            !commits || transaction.asked == Some(true),
+            Invariant::X1,
+            detail,
+        )
     }
 
     /// Takes newly committed batches.
@@ -74,21 +83,33 @@ impl TransactionChecks {
     /// As [`Self::ended`].
     pub fn committed(&mut self, Extended { partition, batches }: &Extended) -> Checked {
         for batch in batches {
-            let Some((producer, part)) = batch.transaction() else { continue };
+            let Some((producer, part)) = batch.transaction() else {
+                continue;
+            };
             let open = self.open.entry((*partition, producer.id)).or_default();
             if part == Part::Records {
-                let plain = batch.plain_of_kafka(true).expect("the simulator encoded it");
+                let plain = batch
+                    .plain_of_kafka(true)
+                    .expect("the simulator encoded it");
                 let value = plain.records().find_map(|record| ticket_of(record.value));
-                open.push((batch.base_offset(), value.expect("every record has a value")));
+                open.push((
+                    batch.base_offset(),
+                    value.expect("every record has a value"),
+                ));
                 continue;
             }
             let commits = part == Part::Commit;
-            let number = TransactionNumber(batch.producer().map_or(0, |marker| marker.first_sequence));
-            self.markers.insert((*partition, producer.id), (batch.base_offset(), number));
+            let number =
+                TransactionNumber(batch.producer().map_or(0, |marker| marker.first_sequence));
+            self.markers
+                .insert((*partition, producer.id), (batch.base_offset(), number));
             for (offset, value) in std::mem::take(open) {
                 self.decided.insert((*partition, offset), commits);
                 self.committed_values.extend(commits.then_some(value));
-                let evidence = format!("the marker at {} for {offset} of {partition}", batch.base_offset());
+                let evidence = format!(
+                    "the marker at {} for {offset} of {partition}",
+                    batch.base_offset()
+                );
                 self.ended(self.owners[&value], commits, evidence)?;
             }
         }
@@ -96,8 +117,15 @@ impl TransactionChecks {
     }
 
     /// Returns whether a transaction has ended in a partition, and all markers that say so are below `start`.
-    pub fn is_forgotten(&self, at: (TopicPartition, u64), number: TransactionNumber, start: Offset) -> bool {
-        self.markers.get(&at).is_some_and(|(offset, newest)| *offset < start && !number.is_after(*newest))
+    pub fn is_forgotten(
+        &self,
+        at: (TopicPartition, u64),
+        number: TransactionNumber,
+        start: Offset,
+    ) -> bool {
+        self.markers
+            .get(&at)
+            .is_some_and(|(offset, newest)| *offset < start && !number.is_after(*newest))
     }
 
     /// Checks whether a reader of committed records was given a batch or had it hidden.
@@ -107,7 +135,9 @@ impl TransactionChecks {
     pub fn read(&self, partition: TopicPartition, batch: &Batch, is_hidden: bool) -> Checked {
         let is_visible = match batch.transaction() {
             None => Some(true),
-            Some((_, Part::Records)) => self.decided.get(&(partition, batch.base_offset())).copied(),
+            Some((_, Part::Records)) => {
+                self.decided.get(&(partition, batch.base_offset())).copied()
+            }
             Some((_, Part::Commit | Part::Abort)) => Some(false),
         };
         ensure(is_visible == Some(!is_hidden), Invariant::X1, || {
@@ -119,8 +149,14 @@ impl TransactionChecks {
 
     /// Returns the newest transaction of an id that is known to have committed an offset, for each partition.
     pub fn offsets(&self, name: usize) -> BTreeMap<u32, usize> {
-        let committed = self.all.iter().enumerate().filter(|(_, it)| it.name == name && it.has_committed());
-        committed.filter_map(|(index, it)| Some((it.offset_of?, index))).collect()
+        let committed = self
+            .all
+            .iter()
+            .enumerate()
+            .filter(|(_, it)| it.name == name && it.has_committed());
+        committed
+            .filter_map(|(index, it)| Some((it.offset_of?, index)))
+            .collect()
     }
 
     /// Returns how many transactions are known to have committed, or to have aborted.
@@ -137,10 +173,18 @@ impl TransactionChecks {
     /// # Errors
     /// X2.
     pub fn all_kept(&self) -> Checked {
-        self.all.iter().filter(|it| it.has_committed()).try_for_each(|transaction| {
-            let is_whole = transaction.values.iter().all(|value| self.committed_values.contains(value));
-            ensure(is_whole, Invariant::X2, || format!("not all batches of {transaction:?} are committed"))
-        })
+        self.all
+            .iter()
+            .filter(|it| it.has_committed())
+            .try_for_each(|transaction| {
+                let is_whole = transaction
+                    .values
+                    .iter()
+                    .all(|value| self.committed_values.contains(value));
+                ensure(is_whole, Invariant::X2, || {
+                    format!("not all batches of {transaction:?} are committed")
+                })
+            })
     }
 }
 
@@ -171,11 +215,13 @@ pub fn view_matches(view: &ReplicaView, log: &Log) -> Checked {
                 if marker.is_none_or(|(at, _)| at >= view.high_watermark) {
                     stable = stable.min(offset);
                 }
-                open.extend(
-                    marker
-                        .is_none()
-                        .then_some((producer.id, OpenTransaction { producer, first_offset: offset })),
-                );
+                open.extend(marker.is_none().then_some((
+                    producer.id,
+                    OpenTransaction {
+                        producer,
+                        first_offset: offset,
+                    },
+                )));
                 marker.is_some_and(|(_, part)| part == Part::Abort)
             }
             Some((producer, part)) => {
@@ -187,7 +233,11 @@ pub fn view_matches(view: &ReplicaView, log: &Log) -> Checked {
             ensure(view.hides(batch) == is_hidden, Invariant::X5, || {
                 says(format!("{batch:?} should have hidden={is_hidden}"))
             })?;
-            visible_end = if is_hidden { visible_end } else { visible_end.max(batch.end_offset()) };
+            visible_end = if is_hidden {
+                visible_end
+            } else {
+                visible_end.max(batch.end_offset())
+            };
         }
     }
     let is_equal = view.last_stable() == stable

@@ -5,7 +5,9 @@ use super::{LEASE_MS, Member, TIMEOUT_MS, consumer, group};
 use crate::sim::checks::{Checked, ensure};
 use crate::sim::world::World;
 use pubsub_core::control::Ticket;
-use pubsub_core::group::classic::{self, Action, Call, Input, MemberError, Reply, Request, Subscribed};
+use pubsub_core::group::classic::{
+    self, Action, Call, Input, MemberError, Reply, Request, Subscribed,
+};
 use pubsub_core::group::{GroupError, GroupReply, GroupRequest};
 use pubsub_core::ids::{BrokerId, Offset, TopicId, TopicPartition};
 use pubsub_core::invariants::Invariant;
@@ -66,7 +68,10 @@ pub struct KafkaSide {
 impl KafkaSide {
     /// Returns the Kafka client of the consumer with this number, if it has one.
     pub(super) fn client(&self, life: u64) -> Option<Client> {
-        (life % 3 < self.of_three).then(|| Client { cooperative: life % 2 == 1, ..Client::default() })
+        (life % 3 < self.of_three).then(|| Client {
+            cooperative: life % 2 == 1,
+            ..Client::default()
+        })
     }
 }
 
@@ -85,7 +90,9 @@ impl World {
     /// A Kafka consumer joins, sends a heartbeat, reads or commits.
     pub(super) fn kafka_acts(&mut self, which: usize) {
         self.kafka_timeouts();
-        let Some(process) = self.kafka_connection(which) else { return };
+        let Some(process) = self.kafka_connection(which) else {
+            return;
+        };
         let member = &mut self.members.list[which];
         let (id, client) = ((group(), consumer(&member.name)), member.client());
         let request = match (client.generation, self.rng.below(10)) {
@@ -93,7 +100,10 @@ impl World {
             (Some(generation), 0..4)
                 if !client.must_join || (!client.revoked.is_empty() && self.rng.chance(500)) =>
             {
-                Some(Request::Heartbeat { member: id, generation })
+                Some(Request::Heartbeat {
+                    member: id,
+                    generation,
+                })
             }
             (None, _) | (_, 0..4) => self.kafka_join(which, process),
             _ => self.kafka_commit(which),
@@ -106,8 +116,16 @@ impl World {
     /// A Kafka consumer leaves, or dies with a commit in flight.
     pub(super) fn kafka_exits(&mut self, which: usize, leaves: bool) {
         let member = (group(), consumer(&self.members.list[which].name));
-        let request = if leaves { Some(Request::Leave { member }) } else { self.kafka_commit(which) };
-        let delay_ms = if leaves { 0 } else { self.rng.between((1, 15_000)) };
+        let request = if leaves {
+            Some(Request::Leave { member })
+        } else {
+            self.kafka_commit(which)
+        };
+        let delay_ms = if leaves {
+            0
+        } else {
+            self.rng.between((1, 15_000))
+        };
         self.members.list[which].give_up_partitions();
         if let (Some(process), Some(request)) = (self.kafka_connection(which), request) {
             self.kafka_send(which, process, request, delay_ms);
@@ -122,7 +140,8 @@ impl World {
     /// Returns the consumer's broker. It changes brokers when its own is gone, and sometimes without a reason.
     fn kafka_connection(&mut self, which: usize) -> Option<Process> {
         let connected = self.members.list[which].client().connected;
-        let mut connected = connected.filter(|process| self.process_of(process.0) == Some(*process));
+        let mut connected =
+            connected.filter(|process| self.process_of(process.0) == Some(*process));
         if connected.is_none() || self.rng.chance(20) {
             let ids = self.ids();
             connected = self.rng.pick(&ids).and_then(|id| self.process_of(id));
@@ -136,13 +155,27 @@ impl World {
         let member = &mut self.members.list[which];
         let client = member.client();
         // A broker that does not know a member cannot protect what it keeps reading, so it joins as an eager one does.
-        let is_known = client.joined.is_some_and(|(at, since)| at == process && now < since + 50_000);
-        let (keeps, revoked) = (client.cooperative && is_known, std::mem::take(&mut client.revoked));
+        let is_known = client
+            .joined
+            .is_some_and(|(at, since)| at == process && now < since + 50_000);
+        let (keeps, revoked) = (
+            client.cooperative && is_known,
+            std::mem::take(&mut client.revoked),
+        );
         client.generation = None;
         member.owned.retain(|at, _| keeps && !revoked.contains(at));
         let subscribed = |topic: TopicId| {
-            let owned = member.owned.keys().filter(|at| at.topic == topic).map(|at| at.partition).collect();
-            Some(Subscribed { name: image.topics.get(&topic)?.name.clone(), topic, owned })
+            let owned = member
+                .owned
+                .keys()
+                .filter(|at| at.topic == topic)
+                .map(|at| at.partition)
+                .collect();
+            Some(Subscribed {
+                name: image.topics.get(&topic)?.name.clone(),
+                topic,
+                owned,
+            })
         };
         let topics = topics.into_iter().map(subscribed).collect::<Option<_>>()?;
         let (member, protocol) = ((group(), consumer(&member.name)), "range".to_owned());
@@ -173,16 +206,31 @@ impl World {
     fn kafka_send(&mut self, which: usize, process: Process, request: Request, delay_ms: u64) {
         let (ticket, members) = (self.clients.ticket(), &mut self.members);
         members.list[which].waiting = Some((ticket.0, self.now));
-        let (name, told, committed) =
-            (members.list[which].name.clone(), members.told.clone(), BTreeMap::new());
-        let sent = Sent { name, request: request.clone(), at: self.now, delay_ms, told, committed };
+        let (name, told, committed) = (
+            members.list[which].name.clone(),
+            members.told.clone(),
+            BTreeMap::new(),
+        );
+        let sent = Sent {
+            name,
+            request: request.clone(),
+            at: self.now,
+            delay_ms,
+            told,
+            committed,
+        };
         members.kafka.sent.insert(ticket, sent);
         let checked = self.kafka_step(process, ticket, Input::Request(ticket, request));
         self.judge(checked);
     }
 
     fn kafka_timeouts(&mut self) {
-        let late = self.members.kafka.asked.iter().filter(|(_, asked)| asked.deadline <= self.now);
+        let late = self
+            .members
+            .kafka
+            .asked
+            .iter()
+            .filter(|(_, asked)| asked.deadline <= self.now);
         for ticket in late.map(|(ticket, _)| *ticket).collect::<Vec<_>>() {
             let checked = self.kafka_answered(ticket, &Err(GroupError::Unavailable));
             self.judge(checked);
@@ -196,35 +244,70 @@ impl World {
         result: &Result<GroupReply, GroupError>,
     ) -> Checked {
         let kafka = &mut self.members.kafka;
-        let Some(asked) = kafka.asked.remove(&ticket) else { return Ok(()) };
+        let Some(asked) = kafka.asked.remove(&ticket) else {
+            return Ok(());
+        };
         if let (Ok(GroupReply::Joined { partitions, .. }), Some(topic), Some(sent)) =
             (result, asked.topic, kafka.sent.get_mut(&asked.request))
         {
-            let place = |&(partition, offset): &(u32, i64)| (TopicPartition { topic, partition }, offset);
+            let place =
+                |&(partition, offset): &(u32, i64)| (TopicPartition { topic, partition }, offset);
             sent.committed.extend(partitions.iter().map(place));
         }
-        self.kafka_step(asked.process, asked.request, Input::Response(asked.call, result.clone()))
+        self.kafka_step(
+            asked.process,
+            asked.request,
+            Input::Response(asked.call, result.clone()),
+        )
     }
 
     fn kafka_step(&mut self, process: Process, request: Ticket, input: Input) -> Checked {
-        let running = self.nodes[&process.0].process.as_ref().filter(|it| it.serial == process.1);
-        let Some(running) = running else { return Ok(()) };
-        let (now, image) = (running.clock.local(self.now), running.control.image().cloned());
-        let partitions = |id: TopicId| u32::try_from(image.as_ref()?.topics.get(&id)?.partitions.len()).ok();
+        let running = self.nodes[&process.0]
+            .process
+            .as_ref()
+            .filter(|it| it.serial == process.1);
+        let Some(running) = running else {
+            return Ok(());
+        };
+        let (now, image) = (
+            running.clock.local(self.now),
+            running.control.image().cloned(),
+        );
+        let partitions =
+            |id: TopicId| u32::try_from(image.as_ref()?.topics.get(&id)?.partitions.len()).ok();
         self.note(process.0, "kafka", 0, || format!("{input:?}"));
-        let delay_ms = self.members.kafka.sent.get(&request).map_or(0, |sent| sent.delay_ms);
-        for action in self.members.kafka.machines.entry(process).or_default().step(now, input, partitions) {
+        let delay_ms = self
+            .members
+            .kafka
+            .sent
+            .get(&request)
+            .map_or(0, |sent| sent.delay_ms);
+        for action in self
+            .members
+            .kafka
+            .machines
+            .entry(process)
+            .or_default()
+            .step(now, input, partitions)
+        {
             match action {
                 Action::Ask(call, asked) => {
                     let topic = match &asked {
                         GroupRequest::Join { topic, .. } => Some(*topic),
                         _ => None,
                     };
-                    let (ticket, deadline) = (self.clients.ticket(), self.now + delay_ms + TIMEOUT_MS);
-                    self.members
-                        .kafka
-                        .asked
-                        .insert(ticket, Asked { process, call, request, topic, deadline });
+                    let (ticket, deadline) =
+                        (self.clients.ticket(), self.now + delay_ms + TIMEOUT_MS);
+                    self.members.kafka.asked.insert(
+                        ticket,
+                        Asked {
+                            process,
+                            call,
+                            request,
+                            topic,
+                            deadline,
+                        },
+                    );
                     self.send_to_coordinator(delay_ms, ticket, asked);
                 }
                 Action::Reply(ticket, result) => self.kafka_replied(process, ticket, result)?,
@@ -239,13 +322,25 @@ impl World {
         ticket: Ticket,
         result: Result<Reply, MemberError>,
     ) -> Checked {
-        let Some(sent) = self.members.kafka.sent.remove(&ticket) else { return Ok(()) };
+        let Some(sent) = self.members.kafka.sent.remove(&ticket) else {
+            return Ok(());
+        };
         let void = self.groups_are_excused();
         let members = &mut self.members;
-        if let (Request::Commit { generation, offsets, .. }, Ok(Reply::Committed(results))) =
-            (&sent.request, &result)
+        if let (
+            Request::Commit {
+                generation,
+                offsets,
+                ..
+            },
+            Ok(Reply::Committed(results)),
+        ) = (&sent.request, &result)
         {
-            for ((at, next), _) in offsets.iter().zip(results).filter(|(_, result)| result.is_ok()) {
+            for ((at, next), _) in offsets
+                .iter()
+                .zip(results)
+                .filter(|(_, result)| result.is_ok())
+            {
                 members.commits += 1;
                 if !void {
                     members.checks.acknowledged(
@@ -259,12 +354,19 @@ impl World {
             }
         }
         let waits = |member: &Member| member.waiting.is_some_and(|(waits, _)| waits == ticket.0);
-        let Some(which) = members.list.iter().position(waits) else { return Ok(()) };
+        let Some(which) = members.list.iter().position(waits) else {
+            return Ok(());
+        };
         let member = &mut members.list[which];
         member.waiting = None;
         match result {
-            Ok(Reply::Joined(generation)) => return self.kafka_syncs(which, process, generation, &sent),
-            Ok(Reply::Done) => member.leases.values_mut().for_each(|lease| *lease = sent.at + LEASE_MS),
+            Ok(Reply::Joined(generation)) => {
+                return self.kafka_syncs(which, process, generation, &sent);
+            }
+            Ok(Reply::Done) => member
+                .leases
+                .values_mut()
+                .for_each(|lease| *lease = sent.at + LEASE_MS),
             Err(MemberError::Rejoin) => member.client().must_join = true,
             Err(MemberError::Unknown | MemberError::StaleGeneration) => {
                 members.fenced += 1;
@@ -277,19 +379,36 @@ impl World {
     }
 
     /// A consumer that has joined takes its partitions.
-    fn kafka_syncs(&mut self, which: usize, process: Process, generation: i32, sent: &Sent) -> Checked {
+    fn kafka_syncs(
+        &mut self,
+        which: usize,
+        process: Process,
+        generation: i32,
+        sent: &Sent,
+    ) -> Checked {
         let (void, now) = (self.groups_are_excused(), self.now);
         let members = &mut self.members;
-        let Request::Join { member: id, topics, .. } = &sent.request else { return Ok(()) };
-        let assignment =
-            members.kafka.machines[&process].assignment(id, generation).expect("it has just joined");
+        let Request::Join {
+            member: id, topics, ..
+        } = &sent.request
+        else {
+            return Ok(());
+        };
+        let assignment = members.kafka.machines[&process]
+            .assignment(id, generation)
+            .expect("it has just joined");
         let mut revoked: BTreeSet<_> = members.list[which].owned.keys().copied().collect();
         for (&Subscribed { topic, .. }, (_, partitions)) in topics.iter().zip(assignment.topics) {
             for partition in partitions {
                 let at = TopicPartition { topic, partition };
-                let (committed, least) = (sent.committed[&at], sent.told.get(&at).copied().unwrap_or(-1));
+                let (committed, least) = (
+                    sent.committed[&at],
+                    sent.told.get(&at).copied().unwrap_or(-1),
+                );
                 ensure(void || committed >= least, Invariant::G2, || {
-                    format!("{least} of partition {at} was reported before {sent:?}, then {committed}")
+                    format!(
+                        "{least} of partition {at} was reported before {sent:?}, then {committed}"
+                    )
                 })?;
                 members.tell(at, committed);
                 members.list[which]

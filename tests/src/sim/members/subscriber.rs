@@ -14,25 +14,51 @@ impl World {
     /// Joins or sends a heartbeat, or with `leaves` leaves the group.
     pub(super) fn subscriber_beats(&mut self, which: usize, leaves: bool) {
         let Some(image) = self.image() else { return };
-        let count = |topic| Some((topic, u32::try_from(image.topics.get(&topic)?.partitions.len()).ok()?));
+        let count = |topic| {
+            Some((
+                topic,
+                u32::try_from(image.topics.get(&topic)?.partitions.len()).ok()?,
+            ))
+        };
         let topics = self.shared_topics().into_iter().filter_map(count).collect();
         let member = &self.members.list[which];
-        let epoch =
-            member.epochs.values().max().map_or(0, |epoch| i32::try_from(*epoch).expect("a short run"));
+        let epoch = member
+            .epochs
+            .values()
+            .max()
+            .map_or(0, |epoch| i32::try_from(*epoch).expect("a short run"));
         let (client_id, host, assignor) = Default::default();
         let heartbeat = Heartbeat {
-            profile: Profile { id: consumer(&member.name), client_id, host, assignor },
+            profile: Profile {
+                id: consumer(&member.name),
+                client_id,
+                host,
+                assignor,
+            },
             instance: None,
             epoch: if leaves { -1 } else { epoch },
             rebalance_ms: Some(REBALANCE_MS),
             subscription: Subscription::default(),
             topics,
-            owned: Some(member.owned.keys().map(|at| (at.topic, at.partition)).collect()),
+            owned: Some(
+                member
+                    .owned
+                    .keys()
+                    .map(|at| (at.topic, at.partition))
+                    .collect(),
+            ),
         };
         let ticket = self.note_ask(which, Asked::Heartbeat);
         self.members.list[which].waiting = Some((ticket.0, self.now));
         let operation = Operation::ConsumerHeartbeat(heartbeat);
-        self.send_to_coordinator(0, ticket, GroupRequest::Kafka { group: group(), operation });
+        self.send_to_coordinator(
+            0,
+            ticket,
+            GroupRequest::Kafka {
+                group: group(),
+                operation,
+            },
+        );
     }
 
     /// A subscriber takes the response to its latest heartbeat.
@@ -46,7 +72,12 @@ impl World {
         let members = &mut self.members;
         let (epoch, partitions) = match result {
             Ok(GroupReply::Kafka {
-                outcome: Outcome::Assigned { epoch, partitions: Some(partitions), .. },
+                outcome:
+                    Outcome::Assigned {
+                        epoch,
+                        partitions: Some(partitions),
+                        ..
+                    },
             }) => (epoch, partitions),
             Err(GroupError::UnknownMember | GroupError::Fenced) => {
                 members.fenced += 1;
@@ -56,8 +87,13 @@ impl World {
             }
             _ => return Ok(()),
         };
-        members.list[which].owned.retain(|at, _| partitions.contains(&(at.topic, at.partition)));
-        for at in partitions.into_iter().map(|(topic, partition)| TopicPartition { topic, partition }) {
+        members.list[which]
+            .owned
+            .retain(|at, _| partitions.contains(&(at.topic, at.partition)));
+        for at in partitions
+            .into_iter()
+            .map(|(topic, partition)| TopicPartition { topic, partition })
+        {
             // This stands in for the client's `OffsetFetch`.
             let committed = members.checks.position_of(at);
             members.tell(at, committed);
@@ -67,8 +103,12 @@ impl World {
                 .or_insert(Offset::try_from(committed + 1).unwrap_or_default());
         }
         for topic in topics {
-            members.list[which].epochs.insert(topic, epoch.unsigned_abs().into());
-            members.list[which].leases.insert(topic, ask.sent + LEASE_MS);
+            members.list[which]
+                .epochs
+                .insert(topic, epoch.unsigned_abs().into());
+            members.list[which]
+                .leases
+                .insert(topic, ask.sent + LEASE_MS);
             if !void {
                 members.exclusive(which, topic, now)?;
             }

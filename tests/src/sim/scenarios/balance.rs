@@ -16,7 +16,9 @@ fn insist(world: &mut World, command: &Command, is_done: impl Fn(&Image) -> bool
         if let Some(to) = world.controller() {
             world.admin(to, command.clone());
         }
-        if world.run_until(500, |world| world.image().is_some_and(|image| is_done(&image)))? {
+        if world.run_until(500, |world| {
+            world.image().is_some_and(|image| is_done(&image))
+        })? {
             return Ok(());
         }
     }
@@ -25,28 +27,56 @@ fn insist(world: &mut World, command: &Command, is_done: impl Fn(&Image) -> bool
 
 /// Does what the controller's shell does, with sizes that are different each time.
 fn plan(world: &mut World) {
-    let Some(controller) = world.controller() else { return };
-    let Some(image) = world.image().filter(|image| rebalance::wants_plan(image)) else { return };
-    let sizes = image.partitions().map(|(at, ..)| (at, world.rng.below(1 << 32))).collect();
-    world
-        .admin(controller, Command::Rebalance { request: Rebalance::Adopt(rebalance::plan(&image, &sizes)) });
+    let Some(controller) = world.controller() else {
+        return;
+    };
+    let Some(image) = world.image().filter(|image| rebalance::wants_plan(image)) else {
+        return;
+    };
+    let sizes = image
+        .partitions()
+        .map(|(at, ..)| (at, world.rng.below(1 << 32)))
+        .collect();
+    world.admin(
+        controller,
+        Command::Rebalance {
+            request: Rebalance::Adopt(rebalance::plan(&image, &sizes)),
+        },
+    );
 }
 
 fn start_rebalance(world: &mut World) -> Flow {
-    insist(world, &Command::Rebalance { request: Rebalance::Start }, |image| image.balancing.is_running())
+    insist(
+        world,
+        &Command::Rebalance {
+            request: Rebalance::Start,
+        },
+        |image| image.balancing.is_running(),
+    )
 }
 
 fn finish_rebalance(world: &mut World) -> Flow {
     for _ in 0..180 {
         plan(world);
         world.run_for(500)?;
-        let Some(image) = world.image().filter(|image| !image.balancing.is_running()) else { continue };
-        let report = rebalance::report(&image, &rebalance::Sizes::new(), &Default::default(), false);
-        let shares: Vec<_> = report.brokers.iter().filter(|share| image.is_active(share.broker_id)).collect();
+        let Some(image) = world.image().filter(|image| !image.balancing.is_running()) else {
+            continue;
+        };
+        let report =
+            rebalance::report(&image, &rebalance::Sizes::new(), &Default::default(), false);
+        let shares: Vec<_> = report
+            .brokers
+            .iter()
+            .filter(|share| image.is_active(share.broker_id))
+            .collect();
         let is_even = shares.iter().all(|one| {
-            shares.iter().all(|other| one.replicas <= other.replicas + 1 && one.leaders <= other.leaders + 1)
+            shares
+                .iter()
+                .all(|other| one.replicas <= other.replicas + 1 && one.leaders <= other.leaders + 1)
         });
-        return world.expect(is_even, Invariant::V1, || format!("the rebalance ended uneven: {shares:?}"));
+        return world.expect(is_even, Invariant::V1, || {
+            format!("the rebalance ended uneven: {shares:?}")
+        });
     }
     world.fail(Invariant::V1, "the rebalance did not end".to_owned())
 }
@@ -54,7 +84,14 @@ fn finish_rebalance(world: &mut World) -> Flow {
 /// Returns a partition of a topic that is on brokers 1 to 3 only, in a cluster that can rebalance.
 fn lopsided(world: &mut World) -> Flow<TopicPartition> {
     world.run_until(5_000, |world| world.unhealed().is_none())?;
-    world.ids().into_iter().for_each(|id| world.inject(id, Input::Need { level: BALANCE_LEVEL }));
+    world.ids().into_iter().for_each(|id| {
+        world.inject(
+            id,
+            Input::Need {
+                level: BALANCE_LEVEL,
+            },
+        )
+    });
     for broker in EXTRA {
         insist(world, &Command::Drain { broker }, |image| {
             image.is_drained(broker) && image.feature_level >= BALANCE_LEVEL
@@ -62,15 +99,22 @@ fn lopsided(world: &mut World) -> Flow<TopicPartition> {
     }
     let topic = world.create_topic("orders", 6, 3, 2)?;
     for broker in EXTRA {
-        insist(world, &Command::CancelDrain { broker }, |image| image.is_active(broker))?;
+        insist(world, &Command::CancelDrain { broker }, |image| {
+            image.is_active(broker)
+        })?;
     }
-    let partition = TopicPartition { topic, partition: 0 };
+    let partition = TopicPartition {
+        topic,
+        partition: 0,
+    };
     (0..5).try_for_each(|_| world.publish_acked(partition, 3_000).map(drop))?;
     Ok(partition)
 }
 
 fn forget(world: &mut World, broker: BrokerId) -> Flow {
-    insist(world, &Command::ForgetBroker { broker }, |image| !image.brokers.contains_key(&broker))
+    insist(world, &Command::ForgetBroker { broker }, |image| {
+        !image.brokers.contains_key(&broker)
+    })
 }
 
 /// The cluster grows under faults, shrinks, and forgets two brokers. One returns with its old volume, one with a new one.
@@ -81,7 +125,10 @@ pub(super) fn rebalance_under_faults(world: &mut World) -> Flow {
     for _ in 0..40 {
         plan(world);
         world.run_for(250)?;
-        if world.image().is_some_and(|image| image.partitions().any(|(.., entry)| entry.is_moving())) {
+        if world
+            .image()
+            .is_some_and(|image| image.partitions().any(|(.., entry)| entry.is_moving()))
+        {
             break;
         }
     }
@@ -97,12 +144,16 @@ pub(super) fn rebalance_under_faults(world: &mut World) -> Flow {
     world.heal_and_converge()?;
     finish_rebalance(world)?;
     for broker in EXTRA {
-        insist(world, &Command::Drain { broker }, |image| image.is_drained(broker))?;
+        insist(world, &Command::Drain { broker }, |image| {
+            image.is_drained(broker)
+        })?;
     }
     // The first is only cut off, and never learns that it was taken for stopped.
     world.network.isolate(EXTRA[0], world.ids());
     world.kill(EXTRA[1]);
-    EXTRA.into_iter().try_for_each(|broker| forget(world, broker))?;
+    EXTRA
+        .into_iter()
+        .try_for_each(|broker| forget(world, broker))?;
     start_rebalance(world)?;
     finish_rebalance(world)?;
     if world.rng.chance(500) {
@@ -117,7 +168,9 @@ pub(super) fn rebalance_with_a_broker_down(world: &mut World) -> Flow {
     start_rebalance(world)?;
     for _ in 0..20 {
         plan(world);
-        if world.run_until(500, |world| world.image().is_some_and(|image| image.balancing.round > 0))? {
+        if world.run_until(500, |world| {
+            world.image().is_some_and(|image| image.balancing.round > 0)
+        })? {
             break;
         }
     }
@@ -144,23 +197,47 @@ pub(super) fn broker_forgotten_too_early(world: &mut World) -> Flow {
 pub(super) fn replica_discards_what_it_proved(world: &mut World) -> Flow {
     let partition = lopsided(world)?;
     start_rebalance(world)?;
-    let (Some(controller), name) = (world.controller(), TopicName::try_from("orders").expect("a valid name"))
-    else {
+    let (Some(controller), name) = (
+        world.controller(),
+        TopicName::try_from("orders").expect("a valid name"),
+    ) else {
         return Ok(());
     };
     let broker = EXTRA[0];
-    let in_sync = |image: &Image| image.partition(partition).is_some_and(|entry| entry.isr.contains(&broker));
+    let in_sync = |image: &Image| {
+        image
+            .partition(partition)
+            .is_some_and(|entry| entry.isr.contains(&broker))
+    };
     let leader = world.ids().into_iter().find(|id| *id != controller);
-    let elect = Command::Elect { name: name.clone(), partition: Some(0), broker: leader, unclean: false };
-    insist(world, &elect, |image| image.partition(partition).is_some_and(|entry| entry.leader == leader))?;
-    let add = Command::AddReplica { name: name.clone(), broker };
+    let elect = Command::Elect {
+        name: name.clone(),
+        partition: Some(0),
+        broker: leader,
+        unclean: false,
+    };
+    insist(world, &elect, |image| {
+        image
+            .partition(partition)
+            .is_some_and(|entry| entry.leader == leader)
+    })?;
+    let add = Command::AddReplica {
+        name: name.clone(),
+        broker,
+    };
     insist(world, &add, in_sync)?;
     world.run_for(500)?;
     world.network.isolate(controller, [broker]);
-    insist(world, &Command::RemoveReplica { name, broker }, |image| !in_sync(image))?;
-    insist(world, &add, |image| {
-        image.partition(partition).is_some_and(|entry| entry.replicas.contains(&broker))
+    insist(world, &Command::RemoveReplica { name, broker }, |image| {
+        !in_sync(image)
     })?;
-    world.run_until(700, |world| world.image().is_some_and(|image| in_sync(&image)))?;
+    insist(world, &add, |image| {
+        image
+            .partition(partition)
+            .is_some_and(|entry| entry.replicas.contains(&broker))
+    })?;
+    world.run_until(700, |world| {
+        world.image().is_some_and(|image| in_sync(&image))
+    })?;
     world.heal_and_converge()
 }

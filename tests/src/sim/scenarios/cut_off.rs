@@ -11,8 +11,12 @@ use pubsub_core::invariants::Invariant;
 const DETECTION_MS: u64 = 10_000;
 
 fn turns_away(world: &World, broker: BrokerId, partition: TopicPartition) -> bool {
-    let entry = world.image_of(broker).and_then(|image| image.partition(partition));
-    entry.zip(world.detached(broker)).is_some_and(|(entry, detached)| detached.turns_away([entry]))
+    let entry = world
+        .image_of(broker)
+        .and_then(|image| image.partition(partition));
+    entry
+        .zip(world.detached(broker))
+        .is_some_and(|(entry, detached)| detached.turns_away([entry]))
 }
 
 /// Commits a record, and checks that each broker either knows of it or sends readers away.
@@ -21,7 +25,12 @@ pub(super) fn no_reader_is_stranded(world: &mut World, partition: TopicPartition
     world.run_for(1_000)?;
 
     for broker in world.ids() {
-        let Some(end) = world.view(broker, partition).map(|view| view.high_watermark) else { continue };
+        let Some(end) = world
+            .view(broker, partition)
+            .map(|view| view.high_watermark)
+        else {
+            continue;
+        };
         let holds = end > offset || turns_away(world, broker, partition);
         world.expect(holds, Invariant::V2, || {
             format!("broker {broker} tells readers that the log ends at {end}, but {offset} is committed")
@@ -55,11 +64,23 @@ pub(super) fn broker_reaches_only_the_controller(world: &mut World) -> Flow {
     world.run_for(DETECTION_MS)?;
 
     for partition in 0..6 {
-        no_reader_is_stranded(world, TopicPartition { partition, ..cast.partition })?;
+        no_reader_is_stranded(
+            world,
+            TopicPartition {
+                partition,
+                ..cast.partition
+            },
+        )?;
     }
     let mut unready = world.ids();
-    unready.retain(|id| world.detached(*id).is_some_and(|detached| detached.is_excluded));
-    world.expect(unready == [cast.leader], Invariant::V2, || format!("{unready:?} are unready"))?;
+    unready.retain(|id| {
+        world
+            .detached(*id)
+            .is_some_and(|detached| detached.is_excluded)
+    });
+    world.expect(unready == [cast.leader], Invariant::V2, || {
+        format!("{unready:?} are unready")
+    })?;
     world.heal_and_converge()
 }
 
@@ -71,7 +92,10 @@ fn partition_beside(world: &mut World, controller: BrokerId, min_isr: u32) -> Fl
     let mut partitions = (0..6).map(|partition| TopicPartition { topic, partition });
     match partitions.find(|at| !isr(world, *at).contains(&controller)) {
         Some(partition) => Ok(partition),
-        None => world.fail(Invariant::V1, "the controller has a replica of each partition".to_owned()),
+        None => world.fail(
+            Invariant::V1,
+            "the controller has a replica of each partition".to_owned(),
+        ),
     }
 }
 
@@ -85,7 +109,9 @@ pub(super) fn fenced_broker_reaches_its_replicas(world: &mut World) -> Flow {
     no_reader_is_stranded(world, partition)?;
     let detached = world.detached(cast.leader);
     let is_unready = detached.as_ref().is_some_and(|it| it.is_excluded);
-    world.expect(is_unready, Invariant::V2, || format!("the fenced broker stays ready: {detached:?}"))?;
+    world.expect(is_unready, Invariant::V2, || {
+        format!("the fenced broker stays ready: {detached:?}")
+    })?;
     world.heal_and_converge()
 }
 
@@ -94,15 +120,21 @@ pub(super) fn controller_majority_is_lost(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let partition = partition_beside(world, cast.controller, 2)?;
     let survivors = isr(world, partition);
-    world.ids().into_iter().filter(|id| !survivors.contains(id)).for_each(|id| world.kill(id));
+    world
+        .ids()
+        .into_iter()
+        .filter(|id| !survivors.contains(id))
+        .for_each(|id| world.kill(id));
 
     world.run_for(2 * DETECTION_MS)?;
     world.publish_acked(partition, 1_000)?;
     for broker in survivors {
         let detached = world.detached(broker);
-        let serves =
-            detached.as_ref().is_some_and(|it| !it.is_excluded) && !turns_away(world, broker, partition);
-        world.expect(serves, Invariant::V2, || format!("broker {broker} does not serve: {detached:?}"))?;
+        let serves = detached.as_ref().is_some_and(|it| !it.is_excluded)
+            && !turns_away(world, broker, partition);
+        world.expect(serves, Invariant::V2, || {
+            format!("broker {broker} does not serve: {detached:?}")
+        })?;
     }
     world.heal_and_converge()
 }
@@ -110,10 +142,17 @@ pub(super) fn controller_majority_is_lost(world: &mut World) -> Flow {
 /// A broker that is being drained is a live member, however long that takes.
 pub(super) fn draining_broker_stays_in_contact(world: &mut World) -> Flow {
     let cast = cast(world)?;
-    world.admin(cast.controller, Command::Drain { broker: cast.leader });
+    world.admin(
+        cast.controller,
+        Command::Drain {
+            broker: cast.leader,
+        },
+    );
     world.run_for(DETECTION_MS)?;
 
-    let is_draining = world.image().is_some_and(|image| image.brokers[&cast.leader].draining);
+    let is_draining = world
+        .image()
+        .is_some_and(|image| image.brokers[&cast.leader].draining);
     let detached = world.detached(cast.leader);
     world.expect(is_draining && detached.is_none(), Invariant::V2, || {
         format!("draining: {is_draining}, detached: {detached:?}")

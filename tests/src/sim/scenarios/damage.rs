@@ -27,8 +27,12 @@ fn crash_and_lose_records(world: &mut World, partition: TopicPartition, damaged:
 
 fn elect(world: &mut World, partition: TopicPartition, broker: BrokerId, unclean: bool) {
     let name = TopicName::try_from("stage").expect("a valid name");
-    let command =
-        Command::Elect { name, partition: Some(partition.partition), broker: Some(broker), unclean };
+    let command = Command::Elect {
+        name,
+        partition: Some(partition.partition),
+        broker: Some(broker),
+        unclean,
+    };
     if let Some(controller) = world.controller() {
         world.admin(controller, command);
     }
@@ -59,7 +63,9 @@ fn start_one_member(world: &mut World, cast: Cast) -> Flow {
     world.run_for(20_000)?;
     let after = world.entry(cast.partition);
     let waits = before == after && after.as_ref().is_some_and(|entry| entry.leader.is_none());
-    world.expect(waits, Invariant::R7, || format!("the partition went from {before:?} to {after:?}"))
+    world.expect(waits, Invariant::R7, || {
+        format!("the partition went from {before:?} to {after:?}")
+    })
 }
 
 /// The only intact member of the ISR stays down for long.
@@ -99,8 +105,19 @@ pub(super) fn verified_replica_leads_alone(world: &mut World) -> Flow {
 /// Two leaders in turn write a record that nobody copies. The first leads again and commits its record, which the second loses
 /// again, together with the truncation of its own.
 pub(super) fn damage_undoes_a_truncation(world: &mut World) -> Flow {
-    let Cast { partition, leader: first, controller: second, .. } = two_in_sync(world)?;
-    world.network.rule(|packet| if kind(&packet.body) == "push" { Verdict::Drop } else { Verdict::Pass });
+    let Cast {
+        partition,
+        leader: first,
+        controller: second,
+        ..
+    } = two_in_sync(world)?;
+    world.network.rule(|packet| {
+        if kind(&packet.body) == "push" {
+            Verdict::Drop
+        } else {
+            Verdict::Pass
+        }
+    });
     for (leader, next) in [(first, second), (second, first)] {
         world.publish(leader, partition, Acks::All);
         world.run_for(50)?;
@@ -108,11 +125,16 @@ pub(super) fn damage_undoes_a_truncation(world: &mut World) -> Flow {
         new_leader(world, partition, leader)?;
     }
 
-    let (older, end) = (world.disk_of(second).durable.clone(), world.committed_end(partition));
+    let (older, end) = (
+        world.disk_of(second).durable.clone(),
+        world.committed_end(partition),
+    );
     world.network.no_rule();
     let committed = world.run_until(5_000, |world| world.committed_end(partition) > end)?;
     let members = isr(world, partition);
-    world.expect(committed, Invariant::V1, || format!("{members:?} did not commit the older record"))?;
+    world.expect(committed, Invariant::V1, || {
+        format!("{members:?} did not commit the older record")
+    })?;
 
     kill_all(world);
     world.lose_writes(second, older);
@@ -127,7 +149,12 @@ pub(super) fn voter_forgets_during_a_full_restart(world: &mut World) -> Flow {
 
     kill_all(world);
     world.lose_writes(cast.leader, snapshot.durable);
-    world.nodes.get_mut(&cast.leader).expect("it is one of the brokers").disk.hard = snapshot.hard;
+    world
+        .nodes
+        .get_mut(&cast.leader)
+        .expect("it is one of the brokers")
+        .disk
+        .hard = snapshot.hard;
     world.start(cast.leader);
     world.start(cast.follower);
     world.run_for(2_000)?;

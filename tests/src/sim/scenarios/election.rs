@@ -10,15 +10,24 @@ use pubsub_core::wire::internal::Message;
 
 /// Waits for a controller other than `not`; fails V1 after 10 s.
 pub(super) fn controller_but(world: &mut World, not: Option<BrokerId>) -> Flow<BrokerId> {
-    let found = world.run_until(10_000, |world| world.controller().is_some_and(|id| Some(id) != not))?;
+    let found = world.run_until(10_000, |world| {
+        world.controller().is_some_and(|id| Some(id) != not)
+    })?;
     match world.controller() {
         Some(id) if found => Ok(id),
-        _ => world.fail(Invariant::V1, format!("no controller but {not:?} within 10 s")),
+        _ => world.fail(
+            Invariant::V1,
+            format!("no controller but {not:?} within 10 s"),
+        ),
     }
 }
 
 fn epoch(world: &World) -> ControllerEpoch {
-    let epochs = world.ids().into_iter().filter_map(|id| world.status(id)).map(|status| status.epoch);
+    let epochs = world
+        .ids()
+        .into_iter()
+        .filter_map(|id| world.status(id))
+        .map(|status| status.epoch);
     epochs.max().unwrap_or_default()
 }
 
@@ -53,7 +62,11 @@ pub(super) fn late_coordinator_message(world: &mut World) -> Flow {
     let old = controller_but(world, None)?;
     world.run_for(500)?;
     world.network.rule(move |packet| {
-        if is_from(packet, old, &["coordinator", "heartbeat"]) { Verdict::Copy } else { Verdict::Pass }
+        if is_from(packet, old, &["coordinator", "heartbeat"]) {
+            Verdict::Copy
+        } else {
+            Verdict::Pass
+        }
     });
     world.run_for(600)?;
     world.network.no_rule();
@@ -61,18 +74,34 @@ pub(super) fn late_coordinator_message(world: &mut World) -> Flow {
     let new = controller_but(world, Some(old))?;
     world.run_for(200)?;
     for packet in world.network.take_held() {
-        if let Body::Control(Message::Heartbeat { epoch, committed, .. }) = &packet.body {
-            let body = Body::Control(Message::Coordinator { epoch: *epoch, committed: *committed });
-            world.transmit(Packet { body, ..packet.clone() });
+        if let Body::Control(Message::Heartbeat {
+            epoch, committed, ..
+        }) = &packet.body
+        {
+            let body = Body::Control(Message::Coordinator {
+                epoch: *epoch,
+                committed: *committed,
+            });
+            world.transmit(Packet {
+                body,
+                ..packet.clone()
+            });
         }
         world.transmit(packet);
     }
     world.run_for(300)?;
-    let strayed = world.ids().into_iter().filter(|id| world.is_up(*id)).find(|id| {
-        world.status(*id).is_some_and(|status| status.controller.is_some() && status.controller != Some(new))
-    });
-    world
-        .expect(strayed.is_none(), Invariant::E2, || format!("{strayed:?} obeys a late message of {old}"))?;
+    let strayed = world
+        .ids()
+        .into_iter()
+        .filter(|id| world.is_up(*id))
+        .find(|id| {
+            world
+                .status(*id)
+                .is_some_and(|status| status.controller.is_some() && status.controller != Some(new))
+        });
+    world.expect(strayed.is_none(), Invariant::E2, || {
+        format!("{strayed:?} obeys a late message of {old}")
+    })?;
     world.heal_and_converge()
 }
 
@@ -80,11 +109,17 @@ pub(super) fn late_coordinator_message(world: &mut World) -> Flow {
 pub(super) fn promise_forgotten_on_crash(world: &mut World) -> Flow {
     controller_but(world, None)?;
     for _ in 0..12 {
-        let Some(controller) = world.controller() else { break };
+        let Some(controller) = world.controller() else {
+            break;
+        };
         world.kill(controller);
-        world
-            .network
-            .rule(|packet| if kind(&packet.body) == "grant" { Verdict::Copy } else { Verdict::Pass });
+        world.network.rule(|packet| {
+            if kind(&packet.body) == "grant" {
+                Verdict::Copy
+            } else {
+                Verdict::Pass
+            }
+        });
         world.run_until(5_000, |world| !world.network.held().is_empty())?;
         let grants = world.network.take_held();
         world.network.no_rule();
@@ -172,9 +207,13 @@ pub(super) fn compare_version_without_epoch(world: &mut World) -> Flow {
 pub(super) fn zombie_proposal_unfenced(world: &mut World) -> Flow {
     let old = controller_but(world, None)?;
     world.run_for(1_000)?;
-    world
-        .network
-        .rule(move |packet| if is_from(packet, old, &["accept"]) { Verdict::Hold } else { Verdict::Pass });
+    world.network.rule(move |packet| {
+        if is_from(packet, old, &["accept"]) {
+            Verdict::Hold
+        } else {
+            Verdict::Pass
+        }
+    });
     create_at(world, old, "zombie");
     world.run_for(100)?;
     let ids = world.ids();
@@ -192,9 +231,13 @@ pub(super) fn figure8_old_tag(world: &mut World) -> Flow {
     for round in 0..8 {
         let old = controller_but(world, None)?;
         world.run_for(400)?;
-        world.network.rule(
-            move |packet| if is_from(packet, old, &["accept"]) { Verdict::Drop } else { Verdict::Pass },
-        );
+        world.network.rule(move |packet| {
+            if is_from(packet, old, &["accept"]) {
+                Verdict::Drop
+            } else {
+                Verdict::Pass
+            }
+        });
         create_at(world, old, &format!("lonely-{round}"));
         world.run_for(50)?;
         world.kill(old);
@@ -218,9 +261,13 @@ pub(super) fn act_before_commit(world: &mut World) -> Flow {
         world.run_for(500)?;
         let others: Vec<_> = world.ids().into_iter().filter(|id| *id != old).collect();
         let (victim, witness) = (others[0], others[1]);
-        world
-            .network
-            .rule(move |packet| if packet.to == witness { Verdict::Pass } else { drop_accept(packet, old) });
+        world.network.rule(move |packet| {
+            if packet.to == witness {
+                Verdict::Pass
+            } else {
+                drop_accept(packet, old)
+            }
+        });
         world.kill(victim);
         world.run_for(1_800)?;
         world.start(victim);
@@ -234,7 +281,11 @@ pub(super) fn act_before_commit(world: &mut World) -> Flow {
 }
 
 fn drop_accept(packet: &Packet, from: BrokerId) -> Verdict {
-    if is_from(packet, from, &["accept"]) { Verdict::Drop } else { Verdict::Pass }
+    if is_from(packet, from, &["accept"]) {
+        Verdict::Drop
+    } else {
+        Verdict::Pass
+    }
 }
 
 /// A frozen controller wakes up after ten seconds in the middle of a proposal, its clock none the wiser.
@@ -249,9 +300,14 @@ pub(super) fn sigstop_coordinator_wakes(world: &mut World) -> Flow {
     world.run_for(1)?;
     let start = world.now();
     let took = world.run_until(4_000, |world| {
-        world.ids().into_iter().any(|id| id != old && world.status(id).is_some_and(|status| status.leading))
+        world
+            .ids()
+            .into_iter()
+            .any(|id| id != old && world.status(id).is_some_and(|status| status.leading))
     })?;
-    world.expect(took, Invariant::V1, || "no new controller 4 s after the old one was stopped".to_owned())?;
+    world.expect(took, Invariant::V1, || {
+        "no new controller 4 s after the old one was stopped".to_owned()
+    })?;
     world.create_topic("meanwhile", 1, 1, 1)?;
     let rest = (start + 12_000).saturating_sub(world.now());
     world.run_for(rest)?;
@@ -273,7 +329,13 @@ pub(super) fn asked_again_without_memory(
 ) -> Flow {
     let old = controller_but(world, None)?;
     world.kill(old);
-    world.network.rule(|packet| if kind(&packet.body) == "grant" { Verdict::Copy } else { Verdict::Pass });
+    world.network.rule(|packet| {
+        if kind(&packet.body) == "grant" {
+            Verdict::Copy
+        } else {
+            Verdict::Pass
+        }
+    });
     world.run_until(5_000, |world| !world.network.held().is_empty())?;
     let grants = world.network.take_held();
     world.network.no_rule();
@@ -301,7 +363,10 @@ pub(super) fn two_amnesiacs_found_a_cluster(world: &mut World) -> Flow {
     world.run_for(8_000)?;
     world.start(BrokerId(3));
     world.run_for(8_000)?;
-    let founded = world.ids().into_iter().find(|id| world.status(*id).is_some_and(|status| status.leading));
+    let founded = world
+        .ids()
+        .into_iter()
+        .find(|id| world.status(*id).is_some_and(|status| status.leading));
     world.expect(founded.is_none(), Invariant::M1, || {
         format!("{founded:?} leads with two of three volumes lost")
     })
@@ -321,7 +386,9 @@ pub(super) fn sole_founder_loses_its_volume(world: &mut World) -> Flow {
     world.run_for(8_000)?;
 
     let leads = world.status(founder).is_some_and(|status| status.leading);
-    world.expect(!leads, Invariant::M1, || "the empty broker founded a second cluster".to_owned())
+    world.expect(!leads, Invariant::M1, || {
+        "the empty broker founded a second cluster".to_owned()
+    })
 }
 
 /// The highest id hears everybody and is heard by nobody.
@@ -353,7 +420,9 @@ pub(super) fn flapping_highest_id(world: &mut World) -> Flow {
         world.run_for(1_000)?;
     }
     let after = epoch(world);
-    world.expect(after.0 <= before.0 + 2, Invariant::V1, || format!("epoch {before} became {after}"))?;
+    world.expect(after.0 <= before.0 + 2, Invariant::V1, || {
+        format!("epoch {before} became {after}")
+    })?;
     world.heal_and_converge()
 }
 
@@ -361,7 +430,11 @@ pub(super) fn flapping_highest_id(world: &mut World) -> Flow {
 pub(super) fn deaf_voter_campaigns(world: &mut World) -> Flow {
     let controller = controller_but(world, None)?;
     world.run_for(2_000)?;
-    let deaf = world.ids().into_iter().find(|id| *id != controller).unwrap_or(controller);
+    let deaf = world
+        .ids()
+        .into_iter()
+        .find(|id| *id != controller)
+        .unwrap_or(controller);
     for id in world.ids() {
         world.network.cut(id, deaf);
     }
@@ -400,13 +473,23 @@ pub(super) fn candidate_survives_same_epoch_accept(world: &mut World) -> Flow {
     controller_but(world, None)?;
     world.run_for(1_000)?;
     for _ in 0..3 {
-        let Some(controller) = world.controller() else { break };
-        let others: Vec<_> = world.ids().into_iter().filter(|id| *id != controller).collect();
+        let Some(controller) = world.controller() else {
+            break;
+        };
+        let others: Vec<_> = world
+            .ids()
+            .into_iter()
+            .filter(|id| *id != controller)
+            .collect();
         world.lose_volume(others[0]);
         world.start(others[0]);
-        world
-            .network
-            .rule(|packet| if kind(&packet.body) == "claim" { Verdict::Copy } else { Verdict::Pass });
+        world.network.rule(|packet| {
+            if kind(&packet.body) == "claim" {
+                Verdict::Copy
+            } else {
+                Verdict::Pass
+            }
+        });
         world.kill(controller);
         force_probes(world);
         world.run_for(700)?;

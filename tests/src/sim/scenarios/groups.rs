@@ -11,7 +11,10 @@ use pubsub_core::limits::GROUP_SESSION_MS;
 fn one_reads(world: &mut World) -> Flow<TopicPartition> {
     let topic = world.create_topic("orders", 1, 3, 2)?;
     world.begin_groups()?;
-    let partition = TopicPartition { topic, partition: 0 };
+    let partition = TopicPartition {
+        topic,
+        partition: 0,
+    };
     for _ in 0..3 {
         world.publish_acked(partition, CONVERGE_MS)?;
     }
@@ -27,7 +30,9 @@ fn acts_until(world: &mut World, which: usize, what: &str, done: impl Fn(&World)
         done(world)
     })?;
     let members = format!("{:?}", world.members);
-    world.expect(reached, Invariant::V1, || format!("consumer {which} never {what}: {members}"))
+    world.expect(reached, Invariant::V1, || {
+        format!("consumer {which} never {what}: {members}")
+    })
 }
 
 /// 30: a consumer is stopped with a commit on its way, which arrives when its partition has another owner.
@@ -44,7 +49,10 @@ pub(super) fn zombie_consumer_commit(world: &mut World) -> Flow {
     })?;
     let (fenced, mut asked) = (world.members.fenced, None);
     world.run_until(CONVERGE_MS, |world| {
-        let leader = world.groups_partition().and_then(|at| world.entry(at)).and_then(|entry| entry.leader);
+        let leader = world
+            .groups_partition()
+            .and_then(|at| world.entry(at))
+            .and_then(|entry| entry.leader);
         if let (None, Some(leader)) = (asked, leader) {
             world.ask_group(leader, 0, ticket, late.clone());
             asked = Some(leader);
@@ -52,7 +60,9 @@ pub(super) fn zombie_consumer_commit(world: &mut World) -> Flow {
         world.members.fenced > fenced
     })?;
     let refused = world.members.fenced - fenced;
-    world.expect(refused == 1, Invariant::G1, || format!("the late commit was refused {refused} times"))?;
+    world.expect(refused == 1, Invariant::G1, || {
+        format!("the late commit was refused {refused} times")
+    })?;
     world.heal_and_converge()
 }
 
@@ -65,24 +75,41 @@ pub(super) fn group_coordinator_failover_steals(world: &mut World) -> Flow {
     };
     world.kill(coordinator);
     // The owner is silent until the next coordinator has let the other one in.
-    acts_until(world, 1, "became a member", |world| world.members.is_member(1))?;
+    acts_until(world, 1, "became a member", |world| {
+        world.members.is_member(1)
+    })?;
     let stolen = world.members.owns(1, partition);
-    world.expect(!stolen, Invariant::G1, || "a failover gave the partition to another".to_owned())?;
+    world.expect(!stolen, Invariant::G1, || {
+        "a failover gave the partition to another".to_owned()
+    })?;
     let fenced = world.members.fenced;
     let commits = world.members.commits;
-    acts_until(world, 0, "committed as before", |world| world.members.commits > commits)?;
+    acts_until(world, 0, "committed as before", |world| {
+        world.members.commits > commits
+    })?;
     let kept = world.members.owns(0, partition) && world.members.fenced == fenced;
-    world.expect(kept, Invariant::G1, || "the owner lost its membership by a failover".to_owned())?;
+    world.expect(kept, Invariant::G1, || {
+        "the owner lost its membership by a failover".to_owned()
+    })?;
     world.heal_and_converge()
 }
 
 /// A group reads two topics with equal partition counts while its members leave, die and join, and its coordinator restarts.
 pub(super) fn group_of_two_topics_loses_members(world: &mut World) -> Flow {
-    let topics = [world.create_topic("orders", 2, 3, 2)?, world.create_topic("returns", 2, 3, 2)?];
+    let topics = [
+        world.create_topic("orders", 2, 3, 2)?,
+        world.create_topic("returns", 2, 3, 2)?,
+    ];
     world.begin_groups()?;
     for round in 0..6 {
         for topic in topics {
-            world.publish_acked(TopicPartition { topic, partition: round % 2 }, CONVERGE_MS)?;
+            world.publish_acked(
+                TopicPartition {
+                    topic,
+                    partition: round % 2,
+                },
+                CONVERGE_MS,
+            )?;
         }
         for _ in 0..60 {
             world.random_member();
@@ -91,8 +118,10 @@ pub(super) fn group_of_two_topics_loses_members(world: &mut World) -> Flow {
         }
         let which = usize::from(world.rng.chance(500));
         world.member_leaves(which);
-        let coordinator =
-            world.groups_partition().and_then(|at| world.entry(at)).and_then(|entry| entry.leader);
+        let coordinator = world
+            .groups_partition()
+            .and_then(|at| world.entry(at))
+            .and_then(|entry| entry.leader);
         if let (Some(id), true) = (coordinator, world.rng.chance(300)) {
             restart(world, id);
         }
@@ -120,7 +149,10 @@ pub(super) fn kafka_subscribers_rebalance(world: &mut World) -> Flow {
 
 /// The ordinary mix of faults, with both of Kafka's protocols and another consumer in one group.
 pub(super) fn kafka_subscribers_under_faults(world: &mut World) -> Flow {
-    (world.members.kafka.of_three, world.members.subscribers_of_three) = (1, 1);
+    (
+        world.members.kafka.of_three,
+        world.members.subscribers_of_three,
+    ) = (1, 1);
     ordinary(world)
 }
 
@@ -135,8 +167,10 @@ pub(super) fn workers_of_lost_coordinators(world: &mut World) -> Flow {
             let pause = world.rng.between((1, 60));
             world.run_for(pause)?;
         }
-        let coordinator =
-            world.groups_partition().and_then(|at| world.entry(at)).and_then(|entry| entry.leader);
+        let coordinator = world
+            .groups_partition()
+            .and_then(|at| world.entry(at))
+            .and_then(|entry| entry.leader);
         match (coordinator, world.rng.below(3)) {
             (Some(id), 0) => restart(world, id),
             (Some(id), 1) => world.pause(id, 2_500, true),

@@ -8,18 +8,25 @@ use pubsub_core::invariants::Invariant;
 /// Asks for a move of a topic's only partition until it is under way, and waits until it is over.
 fn move_to(world: &mut World, partition: TopicPartition, replicas: &[BrokerId]) -> Flow {
     let name = TopicName::try_from("stage").expect("a valid name");
-    let command = Command::Reassign { name, moves: vec![(partition.partition, replicas.to_vec())] };
+    let command = Command::Reassign {
+        name,
+        moves: vec![(partition.partition, replicas.to_vec())],
+    };
     let mut asked: Option<Ticket> = None;
     let over = world.run_until(15_000, |world| {
         if asked.is_none_or(|ticket| world.admin_outcome(ticket).is_some_and(Result::is_err)) {
-            asked = world.controller().and_then(|to| world.admin(to, command.clone()));
+            asked = world
+                .controller()
+                .and_then(|to| world.admin(to, command.clone()));
         }
         world.entry(partition).is_some_and(|entry| {
             entry.replicas == replicas && entry.adding.is_empty() && entry.removing.is_empty()
         })
     })?;
     let entry = world.entry(partition);
-    world.expect(over, Invariant::V1, || format!("a move to {replicas:?} did not end: {entry:?}"))
+    world.expect(over, Invariant::V1, || {
+        format!("a move to {replicas:?} did not end: {entry:?}")
+    })
 }
 
 fn publish_five(world: &mut World, partition: TopicPartition) -> Flow {
@@ -30,10 +37,20 @@ fn publish_five(world: &mut World, partition: TopicPartition) -> Flow {
 fn cast(world: &mut World) -> Flow<(TopicPartition, Vec<BrokerId>, Vec<BrokerId>)> {
     let topic = world.create_topic("stage", 1, 2, 2)?;
     world.run_until(3_000, |world| world.unhealed().is_none())?;
-    let partition = TopicPartition { topic, partition: 0 };
+    let partition = TopicPartition {
+        topic,
+        partition: 0,
+    };
     publish_five(world, partition)?;
-    let held = world.entry(partition).map(|entry| entry.replicas).unwrap_or_default();
-    let others = world.ids().into_iter().filter(|id| !held.contains(id)).collect();
+    let held = world
+        .entry(partition)
+        .map(|entry| entry.replicas)
+        .unwrap_or_default();
+    let others = world
+        .ids()
+        .into_iter()
+        .filter(|id| !held.contains(id))
+        .collect();
     Ok((partition, held, others))
 }
 
@@ -77,13 +94,16 @@ pub(super) fn drained_broker_is_taken_away(world: &mut World) -> Flow {
     let mut asked: Option<Ticket> = None;
     let drained = world.run_until(20_000, |world| {
         if asked.is_none_or(|ticket| world.admin_outcome(ticket).is_some_and(Result::is_err)) {
-            asked = world.controller().and_then(|to| world.admin(to, Command::Drain { broker }));
+            asked = world
+                .controller()
+                .and_then(|to| world.admin(to, Command::Drain { broker }));
         }
         world.image().is_some_and(|image| image.is_drained(broker))
     })?;
     let entry = world.entry(partition);
-    world
-        .expect(drained, Invariant::V1, || format!("broker {broker} is not drained after 20 s: {entry:?}"))?;
+    world.expect(drained, Invariant::V1, || {
+        format!("broker {broker} is not drained after 20 s: {entry:?}")
+    })?;
     world.kill(broker);
     world.run_for(2_000)?;
     publish_five(world, partition)?;

@@ -53,22 +53,43 @@ fn another(broker: BrokerId) -> BrokerId {
 }
 
 fn link(one: BrokerId, other: BrokerId) -> Fault {
-    Fault { broker: one.min(other), cause: Cause::LinkDown(one.max(other)) }
+    Fault {
+        broker: one.min(other),
+        cause: Cause::LinkDown(one.max(other)),
+    }
 }
 
 /// A leader's syncs never complete. In half of the runs it is also the controller.
 pub(super) fn leader_disk_hangs(world: &mut World) -> Flow {
     let cast = cast(world)?;
-    let broker = if world.rng.chance(500) { cast.leader } else { cast.controller };
-    let mut partitions = (0..6).map(|partition| TopicPartition { partition, ..cast.partition });
-    let led = partitions.find(|at| world.entry(*at).is_some_and(|entry| entry.leader == Some(broker)));
+    let broker = if world.rng.chance(500) {
+        cast.leader
+    } else {
+        cast.controller
+    };
+    let mut partitions = (0..6).map(|partition| TopicPartition {
+        partition,
+        ..cast.partition
+    });
+    let led = partitions.find(|at| {
+        world
+            .entry(*at)
+            .is_some_and(|entry| entry.leader == Some(broker))
+    });
     let partition = led.unwrap_or(cast.partition);
 
     world.slow_syncs(broker, 3_600_000);
     run_under_load(world, partition, RECOVERY_MS, |_| {})?;
     stays_fast(world, partition)?;
     no_reader_is_stranded(world, partition)?;
-    expect_faults(world, cast.follower, &[Fault { broker, cause: Cause::DiskStalled }])?;
+    expect_faults(
+        world,
+        cast.follower,
+        &[Fault {
+            broker,
+            cause: Cause::DiskStalled,
+        }],
+    )?;
     world.kill(broker);
     world.heal_and_converge()
 }
@@ -79,7 +100,14 @@ pub(super) fn one_disk_is_slow(world: &mut World) -> Flow {
     world.slow_syncs(broker, 500);
     run_under_load(world, cast.partition, RECOVERY_MS, |_| {})?;
     stays_fast(world, cast.partition)?;
-    expect_faults(world, another(broker), &[Fault { broker, cause: Cause::DiskSlow }])?;
+    expect_faults(
+        world,
+        another(broker),
+        &[Fault {
+            broker,
+            cause: Cause::DiskSlow,
+        }],
+    )?;
 
     world.kill(another(broker));
     world.run_for(10_000)?;
@@ -90,12 +118,19 @@ pub(super) fn one_disk_is_slow(world: &mut World) -> Flow {
 /// All syncs become slow. Nothing moves, and a controller that dies is replaced once.
 pub(super) fn all_disks_are_slow(world: &mut World) -> Flow {
     let cast = cast(world)?;
-    let (before, sync_ms) = (world.image().map(|image| image.at), world.rng.between((300, 900)));
-    world.ids().into_iter().for_each(|id| world.slow_syncs(id, sync_ms));
+    let (before, sync_ms) = (
+        world.image().map(|image| image.at),
+        world.rng.between((300, 900)),
+    );
+    world
+        .ids()
+        .into_iter()
+        .for_each(|id| world.slow_syncs(id, sync_ms));
     run_under_load(world, cast.partition, 20_000, |_| {})?;
     let after = world.image().map(|image| image.at);
-    world
-        .expect(before == after, Invariant::V2, || format!("the image went from {before:?} to {after:?}"))?;
+    world.expect(before == after, Invariant::V2, || {
+        format!("the image went from {before:?} to {after:?}")
+    })?;
     expect_faults(world, cast.controller, &[])?;
 
     let terms = world.metadata.terms();
@@ -105,7 +140,9 @@ pub(super) fn all_disks_are_slow(world: &mut World) -> Flow {
     world.start(cast.controller);
     run_under_load(world, cast.partition, 30_000, |_| {})?;
     let elected = world.metadata.terms() - terms;
-    world.expect(elected == 1, Invariant::V2, || format!("{elected} controllers were elected"))?;
+    world.expect(elected == 1, Invariant::V2, || {
+        format!("{elected} controllers were elected")
+    })?;
     world.heal_and_converge()
 }
 
@@ -128,14 +165,21 @@ pub(super) fn new_cluster_on_slow_links(world: &mut World) -> Flow {
 /// A new cluster starts on disks whose syncs take longer than an election.
 pub(super) fn new_cluster_on_slow_disks(world: &mut World) -> Flow {
     let sync_ms = world.rng.between((300, 900));
-    world.ids().into_iter().for_each(|id| world.slow_syncs(id, sync_ms));
+    world
+        .ids()
+        .into_iter()
+        .for_each(|id| world.slow_syncs(id, sync_ms));
     starts_serving(world)
 }
 
 fn starts_serving(world: &mut World) -> Flow {
     let ids = world.ids();
-    let has_started = world.run_until(2 * RECOVERY_MS, |world| ids.iter().all(|id| world.is_active(*id)))?;
-    world.expect(has_started, Invariant::V2, || "the new cluster has not admitted its brokers".to_owned())?;
+    let has_started = world.run_until(2 * RECOVERY_MS, |world| {
+        ids.iter().all(|id| world.is_active(*id))
+    })?;
+    world.expect(has_started, Invariant::V2, || {
+        "the new cluster has not admitted its brokers".to_owned()
+    })?;
     world.heal_and_converge()
 }
 
@@ -163,17 +207,21 @@ pub(super) fn leader_reaches_no_follower(world: &mut World) -> Flow {
     let cast = cast(world)?;
     world.run_for(5_000)?;
     world.network.rule(move |packet| {
-        let is_cut =
-            matches!(packet.body, Body::Push { .. }) && [packet.from, packet.to].contains(&cast.leader);
+        let is_cut = matches!(packet.body, Body::Push { .. })
+            && [packet.from, packet.to].contains(&cast.leader);
         if is_cut { Verdict::Drop } else { Verdict::Pass }
     });
 
     let mut blamed = None;
     run_under_load(world, cast.partition, RECOVERY_MS, |world| {
         let members = isr(world, cast.partition);
-        blamed = blamed.or([cast.controller, cast.follower].into_iter().find(|id| !members.contains(id)));
+        blamed = blamed.or([cast.controller, cast.follower]
+            .into_iter()
+            .find(|id| !members.contains(id)));
     })?;
-    world.expect(blamed.is_none(), Invariant::V2, || format!("the healthy {blamed:?} left the ISR"))?;
+    world.expect(blamed.is_none(), Invariant::V2, || {
+        format!("the healthy {blamed:?} left the ISR")
+    })?;
     stays_fast(world, cast.partition)?;
     world.heal_and_converge()
 }
@@ -208,20 +256,41 @@ pub(super) fn one_broker_is_starved(world: &mut World) -> Flow {
         }
         world.run_for(1_000)?;
     }
-    expect_faults(world, another(broker), &[Fault { broker, cause: Cause::CpuStarved }])?;
+    expect_faults(
+        world,
+        another(broker),
+        &[Fault {
+            broker,
+            cause: Cause::CpuStarved,
+        }],
+    )?;
     world.heal_and_converge()
 }
 
 /// A leader has no file descriptors for new clients. Another broker leads, and it stays in sync.
 pub(super) fn leader_is_at_its_connection_limit(world: &mut World) -> Flow {
     let cast = cast(world)?;
-    let process = world.nodes.get_mut(&cast.leader).and_then(|node| node.process.as_mut());
+    let process = world
+        .nodes
+        .get_mut(&cast.leader)
+        .and_then(|node| node.process.as_mut());
     process.expect("it leads").at_connection_limit = true;
     run_under_load(world, cast.partition, 3 * RECOVERY_MS, |_| {})?;
 
     let entry = world.entry(cast.partition);
-    let follows = entry.as_ref().is_some_and(|it| it.leader != Some(cast.leader) && it.isr.len() == 3);
-    world.expect(follows, Invariant::V2, || format!("the partition is {entry:?}"))?;
-    expect_faults(world, cast.controller, &[Fault { broker: cast.leader, cause: Cause::ConnectionLimit }])?;
+    let follows = entry
+        .as_ref()
+        .is_some_and(|it| it.leader != Some(cast.leader) && it.isr.len() == 3);
+    world.expect(follows, Invariant::V2, || {
+        format!("the partition is {entry:?}")
+    })?;
+    expect_faults(
+        world,
+        cast.controller,
+        &[Fault {
+            broker: cast.leader,
+            cause: Cause::ConnectionLimit,
+        }],
+    )?;
     world.heal_and_converge()
 }

@@ -12,9 +12,12 @@ pub(super) fn retry_after_ambiguous_timeout(world: &mut World) -> Flow {
     let before = world.logs.committed_end(cast.partition);
     world.produce(cast.leader, 0, cast.partition);
     world.lose_answers(0, cast.partition);
-    let committed =
-        world.run_until(CONVERGE_MS, |world| world.logs.committed_end(cast.partition) > before)?;
-    world.expect(committed, Invariant::V1, || "the batch was not committed".to_owned())?;
+    let committed = world.run_until(CONVERGE_MS, |world| {
+        world.logs.committed_end(cast.partition) > before
+    })?;
+    world.expect(committed, Invariant::V1, || {
+        "the batch was not committed".to_owned()
+    })?;
     world.kill(cast.leader);
     let next = new_leader(world, cast.partition, cast.leader)?;
     world.produce(next, 0, cast.partition);
@@ -33,22 +36,32 @@ pub(super) fn replaced_leader_denies_a_record(world: &mut World) -> Flow {
     let settled = |world: &mut World| !world.has_under_way(0, cast.partition);
     world.produce(cast.leader, 0, cast.partition);
     world.run_until(CONVERGE_MS, settled)?;
-    let ids: Vec<_> = world.ids().into_iter().filter(|id| *id != cast.leader).collect();
+    let ids: Vec<_> = world
+        .ids()
+        .into_iter()
+        .filter(|id| *id != cast.leader)
+        .collect();
     world.network.isolate(cast.leader, ids);
     let next = new_leader(world, cast.partition, cast.leader)?;
     world.produce(next, 0, cast.partition);
     let taken = world.run_until(CONVERGE_MS, settled)?;
-    world.expect(taken, Invariant::V1, || "the successor takes nothing".to_owned())?;
+    world.expect(taken, Invariant::V1, || {
+        "the successor takes nothing".to_owned()
+    })?;
     let before = world.logs.committed_end(cast.partition);
     world.produce(next, 0, cast.partition);
     world.lose_answers(0, cast.partition);
-    world.run_until(CONVERGE_MS, |world| world.logs.committed_end(cast.partition) > before)?;
+    world.run_until(CONVERGE_MS, |world| {
+        world.logs.committed_end(cast.partition) > before
+    })?;
     world.produce(cast.leader, 0, cast.partition);
     world.run_for(1_000)?;
     world.heal_and_converge()?;
     let told = world.producers.last_error.clone();
     let passed_on = matches!(told, Some(AppendError::NotLeader { .. }));
-    world.expect(passed_on, Invariant::P1, || format!("the replaced leader said {told:?}"))
+    world.expect(passed_on, Invariant::P1, || {
+        format!("the replaced leader said {told:?}")
+    })
 }
 
 /// A leader that was replaced and does not know it is asked for what it has in memory: it must not answer, since its
@@ -58,8 +71,14 @@ pub(super) fn replaced_leader_answers_from_memory(world: &mut World) -> Flow {
     world.ask_to_confirm(cast.leader, cast.partition);
     world.run_for(500)?;
     let answered = world.confirms.answered;
-    world.expect(answered == [0, 1], Invariant::V1, || format!("a leader in touch said {answered:?}"))?;
-    let ids: Vec<_> = world.ids().into_iter().filter(|id| *id != cast.leader).collect();
+    world.expect(answered == [0, 1], Invariant::V1, || {
+        format!("a leader in touch said {answered:?}")
+    })?;
+    let ids: Vec<_> = world
+        .ids()
+        .into_iter()
+        .filter(|id| *id != cast.leader)
+        .collect();
     world.network.isolate(cast.leader, ids);
     new_leader(world, cast.partition, cast.leader)?;
     world.publish_acked(cast.partition, CONVERGE_MS)?;
@@ -67,5 +86,7 @@ pub(super) fn replaced_leader_answers_from_memory(world: &mut World) -> Flow {
     world.run_for(1_000)?;
     world.heal_and_converge()?;
     let answered = world.confirms.answered;
-    world.expect(answered == [1, 1], Invariant::V1, || format!("a replaced leader said {answered:?}"))
+    world.expect(answered == [1, 1], Invariant::V1, || {
+        format!("a replaced leader said {answered:?}")
+    })
 }

@@ -17,12 +17,15 @@ pub(super) fn repair_batches(world: &mut World, broker: BrokerId) -> Flow<usize>
     let mut repairs = Vec::new();
     for source in world.ids().into_iter().filter(|id| *id != broker) {
         for (partition, log) in &world.disk_of(broker).durable {
-            let Some(other) = world.disk_of(source).durable.get(partition) else { continue };
+            let Some(other) = world.disk_of(source).durable.get(partition) else {
+                continue;
+            };
 
             for original in log.batches.iter().rev().take(NEWEST_BATCHES) {
                 let wanted = original.base_offset()..original.end_offset();
                 let copy = other.range(wanted.start, wanted.end).first().cloned();
-                let accepted = copy.and_then(|copy| fitted(copy, wanted, &log.epochs, world.rules()));
+                let accepted =
+                    copy.and_then(|copy| fitted(copy, wanted, &log.epochs, world.rules()));
                 repairs.extend(accepted.map(|copy| (source, original.clone(), copy)));
             }
         }
@@ -39,13 +42,17 @@ pub(super) fn repair_batches(world: &mut World, broker: BrokerId) -> Flow<usize>
 /// A replaced leader holds other records at the offsets that its successor repairs.
 pub(super) fn repair_meets_a_diverged_replica(world: &mut World) -> Flow {
     let cast = cast(world)?;
-    world.network.isolate(cast.leader, [cast.controller, cast.follower]);
+    world
+        .network
+        .isolate(cast.leader, [cast.controller, cast.follower]);
     world.publish(cast.leader, cast.partition, Acks::All);
     let successor = new_leader(world, cast.partition, cast.leader)?;
     world.publish_acked(cast.partition, 3_000)?;
 
     let repaired = repair_batches(world, successor)?;
-    world.expect(repaired > 0, Invariant::V2, || "no copy was accepted".to_owned())?;
+    world.expect(repaired > 0, Invariant::V2, || {
+        "no copy was accepted".to_owned()
+    })?;
     world.heal_and_converge()
 }
 
@@ -58,8 +65,13 @@ fn find_corrupt_catalog(world: &mut World, broker: BrokerId) -> Flow {
 /// Asks the others for their coverage, and gives the volume up if they permit it. Returns whether they did.
 fn try_to_replace_volume(world: &mut World, corrupt: BrokerId) -> bool {
     let coverage = |id| {
-        world.local_contact(id).filter(|local| local.membership.is_serving)?;
-        Some((id, Coverage::of(world.image_of(id)?, id, corrupt, |_| true)?))
+        world
+            .local_contact(id)
+            .filter(|local| local.membership.is_serving)?;
+        Some((
+            id,
+            Coverage::of(world.image_of(id)?, id, corrupt, |_| true)?,
+        ))
     };
     let responses = world.ids().into_iter().filter_map(coverage).collect();
 
@@ -77,20 +89,30 @@ pub(super) fn corrupt_volume_is_replaced(world: &mut World) -> Flow {
     find_corrupt_catalog(world, broker)?;
 
     let is_replaced = try_to_replace_volume(world, broker);
-    world.expect(is_replaced, Invariant::V2, || format!("broker {broker} may not rejoin"))?;
+    world.expect(is_replaced, Invariant::V2, || {
+        format!("broker {broker} may not rejoin")
+    })?;
     world.heal_and_converge()
 }
 
 /// The corrupt volume has records that exist nowhere else.
 pub(super) fn corrupt_volume_has_the_only_replica(world: &mut World) -> Flow {
     cast(world)?;
-    let partition = TopicPartition { topic: world.create_topic("single", 1, 1, 1)?, partition: 0 };
+    let partition = TopicPartition {
+        topic: world.create_topic("single", 1, 1, 1)?,
+        partition: 0,
+    };
     world.publish_acked(partition, 3_000)?;
-    let broker = world.entry(partition).and_then(|entry| entry.leader).expect("it has just acknowledged");
+    let broker = world
+        .entry(partition)
+        .and_then(|entry| entry.leader)
+        .expect("it has just acknowledged");
     find_corrupt_catalog(world, broker)?;
 
     let is_replaced = try_to_replace_volume(world, broker);
-    world.expect(!is_replaced, Invariant::R1, || format!("broker {broker} gave up the only replica"))?;
+    world.expect(!is_replaced, Invariant::R1, || {
+        format!("broker {broker} gave up the only replica")
+    })?;
     world.heal_and_converge()
 }
 

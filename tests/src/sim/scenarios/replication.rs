@@ -24,23 +24,42 @@ pub(super) fn cast(world: &mut World) -> Flow<Cast> {
     let topic = world.create_topic("stage", 6, 3, 2)?;
     let controller = controller_but(world, None)?;
     world.run_until(3_000, |world| world.unhealed().is_none())?;
-    let led = (0..6).map(|partition| TopicPartition { topic, partition }).find_map(|partition| {
-        let leader = world.entry(partition)?.leader?;
-        (leader != controller).then_some((partition, leader))
-    });
+    let led = (0..6)
+        .map(|partition| TopicPartition { topic, partition })
+        .find_map(|partition| {
+            let leader = world.entry(partition)?.leader?;
+            (leader != controller).then_some((partition, leader))
+        });
     let Some((partition, leader)) = led else {
-        return world.fail(Invariant::V1, "all six partitions are led by the controller".to_owned());
+        return world.fail(
+            Invariant::V1,
+            "all six partitions are led by the controller".to_owned(),
+        );
     };
-    let follower =
-        world.ids().into_iter().find(|id| *id != controller && *id != leader).unwrap_or(controller);
-    let cast = Cast { partition, leader, controller, follower };
+    let follower = world
+        .ids()
+        .into_iter()
+        .find(|id| *id != controller && *id != leader)
+        .unwrap_or(controller);
+    let cast = Cast {
+        partition,
+        leader,
+        controller,
+        follower,
+    };
     for _ in 0..3 {
         world.publish_acked(partition, 3_000)?;
     }
     Ok(cast)
 }
 
-fn publish_some(world: &mut World, to: BrokerId, partition: TopicPartition, acks: Acks, count: u64) -> Flow {
+fn publish_some(
+    world: &mut World,
+    to: BrokerId,
+    partition: TopicPartition,
+    acks: Acks,
+    count: u64,
+) -> Flow {
     for _ in 0..count {
         world.publish(to, partition, acks);
         world.run_for(3)?;
@@ -49,7 +68,10 @@ fn publish_some(world: &mut World, to: BrokerId, partition: TopicPartition, acks
 }
 
 pub(super) fn isr(world: &World, partition: TopicPartition) -> Vec<BrokerId> {
-    world.entry(partition).map(|entry| entry.isr).unwrap_or_default()
+    world
+        .entry(partition)
+        .map(|entry| entry.isr)
+        .unwrap_or_default()
 }
 
 /// Waits until the image shows or lacks an in-sync member.
@@ -59,29 +81,49 @@ pub(super) fn until_in_sync(
     member: BrokerId,
     wanted: bool,
 ) -> Flow {
-    let done = world.run_until(8_000, |world| isr(world, partition).contains(&member) == wanted)?;
+    let done = world.run_until(8_000, |world| {
+        isr(world, partition).contains(&member) == wanted
+    })?;
     world.expect(done, Invariant::V1, || {
         format!("broker {member} in sync on {partition} did not become {wanted}")
     })
 }
 
 /// Waits for a leader other than `old` that leads in its own eyes too.
-pub(super) fn new_leader(world: &mut World, partition: TopicPartition, old: BrokerId) -> Flow<BrokerId> {
+pub(super) fn new_leader(
+    world: &mut World,
+    partition: TopicPartition,
+    old: BrokerId,
+) -> Flow<BrokerId> {
     let leader = |world: &World| {
-        let leader = world.entry(partition)?.leader.filter(|leader| *leader != old)?;
-        world.view(leader, partition).is_some_and(|view| view.role == Role::Leader).then_some(leader)
+        let leader = world
+            .entry(partition)?
+            .leader
+            .filter(|leader| *leader != old)?;
+        world
+            .view(leader, partition)
+            .is_some_and(|view| view.role == Role::Leader)
+            .then_some(leader)
     };
     world.run_until(8_000, |world| leader(world).is_some())?;
     match leader(world) {
         Some(leader) => Ok(leader),
-        None => world.fail(Invariant::V1, format!("no leader but {old} of {partition} within 8 s")),
+        None => world.fail(
+            Invariant::V1,
+            format!("no leader but {old} of {partition} within 8 s"),
+        ),
     }
 }
 
 /// Returns whether a push tells of a higher high watermark.
 fn tells_more(packet: &Packet, partition: TopicPartition, high_watermark: u64) -> bool {
-    let Body::Push { request, .. } = &packet.body else { return false };
-    request.items.iter().any(|item| item.partition == partition && item.high_watermark > high_watermark)
+    let Body::Push { request, .. } = &packet.body else {
+        return false;
+    };
+    request
+        .items
+        .iter()
+        .any(|item| item.partition == partition && item.high_watermark > high_watermark)
 }
 
 /// A follower is lost, and the leader's wish to drop it never reaches the controller.
@@ -142,19 +184,33 @@ pub(super) fn join_against_hw_only(world: &mut World) -> Flow {
     // The successor gets all four records, but hears only that the first is committed.
     world.network.delay = (5, 8);
     world.network.rule(move |packet| {
-        if tells_more(packet, cast.partition, end + 1) { Verdict::Drop } else { Verdict::Pass }
+        if tells_more(packet, cast.partition, end + 1) {
+            Verdict::Drop
+        } else {
+            Verdict::Pass
+        }
     });
     for _ in 0..4 {
         world.publish_sized(cast.leader, cast.partition, Acks::All, 700_000);
         world.run_for(1)?;
     }
-    world.run_until(2_000, |world| world.committed_end(cast.partition) >= end + 4)?;
+    world.run_until(2_000, |world| {
+        world.committed_end(cast.partition) >= end + 4
+    })?;
     world.kill(cast.leader);
     new_leader(world, cast.partition, cast.leader)?;
-    world.network.rule(|packet| if kind(&packet.body) == "push" { Verdict::Drop } else { Verdict::Pass });
+    world.network.rule(|packet| {
+        if kind(&packet.body) == "push" {
+            Verdict::Drop
+        } else {
+            Verdict::Pass
+        }
+    });
     world.network.heal();
     let active = world.run_until(5_000, |world| world.is_active(cast.follower))?;
-    world.expect(active, Invariant::V1, || format!("broker {} was not admitted again", cast.follower))?;
+    world.expect(active, Invariant::V1, || {
+        format!("broker {} was not admitted again", cast.follower)
+    })?;
     world.run_for(300)?;
     world.network.no_rule();
     world.run_for(3_000)?;
@@ -165,10 +221,16 @@ pub(super) fn join_against_hw_only(world: &mut World) -> Flow {
 pub(super) fn truncate_to_hw(world: &mut World) -> Flow {
     let cast = cast(world)?;
     for _ in 0..4 {
-        let Some(leader) = world.entry(cast.partition).and_then(|entry| entry.leader) else { break };
+        let Some(leader) = world.entry(cast.partition).and_then(|entry| entry.leader) else {
+            break;
+        };
         let before = world.committed_end(cast.partition);
         world.network.rule(move |packet| {
-            if tells_more(packet, cast.partition, before) { Verdict::Drop } else { Verdict::Pass }
+            if tells_more(packet, cast.partition, before) {
+                Verdict::Drop
+            } else {
+                Verdict::Pass
+            }
         });
         publish_some(world, leader, cast.partition, Acks::All, 1)?;
         world.run_until(1_000, |world| world.committed_end(cast.partition) > before)?;
@@ -186,7 +248,11 @@ fn diverge(world: &mut World, on_old: u64, on_new: u64) -> Flow {
     let cast = cast(world)?;
     let old = cast.leader;
     world.network.rule(move |packet| {
-        if packet.from == old && kind(&packet.body) == "push" { Verdict::Drop } else { Verdict::Pass }
+        if packet.from == old && kind(&packet.body) == "push" {
+            Verdict::Drop
+        } else {
+            Verdict::Pass
+        }
     });
     publish_some(world, old, cast.partition, Acks::All, on_old)?;
     world.run_for(30)?;
@@ -216,7 +282,11 @@ pub(super) fn ack_counts_unverified_suffix(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let old = cast.leader;
     world.network.rule(move |packet| {
-        if packet.from == old && kind(&packet.body) == "push" { Verdict::Drop } else { Verdict::Pass }
+        if packet.from == old && kind(&packet.body) == "push" {
+            Verdict::Drop
+        } else {
+            Verdict::Pass
+        }
     });
     let suffix = world.rng.between((2, 5));
     publish_some(world, old, cast.partition, Acks::All, suffix)?;
@@ -232,18 +302,29 @@ pub(super) fn ack_counts_unverified_suffix(world: &mut World) -> Flow {
     world.network.rule(move |packet| {
         if let Body::Push { request, .. } = &packet.body
             && packet.to == old
-            && request.items.iter().any(|item| item.partition == cast.partition)
+            && request
+                .items
+                .iter()
+                .any(|item| item.partition == cast.partition)
         {
             probed.set(true);
         }
         let answer = packet.from == old && packet.to == new && kind(&packet.body) == "answer";
-        if answer && probed.get() { Verdict::Hold } else { Verdict::Pass }
+        if answer && probed.get() {
+            Verdict::Hold
+        } else {
+            Verdict::Pass
+        }
     });
     // The partitions of a link take turns.
     world.run_until(15_000, |world| !world.network.held().is_empty())?;
     publish_some(world, new, cast.partition, Acks::All, 1)?;
     world.network.rule(move |packet| {
-        if packet.to == old && kind(&packet.body) == "push" { Verdict::Drop } else { Verdict::Pass }
+        if packet.to == old && kind(&packet.body) == "push" {
+            Verdict::Drop
+        } else {
+            Verdict::Pass
+        }
     });
     world.release_held();
     world.run_for(500)?;
@@ -261,7 +342,11 @@ pub(super) fn follower_ignores_leader_epoch(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let old = cast.leader;
     world.network.rule(move |packet| {
-        if packet.from == old && kind(&packet.body) == "push" { Verdict::Hold } else { Verdict::Pass }
+        if packet.from == old && kind(&packet.body) == "push" {
+            Verdict::Hold
+        } else {
+            Verdict::Pass
+        }
     });
     publish_some(world, old, cast.partition, Acks::All, 3)?;
     world.run_for(30)?;
@@ -309,13 +394,20 @@ pub(super) fn join_request_outlives_restart(world: &mut World) -> Flow {
     world.network.rule(move |packet| {
         let push = packet.to == cast.follower && kind(&packet.body) == "push";
         let wish = kind(&packet.body) == "alter-isr";
-        if push || wish { Verdict::Drop } else { Verdict::Pass }
+        if push || wish {
+            Verdict::Drop
+        } else {
+            Verdict::Pass
+        }
     });
     world.lose_volume(cast.follower);
     world.start(cast.follower);
     let back = world.run_until(6_000, |world| world.is_active(cast.follower))?;
     world.expect(back, Invariant::V1, || {
-        format!("broker {} was not admitted with a new volume", cast.follower)
+        format!(
+            "broker {} was not admitted with a new volume",
+            cast.follower
+        )
     })?;
     for packet in held {
         world.deliver(packet);
@@ -337,23 +429,33 @@ pub(super) fn late_registration_of_a_dead_process(world: &mut World) -> Flow {
         world.kill(id);
         world.start(id);
         let admitted = world.run_until(5_000, |world| world.is_active(id))?;
-        world.expect(admitted, Invariant::V1, || format!("broker {id} was not admitted again"))?;
+        world.expect(admitted, Invariant::V1, || {
+            format!("broker {id} was not admitted again")
+        })?;
         world.network.no_rule();
     }
     until_in_sync(world, cast.partition, id, true)?;
-    let boot = |world: &World| world.image().and_then(|image| image.brokers.get(&id).map(|entry| entry.boot));
+    let boot = |world: &World| {
+        world
+            .image()
+            .and_then(|image| image.brokers.get(&id).map(|entry| entry.boot))
+    };
     let before = boot(world);
     world.kill(id);
     let late = world.network.take_held();
     for _ in 0..20 {
         for packet in &late {
-            world.deliver(Packet { to: cast.controller, ..packet.clone() });
+            world.deliver(Packet {
+                to: cast.controller,
+                ..packet.clone()
+            });
         }
         world.run_for(100)?;
     }
     let after = boot(world);
-    world
-        .expect(after == before, Invariant::R4, || format!("boot {after:?} was admitted after {before:?}"))?;
+    world.expect(after == before, Invariant::R4, || {
+        format!("boot {after:?} was admitted after {before:?}")
+    })?;
     world.heal_and_converge()
 }
 
@@ -366,7 +468,11 @@ pub(super) fn last_replica_standing(world: &mut World) -> Flow {
     publish_some(world, cast.leader, cast.partition, Acks::All, 2)?;
     let controller = cast.controller;
     world.network.rule(move |packet| {
-        if packet.to == controller && kind(&packet.body) == "push" { Verdict::Drop } else { Verdict::Pass }
+        if packet.to == controller && kind(&packet.body) == "push" {
+            Verdict::Drop
+        } else {
+            Verdict::Pass
+        }
     });
     for _ in 0..6 {
         publish_some(world, cast.leader, cast.partition, Acks::All, 1)?;
@@ -379,7 +485,9 @@ pub(super) fn last_replica_standing(world: &mut World) -> Flow {
 pub(super) fn leader_resumes_same_epoch(world: &mut World) -> Flow {
     let cast = cast(world)?;
     for _ in 0..3 {
-        let Some(leader) = world.entry(cast.partition).and_then(|entry| entry.leader) else { break };
+        let Some(leader) = world.entry(cast.partition).and_then(|entry| entry.leader) else {
+            break;
+        };
         publish_some(world, leader, cast.partition, Acks::All, 2)?;
         world.kill(leader);
         world.start(leader);
@@ -391,14 +499,25 @@ pub(super) fn leader_resumes_same_epoch(world: &mut World) -> Flow {
 /// With one of two copies lost, a topic that wants two commits nothing until there are two again.
 pub(super) fn commits_with_too_few_copies(world: &mut World) -> Flow {
     let partition = pair(world, 2)?;
-    let Some(entry) = world.entry(partition) else { return Ok(()) };
+    let Some(entry) = world.entry(partition) else {
+        return Ok(());
+    };
     let leader = entry.leader.unwrap_or(BrokerId(1));
-    let other = entry.replicas.iter().copied().find(|id| *id != leader).unwrap_or(leader);
+    let other = entry
+        .replicas
+        .iter()
+        .copied()
+        .find(|id| *id != leader)
+        .unwrap_or(leader);
     world.publish_acked(partition, 3_000)?;
     world.lose_volume(other);
     world.start(other);
     world.network.rule(move |packet| {
-        if packet.to == other && kind(&packet.body) == "push" { Verdict::Drop } else { Verdict::Pass }
+        if packet.to == other && kind(&packet.body) == "push" {
+            Verdict::Drop
+        } else {
+            Verdict::Pass
+        }
     });
     until_in_sync(world, partition, other, false)?;
     world.run_for(7_000)?;
@@ -411,9 +530,16 @@ pub(super) fn commits_with_too_few_copies(world: &mut World) -> Flow {
 /// The only in-sync replica dies while a stale one is alive.
 pub(super) fn stale_replica_is_not_elected(world: &mut World) -> Flow {
     let partition = pair(world, 1)?;
-    let Some(entry) = world.entry(partition) else { return Ok(()) };
+    let Some(entry) = world.entry(partition) else {
+        return Ok(());
+    };
     let leader = entry.leader.unwrap_or(BrokerId(1));
-    let other = entry.replicas.iter().copied().find(|id| *id != leader).unwrap_or(leader);
+    let other = entry
+        .replicas
+        .iter()
+        .copied()
+        .find(|id| *id != leader)
+        .unwrap_or(leader);
     world.kill(other);
     until_in_sync(world, partition, other, false)?;
     for _ in 0..3 {
@@ -431,5 +557,8 @@ pub(super) fn stale_replica_is_not_elected(world: &mut World) -> Flow {
 fn pair(world: &mut World, min_isr: u32) -> Flow<TopicPartition> {
     let topic: TopicId = world.create_topic("pair", 1, 2, min_isr)?;
     world.run_until(3_000, |world| world.unhealed().is_none())?;
-    Ok(TopicPartition { topic, partition: 0 })
+    Ok(TopicPartition {
+        topic,
+        partition: 0,
+    })
 }

@@ -50,7 +50,9 @@ pub(super) fn late_transactional_requests(world: &mut World) -> Flow {
     begin(world)?;
     world.run_for(12_000)?;
     let counts = [true, false].map(|commits| world.transactors.checks.count(commits));
-    world.expect(!counts.contains(&0), Invariant::V1, || format!("commits and aborts: {counts:?}"))?;
+    world.expect(!counts.contains(&0), Invariant::V1, || {
+        format!("commits and aborts: {counts:?}")
+    })?;
     world.heal_and_converge()
 }
 
@@ -59,7 +61,10 @@ pub(super) fn coordinator_cut_off_at_commit(world: &mut World) -> Flow {
     begin(world)?;
     for _ in 0..3 {
         world.run_until(10_000, |world| world.transactors.is_committing())?;
-        let leader = world.groups_partition().and_then(|at| world.entry(at)).and_then(|entry| entry.leader);
+        let leader = world
+            .groups_partition()
+            .and_then(|at| world.entry(at))
+            .and_then(|entry| entry.leader);
         let Some(coordinator) = leader else { continue };
         world.network.isolate(coordinator, world.ids());
         world.run_for(300)?;

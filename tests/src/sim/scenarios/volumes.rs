@@ -16,7 +16,9 @@ const WHOLE_MS: u64 = 20_000;
 fn whole(world: &mut World) -> Flow {
     let whole = world.run_until(WHOLE_MS, |world| world.unhealed().is_none())?;
     let why = world.unhealed().unwrap_or_default();
-    world.expect(whole, Invariant::V1, || format!("not whole within {WHOLE_MS} ms: {why}"))
+    world.expect(whole, Invariant::V1, || {
+        format!("not whole within {WHOLE_MS} ms: {why}")
+    })
 }
 
 /// A founder wins the promises of all others, loses its volume before its first image arrives, and stands again on an empty
@@ -24,7 +26,8 @@ fn whole(world: &mut World) -> Flow {
 pub(super) fn founder_replaced_while_founding(world: &mut World) -> Flow {
     let proposer = |world: &World| {
         let mut held = world.network.held().iter();
-        held.find(|packet| kind(&packet.body) == "accept").map(|packet| packet.from)
+        held.find(|packet| kind(&packet.body) == "accept")
+            .map(|packet| packet.from)
     };
     world.network.rule(|packet| match kind(&packet.body) {
         "accept" => Verdict::Hold,
@@ -35,8 +38,11 @@ pub(super) fn founder_replaced_while_founding(world: &mut World) -> Flow {
     let Some(first) = proposer(world) else {
         return world.fail(Invariant::V1, "nobody founded a cluster".to_owned());
     };
-    let (old, answers): (Vec<_>, Vec<_>) =
-        world.network.take_held().into_iter().partition(|packet| kind(&packet.body) == "accept");
+    let (old, answers): (Vec<_>, Vec<_>) = world
+        .network
+        .take_held()
+        .into_iter()
+        .partition(|packet| kind(&packet.body) == "accept");
     world.network.rule(move |packet| match kind(&packet.body) {
         "accept" => Verdict::Hold,
         "ok" | "election" if packet.to == first || packet.from == first => Verdict::Drop,
@@ -45,13 +51,19 @@ pub(super) fn founder_replaced_while_founding(world: &mut World) -> Flow {
     world.lose_volume(first);
     world.start(first);
     world.run_for(20)?;
-    answers.into_iter().filter(|packet| packet.to == first).for_each(|packet| world.deliver(packet));
+    answers
+        .into_iter()
+        .filter(|packet| packet.to == first)
+        .for_each(|packet| world.deliver(packet));
     world.run_for(300)?;
     let new = world.network.take_held();
     world.network.no_rule();
     let others: Vec<_> = world.ids().into_iter().filter(|id| *id != first).collect();
     for (packets, to) in [(old, others[0]), (new, others[1])] {
-        packets.into_iter().filter(|packet| packet.to == to).for_each(|packet| world.deliver(packet));
+        packets
+            .into_iter()
+            .filter(|packet| packet.to == to)
+            .for_each(|packet| world.deliver(packet));
     }
     world.run_for(500)?;
     world.heal_and_converge()
@@ -69,20 +81,39 @@ pub(super) fn pv_rollback(world: &mut World) -> Flow {
     world.start(cast.follower);
     let noticed = world.run_until(WHOLE_MS, |world| {
         let image = world.image();
-        image.is_some_and(|image| image.brokers.get(&cast.follower).is_some_and(|entry| entry.rolled_back))
+        image.is_some_and(|image| {
+            image
+                .brokers
+                .get(&cast.follower)
+                .is_some_and(|entry| entry.rolled_back)
+        })
     })?;
-    world.expect(noticed, Invariant::R1, || "an older copy was taken for the volume".to_owned())?;
+    world.expect(noticed, Invariant::R1, || {
+        "an older copy was taken for the volume".to_owned()
+    })?;
     for _ in 0..5 {
         world.publish_acked(cast.partition, CONVERGE_MS)?;
     }
-    let back = world.run_until(WHOLE_MS, |world| isr(world, cast.partition).contains(&cast.follower))?;
-    world.expect(back, Invariant::V1, || "it does not catch up again".to_owned())?;
-    let votes = |world: &World| world.image().is_some_and(|image| image.voters.contains_key(&cast.follower));
+    let back = world.run_until(WHOLE_MS, |world| {
+        isr(world, cast.partition).contains(&cast.follower)
+    })?;
+    world.expect(back, Invariant::V1, || {
+        "it does not catch up again".to_owned()
+    })?;
+    let votes = |world: &World| {
+        world
+            .image()
+            .is_some_and(|image| image.voters.contains_key(&cast.follower))
+    };
     let dropped = world.run_until(60_000, |world| !votes(world))?;
-    world.expect(dropped, Invariant::E2, || "it votes though it forgot what it promised".to_owned())?;
+    world.expect(dropped, Invariant::E2, || {
+        "it votes though it forgot what it promised".to_owned()
+    })?;
     world.run_for(60_000)?;
     let again = votes(world);
-    world.expect(!again, Invariant::E2, || "it was given its vote back".to_owned())?;
+    world.expect(!again, Invariant::E2, || {
+        "it was given its vote back".to_owned()
+    })?;
     world.heal_and_converge()
 }
 
@@ -140,7 +171,9 @@ pub(super) fn mixed_version_drops_field(world: &mut World) -> Flow {
     controller_but(world, None)?;
     for id in world.ids() {
         let early = world.image().is_some_and(|image| image.feature_level > 1);
-        world.expect(!early, Invariant::M1, || "the level rose before all could read it".to_owned())?;
+        world.expect(!early, Invariant::M1, || {
+            "the level rose before all could read it".to_owned()
+        })?;
         world.kill(id);
         world.install(id, (1, 2));
         world.start(id);
@@ -149,9 +182,12 @@ pub(super) fn mixed_version_drops_field(world: &mut World) -> Flow {
     for id in world.ids() {
         world.inject(id, Input::Need { level: 2 });
     }
-    let raised =
-        world.run_until(700_000, |world| world.image().is_some_and(|image| image.feature_level == 2))?;
-    world.expect(raised, Invariant::V1, || "the feature level stays at 1".to_owned())?;
+    let raised = world.run_until(700_000, |world| {
+        world.image().is_some_and(|image| image.feature_level == 2)
+    })?;
+    world.expect(raised, Invariant::V1, || {
+        "the feature level stays at 1".to_owned()
+    })?;
     let old = BrokerId(world.setup_brokers());
     world.kill(old);
     world.install(old, (1, 1));
@@ -161,7 +197,9 @@ pub(super) fn mixed_version_drops_field(world: &mut World) -> Flow {
         }
         world.start(old);
         let ended = world.run_until(WHOLE_MS, |world| !world.is_up(old))?;
-        world.expect(ended, Invariant::M1, || format!("the older program runs, wiped {wiped}"))?;
+        world.expect(ended, Invariant::M1, || {
+            format!("the older program runs, wiped {wiped}")
+        })?;
     }
     world.install(old, (1, 2));
     world.heal_and_converge()
@@ -181,8 +219,11 @@ pub(super) fn process_without_registration(world: &mut World) -> Flow {
         world.publish(cast.leader, cast.partition, Acks::All);
         world.run_for(150)?;
     }
-    let serves = !world.disk_of(victim).durable.is_empty() || world.view(victim, cast.partition).is_some();
-    world.expect(!serves, Invariant::R1, || "it takes records without being registered".to_owned())?;
+    let serves =
+        !world.disk_of(victim).durable.is_empty() || world.view(victim, cast.partition).is_some();
+    world.expect(!serves, Invariant::R1, || {
+        "it takes records without being registered".to_owned()
+    })?;
     world.network.no_rule();
     world.heal_and_converge()
 }

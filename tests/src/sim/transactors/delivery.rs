@@ -80,12 +80,22 @@ impl World {
     /// Returns the leader as a random broker knows it.
     pub(super) fn believed_leader(&mut self, partition: TopicPartition) -> Option<BrokerId> {
         let asked = self.rng.pick(&self.ids())?;
-        self.nodes[&asked].process.as_ref()?.control.image()?.partition(partition)?.leader
+        self.nodes[&asked]
+            .process
+            .as_ref()?
+            .control
+            .image()?
+            .partition(partition)?
+            .leader
     }
 
     pub(super) fn send_to_groups(&mut self, purpose: Purpose, request: GroupRequest) {
-        let Some(partition) = self.groups_partition() else { return };
-        self.send_copies(partition, &purpose, |ticket| Message::Request(ticket, request.clone()));
+        let Some(partition) = self.groups_partition() else {
+            return;
+        };
+        self.send_copies(partition, &purpose, |ticket| {
+            Message::Request(ticket, request.clone())
+        });
     }
 
     pub(super) fn send_to_leader(
@@ -107,13 +117,25 @@ impl World {
         message: impl Fn(Ticket) -> Message,
     ) {
         let first = self.misbehaves(40);
-        for is_late in [first].into_iter().chain(self.misbehaves(120).then_some(true)) {
-            let Some(leader) = self.believed_leader(partition) else { continue };
+        for is_late in [first]
+            .into_iter()
+            .chain(self.misbehaves(120).then_some(true))
+        {
+            let Some(leader) = self.believed_leader(partition) else {
+                continue;
+            };
             let ticket = self.clients.ticket();
             let purpose = (purpose.clone(), self.misbehaves(30));
             self.transactors.purposes.insert(ticket.0, purpose);
-            let at = self.now + self.rng.between(if is_late { (10, LATE_MS) } else { (1, 5) });
-            self.schedule(at, leader, Happening::Transactions(Box::new(message(ticket))));
+            let at = self.now
+                + self
+                    .rng
+                    .between(if is_late { (10, LATE_MS) } else { (1, 5) });
+            self.schedule(
+                at,
+                leader,
+                Happening::Transactions(Box::new(message(ticket))),
+            );
         }
     }
 
@@ -132,8 +154,9 @@ impl World {
             Message::Append(ticket, partition, batch, number) => {
                 let (producer, _) = batch.transaction().expect("it belongs to a transaction");
                 let (checks, start) = (&self.transactors.checks, self.logs.start(partition));
-                if !number.is_some_and(|number| checks.is_forgotten((partition, producer.id), number, start))
-                {
+                if !number.is_some_and(|number| {
+                    checks.is_forgotten((partition, producer.id), number, start)
+                }) {
                     let input = partition::Input::Append {
                         ticket,
                         partition,
@@ -159,15 +182,40 @@ impl World {
         term: LeaderEpoch,
         ending: Ending,
     ) {
-        let groups = ending.participants.groups.iter().cloned().map(Participant::Group);
-        let missing = ending.participants.partitions().map(Participant::Partition).chain(groups).collect();
+        let groups = ending
+            .participants
+            .groups
+            .iter()
+            .cloned()
+            .map(Participant::Group);
+        let missing = ending
+            .participants
+            .partitions()
+            .map(Participant::Partition)
+            .chain(groups)
+            .collect();
         let writer = self.clients.ticket().0;
-        self.transactors.writers.insert(writer, Writer { broker, process, term, ending, missing });
+        self.transactors.writers.insert(
+            writer,
+            Writer {
+                broker,
+                process,
+                term,
+                ending,
+                missing,
+            },
+        );
         self.write_markers(writer);
     }
 
     fn write_markers(&mut self, writer: u64) {
-        let Some(Writer { broker, process, ending, missing, .. }) = self.transactors.writers.get(&writer)
+        let Some(Writer {
+            broker,
+            process,
+            ending,
+            missing,
+            ..
+        }) = self.transactors.writers.get(&writer)
         else {
             return;
         };
@@ -177,7 +225,10 @@ impl World {
             return;
         }
         for place in missing.clone() {
-            let purpose = Purpose::Marker { writer, place: place.clone() };
+            let purpose = Purpose::Marker {
+                writer,
+                place: place.clone(),
+            };
             match place {
                 Participant::Partition(partition) => {
                     self.send_to_leader(purpose, partition, marker.batch(0), marker.number)
@@ -195,10 +246,18 @@ impl World {
     }
 
     pub(super) fn marker_written(&mut self, writer: u64, place: &Participant) {
-        let Entry::Occupied(mut entry) = self.transactors.writers.entry(writer) else { return };
+        let Entry::Occupied(mut entry) = self.transactors.writers.entry(writer) else {
+            return;
+        };
         entry.get_mut().missing.retain(|other| other != place);
         if entry.get().missing.is_empty() {
-            let Writer { broker, process, term, ending: Ending { id, marker, .. }, .. } = entry.remove();
+            let Writer {
+                broker,
+                process,
+                term,
+                ending: Ending { id, marker, .. },
+                ..
+            } = entry.remove();
             let input = Box::new(GroupInput::Step {
                 leader_epoch: term,
                 input: Input::MarkersWritten { id, marker },

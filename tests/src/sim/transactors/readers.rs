@@ -24,20 +24,38 @@ impl World {
         if self.rng.chance(700) {
             return Ok(());
         }
-        let (Some(partition), Some(id)) =
-            (self.rng.pick(&self.transactors.partitions), self.rng.pick(&self.ids()))
-        else {
+        let (Some(partition), Some(id)) = (
+            self.rng.pick(&self.transactors.partitions),
+            self.rng.pick(&self.ids()),
+        ) else {
             return Ok(());
         };
-        let Some(view) = self.view(id, partition) else { return Ok(()) };
+        let Some(view) = self.view(id, partition) else {
+            return Ok(());
+        };
         let batches = self.readable(id, partition, view.log_start);
-        let mut stable = batches.iter().take_while(|batch| batch.base_offset() < view.last_stable());
-        stable.try_for_each(|batch| self.transactors.checks.read(partition, batch, view.hides(batch)))
+        let mut stable = batches
+            .iter()
+            .take_while(|batch| batch.base_offset() < view.last_stable());
+        stable.try_for_each(|batch| {
+            self.transactors
+                .checks
+                .read(partition, batch, view.hides(batch))
+        })
     }
 
     fn read_offsets(&mut self, name: usize) {
-        let purpose = Purpose::Described { name, known: self.transactors.checks.offsets(name) };
-        self.send_to_groups(purpose, GroupRequest::Describe { group: group_of(name), details: false });
+        let purpose = Purpose::Described {
+            name,
+            known: self.transactors.checks.offsets(name),
+        };
+        self.send_to_groups(
+            purpose,
+            GroupRequest::Describe {
+                group: group_of(name),
+                details: false,
+            },
+        );
     }
 
     /// An offset that is not pending must be that of the newest committed transaction.
@@ -53,16 +71,30 @@ impl World {
             Ok(_) | Err(_) => return Ok(()),
         };
         let index = |offset: i64| usize::try_from(offset).expect("transactions commit their index");
-        let found: BTreeMap<_, _> =
-            group.committed.iter().map(|(_, partition, offset)| (*partition, index(*offset))).collect();
+        let found: BTreeMap<_, _> = group
+            .committed
+            .iter()
+            .map(|(_, partition, offset)| (*partition, index(*offset)))
+            .collect();
         for index in found.values() {
-            self.transactors.checks.ended(*index, true, "its offset".to_owned())?;
+            self.transactors
+                .checks
+                .ended(*index, true, "its offset".to_owned())?;
         }
         for (partition, index) in known {
-            let is_pending = group.pending.iter().any(|(_, pending)| pending == partition);
-            ensure(is_pending || found.get(partition) >= Some(index), Invariant::X2, || {
-                format!("transaction {index} of id {name} has committed, but its offset is not in {group:?}")
-            })?;
+            let is_pending = group
+                .pending
+                .iter()
+                .any(|(_, pending)| pending == partition);
+            ensure(
+                is_pending || found.get(partition) >= Some(index),
+                Invariant::X2,
+                || {
+                    format!(
+                        "transaction {index} of id {name} has committed, but its offset is not in {group:?}"
+                    )
+                },
+            )?;
         }
         self.transactors.is_settled[name] = group.pending.is_empty();
         Ok(())
@@ -85,8 +117,10 @@ impl World {
             (0..NAMES).all(|name| new.iter().any(|it| it.name == name && it.has_committed()))
         })?;
         if !committed {
-            return self
-                .fail(Invariant::X4, format!("new producers commit nothing: {:?}", self.transactors.list));
+            return self.fail(
+                Invariant::X4,
+                format!("new producers commit nothing: {:?}", self.transactors.list),
+            );
         }
         self.await_stable()?;
         let kept = self.transactors.checks.all_kept();
@@ -99,13 +133,18 @@ impl World {
         self.run_for(LATE_MS)?;
         let is_stable = self.run_until(FINISH_MS, |world| world.unstable().is_none())?;
         if !is_stable {
-            return self.fail(Invariant::X4, format!("a transaction hangs in {:?}", self.unstable()));
+            return self.fail(
+                Invariant::X4,
+                format!("a transaction hangs in {:?}", self.unstable()),
+            );
         }
         for name in 0..NAMES {
             self.transactors.is_settled[name] = false;
             let end = self.now + FINISH_MS;
             while !self.transactors.is_settled[name] {
-                self.expect(self.now < end, Invariant::X4, || format!("offsets of id {name} stay pending"))?;
+                self.expect(self.now < end, Invariant::X4, || {
+                    format!("offsets of id {name} stay pending")
+                })?;
                 self.read_offsets(name);
                 self.run_for(200)?;
             }
@@ -116,8 +155,13 @@ impl World {
     /// Returns a replica whose last stable offset is not its log end.
     fn unstable(&self) -> Option<(TopicPartition, &ReplicaView)> {
         self.transactors.partitions.iter().find_map(|partition| {
-            let mut views = self.nodes.keys().filter_map(|id| self.view(*id, *partition));
-            views.find(|view| view.last_stable() < view.log_end).map(|view| (*partition, view))
+            let mut views = self
+                .nodes
+                .keys()
+                .filter_map(|id| self.view(*id, *partition));
+            views
+                .find(|view| view.last_stable() < view.log_end)
+                .map(|view| (*partition, view))
         })
     }
 }

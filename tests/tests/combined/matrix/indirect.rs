@@ -11,9 +11,13 @@ use serde_json::{Value, json};
 
 /// Takes a job of the fixture's group from `topic`, and reports it as permanently failed.
 async fn fail_job(worker: &Caller, via: u32, topic: &str, fixture: &Fixture) -> Result<()> {
-    let take = json!({"topic": topic, "group_id": fixture.group, "max_records": 1, "timeout_ms": 1_000});
+    let take =
+        json!({"topic": topic, "group_id": fixture.group, "max_records": 1, "timeout_ms": 1_000});
     let job = until("a job", async || {
-        worker.call(via, "POST /take", &take).await?["records"].get(0).cloned().context("none")
+        worker.call(via, "POST /take", &take).await?["records"]
+            .get(0)
+            .cloned()
+            .context("none")
     });
     let ack = json!({"topic": topic, "group_id": fixture.group, "dead": [job.await?["receipt"]]});
     worker.call(via, "POST /ack", &ack).await.map(drop)
@@ -23,15 +27,25 @@ async fn fail_job(worker: &Caller, via: u32, topic: &str, fixture: &Fixture) -> 
 async fn settled(world: &World, topic: &str, fixture: &Fixture) -> Result<Value> {
     until("the dead letter is written or refused", async || {
         let group = world.admin.get(1, &fixture.fill("/groups/{group}")).await?;
-        let work = items(&group["work"]).iter().find(|work| work["topic"] == topic).context("no queue")?;
-        ensure!(work["dying"] == 0 || work["dead_letter_error"].is_string(), "{work}");
+        let work = items(&group["work"])
+            .iter()
+            .find(|work| work["topic"] == topic)
+            .context("no queue")?;
+        ensure!(
+            work["dying"] == 0 || work["dead_letter_error"].is_string(),
+            "{work}"
+        );
         Ok(work.clone())
     })
     .await
 }
 
 async fn log_end(world: &World, topic: &str) -> Result<Value> {
-    Ok(world.admin.get(world.broker(Role::Leader), &format!("/replicas/{topic}")).await?["partitions"][0]["log_end"].take())
+    Ok(world
+        .admin
+        .get(world.broker(Role::Leader), &format!("/replicas/{topic}"))
+        .await?["partitions"][0]["log_end"]
+        .take())
 }
 
 /// Checks that a failed job stays open, and that the reason names the dead-letter topic.
@@ -55,13 +69,22 @@ async fn dead_letters_stop_when_the_grant_for_their_topic_is_revoked() {
     at_every_role(async |world, via, fixture| {
         let (topic, letters) = (fixture.topic.as_str(), fixture.fill("{new}"));
         world.create_topic(&letters, false).await?;
-        let grants =
-            [("topics", letters.as_str(), PUBLISH), ("topics", topic, READ), ("groups", &fixture.group, ALL)];
+        let grants = [
+            ("topics", letters.as_str(), PUBLISH),
+            ("topics", topic, READ),
+            ("groups", &fixture.group, ALL),
+        ];
         let owner = Account::create(world, &grants).await?;
         let settings = json!({"topic": topic, "dead_letter_topic": letters});
-        owner.caller.call(via, &fixture.fill("PATCH /groups/{group}"), &settings).await?;
+        owner
+            .caller
+            .call(via, &fixture.fill("PATCH /groups/{group}"), &settings)
+            .await?;
         fail_job(&owner.caller, via, topic, &fixture).await?;
-        ensure!(settled(world, topic, &fixture).await?["dying"] == 0, "the first dead letter was refused");
+        ensure!(
+            settled(world, topic, &fixture).await?["dying"] == 0,
+            "the first dead letter was refused"
+        );
         let written = log_end(world, &letters).await?;
         owner.revoke(world, 0).await?;
         owner.await_grants(2).await?;
@@ -110,17 +133,26 @@ async fn redirecting_dead_letters_needs_read_on_the_topic_and_the_group() {
     at_every_role(async |world, via, fixture| {
         let (own, before) = (fixture.fill("{new}"), world.snapshot(&fixture).await?);
         let settings = json!({"topic": fixture.topic, "dead_letter_topic": own});
-        for (topic, group, status) in
-            [(ALL & !READ, ALL, 403), (ALL, MANAGE, 403), (ALL, READ, 403), (READ, READ | MANAGE, 200)]
-        {
+        for (topic, group, status) in [
+            (ALL & !READ, ALL, 403),
+            (ALL, MANAGE, 403),
+            (ALL, READ, 403),
+            (READ, READ | MANAGE, 200),
+        ] {
             let grants = [
                 ("topics", own.as_str(), ALL),
                 ("topics", &fixture.topic, topic),
                 ("groups", &fixture.group, group),
             ];
             let caller = Account::create(world, &grants).await?.caller;
-            let response = caller.send(via, &fixture.fill("PATCH /groups/{group}"), &settings).await?;
-            ensure!(response.status == status, "{}: {response}", Principal::Team { topic, group });
+            let response = caller
+                .send(via, &fixture.fill("PATCH /groups/{group}"), &settings)
+                .await?;
+            ensure!(
+                response.status == status,
+                "{}: {response}",
+                Principal::Team { topic, group }
+            );
             ensure!(
                 status == 200 || world.snapshot(&fixture).await? == before,
                 "a refusal changed the group"
@@ -136,16 +168,26 @@ async fn dead_letters_overwrite_keys_of_a_compacted_topic_only_with_a_publish_gr
     at_every_role(async |world, via, fixture| {
         let (topic, letters) = (fixture.topic.as_str(), fixture.fill("{topic}.dead"));
         world.create_topic(&letters, true).await?;
-        let (source, group) = (("topics", topic, READ), ("groups", fixture.group.as_str(), ALL));
+        let (source, group) = (
+            ("topics", topic, READ),
+            ("groups", fixture.group.as_str(), ALL),
+        );
         let worker = Account::create(world, &[source, group]).await?.caller;
-        let (configure, settings) =
-            (fixture.fill("PATCH /groups/{group}"), json!({"topic": topic, "dead_letter_topic": letters}));
+        let (configure, settings) = (
+            fixture.fill("PATCH /groups/{group}"),
+            json!({"topic": topic, "dead_letter_topic": letters}),
+        );
         // Naming the topic without the grant may be refused or accepted, but must not help.
         worker.send(via, &configure, &settings).await?;
         fail_job(&worker, via, topic, &fixture).await?;
         ensure_open(&settled(world, topic, &fixture).await?, &letters)?;
-        ensure!(log_end(world, &letters).await? == 0, "{letters} was written to");
-        let publisher = Account::create(world, &[source, group, ("topics", &letters, PUBLISH)]).await?.caller;
+        ensure!(
+            log_end(world, &letters).await? == 0,
+            "{letters} was written to"
+        );
+        let publisher = Account::create(world, &[source, group, ("topics", &letters, PUBLISH)])
+            .await?
+            .caller;
         publisher.call(via, &configure, &settings).await?;
         until("the open job is dead-lettered", async || {
             ensure!(log_end(world, &letters).await? != 0, "{letters} is empty");
@@ -161,15 +203,20 @@ async fn no_grant_reaches_an_internal_topic() {
     at_every_role(async |world, via, mut fixture| {
         let mut served = Vec::new();
         for (pattern, topic) in [("*", "__groups"), ("*", "__later"), ("__*", "__groups")] {
-            let caller =
-                Account::create(world, &[("topics", pattern, ALL), ("groups", "*", ALL)]).await?.caller;
+            let caller = Account::create(world, &[("topics", pattern, ALL), ("groups", "*", ALL)])
+                .await?
+                .caller;
             topic.clone_into(&mut fixture.topic);
             for row in rows().iter().filter(|row| {
-                matches!(row.need, Need::Grants([1..=ALL, ..], _) | Need::Either([1..=ALL, ..], _))
-                    && row.lists.is_none()
+                matches!(
+                    row.need,
+                    Need::Grants([1..=ALL, ..], _) | Need::Either([1..=ALL, ..], _)
+                ) && row.lists.is_none()
             }) {
                 let names_topic = match row.operation {
-                    Operation::Http(_) => row.name().contains("{topic}") || row.name().contains("{name}"),
+                    Operation::Http(_) => {
+                        row.name().contains("{topic}") || row.name().contains("{name}")
+                    }
                     Operation::Kafka(api) => {
                         !row.has_member && ![Api::CreateTopics, Api::DeleteGroups].contains(&api)
                     }
@@ -178,22 +225,44 @@ async fn no_grant_reaches_an_internal_topic() {
                     _ if !names_topic => continue,
                     // Kafka clients are told that there is no such topic, which is a retriable code.
                     Operation::Kafka(api) => {
-                        let code =
-                            fixture.request(api).send(&mut caller.connect(via).await?, api).await?.code;
-                        Outcome::Kafka { code, body: String::new() }
+                        let code = fixture
+                            .request(api)
+                            .send(&mut caller.connect(via).await?, api)
+                            .await?
+                            .code;
+                        Outcome::Kafka {
+                            code,
+                            body: String::new(),
+                        }
                     }
                     Operation::Http(_) => send(&caller, via, row, &fixture).await?,
                 };
                 if !matches!(
                     outcome,
-                    Outcome::Http { status: 403 | 404 | 422, .. } | Outcome::Kafka { code: 1.., .. }
+                    Outcome::Http {
+                        status: 403 | 404 | 422,
+                        ..
+                    } | Outcome::Kafka { code: 1.., .. }
                 ) {
-                    served.push(format!("\n  {pattern} on {topic}: {}: {outcome}", row.name()));
+                    served.push(format!(
+                        "\n  {pattern} on {topic}: {}: {outcome}",
+                        row.name()
+                    ));
                 }
             }
-            let listed = caller.send(via, "GET /admin/topics?internal=true", NO_BODY).await?;
-            served.extend(listed.text().contains(topic).then(|| format!("\n  {pattern} lists {topic}")));
-            world.admin.get(via, &format!("/topics/{topic}/records?partition=0")).await?;
+            let listed = caller
+                .send(via, "GET /admin/topics?internal=true", NO_BODY)
+                .await?;
+            served.extend(
+                listed
+                    .text()
+                    .contains(topic)
+                    .then(|| format!("\n  {pattern} lists {topic}")),
+            );
+            world
+                .admin
+                .get(via, &format!("/topics/{topic}/records?partition=0"))
+                .await?;
         }
         ensure!(served.is_empty(), "{}", served.concat());
         Ok(())
@@ -205,10 +274,17 @@ async fn no_grant_reaches_an_internal_topic() {
 async fn a_refused_abort_does_not_name_the_transactional_id() {
     at_every_role(async |world, via, mut fixture| {
         fixture.begin_transaction(&world.admin).await?;
-        let manager = Account::create(world, &[("topics", &fixture.topic, ALL)]).await?.caller;
+        let manager = Account::create(world, &[("topics", &fixture.topic, ALL)])
+            .await?
+            .caller;
         let place = json!({"topic": fixture.topic, "partition": 0, "first_offset": 2});
-        let refused = manager.send(via, "POST /admin/transactions/abort", &place).await?;
-        ensure!(refused.status == 403 && !refused.text().contains(&fixture.group), "{refused}");
+        let refused = manager
+            .send(via, "POST /admin/transactions/abort", &place)
+            .await?;
+        ensure!(
+            refused.status == 403 && !refused.text().contains(&fixture.group),
+            "{refused}"
+        );
         Ok(())
     })
     .await;

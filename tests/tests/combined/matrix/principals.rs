@@ -59,10 +59,12 @@ impl Need {
         };
         match self {
             Self::Nothing | Self::Token => true,
-            Self::Grants(any, of_group) => any.iter().any(|set| set & !topic == 0) && of_group & !group == 0,
-            Self::Either(any, of_group) => {
-                of_group.iter().any(|set| Self::Grants(any, *set).is_met_by(principal))
+            Self::Grants(any, of_group) => {
+                any.iter().any(|set| set & !topic == 0) && of_group & !group == 0
             }
+            Self::Either(any, of_group) => of_group
+                .iter()
+                .any(|set| Self::Grants(any, *set).is_met_by(principal)),
             Self::ReadAllTopics => {
                 matches!(principal, Principal::Wildcard(_)) && topic & (READ | MONITOR) != 0
             }
@@ -74,13 +76,25 @@ impl Need {
     pub(super) fn least(self) -> Vec<Principal> {
         match self {
             Self::Nothing => vec![Principal::Anonymous],
-            Self::Token => vec![Principal::Team { topic: NONE, group: NONE }],
-            Self::Grants(any, group) => {
-                any.iter().map(|topic| Principal::Team { topic: *topic, group }).collect()
-            }
+            Self::Token => vec![Principal::Team {
+                topic: NONE,
+                group: NONE,
+            }],
+            Self::Grants(any, group) => any
+                .iter()
+                .map(|topic| Principal::Team {
+                    topic: *topic,
+                    group,
+                })
+                .collect(),
             Self::Either(any, of_group) => {
                 let pairs = any.iter().cycle().zip(of_group);
-                pairs.map(|(topic, group)| Principal::Team { topic: *topic, group: *group }).collect()
+                pairs
+                    .map(|(topic, group)| Principal::Team {
+                        topic: *topic,
+                        group: *group,
+                    })
+                    .collect()
             }
             Self::ReadAllTopics => vec![Principal::Wildcard(READ), Principal::Wildcard(MONITOR)],
             Self::Administrator => vec![Principal::Administrator],
@@ -100,11 +114,23 @@ impl Principal {
             Self::Wildcard(MONITOR),
         ];
         all.extend(
-            [NONE, PUBLISH, MONITOR, ALL & !PUBLISH, ALL & !READ, ALL & !MANAGE]
-                .map(|topic| Self::Team { topic, group: ALL }),
+            [
+                NONE,
+                PUBLISH,
+                MONITOR,
+                ALL & !PUBLISH,
+                ALL & !READ,
+                ALL & !MANAGE,
+            ]
+            .map(|topic| Self::Team { topic, group: ALL }),
         );
-        all.extend([NONE, PUBLISH, READ, MANAGE, MONITOR].map(|group| Self::Team { topic: ALL, group }));
-        all.push(Self::Team { topic: NONE, group: NONE });
+        all.extend(
+            [NONE, PUBLISH, READ, MANAGE, MONITOR].map(|group| Self::Team { topic: ALL, group }),
+        );
+        all.push(Self::Team {
+            topic: NONE,
+            group: NONE,
+        });
         all
     }
 
@@ -112,7 +138,13 @@ impl Principal {
     pub(super) async fn create(self, world: &World, is_user: bool) -> Result<Caller> {
         let (pattern, topic, group) = match self {
             Self::Anonymous => return Ok(world.admin.with_token(None)),
-            Self::Administrator => return Ok(if is_user { world.user("ops") } else { world.admin.clone() }),
+            Self::Administrator => {
+                return Ok(if is_user {
+                    world.user("ops")
+                } else {
+                    world.admin.clone()
+                });
+            }
             Self::Team { topic, group } => ("team.*", topic, group),
             Self::OtherTeam => ("other.*", ALL, ALL),
             Self::Revoked => ("team.*", ALL, ALL),
@@ -136,7 +168,9 @@ impl Principal {
 impl fmt::Display for Principal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
-            Self::Team { topic, group } => write!(f, "topic {:?} and group {:?}", names(topic), names(group)),
+            Self::Team { topic, group } => {
+                write!(f, "topic {:?} and group {:?}", names(topic), names(group))
+            }
             Self::Wildcard(permissions) => write!(f, "{:?} on *", names(permissions)),
             _ => write!(f, "{self:?}"),
         }
@@ -144,8 +178,16 @@ impl fmt::Display for Principal {
 }
 
 fn names(permissions: Permissions) -> Vec<&'static str> {
-    let all = [(PUBLISH, "publish"), (READ, "read"), (MANAGE, "manage"), (MONITOR, "monitor")];
-    all.into_iter().filter(|(one, _)| permissions & one != 0).map(|(_, name)| name).collect()
+    let all = [
+        (PUBLISH, "publish"),
+        (READ, "read"),
+        (MANAGE, "manage"),
+        (MONITOR, "monitor"),
+    ];
+    all.into_iter()
+        .filter(|(one, _)| permissions & one != 0)
+        .map(|(_, name)| name)
+        .collect()
 }
 
 /// `topics`, `groups` or both, a name or pattern, and the permissions on it.
@@ -162,31 +204,61 @@ impl Account {
     pub(super) async fn create(world: &World, grants: &[Grant<'_>]) -> Result<Self> {
         let name = world.unique("account");
         let holder = json!({"service_accounts": [format!("shop/{name}")]});
-        Self { caller: world.service_account(&name), name }.granted(world, holder, grants).await
+        Self {
+            caller: world.service_account(&name),
+            name,
+        }
+        .granted(world, holder, grants)
+        .await
     }
 
     /// Creates an OIDC user, whose grants name one of its groups.
     async fn create_user(world: &World, grants: &[Grant<'_>]) -> Result<Self> {
         let name = world.unique("users");
         let holder = json!({"user_groups": [format!("corp:{name}")]});
-        Self { caller: world.user(&name), name }.granted(world, holder, grants).await
+        Self {
+            caller: world.user(&name),
+            name,
+        }
+        .granted(world, holder, grants)
+        .await
     }
 
     /// Creates a token, which is valid only while a grant lists it.
     pub(super) async fn create_token(world: &World, grants: &[Grant<'_>]) -> Result<Self> {
         let name = world.unique("pst_token");
-        let hash: String = Sha256::digest(&name).iter().map(|byte| format!("{byte:02x}")).collect();
-        let account = Self { caller: world.admin.with_token(Some(name.clone())), name };
-        account.granted(world, json!({"tokens": [{"sha256": hash}]}), grants).await
+        let hash: String = Sha256::digest(&name)
+            .iter()
+            .map(|byte| format!("{byte:02x}"))
+            .collect();
+        let account = Self {
+            caller: world.admin.with_token(Some(name.clone())),
+            name,
+        };
+        account
+            .granted(world, json!({"tokens": [{"sha256": hash}]}), grants)
+            .await
     }
 
     async fn granted(self, world: &World, mut grant: Value, grants: &[Grant<'_>]) -> Result<Self> {
-        let grants: Vec<_> = grants.iter().filter(|(.., permissions)| *permissions != NONE).collect();
+        let grants: Vec<_> = grants
+            .iter()
+            .filter(|(.., permissions)| *permissions != NONE)
+            .collect();
         for (index, (lists, pattern, permissions)) in grants.iter().enumerate() {
             (grant["topics"], grant["groups"], grant["allow"]) =
                 (json!([]), json!([]), json!(names(*permissions)));
-            lists.split(' ').for_each(|list| grant[list] = json!([pattern]));
-            world.admin.call(1, &format!("PUT /admin/grants/{}-{index}", self.name), &grant).await?;
+            lists
+                .split(' ')
+                .for_each(|list| grant[list] = json!([pattern]));
+            world
+                .admin
+                .call(
+                    1,
+                    &format!("PUT /admin/grants/{}-{index}", self.name),
+                    &grant,
+                )
+                .await?;
         }
         self.await_grants(grants.len()).await?;
         Ok(self)
@@ -194,11 +266,23 @@ impl Account {
 
     /// Deletes a grant by its index.
     pub(super) async fn revoke(&self, world: &World, index: usize) -> Result<()> {
-        world.admin.send(1, &format!("DELETE /admin/grants/{}-{index}", self.name), NO_BODY).await.map(drop)
+        world
+            .admin
+            .send(
+                1,
+                &format!("DELETE /admin/grants/{}-{index}", self.name),
+                NO_BODY,
+            )
+            .await
+            .map(drop)
     }
 
     /// Waits until every broker reports this number of grants.
     pub(super) async fn await_grants(&self, count: usize) -> Result<()> {
-        self.caller.everywhere("/session", |session| items(&session.json()["grants"]).len() == count).await
+        self.caller
+            .everywhere("/session", |session| {
+                items(&session.json()["grants"]).len() == count
+            })
+            .await
     }
 }

@@ -53,16 +53,36 @@ struct Case {
 async fn a_waiting_request_ends_without_a_record_when_its_right_is_revoked() {
     use Wait::{GroupStream, KafkaFetch, KafkaHeartbeat, Poll, Read, Stream, Take};
     let (world, mut results) = (World::get().await, Vec::new());
-    for wait in [Take, Poll, Read, Stream, GroupStream, KafkaFetch, KafkaHeartbeat] {
+    for wait in [
+        Take,
+        Poll,
+        Read,
+        Stream,
+        GroupStream,
+        KafkaFetch,
+        KafkaHeartbeat,
+    ] {
         let mut cases = Vec::new();
-        for role in Role::ALL.into_iter().filter(|role| wait != KafkaFetch || *role == Role::Leader) {
+        for role in Role::ALL
+            .into_iter()
+            .filter(|role| wait != KafkaFetch || *role == Role::Leader)
+        {
             for loss in [Loss::Token, Loss::TopicGrant, Loss::GroupGrant] {
                 if loss != Loss::GroupGrant || ![Read, Stream, KafkaFetch].contains(&wait) {
-                    cases.extend([false, true].map(|publishes| Case { wait, role, loss, publishes }));
+                    cases.extend([false, true].map(|publishes| Case {
+                        wait,
+                        role,
+                        loss,
+                        publishes,
+                    }));
                 }
             }
         }
-        let check = async |case: Case| case.check(&world).await.with_context(|| format!("{case:?}"));
+        let check = async |case: Case| {
+            case.check(&world)
+                .await
+                .with_context(|| format!("{case:?}"))
+        };
         results.extend(join_all(cases.into_iter().map(check)).await);
     }
     assert_all(results);
@@ -74,8 +94,10 @@ impl Case {
         let to_end = fixture.json(r#"{"topic": "{topic}", "group_id": "{group}", "offset": 1}"#);
         world.admin.call(via, "POST /commit", &to_end).await?;
         // The first grant is the one to be revoked.
-        let (topic, group) =
-            (("topics", fixture.topic.as_str(), READ), ("groups", fixture.group.as_str(), READ));
+        let (topic, group) = (
+            ("topics", fixture.topic.as_str(), READ),
+            ("groups", fixture.group.as_str(), READ),
+        );
         let grants = match self.loss {
             Loss::Token => vec![("topics groups", "team.*", READ)],
             Loss::TopicGrant => vec![topic, group],
@@ -87,7 +109,8 @@ impl Case {
             fixture.join(&account.caller, via).await?;
         }
         let (started, has_started) = oneshot::channel();
-        let mut waiting = std::pin::pin!(self.wait_for_refusal(&account.caller, via, &fixture, started));
+        let mut waiting =
+            std::pin::pin!(self.wait_for_refusal(&account.caller, via, &fixture, started));
         let revoke = async {
             has_started.await?;
             self.await_waiting(world, &fixture).await?;
@@ -103,7 +126,9 @@ impl Case {
             refused = &mut waiting => return refused,
             revoked = revoke => revoked?,
         }
-        tokio::time::timeout(scaled(REVOCATION_TIME), waiting).await.context("it is still waiting")?
+        tokio::time::timeout(scaled(REVOCATION_TIME), waiting)
+            .await
+            .context("it is still waiting")?
     }
 
     /// Waits until the group shows the request. Requests without a group leave no trace, but are sent before the revocation.
@@ -112,7 +137,9 @@ impl Case {
             let group = world.admin.get(1, &fixture.fill("/groups/{group}")).await?;
             let is_waiting = match self.wait {
                 Wait::Take => group["work"][0]["waiting_workers"] == 1,
-                Wait::Poll | Wait::GroupStream | Wait::KafkaHeartbeat => !items(&group["members"]).is_empty(),
+                Wait::Poll | Wait::GroupStream | Wait::KafkaHeartbeat => {
+                    !items(&group["members"]).is_empty()
+                }
                 Wait::Read | Wait::Stream | Wait::KafkaFetch => true,
             };
             ensure!(is_waiting, "{group}");
@@ -128,8 +155,11 @@ impl Case {
         fixture: &Fixture,
         started: oneshot::Sender<()>,
     ) -> Result<()> {
-        let (status, code) =
-            if self.loss == Loss::Token { (401, "UNAUTHENTICATED") } else { (403, "FORBIDDEN") };
+        let (status, code) = if self.loss == Loss::Token {
+            (401, "UNAUTHENTICATED")
+        } else {
+            (403, "FORBIDDEN")
+        };
         // The receiver outlives this function.
         let start = || _ = started.send(());
         let (operation, body) = match self.wait {
@@ -138,29 +168,53 @@ impl Case {
                 json!({"topic": fixture.topic, "group_id": fixture.group, "timeout_ms": WAIT_MS}),
             ),
             Wait::Poll => (
-                format!("GET /poll?topic={{topic}}&group_id={{group}}&consumer_id=one&timeout_ms={WAIT_MS}"),
+                format!(
+                    "GET /poll?topic={{topic}}&group_id={{group}}&consumer_id=one&timeout_ms={WAIT_MS}"
+                ),
                 Value::Null,
             ),
-            Wait::Read => (format!("GET /topics/{{topic}}/records?from=2&wait_ms={WAIT_MS}"), Value::Null),
+            Wait::Read => (
+                format!("GET /topics/{{topic}}/records?from=2&wait_ms={WAIT_MS}"),
+                Value::Null,
+            ),
             Wait::Stream | Wait::GroupStream => {
-                let query =
-                    if self.wait == Wait::Stream { "from=2" } else { "group_id={group}&consumer_id=one" };
-                let stream =
-                    caller.stream(via, &fixture.fill(&format!("/topics/{{topic}}/stream?{query}"))).await?;
-                ensure!(stream.status() == 200, "the stream did not start: {}", stream.text().await?);
+                let query = if self.wait == Wait::Stream {
+                    "from=2"
+                } else {
+                    "group_id={group}&consumer_id=one"
+                };
+                let stream = caller
+                    .stream(
+                        via,
+                        &fixture.fill(&format!("/topics/{{topic}}/stream?{query}")),
+                    )
+                    .await?;
+                ensure!(
+                    stream.status() == 200,
+                    "the stream did not start: {}",
+                    stream.text().await?
+                );
                 start();
                 let events = stream.text().await?;
-                ensure!(events.contains(code) && !events.contains(SECRET_VALUE), "{events}");
+                ensure!(
+                    events.contains(code) && !events.contains(SECRET_VALUE),
+                    "{events}"
+                );
                 return Ok(());
             }
             Wait::KafkaFetch | Wait::KafkaHeartbeat => {
                 return self.wait_over_kafka(caller, via, fixture, start).await;
             }
         };
-        caller.get(via, &fixture.fill("/topics/{topic}/records")).await?;
+        caller
+            .get(via, &fixture.fill("/topics/{topic}/records"))
+            .await?;
         start();
         let response = caller.send(via, &fixture.fill(&operation), &body).await?;
-        ensure!(response.status == status && !response.text().contains(SECRET_VALUE), "{response}");
+        ensure!(
+            response.status == status && !response.text().contains(SECRET_VALUE),
+            "{response}"
+        );
         Ok(())
     }
 
@@ -171,9 +225,16 @@ impl Case {
         fixture: &Fixture,
         start: impl FnOnce(),
     ) -> Result<()> {
-        let api = if self.wait == Wait::KafkaFetch { Api::Fetch } else { Api::Heartbeat };
+        let api = if self.wait == Wait::KafkaFetch {
+            Api::Fetch
+        } else {
+            Api::Heartbeat
+        };
         let mut connection = caller.connect(via).await?;
-        let mut request = Request { offset: 2, ..fixture.request(api) };
+        let mut request = Request {
+            offset: 2,
+            ..fixture.request(api)
+        };
         let first = request.send(&mut connection, api).await?;
         ensure!(first.code == 0, "before the revocation: {first:?}");
         start();
@@ -196,7 +257,10 @@ impl Case {
                     (Api::Heartbeat, Loss::GroupGrant) => &[UNKNOWN_MEMBER_ID],
                     _ => &DENIED,
                 };
-                ensure!(expected.contains(&response.code) && !has_record, "{response:?}");
+                ensure!(
+                    expected.contains(&response.code) && !has_record,
+                    "{response:?}"
+                );
             }
             // Brokers close the connection of a client that is no longer authenticated.
             Err(error) => ensure!(self.loss == Loss::Token, "{error:#}"),
@@ -208,38 +272,58 @@ impl Case {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_account_token_stops_working_when_its_signing_key_is_removed() -> Result<()> {
     let world = World::get().await;
-    let (old, new) =
-        (KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?, KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?);
+    let (old, new) = (
+        KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?,
+        KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?,
+    );
     let set_keys = async |keys: &[&KeyPair]| {
         let keys: Vec<_> = keys.iter().map(|key| public_key(key)).collect();
-        world.admin.call(1, "PUT /admin/account-keys", &json!({"keys": keys})).await
+        world
+            .admin
+            .call(1, "PUT /admin/account-keys", &json!({"keys": keys}))
+            .await
     };
     let [removed, kept] = [&old, &new].map(|key| world.admin.with_token(Some(signed_token(key))));
     set_keys(&[&old, &new]).await?;
     for caller in [&removed, &kept] {
-        caller.everywhere("/session", |session| session.status == 200).await?;
+        caller
+            .everywhere("/session", |session| session.status == 200)
+            .await?;
     }
     let mut cookies = Vec::new();
     for caller in [&removed, &kept] {
         let login = caller.send(1, "POST /session", NO_BODY).await?;
-        let ticket = login.header("set-cookie").split(['=', ';']).nth(1).map(str::to_owned);
+        let ticket = login
+            .header("set-cookie")
+            .split(['=', ';'])
+            .nth(1)
+            .map(str::to_owned);
         let cookie = caller.with_token(ticket);
-        cookie.everywhere("/session", |session| session.status == 200).await?;
+        cookie
+            .everywhere("/session", |session| session.status == 200)
+            .await?;
         cookies.push(cookie);
     }
     set_keys(&[&new]).await?;
-    within("every broker refuses the token and its cookie", scaled(REVOCATION_TIME), async || {
-        for via in 1..=3 {
-            for caller in [&removed, &cookies[0]] {
-                let session = caller.send(via, "GET /session", NO_BODY).await?;
-                ensure!(session.status == 401, "{session}");
+    within(
+        "every broker refuses the token and its cookie",
+        scaled(REVOCATION_TIME),
+        async || {
+            for via in 1..=3 {
+                for caller in [&removed, &cookies[0]] {
+                    let session = caller.send(via, "GET /session", NO_BODY).await?;
+                    ensure!(session.status == 401, "{session}");
+                }
             }
-        }
-        Ok(())
-    })
+            Ok(())
+        },
+    )
     .await?;
-    cookies[1].everywhere("/session", |session| session.status == 200).await?;
-    kept.everywhere("/session", |session| session.status == 200).await
+    cookies[1]
+        .everywhere("/session", |session| session.status == 200)
+        .await?;
+    kept.everywhere("/session", |session| session.status == 200)
+        .await
 }
 
 fn public_key(key: &KeyPair) -> Value {
@@ -248,10 +332,10 @@ fn public_key(key: &KeyPair) -> Value {
 }
 
 fn signed_token(key: &KeyPair) -> String {
-    let claims =
-        json!({"aud": [AUDIENCE], "exp": 99_999_999_999_u64, "sub": "system:serviceaccount:shop:pod"});
-    let text =
-        [json!({"alg": "ES256"}), claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+    let claims = json!({"aud": [AUDIENCE], "exp": 99_999_999_999_u64, "sub": "system:serviceaccount:shop:pod"});
+    let text = [json!({"alg": "ES256"}), claims]
+        .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
+        .join(".");
     // The signature is a DER sequence of two integers; a JWT has them as 32 bytes each.
     let der = key.sign(text.as_bytes()).unwrap();
     let (r, rest) = der[4..].split_at(der[3].into());

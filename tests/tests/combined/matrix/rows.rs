@@ -22,7 +22,8 @@ const SEE_PARTICIPANTS: Need = Need::Either(ANY, ANY);
 const ABORT_IN_PARTITION: Need = Need::Grants(&[MANAGE], MANAGE);
 
 const MEMBER: &str = r#"{"topic": "{topic}", "group_id": "{group}", "consumer_id": "one"}"#;
-const GRANT: &str = r#"{"service_accounts": ["shop/any"], "topics": ["{topic}"], "allow": ["read"]}"#;
+const GRANT: &str =
+    r#"{"service_accounts": ["shop/any"], "topics": ["{topic}"], "allow": ["read"]}"#;
 
 /// The Kafka APIs that change a fixture which has no member.
 const WRITES: &[Api] = &[
@@ -70,7 +71,15 @@ pub(super) struct Row {
 }
 
 pub(super) fn rows() -> Vec<Row> {
-    [records(), groups(), topics(), cluster(), kafka_apis(), transactions()].concat()
+    [
+        records(),
+        groups(),
+        topics(),
+        cluster(),
+        kafka_apis(),
+        transactions(),
+    ]
+    .concat()
 }
 
 fn records() -> Vec<Row> {
@@ -84,35 +93,52 @@ fn records() -> Vec<Row> {
         http("DELETE /topics/{topic}/delayed/{id}", PUBLISH_TOPIC)
             .instead("DELETE /topics/{topic}/delayed/none")
             .result(404),
-        http("DELETE /topics/{topic}/delayed", MANAGE_TOPIC)
-            .after("POST /topics/{topic}/publish?delay_ms=3600000", r#"{"value": 1}"#),
+        http("DELETE /topics/{topic}/delayed", MANAGE_TOPIC).after(
+            "POST /topics/{topic}/publish?delay_ms=3600000",
+            r#"{"value": 1}"#,
+        ),
         http("GET /topics/{topic}/records", READ_TOPIC),
-        http("GET /topics/{topic}/keys/{key}", READ_TOPIC).instead("GET /topics/{topic}/keys/k").result(409),
-        http("GET /topics/{topic}/keys/{key}", READ_TOPIC).instead("GET /topics/{topic}/keys/").result(409),
+        http("GET /topics/{topic}/keys/{key}", READ_TOPIC)
+            .instead("GET /topics/{topic}/keys/k")
+            .result(409),
+        http("GET /topics/{topic}/keys/{key}", READ_TOPIC)
+            .instead("GET /topics/{topic}/keys/")
+            .result(409),
         http("GET /topics/{topic}/stream", READ_TOPIC),
         http("GET /poll", READ_TOPIC).query("?topic={topic}&consumer_id=one&timeout_ms=0"),
         http("GET /topics/{topic}/export", READ_TOPIC),
         http("GET /export/progress", CONSUME).lists("{group}"),
         http("GET /export/delayed", READ_TOPIC)
             .lists("{topic}")
-            .after("POST /topics/{topic}/publish?delay_ms=3600000", r#"{"value": 1}"#),
-        http("POST /topics/{topic}/import", IMPORT).query("?partition=0&from=0&end=5").result(412),
+            .after(
+                "POST /topics/{topic}/publish?delay_ms=3600000",
+                r#"{"value": 1}"#,
+            ),
+        http("POST /topics/{topic}/import", IMPORT)
+            .query("?partition=0&from=0&end=5")
+            .result(412),
         http("POST /topics/{topic}/import/delayed", IMPORT)
             .body(r#"{"backup": "b", "sequence": 0, "delayed": []}"#)
             .result(422),
-        http("POST /topics/{topic}/import/progress", Need::Grants(&[ALL], READ))
-            .body(r#"{"partition": 0, "group_id": "{group}", "committed": 1}"#),
+        http(
+            "POST /topics/{topic}/import/progress",
+            Need::Grants(&[ALL], READ),
+        )
+        .body(r#"{"partition": 0, "group_id": "{group}", "committed": 1}"#),
     ]
 }
 
 fn groups() -> Vec<Row> {
     vec![
-        http("GET /poll", CONSUME).query("?topic={topic}&group_id={group}&consumer_id=one&timeout_ms=0"),
+        http("GET /poll", CONSUME)
+            .query("?topic={topic}&group_id={group}&consumer_id=one&timeout_ms=0"),
         http("GET /topics/{topic}/stream", CONSUME).query("?group_id={group}&consumer_id=one"),
         http("POST /subscribe", CONSUME).body(MEMBER),
         http("POST /unsubscribe", CONSUME).body(MEMBER),
-        http("POST /commit", CONSUME).body(r#"{"topic": "{topic}", "group_id": "{group}", "offset": 1}"#),
-        http("POST /take", CONSUME).body(r#"{"topic": "{topic}", "group_id": "{group}", "timeout_ms": 0}"#),
+        http("POST /commit", CONSUME)
+            .body(r#"{"topic": "{topic}", "group_id": "{group}", "offset": 1}"#),
+        http("POST /take", CONSUME)
+            .body(r#"{"topic": "{topic}", "group_id": "{group}", "timeout_ms": 0}"#),
         http("POST /ack", CONSUME)
             .body(r#"{"topic": "{topic}", "group_id": "{group}", "done": ["0:1:1"]}"#)
             .result(409),
@@ -121,15 +147,25 @@ fn groups() -> Vec<Row> {
         http("GET /groups/{group}", SEE_OFFSETS).lists("{topic}"),
         http("GET /groups/{group}/lag", SEE_OFFSETS).query("?topic={topic}"),
         http("GET /groups/{group}/jobs", CONSUME).query("?topic={topic}"),
-        http("POST /groups/{group}/retry", Need::Grants(&[PUBLISH, READ, MANAGE], MANAGE))
-            .body(r#"{"topic": "{topic}"}"#),
-        http("PATCH /groups/{group}", Need::Grants(&[PUBLISH, READ, MANAGE], MANAGE))
-            .body(r#"{"topic": "{topic}", "max_attempts": 1}"#),
-        http("POST /groups/{group}/reset", CHANGE_OFFSETS).body(r#"{"topic": "{topic}", "to": "latest"}"#),
+        http(
+            "POST /groups/{group}/retry",
+            Need::Grants(&[PUBLISH, READ, MANAGE], MANAGE),
+        )
+        .body(r#"{"topic": "{topic}"}"#),
+        http(
+            "PATCH /groups/{group}",
+            Need::Grants(&[PUBLISH, READ, MANAGE], MANAGE),
+        )
+        .body(r#"{"topic": "{topic}", "max_attempts": 1}"#),
+        http("POST /groups/{group}/reset", CHANGE_OFFSETS)
+            .body(r#"{"topic": "{topic}", "to": "latest"}"#),
         http("POST /groups/{group}/reset", CHANGE_OFFSETS).body(r#"{"to": "latest"}"#),
         http("GET /groups/{group}/dead-letters", CONSUME).query("?topic={topic}"),
-        http("POST /groups/{group}/redrive", Need::Grants(&[PUBLISH | READ], READ))
-            .body(r#"{"topic": "{topic}"}"#),
+        http(
+            "POST /groups/{group}/redrive",
+            Need::Grants(&[PUBLISH | READ], READ),
+        )
+        .body(r#"{"topic": "{topic}"}"#),
         http("DELETE /groups/{group}", CHANGE_OFFSETS),
     ]
 }
@@ -144,7 +180,8 @@ fn topics() -> Vec<Row> {
         http("GET /replicas/{topic}", SEE_TOPIC),
         http("POST /admin/topics", MANAGE_TOPIC).body(r#"{"name": "{new}", "rf": 1}"#),
         http("POST /admin/topics", MANAGE_TOPIC).query("?name={new}&rf=1"),
-        http("POST /admin/topics:batch", MANAGE_TOPIC).body(r#"{"topics": [{"name": "{new}", "rf": 1}]}"#),
+        http("POST /admin/topics:batch", MANAGE_TOPIC)
+            .body(r#"{"topics": [{"name": "{new}", "rf": 1}]}"#),
         http("POST /admin/topics:batch", MANAGE_TOPIC)
             .query("?take_ownership=true")
             .body(r#"{"topics": [{"name": "{topic}", "rf": 1, "owner": {"uid": "1"}}]}"#),
@@ -156,19 +193,44 @@ fn topics() -> Vec<Row> {
         http("POST /admin/topics/{name}/reassign", MANAGE_TOPIC)
             .body(r#"{"moves": [{"partition": 0, "replicas": [{broker}]}]}"#),
         http("DELETE /admin/topics/{name}/reassign", MANAGE_TOPIC),
-        http("POST /admin/topics/{name}/replicas", MANAGE_TOPIC).query("?broker_id_to_add={broker}"),
+        http("POST /admin/topics/{name}/replicas", MANAGE_TOPIC)
+            .query("?broker_id_to_add={broker}"),
         http(add_replica, MANAGE_TOPIC),
-        http("DELETE /admin/topics/{name}/replicas/{broker}", MANAGE_TOPIC).after(add_replica, "null"),
+        http(
+            "DELETE /admin/topics/{name}/replicas/{broker}",
+            MANAGE_TOPIC,
+        )
+        .after(add_replica, "null"),
     ]
 }
 
 fn cluster() -> Vec<Row> {
-    let all =
-        |need, routes: &[&'static str]| routes.iter().map(|route| http(route, need)).collect::<Vec<_>>();
+    let all = |need, routes: &[&'static str]| {
+        routes
+            .iter()
+            .map(|route| http(route, need))
+            .collect::<Vec<_>>()
+    };
     let admin = |route| http(route, Need::Administrator);
     [
-        all(Need::Nothing, &["GET /livez", "GET /readyz", "GET /docs", "GET /openapi.json"]),
-        all(Need::Token, &["GET /session", "POST /session", "GET /admin/leader", "GET /admin/brokers"]),
+        all(
+            Need::Nothing,
+            &[
+                "GET /livez",
+                "GET /readyz",
+                "GET /docs",
+                "GET /openapi.json",
+            ],
+        ),
+        all(
+            Need::Token,
+            &[
+                "GET /session",
+                "POST /session",
+                "GET /admin/leader",
+                "GET /admin/brokers",
+            ],
+        ),
         all(
             Need::ReadAllTopics,
             &[
@@ -186,26 +248,37 @@ fn cluster() -> Vec<Row> {
             http("GET /admin/tenants", Need::ReadAllTopics)
                 .after("PUT /admin/tenants/{name}", "{}")
                 .lists("{topic}"),
-            http("GET /admin/tenants/{name}", Need::ReadAllTopics).after("PUT /admin/tenants/{name}", "{}"),
+            http("GET /admin/tenants/{name}", Need::ReadAllTopics)
+                .after("PUT /admin/tenants/{name}", "{}"),
             admin("PUT /admin/tenants/{name}").body("{}"),
             admin("DELETE /admin/tenants/{name}").after("PUT /admin/tenants/{name}", "{}"),
             admin("GET /admin/grants"),
             admin("PUT /admin/grants/{name}").body(GRANT),
             admin("DELETE /admin/grants/{name}").after("PUT /admin/grants/{name}", GRANT),
-            admin("GET /admin/brokers/{broker}/recover").instead("GET /admin/brokers/{via}/recover"),
-            admin("GET /admin/brokers/{broker}/found-anew").instead("GET /admin/brokers/{via}/found-anew"),
+            admin("GET /admin/brokers/{broker}/recover")
+                .instead("GET /admin/brokers/{via}/recover"),
+            admin("GET /admin/brokers/{broker}/found-anew")
+                .instead("GET /admin/brokers/{via}/found-anew"),
             admin("GET /admin/account-keys"),
             admin("DELETE /admin/rebalance"),
             admin("DELETE /admin/brokers/{broker}").instead("DELETE /admin/brokers/9"),
             // These would disturb the other rows if they succeeded.
-            admin("POST /admin/rebalance").instead("POST /admin/rebalance?timeout_ms=0").result(422),
+            admin("POST /admin/rebalance")
+                .instead("POST /admin/rebalance?timeout_ms=0")
+                .result(422),
             admin("PUT /admin/account-keys").body("[]").result(422),
-            admin("POST /admin/brokers/{broker}/drain").instead("POST /admin/brokers/9/drain").result(400),
+            admin("POST /admin/brokers/{broker}/drain")
+                .instead("POST /admin/brokers/9/drain")
+                .result(400),
             admin("DELETE /admin/brokers/{broker}/drain")
                 .instead("DELETE /admin/brokers/9/drain")
                 .result(400),
-            admin("POST /admin/brokers/{broker}/recover").body(r#"{"lost": []}"#).result(409),
-            admin("POST /admin/brokers/{broker}/found-anew").body(r#"{"lost": []}"#).result(409),
+            admin("POST /admin/brokers/{broker}/recover")
+                .body(r#"{"lost": []}"#)
+                .result(409),
+            admin("POST /admin/brokers/{broker}/found-anew")
+                .body(r#"{"lost": []}"#)
+                .result(409),
         ],
     ]
     .concat()
@@ -218,7 +291,10 @@ fn kafka_apis() -> Vec<Row> {
         // The request has an unknown token.
         kafka(Api::SaslAuthenticate, Need::Nothing).result(58),
         kafka(Api::InitProducerId, Need::Token),
-        kafka(Api::FindCoordinator, Need::Either(&[NONE], &[READ, MANAGE, MONITOR])),
+        kafka(
+            Api::FindCoordinator,
+            Need::Either(&[NONE], &[READ, MANAGE, MONITOR]),
+        ),
         kafka(Api::Produce, PUBLISH_TOPIC),
         kafka(Api::Fetch, READ_TOPIC),
         kafka(Api::ListOffsets, Need::Grants(&[READ, MONITOR], NONE)),
@@ -245,12 +321,16 @@ fn kafka_apis() -> Vec<Row> {
         kafka(Api::OffsetCommit, CONSUME),
         kafka(Api::OffsetFetch, SEE_OFFSETS),
         kafka(Api::ListGroups, SEE_GROUP).lists("{group}"),
-        kafka(Api::DescribeGroups, SEE_OFFSETS).with_member().lists("{topic}"),
+        kafka(Api::DescribeGroups, SEE_OFFSETS)
+            .with_member()
+            .lists("{topic}"),
         kafka(Api::DescribeGroups, SEE_GROUP),
         kafka(Api::DeleteGroups, CHANGE_OFFSETS),
         kafka(Api::OffsetDelete, CHANGE_OFFSETS),
         kafka(Api::ConsumerGroupHeartbeat, CONSUME),
-        kafka(Api::ConsumerGroupDescribe, SEE_OFFSETS).with_member().lists("{topic}"),
+        kafka(Api::ConsumerGroupDescribe, SEE_OFFSETS)
+            .with_member()
+            .lists("{topic}"),
         // The group has no member that uses the consumer protocol.
         kafka(Api::ConsumerGroupDescribe, SEE_GROUP).result(69),
     ]
@@ -271,12 +351,19 @@ fn transactions() -> Vec<Row> {
         kafka(Api::DescribeProducers, READ_TOPIC),
         kafka(Api::WriteTxnMarkers, ABORT_IN_PARTITION),
         http("GET /admin/transactions", SEE_TRANSACTION).lists("{group}"),
-        http("POST /admin/transactions/{transactional_id}/abort", Need::Grants(&[NONE], MANAGE))
-            .instead("POST /admin/transactions/{group}/abort"),
+        http(
+            "POST /admin/transactions/{transactional_id}/abort",
+            Need::Grants(&[NONE], MANAGE),
+        )
+        .instead("POST /admin/transactions/{group}/abort"),
         http("POST /admin/transactions/abort", ABORT_IN_PARTITION)
             .body(r#"{"topic": "{topic}", "partition": 0, "first_offset": 2}"#),
     ];
-    rows.map(|row| Row { has_transaction: true, ..row }).into()
+    rows.map(|row| Row {
+        has_transaction: true,
+        ..row
+    })
+    .into()
 }
 
 fn http(route: &'static str, need: Need) -> Row {
@@ -314,7 +401,14 @@ impl Row {
         match self.operation {
             Operation::Http(route) => format!("{route}{} {}", self.query, self.body),
             Operation::Kafka(api) => {
-                format!("Kafka {api:?}{}", if self.has_transaction { " in a transaction" } else { "" })
+                format!(
+                    "Kafka {api:?}{}",
+                    if self.has_transaction {
+                        " in a transaction"
+                    } else {
+                        ""
+                    }
+                )
             }
         }
     }
@@ -322,7 +416,9 @@ impl Row {
     /// Returns whether the row can share its fixture with others.
     pub(super) fn is_read_only(&self) -> bool {
         let reads = match self.operation {
-            Operation::Http(route) => route.starts_with("GET ") && !self.query.contains("consumer_id"),
+            Operation::Http(route) => {
+                route.starts_with("GET ") && !self.query.contains("consumer_id")
+            }
             Operation::Kafka(api) => !WRITES.contains(&api),
         };
         reads && self.preparation.is_none() && !self.has_member && !self.has_transaction
@@ -337,22 +433,37 @@ impl Row {
     }
 
     fn instead(self, operation: &'static str) -> Self {
-        Self { instead: Some(operation), ..self }
+        Self {
+            instead: Some(operation),
+            ..self
+        }
     }
 
     fn after(self, operation: &'static str, body: &'static str) -> Self {
-        Self { preparation: Some((operation, body)), ..self }
+        Self {
+            preparation: Some((operation, body)),
+            ..self
+        }
     }
 
     fn with_member(self) -> Self {
-        Self { has_member: true, ..self }
+        Self {
+            has_member: true,
+            ..self
+        }
     }
 
     fn lists(self, name: &'static str) -> Self {
-        Self { lists: Some(name), ..self }
+        Self {
+            lists: Some(name),
+            ..self
+        }
     }
 
     fn result(self, code: i32) -> Self {
-        Self { result: Some(code), ..self }
+        Self {
+            result: Some(code),
+            ..self
+        }
     }
 }

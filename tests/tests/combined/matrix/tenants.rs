@@ -12,24 +12,48 @@ use serde_json::json;
 use std::collections::BTreeMap;
 
 /// What membership amounts to.
-const MEMBER: Principal = Principal::Team { topic: ALL, group: ALL };
+const MEMBER: Principal = Principal::Team {
+    topic: ALL,
+    group: ALL,
+};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_may_use_its_own_prefix_and_nothing_else() {
     let world = World::get().await;
     let shared = world.fixture().await.unwrap();
-    let stranger = member_of(&world, &(world.unique("stranger") + ".")).await.unwrap();
+    let stranger = member_of(&world, &(world.unique("stranger") + "."))
+        .await
+        .unwrap();
     let shared_member = member_of(&world, &prefix(&shared)).await.unwrap();
-    let matrix = Matrix { shared, world, callers: BTreeMap::new() };
+    let matrix = Matrix {
+        shared,
+        world,
+        callers: BTreeMap::new(),
+    };
     // The rows about tenants create one inside the fixture's prefix.
-    let rows: Vec<_> = rows().into_iter().filter(|row| !row.name().contains("/admin/tenants")).collect();
-    let checks = futures::stream::iter(&rows)
-        .map(async |row| check(&matrix, row, &stranger, &shared_member).await.with_context(|| row.name()));
+    let rows: Vec<_> = rows()
+        .into_iter()
+        .filter(|row| !row.name().contains("/admin/tenants"))
+        .collect();
+    let checks = futures::stream::iter(&rows).map(async |row| {
+        check(&matrix, row, &stranger, &shared_member)
+            .await
+            .with_context(|| row.name())
+    });
     assert_all(checks.buffer_unordered(ROWS_AT_ONCE).collect().await);
 }
 
-async fn check(matrix: &Matrix, row: &Row, stranger: &Caller, shared_member: &Caller) -> Result<()> {
-    let role = if row.route().is_some() { Role::Neither } else { Role::Leader };
+async fn check(
+    matrix: &Matrix,
+    row: &Row,
+    stranger: &Caller,
+    shared_member: &Caller,
+) -> Result<()> {
+    let role = if row.route().is_some() {
+        Role::Neither
+    } else {
+        Role::Leader
+    };
     let via = matrix.world.broker(role);
     let fixture = matrix.fixture(row, via).await?;
     let member = match row.is_read_only() {
@@ -39,20 +63,33 @@ async fn check(matrix: &Matrix, row: &Row, stranger: &Caller, shared_member: &Ca
     let is_served = row.need.is_met_by(MEMBER) && !chooses_brokers(row);
     let before = matrix.world.snapshot(&fixture).await?;
     for (who, caller, is_allowed) in [
-        ("another tenant's member", stranger, row.need.is_met_by(Principal::OtherTeam)),
+        (
+            "another tenant's member",
+            stranger,
+            row.need.is_met_by(Principal::OtherTeam),
+        ),
         ("the member", &member, is_served),
     ] {
         if !is_allowed {
             let outcome = send(caller, via, row, &fixture).await?;
-            ensure!(is_refusal(row, &fixture, Principal::OtherTeam, &outcome), "{who} got {outcome}");
+            ensure!(
+                is_refusal(row, &fixture, Principal::OtherTeam, &outcome),
+                "{who} got {outcome}"
+            );
         }
     }
     let after = matrix.world.snapshot(&fixture).await?;
-    ensure!(before == after, "refused requests changed\n  {before}\nto\n  {after}");
+    ensure!(
+        before == after,
+        "refused requests changed\n  {before}\nto\n  {after}"
+    );
     // The rows that need nothing include the steps of a login, which an authenticated connection cannot repeat.
     if is_served && !row.need.is_met_by(Principal::Anonymous) {
         let outcome = send(&member, via, row, &fixture).await?;
-        ensure!(is_service(row, &fixture, role, &outcome), "the member got {outcome}");
+        ensure!(
+            is_service(row, &fixture, role, &outcome),
+            "the member got {outcome}"
+        );
     }
     Ok(())
 }
@@ -73,9 +110,15 @@ fn prefix(fixture: &Fixture) -> String {
 /// Creates a tenant, and returns its only member once every broker knows it.
 async fn member_of(world: &World, prefix: &str) -> Result<Caller> {
     let name = world.unique("tenant");
-    let tenant = json!({"prefix": prefix, "members": {"service_accounts": [format!("shop/{name}")]}});
-    let (path, member) = (format!("/admin/tenants/{name}"), world.service_account(&name));
+    let tenant =
+        json!({"prefix": prefix, "members": {"service_accounts": [format!("shop/{name}")]}});
+    let (path, member) = (
+        format!("/admin/tenants/{name}"),
+        world.service_account(&name),
+    );
     world.admin.call(1, &format!("PUT {path}"), &tenant).await?;
-    member.everywhere(&path, |found| found.status == 200).await?;
+    member
+        .everywhere(&path, |found| found.status == 200)
+        .await?;
     Ok(member)
 }

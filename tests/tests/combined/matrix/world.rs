@@ -31,8 +31,14 @@ static CLUSTER: Shared = Shared::new(|| {
         ("PUBSUB_OIDC_ISSUERS", &issuers),
         ("PUBSUB_ADMINS", "group:corp:ops"),
     ];
-    let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-    Settings { environment, kafka: true, ..Settings::default() }
+    let environment = environment
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .into();
+    Settings {
+        environment,
+        kafka: true,
+        ..Settings::default()
+    }
 });
 
 /// The role of the broker that receives a request. Only the leader has a replica, so the others must forward it.
@@ -67,7 +73,11 @@ pub(super) struct Fixture {
 }
 
 fn ticket_of(subject: Subject) -> Option<String> {
-    Some(ticket::issue(&PeerSecret::new(SECRET).unwrap(), subject, Duration::from_secs(3_600)))
+    Some(ticket::issue(
+        &PeerSecret::new(SECRET).unwrap(),
+        subject,
+        Duration::from_secs(3_600),
+    ))
 }
 
 impl World {
@@ -75,9 +85,15 @@ impl World {
         let cluster = CLUSTER.get().await;
         let admin = Caller::new(Arc::clone(&cluster)).with_token(ticket_of(Subject::Administrator));
         let controller = until("a controller", async || {
-            Ok(serde_json::from_value(admin.get(1, "/admin/leader").await?["controller_id"].clone())?)
+            Ok(serde_json::from_value(
+                admin.get(1, "/admin/leader").await?["controller_id"].clone(),
+            )?)
         });
-        Self { controller: controller.await.unwrap(), admin, _cluster: cluster }
+        Self {
+            controller: controller.await.unwrap(),
+            admin,
+            _cluster: cluster,
+        }
     }
 
     pub(super) fn broker(&self, role: Role) -> u32 {
@@ -90,25 +106,37 @@ impl World {
     }
 
     pub(super) fn service_account(&self, name: &str) -> Caller {
-        self.admin.with_token(ticket_of(Subject::ServiceAccount(format!("shop/{name}"))))
+        self.admin
+            .with_token(ticket_of(Subject::ServiceAccount(format!("shop/{name}"))))
     }
 
     /// Returns an OIDC user who is in that group.
     pub(super) fn user(&self, group: &str) -> Caller {
-        self.admin.with_token(Some(ISSUER.token("someone", &["staff", group])))
+        self.admin
+            .with_token(Some(ISSUER.token("someone", &["staff", group])))
     }
 
     /// Creates a topic whose only replica is on the broker with the role of leader.
     pub(super) async fn create_topic(&self, name: &str, compact: bool) -> Result<()> {
         let topic = json!({"name": name, "rf": 1, "owner_id": self.broker(Role::Leader), "compact": compact});
-        self.admin.call(self.controller, "POST /admin/topics?wait=ready", &topic).await?;
-        self.admin.everywhere(&format!("/admin/topics/{name}"), |found| found.status == 200).await
+        self.admin
+            .call(self.controller, "POST /admin/topics?wait=ready", &topic)
+            .await?;
+        self.admin
+            .everywhere(&format!("/admin/topics/{name}"), |found| {
+                found.status == 200
+            })
+            .await
     }
 
     pub(super) async fn publish(&self, topic: &str) -> Result<()> {
         let record = json!({"key": "key", "value": SECRET_VALUE});
         self.admin
-            .call(self.broker(Role::Leader), &format!("POST /topics/{topic}/publish"), &record)
+            .call(
+                self.broker(Role::Leader),
+                &format!("POST /topics/{topic}/publish"),
+                &record,
+            )
             .await
             .map(drop)
     }
@@ -118,13 +146,22 @@ impl World {
         let (topic, group) = (format!("{prefix}topic"), format!("{prefix}group"));
         self.create_topic(&topic, false).await?;
         let records = json!({"records": [{"value": SECRET_VALUE}, {"value": SECRET_VALUE}]});
-        let content = self.admin.content(&records).with("Pubsub-Expected-Offset", "0");
-        let published =
-            self.admin.send_content(leader, &format!("POST /topics/{topic}/publish"), content).await?;
+        let content = self
+            .admin
+            .content(&records)
+            .with("Pubsub-Expected-Offset", "0");
+        let published = self
+            .admin
+            .send_content(leader, &format!("POST /topics/{topic}/publish"), content)
+            .await?;
         // 412 is the response to a repeat.
         ensure!([200, 412].contains(&published.status), "{published}");
         self.admin
-            .call(leader, "POST /commit", &json!({"topic": topic, "group_id": group, "offset": 0}))
+            .call(
+                leader,
+                "POST /commit",
+                &json!({"topic": topic, "group_id": group, "offset": 0}),
+            )
             .await?;
         Ok(Fixture {
             prefix,
@@ -140,15 +177,34 @@ impl World {
     /// Returns everything that a request about a fixture could change, without what changes by itself.
     pub(super) async fn snapshot(&self, fixture: &Fixture) -> Result<Value> {
         let select = |list: &Value, fields: &[&str]| -> Vec<Vec<Value>> {
-            items(list).iter().map(|item| fields.iter().map(|field| item[*field].clone()).collect()).collect()
+            items(list)
+                .iter()
+                .map(|item| fields.iter().map(|field| item[*field].clone()).collect())
+                .collect()
         };
         let get = async |path: &str| self.admin.get(self.controller, &fixture.fill(path)).await;
         let topics = get(&format!("/admin/topics?prefix={}", fixture.prefix)).await?;
-        let log = self.admin.get(fixture.leader, &fixture.fill("/replicas/{topic}")).await?;
-        let group =
-            self.admin.send(fixture.leader, &fixture.fill("GET /groups/{group}"), NO_BODY).await?.json();
-        let tenant =
-            self.admin.send(self.controller, &fixture.fill("GET /admin/tenants/{name}"), NO_BODY).await?;
+        let log = self
+            .admin
+            .get(fixture.leader, &fixture.fill("/replicas/{topic}"))
+            .await?;
+        let group = self
+            .admin
+            .send(
+                fixture.leader,
+                &fixture.fill("GET /groups/{group}"),
+                NO_BODY,
+            )
+            .await?
+            .json();
+        let tenant = self
+            .admin
+            .send(
+                self.controller,
+                &fixture.fill("GET /admin/tenants/{name}"),
+                NO_BODY,
+            )
+            .await?;
         Ok(json!({
             "topics": select(&topics["topics"], &["name", "id", "config", "partition_count", "replicas"]),
             "log": select(&log["partitions"], &["log_start", "log_end"]),
@@ -182,10 +238,20 @@ impl Fixture {
             Api::CreatePartitions => (self.topic.clone(), 2),
             _ => (self.topic.clone(), 0),
         };
-        let (offset, broker) = ((api == Api::DeleteRecords).into(), self.other_broker.cast_signed());
+        let (offset, broker) = (
+            (api == Api::DeleteRecords).into(),
+            self.other_broker.cast_signed(),
+        );
         let (group, records) = (self.group.clone(), [Record::of("1")]);
         let batch = match self.producer {
-            Some((id, epoch)) => encode_in_transaction(&records, Producer { id, epoch, sequence: 1 }),
+            Some((id, epoch)) => encode_in_transaction(
+                &records,
+                Producer {
+                    id,
+                    epoch,
+                    sequence: 1,
+                },
+            ),
             None => encode(&records, None),
         };
         Request {
@@ -203,11 +269,17 @@ impl Fixture {
 
     /// Opens a transaction with one record and the group, whose name is also the transactional id.
     pub(super) async fn begin_transaction(&mut self, caller: &Caller) -> Result<()> {
-        let client = Client::new(caller.cluster.place(self.leader).kafka, caller.token.as_deref());
+        let client = Client::new(
+            caller.cluster.place(self.leader).kafka,
+            caller.token.as_deref(),
+        );
         let mut producer = Transactor::new(client, &self.group, Version::One);
         let codes = [
             producer.start(900_000).await?,
-            producer.produce(&self.topic, 0, &[Record::of(SECRET_VALUE)]).await?.0,
+            producer
+                .produce(&self.topic, 0, &[Record::of(SECRET_VALUE)])
+                .await?
+                .0,
             producer.add_group(&self.group).await?,
         ];
         ensure!(codes == [0; 3], "{codes:?}");
@@ -223,7 +295,10 @@ impl Fixture {
     /// As [`Fixture::join`], with the request of either group protocol.
     pub(super) async fn join_with(&mut self, api: Api, caller: &Caller, via: u32) -> Result<()> {
         let generation = until("the member joins", async || {
-            let joined = self.request(api).send(&mut caller.connect(via).await?, api).await?;
+            let joined = self
+                .request(api)
+                .send(&mut caller.connect(via).await?, api)
+                .await?;
             ensure!(joined.code == 0, "{joined:?}");
             Ok(joined.number)
         });

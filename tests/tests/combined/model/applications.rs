@@ -33,11 +33,19 @@ fn result_of(response: &Value) -> [Value; 3] {
 
 impl Run {
     async fn send_keyed(&self, topic: usize, keyed: &Keyed, body: &Value) -> Result<Answer> {
-        let Keyed { key, partition, delay_ms, .. } = keyed;
+        let Keyed {
+            key,
+            partition,
+            delay_ms,
+            ..
+        } = keyed;
         let name = &self.topics[topic].name;
-        let operation = format!("POST /topics/{name}/publish?partition={partition}&delay_ms={delay_ms}");
+        let operation =
+            format!("POST /topics/{name}/publish?partition={partition}&delay_ms={delay_ms}");
         let content = self.caller.content(body).with("Idempotency-Key", key);
-        self.caller.send_content(self.via, &operation, content).await
+        self.caller
+            .send_content(self.via, &operation, content)
+            .await
     }
 
     /// Publishes a record with a new idempotency key, either now or with a delay that outlasts the run.
@@ -59,7 +67,10 @@ impl Run {
             restarts: self.restarts,
         };
         let response = self.send_keyed(topic, &keyed, &keyed.body).await?;
-        ensure!(response.status == if is_delayed { 202 } else { 200 }, "{response}");
+        ensure!(
+            response.status == if is_delayed { 202 } else { 200 },
+            "{response}"
+        );
         let response = response.json();
         keyed.first = result_of(&response);
         self.topics[topic].keyed.push(keyed);
@@ -79,7 +90,10 @@ impl Run {
         for keyed in &model.keyed {
             let repeat = self.send_keyed(topic, keyed, &keyed.body).await?;
             let found = repeat.json();
-            ensure!(found["duplicate"] == true && result_of(&found) == keyed.first, "{repeat}");
+            ensure!(
+                found["duplicate"] == true && result_of(&found) == keyed.first,
+                "{repeat}"
+            );
             let elsewhere = Keyed {
                 key: keyed.key.clone(),
                 partition: (keyed.partition + 1) % model.partitions.len(),
@@ -88,21 +102,35 @@ impl Run {
                 ..*keyed
             };
             let reused = self.send_keyed(topic, &elsewhere, &elsewhere.body).await?;
-            ensure!(reused.json()["code"] == "IDEMPOTENCY_KEY_REUSED", "{reused}");
+            ensure!(
+                reused.json()["code"] == "IDEMPOTENCY_KEY_REUSED",
+                "{reused}"
+            );
         }
-        let has_restarted = model.keyed.iter().any(|keyed| keyed.restarts < self.restarts);
+        let has_restarted = model
+            .keyed
+            .iter()
+            .any(|keyed| keyed.restarts < self.restarts);
         self.reach("a keyed publish is repeated after a restart", has_restarted);
         self.check_scheduled(topic).await
     }
 
     pub(super) async fn check_scheduled(&self, topic: usize) -> Result<()> {
         let model = &self.topics[topic];
-        let page = self.caller.get(self.via, &format!("/topics/{}/delayed", model.name)).await?;
+        let page = self
+            .caller
+            .get(self.via, &format!("/topics/{}/delayed", model.name))
+            .await?;
         let count = model.scheduled.len();
-        ensure!(page["count"] == count && items(&page["records"]).len() == count, "not {count}: {page}");
+        ensure!(
+            page["count"] == count && items(&page["records"]).len() == count,
+            "not {count}: {page}"
+        );
         for found in items(&page["records"]) {
             let expected = found["id"].as_str().and_then(|id| model.scheduled.get(id));
-            expected.with_context(|| format!("{found} was not scheduled"))?.check_http(found)?;
+            expected
+                .with_context(|| format!("{found} was not scheduled"))?
+                .check_http(found)?;
         }
         Ok(())
     }
@@ -110,28 +138,41 @@ impl Run {
     pub(super) async fn cancel_scheduled(&mut self, topic: usize) -> Result<()> {
         self.check_scheduled(topic).await?;
         let model = &mut self.topics[topic];
-        let Some((id, _)) = model.scheduled.pop_first() else { return Ok(()) };
+        let Some((id, _)) = model.scheduled.pop_first() else {
+            return Ok(());
+        };
         let operation = format!("DELETE /topics/{}/delayed/{id}", model.name);
         // A repeat after a lost response finds nothing.
         let response = self.caller.send(self.via, &operation, NO_BODY).await?;
-        ensure!(response.json()["cancelled"] == 1 || response.status == 404, "{response}");
+        ensure!(
+            response.json()["cancelled"] == 1 || response.status == 404,
+            "{response}"
+        );
         self.check_scheduled(topic).await
     }
 
     /// Looks up every key that samples have.
     pub(super) async fn look_up(&mut self, topic: usize) -> Result<()> {
         for key in [Key::Empty, Key::Text, Key::Binary] {
-            let key = self.sample(Sample(key, Payload::Null, Headers::None)).kafka.key;
+            let key = self
+                .sample(Sample(key, Payload::Null, Headers::None))
+                .kafka
+                .key;
             let model = &self.topics[topic];
             let encoded = URL_SAFE_NO_PAD.encode(key.as_deref().unwrap_or_default());
-            let operation = format!("GET /topics/{}/keys/{encoded}?key_encoding=base64", model.name);
+            let operation = format!(
+                "GET /topics/{}/keys/{encoded}?key_encoding=base64",
+                model.name
+            );
             let response = self.caller.send(self.via, &operation, NO_BODY).await?;
             if !model.compact {
                 ensure!(response.status == 409, "{response}");
                 return Ok(());
             }
             let newest = model.newest(key.as_deref());
-            let Some(position) = newest.filter(|newest| model.record(*newest).kafka.value.is_some()) else {
+            let Some(position) =
+                newest.filter(|newest| model.record(*newest).kafka.value.is_some())
+            else {
                 ensure!(response.json()["code"] == "KEY_NOT_FOUND", "{response}");
                 continue;
             };
@@ -152,14 +193,27 @@ impl Run {
         let model = &self.topics[topic];
         let (name, group) = (&model.name, &model.queues[queue].group);
         let patch = format!("PATCH /groups/{group}");
-        self.caller.call(self.via, &patch, &json!({"topic": name, "paused": true})).await?;
+        self.caller
+            .call(self.via, &patch, &json!({"topic": name, "paused": true}))
+            .await?;
         let take = json!({"topic": name, "group_id": group, "timeout_ms": 50});
         let taken = self.caller.call(self.via, "POST /take", &take).await?;
-        ensure!(items(&taken["records"]).is_empty(), "a paused queue delivered {taken}");
-        let lag = self.caller.get(self.via, &format!("/groups/{group}/lag?topic={name}")).await?;
+        ensure!(
+            items(&taken["records"]).is_empty(),
+            "a paused queue delivered {taken}"
+        );
+        let lag = self
+            .caller
+            .get(self.via, &format!("/groups/{group}/lag?topic={name}"))
+            .await?;
         ensure!(lag["paused"] == true && lag["backlog"] == 0, "{lag}");
-        self.caller.call(self.via, &patch, &json!({"topic": name, "paused": false})).await?;
-        self.reach("a queue with available jobs is paused", self.topics[topic].must_deliver(queue));
+        self.caller
+            .call(self.via, &patch, &json!({"topic": name, "paused": false}))
+            .await?;
+        self.reach(
+            "a queue with available jobs is paused",
+            self.topics[topic].must_deliver(queue),
+        );
         Ok(())
     }
 
@@ -167,24 +221,39 @@ impl Run {
     pub(super) async fn check_jobs(&self, topic: usize, queue: usize) -> Result<()> {
         let model = &self.topics[topic];
         let (name, group) = (&model.name, &model.queues[queue].group);
-        let page = self.caller.get(self.via, &format!("/groups/{group}/jobs?topic={name}")).await?;
+        let page = self
+            .caller
+            .get(self.via, &format!("/groups/{group}/jobs?topic={name}"))
+            .await?;
         let mut in_flight = Vec::new();
         for found in items(&page["jobs"]) {
             let position = position_of(found)?;
             match model.queues[queue].jobs.get(&position) {
                 Some(Job::InFlight { attempt, .. }) => {
-                    ensure!(found["state"] == "in_flight" && found["attempts"] == *attempt, "{found}");
+                    ensure!(
+                        found["state"] == "in_flight" && found["attempts"] == *attempt,
+                        "{found}"
+                    );
                     in_flight.push(position);
                 }
                 Some(Job::Waiting { .. }) => ensure!(found["state"] == "waiting", "{found}"),
                 // A job whose record was deleted may stay until a worker asks for one.
-                _ => ensure!(position.1 < model.partitions[position.0].start, "{found} is not open"),
+                _ => ensure!(
+                    position.1 < model.partitions[position.0].start,
+                    "{found} is not open"
+                ),
             }
         }
         ensure!(in_flight == model.queues[queue].in_flight(), "{page}");
-        let lag = self.caller.get(self.via, &format!("/groups/{group}/lag?topic={name}")).await?;
+        let lag = self
+            .caller
+            .get(self.via, &format!("/groups/{group}/lag?topic={name}"))
+            .await?;
         let (least, greatest) = model.queue_lag(queue);
-        ensure!((least..=greatest).contains(&number(&lag["lag"])?), "not {least} to {greatest}: {lag}");
+        ensure!(
+            (least..=greatest).contains(&number(&lag["lag"])?),
+            "not {least} to {greatest}: {lag}"
+        );
         Ok(())
     }
 
@@ -195,27 +264,45 @@ impl Run {
         let (name, group) = (model.name.clone(), model.queues[queue].group.clone());
         let operation = format!("POST /groups/{group}/redrive");
         let request = |positions: &BTreeSet<Position>| {
-            let ids =
-                positions.iter().map(|(partition, offset)| json!({"partition": partition, "offset": offset}));
+            let ids = positions
+                .iter()
+                .map(|(partition, offset)| json!({"partition": partition, "offset": offset}));
             json!({"topic": name, "dead_letters": ids.collect::<Vec<_>>()})
         };
-        let newest = pending.into_iter().max_by_key(|position| letters.record(*position).sequence);
-        let Some(position) = newest else { return Ok(()) };
-        let (letter, body) = (letters.record(position).clone(), request(&[position].into()));
+        let newest = pending
+            .into_iter()
+            .max_by_key(|position| letters.record(*position).sequence);
+        let Some(position) = newest else {
+            return Ok(());
+        };
+        let (letter, body) = (
+            letters.record(position).clone(),
+            request(&[position].into()),
+        );
         let headers = &letter.http["headers"];
         let is_skipped =
             headers["dead-letter-compacted"] == "true" || (letter.is_huge() && !model.allows_huge);
-        let origin: usize = headers["dead-letter-partition"].as_str().context("no partition")?.parse()?;
+        let origin: usize = headers["dead-letter-partition"]
+            .as_str()
+            .context("no partition")?
+            .parse()?;
         let (partition, is_compacted) = (origin % model.partitions.len(), model.compact);
-        let job =
-            ["partition", "offset", "published-ms", "id"].map(|name| &headers[format!("dead-letter-{name}")]);
+        let job = ["partition", "offset", "published-ms", "id"]
+            .map(|name| &headers[format!("dead-letter-{name}")]);
         let job = format!("{job:?}");
         // The model could not read a copy behind an open transaction.
         self.commit_if_open_in(topic, partition).await?;
         let response = self.caller.send(self.via, &operation, &body).await?;
         if is_compacted || is_skipped {
             let skipped = items(&response.json()["skipped"]).len();
-            ensure!(if is_compacted { response.status == 409 } else { skipped == 1 }, "{response}");
+            ensure!(
+                if is_compacted {
+                    response.status == 409
+                } else {
+                    skipped == 1
+                },
+                "{response}"
+            );
             return Ok(());
         }
         ensure!(response.status == 200, "{response}");
@@ -223,18 +310,35 @@ impl Run {
         // A dead letter that was written twice returns its job once.
         if self.topics[topic].queues[queue].redriven_jobs.insert(job) {
             let found = self.read_new(topic, partition).await?;
-            ensure!(found.len() == 1, "the redrive stored {} records", found.len());
+            ensure!(
+                found.len() == 1,
+                "the redrive stored {} records",
+                found.len()
+            );
             self.append(topic, letter.clone(), &found[0])?;
-            self.reach("a Kafka record is redriven", letter.origin == Protocol::Kafka);
+            self.reach(
+                "a Kafka record is redriven",
+                letter.origin == Protocol::Kafka,
+            );
         }
         let all = &self.topics[topic].queues[queue].redriven;
-        let repeat = self.caller.call(self.via, &operation, &request(all)).await?;
-        ensure!(repeat["redriven"] == 0 && repeat["already_redriven"] == all.len(), "{repeat}");
+        let repeat = self
+            .caller
+            .call(self.via, &operation, &request(all))
+            .await?;
+        ensure!(
+            repeat["redriven"] == 0 && repeat["already_redriven"] == all.len(),
+            "{repeat}"
+        );
         Ok(())
     }
 
     /// Compares the list of a queue's dead letters with the model, and returns those that are not redriven.
-    pub(super) async fn check_dead_letters(&self, topic: usize, queue: usize) -> Result<Vec<Position>> {
+    pub(super) async fn check_dead_letters(
+        &self,
+        topic: usize,
+        queue: usize,
+    ) -> Result<Vec<Position>> {
         let (model, letters) = (&self.topics[topic], &self.topics[topic + TOPICS]);
         let (name, queue) = (model.name.as_str(), &model.queues[queue]);
         let mut expected = letters.positions();
@@ -248,13 +352,19 @@ impl Run {
             let page = self.caller.get(self.via, &path).await?;
             for found in items(&page["dead_letters"]) {
                 let position = position_of(found)?;
-                ensure!(expected.contains(&position), "{position:?} is not among {expected:?}");
+                ensure!(
+                    expected.contains(&position),
+                    "{position:?} is not among {expected:?}"
+                );
                 letters.record(position).check_http(found)?;
                 listed.push(position);
             }
             after = page["next"].as_str().map(|next| format!("&after={next}"));
         }
-        ensure!(listed == expected, "the dead letters are {listed:?}, not {expected:?}");
+        ensure!(
+            listed == expected,
+            "the dead letters are {listed:?}, not {expected:?}"
+        );
         Ok(expected)
     }
 }

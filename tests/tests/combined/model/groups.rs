@@ -19,13 +19,19 @@ const GROUP_ID_NOT_FOUND: i16 = 69;
 const MEMBER_ID_REQUIRED: i16 = 79;
 
 impl Run {
-    pub(super) async fn commit(&mut self, topic: usize, protocol: Protocol, pick: usize) -> Result<()> {
-        let Some((partition, offset)) = self.topics[topic].pick(pick) else { return Ok(()) };
+    pub(super) async fn commit(
+        &mut self,
+        topic: usize,
+        protocol: Protocol,
+        pick: usize,
+    ) -> Result<()> {
+        let Some((partition, offset)) = self.topics[topic].pick(pick) else {
+            return Ok(());
+        };
         let metadata = match protocol {
             Protocol::Http => {
                 let name = &self.topics[topic].name;
-                let body =
-                    json!({"topic": name, "group_id": self.group, "partition": partition, "offset": offset});
+                let body = json!({"topic": name, "group_id": self.group, "partition": partition, "offset": offset});
                 self.caller.call(self.via, "POST /commit", &body).await?;
                 String::new()
             }
@@ -37,7 +43,9 @@ impl Run {
             }
         };
         self.transaction.offsets.remove(&(topic, partition));
-        self.topics[topic].commits.insert(partition, (offset + 1, metadata));
+        self.topics[topic]
+            .commits
+            .insert(partition, (offset + 1, metadata));
         Ok(())
     }
 
@@ -45,8 +53,14 @@ impl Run {
     pub(super) async fn poll(&self, topic: usize) -> Result<()> {
         let (model, group) = (&self.topics[topic], &self.group);
         let next = |partition| model.commits.get(&partition).map_or(0, |(next, _)| *next);
-        let is_behind = model.positions().into_iter().any(|(partition, offset)| offset >= next(partition));
-        let path = format!("/poll?topic={}&group_id={group}&consumer_id=one&timeout_ms=0", model.name);
+        let is_behind = model
+            .positions()
+            .into_iter()
+            .any(|(partition, offset)| offset >= next(partition));
+        let path = format!(
+            "/poll?topic={}&group_id={group}&consumer_id=one&timeout_ms=0",
+            model.name
+        );
         let page = until("a poll returns records", async || {
             let page = self.caller.get(self.via, &path).await?;
             ensure!(!is_behind || !items(&page["records"]).is_empty(), "{page}");
@@ -54,11 +68,20 @@ impl Run {
         });
         let page = page.await?;
         for partition in 0..model.partitions.len() {
-            let found = items(&page["records"]).iter().filter(|record| record["partition"] == partition);
-            self.check_records(topic, (partition, next(partition)), &found.cloned().collect::<Vec<_>>())?;
+            let found = items(&page["records"])
+                .iter()
+                .filter(|record| record["partition"] == partition);
+            self.check_records(
+                topic,
+                (partition, next(partition)),
+                &found.cloned().collect::<Vec<_>>(),
+            )?;
         }
         let member = json!({"topic": model.name, "group_id": group, "consumer_id": "one"});
-        self.caller.call(self.via, "POST /unsubscribe", &member).await.map(drop)
+        self.caller
+            .call(self.via, "POST /unsubscribe", &member)
+            .await
+            .map(drop)
     }
 
     /// Compares the consumer group's offsets and lag with the model.
@@ -66,12 +89,18 @@ impl Run {
         let model = &self.topics[topic];
         for (partition, log) in model.partitions.iter().enumerate() {
             let next = model.commits.get(&partition).cloned();
-            let found = self.kafka(Api::OffsetFetch, &self.request(topic, partition)).await?;
+            let found = self
+                .kafka(Api::OffsetFetch, &self.request(topic, partition))
+                .await?;
             let mut from = Reader::new(&found.body, false);
             skip_to_first_partition(&mut from)?;
             let (offset, metadata) = (from.i64()?, from.nullable_string()?.unwrap_or_default());
-            let found =
-                (found.code, usize::try_from(offset).ok().map(|offset| (offset, metadata.to_owned())));
+            let found = (
+                found.code,
+                usize::try_from(offset)
+                    .ok()
+                    .map(|offset| (offset, metadata.to_owned())),
+            );
             ensure!(
                 found == (0, next.clone()),
                 "OffsetFetch of {}/{partition} returned {found:?}, not {next:?}",
@@ -79,27 +108,61 @@ impl Run {
             );
             let Some((next, _)) = next else { continue };
             let lag = log.visible_end() - next.max(log.start);
-            until(&format!("{}/{partition} has next offset {next} and lag {lag}", model.name), async || {
-                let group = self.caller.get(self.via, &format!("/groups/{}", self.group)).await?;
-                let expected = [json!(model.name), json!(partition), json!(next), json!(lag)];
-                let fields =
-                    |row: &Value| ["topic", "partition", "next_offset", "lag"].map(|name| row[name].clone());
-                ensure!(items(&group["partitions"]).iter().any(|row| fields(row) == expected), "{group}");
-                Ok(())
-            })
+            until(
+                &format!(
+                    "{}/{partition} has next offset {next} and lag {lag}",
+                    model.name
+                ),
+                async || {
+                    let group = self
+                        .caller
+                        .get(self.via, &format!("/groups/{}", self.group))
+                        .await?;
+                    let expected = [json!(model.name), json!(partition), json!(next), json!(lag)];
+                    let fields = |row: &Value| {
+                        ["topic", "partition", "next_offset", "lag"].map(|name| row[name].clone())
+                    };
+                    ensure!(
+                        items(&group["partitions"])
+                            .iter()
+                            .any(|row| fields(row) == expected),
+                        "{group}"
+                    );
+                    Ok(())
+                },
+            )
             .await?;
         }
         Ok(())
     }
 
     /// Joins as the only member, which must get every partition, commits, and leaves.
-    pub(super) async fn join(&mut self, topic: usize, membership: Membership, pick: usize) -> Result<()> {
-        let Some((partition, offset)) = self.topics[topic].pick(pick) else { return Ok(()) };
-        let (commit, count) =
-            (self.commit_request(topic, (partition, offset))?, self.topics[topic].partitions.len());
+    pub(super) async fn join(
+        &mut self,
+        topic: usize,
+        membership: Membership,
+        pick: usize,
+    ) -> Result<()> {
+        let Some((partition, offset)) = self.topics[topic].pick(pick) else {
+            return Ok(());
+        };
+        let (commit, count) = (
+            self.commit_request(topic, (partition, offset))?,
+            self.topics[topic].partitions.len(),
+        );
         let all: Vec<i32> = (0..count.try_into()?).collect();
-        let id = if membership == Membership::Subscriber { "member" } else { "" }.to_owned();
-        let mut member = Member { kafka: self.caller.connect(self.via).await?, membership, id, epoch: 0 };
+        let id = if membership == Membership::Subscriber {
+            "member"
+        } else {
+            ""
+        }
+        .to_owned();
+        let mut member = Member {
+            kafka: self.caller.connect(self.via).await?,
+            membership,
+            id,
+            epoch: 0,
+        };
         // A member that has lost its coordinator joins again under its id.
         let owned = until("a member joins and commits", async || {
             let owned = member.join(&commit, &all).await?;
@@ -116,24 +179,50 @@ impl Run {
             let response = self.caller.send(self.via, &poll, NO_BODY).await?;
             ensure!(response.status == 409, "{response}");
         }
-        until("the member leaves", async || member.leave(&commit.group).await).await?;
+        until("the member leaves", async || {
+            member.leave(&commit.group).await
+        })
+        .await?;
         self.transaction.offsets.remove(&(topic, partition));
-        self.topics[topic].commits.insert(partition, (offset + 1, commit.metadata));
-        self.reach("a member that assigns commits", membership == Membership::ClientAssigned);
-        self.reach("a member of the consumer protocol commits", membership == Membership::Subscriber);
+        self.topics[topic]
+            .commits
+            .insert(partition, (offset + 1, commit.metadata));
+        self.reach(
+            "a member that assigns commits",
+            membership == Membership::ClientAssigned,
+        );
+        self.reach(
+            "a member of the consumer protocol commits",
+            membership == Membership::Subscriber,
+        );
         Ok(())
     }
 
     /// Returns the request that commits the record at a position.
-    pub(super) fn commit_request(&self, topic: usize, (partition, offset): Position) -> Result<Request> {
-        let metadata = if offset % 3 == 2 { String::new() } else { format!("après \"{offset}\"") };
-        Ok(Request { offset: i64::try_from(offset)? + 1, metadata, ..self.request(topic, partition) })
+    pub(super) fn commit_request(
+        &self,
+        topic: usize,
+        (partition, offset): Position,
+    ) -> Result<Request> {
+        let metadata = if offset % 3 == 2 {
+            String::new()
+        } else {
+            format!("après \"{offset}\"")
+        };
+        Ok(Request {
+            offset: i64::try_from(offset)? + 1,
+            metadata,
+            ..self.request(topic, partition)
+        })
     }
 
     pub(super) async fn delete_offset(&mut self, topic: usize, pick: usize) -> Result<()> {
         let commits = &self.topics[topic].commits;
-        let Some(&partition) = commits.keys().nth(pick % commits.len().max(1)) else { return Ok(()) };
-        self.delete_in_group(Api::OffsetDelete, &self.request(topic, partition)).await?;
+        let Some(&partition) = commits.keys().nth(pick % commits.len().max(1)) else {
+            return Ok(());
+        };
+        self.delete_in_group(Api::OffsetDelete, &self.request(topic, partition))
+            .await?;
         self.topics[topic].commits.remove(&partition);
         self.reach("an offset is deleted", true);
         self.check_commits(topic).await
@@ -143,26 +232,38 @@ impl Run {
         if !self.transaction.offsets.is_empty() {
             return self.refuses_deletion().await;
         }
-        self.delete_in_group(Api::DeleteGroups, &self.request(0, 0)).await?;
+        self.delete_in_group(Api::DeleteGroups, &self.request(0, 0))
+            .await?;
         self.reach(
             "a group with offsets is deleted",
             self.topics.iter().any(|topic| !topic.commits.is_empty()),
         );
-        self.topics.iter_mut().for_each(|topic| topic.commits.clear());
+        self.topics
+            .iter_mut()
+            .for_each(|topic| topic.commits.clear());
         Ok(())
     }
 
     /// Members and pending offsets keep a group from being deleted.
     async fn refuses_deletion(&self) -> Result<()> {
-        let code = self.kafka(Api::DeleteGroups, &self.request(0, 0)).await?.code;
-        ensure!(code == NON_EMPTY_GROUP, "deleting a group that is in use returned error code {code}");
+        let code = self
+            .kafka(Api::DeleteGroups, &self.request(0, 0))
+            .await?
+            .code;
+        ensure!(
+            code == NON_EMPTY_GROUP,
+            "deleting a group that is in use returned error code {code}"
+        );
         Ok(())
     }
 
     /// A repeated request may find the group gone.
     async fn delete_in_group(&self, api: Api, request: &Request) -> Result<()> {
         let code = self.kafka(api, request).await?.code;
-        ensure!([0, GROUP_ID_NOT_FOUND].contains(&code), "{api:?} returned error code {code}");
+        ensure!(
+            [0, GROUP_ID_NOT_FOUND].contains(&code),
+            "{api:?} returned error code {code}"
+        );
         Ok(())
     }
 }
@@ -178,7 +279,11 @@ struct Member {
 
 impl Member {
     /// Returns its partitions. If it assigns, it gives itself `all`.
-    async fn join(&mut self, Request { group, topic, .. }: &Request, all: &[i32]) -> Result<Vec<i32>> {
+    async fn join(
+        &mut self,
+        Request { group, topic, .. }: &Request,
+        all: &[i32],
+    ) -> Result<Vec<i32>> {
         let assignor = match self.membership {
             Membership::Subscriber => return self.heartbeat(group, Some(topic)).await,
             Membership::BrokerAssigned => "range",
@@ -187,13 +292,23 @@ impl Member {
         let mut subscription = Writer::bare();
         subscription.i16(0).i32(1).string(topic).i32(-1);
         let response = self.kafka.call(Api::JoinGroup, 4, |to| {
-            to.string(group).i32(SESSION_MS).i32(SESSION_MS).string(&self.id).string("consumer");
-            to.i32(1).string(assignor).bytes(&[subscription.into_bytes()])
+            to.string(group)
+                .i32(SESSION_MS)
+                .i32(SESSION_MS)
+                .string(&self.id)
+                .string("consumer");
+            to.i32(1)
+                .string(assignor)
+                .bytes(&[subscription.into_bytes()])
         });
         let response = response.await?;
         let mut from = Reader::new(&response[4..], false);
-        let (code, generation, _assignor, _leader) =
-            (from.i16()?, from.i32()?, from.nullable_string()?, from.string()?);
+        let (code, generation, _assignor, _leader) = (
+            from.i16()?,
+            from.i32()?,
+            from.nullable_string()?,
+            from.string()?,
+        );
         if [0, MEMBER_ID_REQUIRED].contains(&code) {
             (self.id, self.epoch) = (from.string()?.to_owned(), generation);
         }
@@ -202,47 +317,79 @@ impl Member {
             .then(|| assignment(&[(topic.clone(), all.to_vec())]));
         let response = self.kafka.call(Api::SyncGroup, 0, |to| {
             to.string(group).i32(self.epoch).string(&self.id);
-            to.list(shares.as_slice(), |to, share| _ = to.string(&self.id).bytes(std::slice::from_ref(share)))
+            to.list(shares.as_slice(), |to, share| {
+                _ = to.string(&self.id).bytes(std::slice::from_ref(share))
+            })
         });
         let response = response.await?;
         let mut from = Reader::new(&response, false);
         let code = from.i16()?;
         ensure!(code == 0, "SyncGroup returned error code {code}");
-        let topics = assigned_topics(from.bytes()?.unwrap_or_default()).context("a malformed assignment")?;
-        Ok(topics.into_iter().flat_map(|(_, partitions)| partitions).collect())
+        let topics =
+            assigned_topics(from.bytes()?.unwrap_or_default()).context("a malformed assignment")?;
+        Ok(topics
+            .into_iter()
+            .flat_map(|(_, partitions)| partitions)
+            .collect())
     }
 
     /// Subscribes to a topic and returns its partitions, or without one leaves.
     async fn heartbeat(&mut self, group: &str, topic: Option<&str>) -> Result<Vec<i32>> {
         let response = self.kafka.call_any(Api::ConsumerGroupHeartbeat, 1, |to| {
-            to.string(group).string(&self.id).i32(if topic.is_some() { 0 } else { -1 });
-            to.nullable_string(None).nullable_string(None).i32(SESSION_MS);
+            to.string(group)
+                .string(&self.id)
+                .i32(if topic.is_some() { 0 } else { -1 });
+            to.nullable_string(None)
+                .nullable_string(None)
+                .i32(SESSION_MS);
             to.list(topic.as_slice(), |to, topic| _ = to.string(topic));
-            to.nullable_string(None).nullable_string(None).list(&[(); 0], |_, ()| {}).tags()
+            to.nullable_string(None)
+                .nullable_string(None)
+                .list(&[(); 0], |_, ()| {})
+                .tags()
         });
         let response = response.await?;
         let mut from = Reader::new(&response[4..], true);
-        let (code, _message, _id) = (from.i16()?, from.nullable_string()?, from.nullable_string()?);
+        let (code, _message, _id) = (
+            from.i16()?,
+            from.nullable_string()?,
+            from.nullable_string()?,
+        );
         if topic.is_none() && [0, UNKNOWN_MEMBER_ID].contains(&code) {
             return Ok(Vec::new());
         }
-        ensure!(code == 0, "ConsumerGroupHeartbeat returned error code {code}");
+        ensure!(
+            code == 0,
+            "ConsumerGroupHeartbeat returned error code {code}"
+        );
         let (epoch, _interval_ms, _has_assignment, _topics) =
             (from.i32()?, from.i32()?, from.i8()?, from.i8()?);
         self.epoch = epoch;
-        Ok(from.uuid().and_then(|_| from.list(Reader::i32))?.unwrap_or_default())
+        Ok(from
+            .uuid()
+            .and_then(|_| from.list(Reader::i32))?
+            .unwrap_or_default())
     }
 
     async fn commit(&mut self, request: &Request) -> Result<()> {
         let response = self.kafka.call_any(Api::OffsetCommit, 9, |to| {
-            to.string(&request.group).i32(self.epoch).string(&self.id).nullable_string(None);
+            to.string(&request.group)
+                .i32(self.epoch)
+                .string(&self.id)
+                .nullable_string(None);
             to.list(&[()], |to, ()| _ = to.string(&request.topic));
             to.list(&[()], |to, ()| _ = to.i32(request.partition));
-            to.i64(request.offset).i32(-1).string(&request.metadata).tags().tags().tags()
+            to.i64(request.offset)
+                .i32(-1)
+                .string(&request.metadata)
+                .tags()
+                .tags()
+                .tags()
         });
         let response = response.await?;
         let mut from = Reader::new(&response[4..], true);
-        let (_topics, _name, _partitions, _index) = (from.i8()?, from.string()?, from.i8()?, from.i32()?);
+        let (_topics, _name, _partitions, _index) =
+            (from.i8()?, from.string()?, from.i8()?, from.i32()?);
         let code = from.i16()?;
         ensure!(code == 0, "OffsetCommit returned error code {code}");
         Ok(())
@@ -252,9 +399,15 @@ impl Member {
         if self.membership == Membership::Subscriber {
             return self.heartbeat(group, None).await.map(drop);
         }
-        let response = self.kafka.call(Api::LeaveGroup, 0, |to| to.string(group).string(&self.id)).await?;
+        let response = self
+            .kafka
+            .call(Api::LeaveGroup, 0, |to| to.string(group).string(&self.id))
+            .await?;
         let code = Reader::new(&response, false).i16()?;
-        ensure!([0, UNKNOWN_MEMBER_ID].contains(&code), "LeaveGroup returned error code {code}");
+        ensure!(
+            [0, UNKNOWN_MEMBER_ID].contains(&code),
+            "LeaveGroup returned error code {code}"
+        );
         Ok(())
     }
 }

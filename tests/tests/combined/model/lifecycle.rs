@@ -29,7 +29,14 @@ impl Run {
 
     /// Waits until every broker describes a topic as the model has it, so that the next operation can go to any of them.
     pub(super) async fn await_metadata(&self, topic: usize) -> Result<()> {
-        let Topic { partitions, compact, murmur2, allows_huge, segment_ms, .. } = &self.topics[topic];
+        let Topic {
+            partitions,
+            compact,
+            murmur2,
+            allows_huge,
+            segment_ms,
+            ..
+        } = &self.topics[topic];
         let agrees = |found: Value| {
             let config = &found["config"];
             found["partition_count"] == partitions.len()
@@ -42,15 +49,21 @@ impl Run {
         };
         let path = self.path(topic);
         self.caller
-            .everywhere(
-                &path,
-                |found| if partitions.is_empty() { found.status == 404 } else { agrees(found.json()) },
-            )
+            .everywhere(&path, |found| {
+                if partitions.is_empty() {
+                    found.status == 404
+                } else {
+                    agrees(found.json())
+                }
+            })
             .await
     }
 
     async fn alter(&self, topic: usize, settings: Value) -> Result<()> {
-        self.caller.call(self.via, &format!("PATCH {}", self.path(topic)), &settings).await.map(drop)
+        self.caller
+            .call(self.via, &format!("PATCH {}", self.path(topic)), &settings)
+            .await
+            .map(drop)
     }
 
     pub(super) async fn create(
@@ -62,17 +75,29 @@ impl Run {
     ) -> Result<()> {
         match protocol {
             Protocol::Http => {
-                let body = json!({"name": self.topics[topic].name, "partitions": partitions, "rf": 3});
-                self.caller.call(self.via, "POST /admin/topics?wait=ready", &body).await?;
+                let body =
+                    json!({"name": self.topics[topic].name, "partitions": partitions, "rf": 3});
+                self.caller
+                    .call(self.via, "POST /admin/topics?wait=ready", &body)
+                    .await?;
             }
             Protocol::Kafka => {
-                let code = self.kafka(Api::CreateTopics, &self.request(topic, partitions)).await?.code;
-                ensure!([0, TOPIC_ALREADY_EXISTS].contains(&code), "CreateTopics returned error code {code}");
+                let code = self
+                    .kafka(Api::CreateTopics, &self.request(topic, partitions))
+                    .await?
+                    .code;
+                ensure!(
+                    [0, TOPIC_ALREADY_EXISTS].contains(&code),
+                    "CreateTopics returned error code {code}"
+                );
             }
         }
-        self.topics[topic].partitions.resize_with(partitions, Default::default);
+        self.topics[topic]
+            .partitions
+            .resize_with(partitions, Default::default);
         self.await_metadata(topic).await?;
-        self.alter(topic, json!({"dedup_window_ms": HOUR_MS})).await?;
+        self.alter(topic, json!({"dedup_window_ms": HOUR_MS}))
+            .await?;
         if murmur2 {
             self.alter(topic, json!({"partitioner": "murmur2"})).await?;
             self.topics[topic].murmur2 = true;
@@ -84,7 +109,12 @@ impl Run {
     async fn delete(&self, topic: usize, protocol: Protocol) -> Result<()> {
         let path = self.path(topic);
         match protocol {
-            Protocol::Http => _ = self.caller.send(self.via, &format!("DELETE {path}"), NO_BODY).await?,
+            Protocol::Http => {
+                _ = self
+                    .caller
+                    .send(self.via, &format!("DELETE {path}"), NO_BODY)
+                    .await?
+            }
             Protocol::Kafka => {
                 _ = self
                     .request(topic, 0)
@@ -92,7 +122,9 @@ impl Run {
                     .await?;
             }
         }
-        self.caller.everywhere(&path, |found| found.status == 404).await
+        self.caller
+            .everywhere(&path, |found| found.status == 404)
+            .await
     }
 
     /// The new topic has no records, offsets, jobs or delayed records. Its queues keep their settings and dead letters.
@@ -107,8 +139,11 @@ impl Run {
         self.delayed.take_if(|(target, ..)| *target == topic);
         let model = &mut self.topics[topic];
         model.queues.iter_mut().for_each(Queue::clear);
-        *model =
-            Topic { name: model.name.clone(), queues: std::mem::take(&mut model.queues), ..Topic::default() };
+        *model = Topic {
+            name: model.name.clone(),
+            queues: std::mem::take(&mut model.queues),
+            ..Topic::default()
+        };
         self.create(topic, protocol, partitions, murmur2).await?;
         self.commit_without(&[topic]).await?;
         self.check_queue(topic, 0).await?;
@@ -125,14 +160,19 @@ impl Run {
             Protocol::Http => self.alter(topic, json!({"partitions": partitions})).await?,
             Protocol::Kafka => {
                 // A repeat, like a request at the maximum, is no increase.
-                let code = self.kafka(Api::CreatePartitions, &self.request(topic, partitions)).await?.code;
+                let code = self
+                    .kafka(Api::CreatePartitions, &self.request(topic, partitions))
+                    .await?
+                    .code;
                 ensure!(
                     [0, INVALID_PARTITIONS].contains(&code),
                     "CreatePartitions returned error code {code}"
                 );
             }
         }
-        self.topics[topic].partitions.resize_with(partitions, Default::default);
+        self.topics[topic]
+            .partitions
+            .resize_with(partitions, Default::default);
         self.await_metadata(topic).await
     }
 
@@ -148,13 +188,15 @@ impl Run {
         let superseded = self.topics[topic].partitions[partition].records.len();
         // The newest batch is not compacted, so the first record needs two successors.
         for protocol in [Protocol::Kafka, Protocol::Http, Protocol::Kafka] {
-            self.publish(topic, protocol, vec![record.clone()], 0).await?;
+            self.publish(topic, protocol, vec![record.clone()], 0)
+                .await?;
         }
         if let Some(version) = version {
             self.transact(topic, version, &[sample], 0).await?;
             self.end_transaction(Ending::Abort).await?;
             let keyless = self.sample(Sample(Key::None, Payload::Text, Headers::None));
-            self.publish(topic, Protocol::Http, vec![keyless], partition).await?;
+            self.publish(topic, Protocol::Http, vec![keyless], partition)
+                .await?;
             self.transact(topic, version, &[sample], 0).await?;
             self.reach("a partition with an open transaction is compacted", true);
         }
@@ -164,12 +206,18 @@ impl Run {
         self.alter(topic, json!({"compact": true})).await?;
         self.await_metadata(topic).await?;
         until("compaction removes a superseded record", async || {
-            let found = self.read_http(topic, (partition, superseded), superseded + 1).await?;
-            ensure!(found.iter().all(|record| record["offset"] != superseded), "{superseded} is still there");
+            let found = self
+                .read_http(topic, (partition, superseded), superseded + 1)
+                .await?;
+            ensure!(
+                found.iter().all(|record| record["offset"] != superseded),
+                "{superseded} is still there"
+            );
             Ok(())
         })
         .await?;
-        self.read(topic, Protocol::Kafka, (partition, superseded)).await
+        self.read(topic, Protocol::Kafka, (partition, superseded))
+            .await
     }
 
     /// Lets retention remove every record.
@@ -181,13 +229,20 @@ impl Run {
         )
         .await?;
         let model = &mut self.topics[topic];
-        model.partitions.iter_mut().for_each(|log| log.start = log.records.len());
+        model
+            .partitions
+            .iter_mut()
+            .for_each(|log| log.start = log.records.len());
         let is_trimmed = |found: Value| {
-            let starts = items(&found["partitions"]).iter().map(|partition| partition["log_start"].clone());
+            let starts = items(&found["partitions"])
+                .iter()
+                .map(|partition| partition["log_start"].clone());
             starts.eq(model.partitions.iter().map(|log| json!(log.start)))
         };
         self.caller
-            .everywhere(&format!("/replicas/{}", model.name), |found| is_trimmed(found.json()))
+            .everywhere(&format!("/replicas/{}", model.name), |found| {
+                is_trimmed(found.json())
+            })
             .await?;
         self.alter(topic, json!({"retention_ms": null})).await?;
         for queue in 0..2 {
@@ -199,30 +254,54 @@ impl Run {
     }
 
     /// Deletes the records before one that is inside a batch if there is one, or with every fourth `pick` all of a partition.
-    pub(super) async fn purge(&mut self, topic: usize, protocol: Protocol, pick: usize) -> Result<()> {
+    pub(super) async fn purge(
+        &mut self,
+        topic: usize,
+        protocol: Protocol,
+        pick: usize,
+    ) -> Result<()> {
         let model = &self.topics[topic];
-        let (inside, others): (Vec<_>, Vec<_>) = model
-            .positions()
-            .into_iter()
-            .partition(|(partition, offset)| model.partitions[*partition].inside_batches.contains(offset));
+        let (inside, others): (Vec<_>, Vec<_>) =
+            model
+                .positions()
+                .into_iter()
+                .partition(|(partition, offset)| {
+                    model.partitions[*partition].inside_batches.contains(offset)
+                });
         let positions = if inside.is_empty() { others } else { inside };
-        let Some(&(partition, offset)) = positions.get(pick % positions.len().max(1)) else { return Ok(()) };
+        let Some(&(partition, offset)) = positions.get(pick % positions.len().max(1)) else {
+            return Ok(());
+        };
         let (offset, start) = match pick % 4 {
             0 => (-1, model.partitions[partition].records.len()),
             _ => (offset.try_into()?, offset),
         };
         if protocol == Protocol::Http {
-            let body = json!({"partition": partition, "before_offset": (offset >= 0).then_some(offset)});
-            let purged =
-                self.caller.call(self.via, &format!("POST {}/purge", self.path(topic)), &body).await?;
+            let body =
+                json!({"partition": partition, "before_offset": (offset >= 0).then_some(offset)});
+            let purged = self
+                .caller
+                .call(self.via, &format!("POST {}/purge", self.path(topic)), &body)
+                .await?;
             ensure!(
                 purged["partitions"] == json!([{"partition": partition, "log_start": start}]),
                 "{purged}"
             );
         } else {
-            let response =
-                self.kafka(Api::DeleteRecords, &Request { offset, ..self.request(topic, partition) }).await?;
-            let expected = if model.compact { (POLICY_VIOLATION, -1) } else { (0, start.try_into()?) };
+            let response = self
+                .kafka(
+                    Api::DeleteRecords,
+                    &Request {
+                        offset,
+                        ..self.request(topic, partition)
+                    },
+                )
+                .await?;
+            let expected = if model.compact {
+                (POLICY_VIOLATION, -1)
+            } else {
+                (0, start.try_into()?)
+            };
             ensure!(
                 (response.code, response.number) == expected,
                 "DeleteRecords returned {response:?}, not {expected:?}"
@@ -232,10 +311,16 @@ impl Run {
             self.topics[topic].partitions[partition].start = start;
             let is_deleted = |position: &Position| position.0 == partition && position.1 < start;
             for queue in 0..2 {
-                for position in self.topics[topic].queues[queue].in_flight().into_iter().filter(is_deleted) {
+                for position in self.topics[topic].queues[queue]
+                    .in_flight()
+                    .into_iter()
+                    .filter(is_deleted)
+                {
                     self.ack(topic, queue, position, Verdict::Done).await?;
                 }
-                self.topics[topic].queues[queue].jobs.retain(|position, _| !is_deleted(position));
+                self.topics[topic].queues[queue]
+                    .jobs
+                    .retain(|position, _| !is_deleted(position));
             }
         }
         self.read(topic, Protocol::Http, (partition, 0)).await
@@ -248,10 +333,20 @@ impl Run {
         }
         cluster.restart(self.via);
         cluster.wait_ready().await;
-        self.caller.everywhere("/healthz/cluster", |found| found.json()["status"] == "ok").await?;
-        let in_flight = self.topics.iter().flat_map(|topic| &topic.queues).flat_map(Queue::in_flight).count();
+        self.caller
+            .everywhere("/healthz/cluster", |found| found.json()["status"] == "ok")
+            .await?;
+        let in_flight = self
+            .topics
+            .iter()
+            .flat_map(|topic| &topic.queues)
+            .flat_map(Queue::in_flight)
+            .count();
         self.restarts += 1;
-        self.reach("a broker restarts during a transaction", self.transaction.is_open());
+        self.reach(
+            "a broker restarts during a transaction",
+            self.transaction.is_open(),
+        );
         self.reach("a broker restarts while jobs are in flight", in_flight > 0);
         Ok(())
     }
@@ -260,7 +355,10 @@ impl Run {
     pub(super) async fn back_up_and_restore(&mut self) -> Result<()> {
         // Whether markers at the end of a log are restored would depend on when the delayed record arrives.
         let is_uncertain = |(topic, partition, _): &(usize, usize, _)| {
-            let (model, log) = (&self.topics[*topic], &self.topics[*topic].partitions[*partition]);
+            let (model, log) = (
+                &self.topics[*topic],
+                &self.topics[*topic].partitions[*partition],
+            );
             model.compact || log.visible_end() < log.records.len()
         };
         if self.delayed.as_ref().is_some_and(is_uncertain) {
@@ -275,19 +373,35 @@ impl Run {
         }
         let directory = tempfile::tempdir_in(self.caller.cluster.dir())?;
         let backup = directory.path().join("backup").display().to_string();
-        let existing: Vec<_> =
-            (0..self.topics.len()).filter(|topic| !self.topics[*topic].partitions.is_empty()).collect();
-        let names = existing.iter().flat_map(|topic| ["--topic", &self.topics[*topic].name]);
-        self.pubsub(&["backup", &backup].into_iter().chain(names).collect::<Vec<_>>()).await?;
+        let existing: Vec<_> = (0..self.topics.len())
+            .filter(|topic| !self.topics[*topic].partitions.is_empty())
+            .collect();
+        let names = existing
+            .iter()
+            .flat_map(|topic| ["--topic", &self.topics[*topic].name]);
+        self.pubsub(
+            &["backup", &backup]
+                .into_iter()
+                .chain(names)
+                .collect::<Vec<_>>(),
+        )
+        .await?;
         for topic in &existing {
             self.delete(*topic, Protocol::Http).await?;
         }
         // A group with pending offsets cannot be deleted.
         let readers = self.transaction.offsets.is_empty().then_some(&self.group);
-        for group in self.topics[0].queues.iter().map(|queue| &queue.group).chain(readers) {
+        for group in self.topics[0]
+            .queues
+            .iter()
+            .map(|queue| &queue.group)
+            .chain(readers)
+        {
             until("the group is deleted", async || {
-                let response =
-                    self.caller.send(self.via, &format!("DELETE /groups/{group}"), NO_BODY).await?;
+                let response = self
+                    .caller
+                    .send(self.via, &format!("DELETE /groups/{group}"), NO_BODY)
+                    .await?;
                 ensure!([200, 404].contains(&response.status), "{response}");
                 Ok(())
             })
@@ -298,7 +412,10 @@ impl Run {
             self.await_metadata(topic).await?;
             self.restored(topic);
         }
-        self.reach("a backup is taken during a transaction", self.transaction.is_open());
+        self.reach(
+            "a backup is taken during a transaction",
+            self.transaction.is_open(),
+        );
         self.commit_without(&[0, 1]).await?;
         self.await_delayed().await?;
         for topic in 0..TOPICS {
@@ -318,14 +435,23 @@ impl Run {
             log.records.truncate(end);
             log.inside_batches.retain(|offset| *offset < end);
         }
-        let has_hidden =
-            model.partitions.iter().any(|log| log.visible().count() < log.records.len() - log.start);
-        let has_kafka =
-            model.positions().into_iter().any(|position| model.record(position).origin == Protocol::Kafka);
+        let has_hidden = model
+            .partitions
+            .iter()
+            .any(|log| log.visible().count() < log.records.len() - log.start);
+        let has_kafka = model
+            .positions()
+            .into_iter()
+            .any(|position| model.record(position).origin == Protocol::Kafka);
         for queue in &mut model.queues {
             for (position, job) in queue.jobs.clone() {
                 if let Job::InFlight { attempt, .. } = job {
-                    queue.set(position, Job::Waiting { next_attempt: attempt });
+                    queue.set(
+                        position,
+                        Job::Waiting {
+                            next_attempt: attempt,
+                        },
+                    );
                 }
             }
         }
@@ -334,12 +460,24 @@ impl Run {
         let has_scheduled = !model.scheduled.is_empty();
         let has_redriven = model.queues.iter().any(|queue| !queue.redriven.is_empty());
         let has_open = model.queues.iter().any(Queue::has_waiting);
-        let has_huge = model.positions().into_iter().any(|position| model.record(position).is_huge());
-        let has_metadata = model.commits.values().any(|(_, metadata)| !metadata.is_empty());
-        let is_cut = model.partitions.iter().any(|log| log.inside_batches.contains(&log.start));
+        let has_huge = model
+            .positions()
+            .into_iter()
+            .any(|position| model.record(position).is_huge());
+        let has_metadata = model
+            .commits
+            .values()
+            .any(|(_, metadata)| !metadata.is_empty());
+        let is_cut = model
+            .partitions
+            .iter()
+            .any(|log| log.inside_batches.contains(&log.start));
         self.reach("a log that starts inside a batch is restored", is_cut);
         self.reach("a pending delayed record is restored", has_scheduled);
-        self.reach("a queue with redriven dead letters is restored", has_redriven);
+        self.reach(
+            "a queue with redriven dead letters is restored",
+            has_redriven,
+        );
         self.reach("a record above 4 MiB is restored", has_huge);
         self.reach("an offset with metadata is restored", has_metadata);
         self.reach("a log with ended transactions is restored", has_hidden);
@@ -349,10 +487,16 @@ impl Run {
 
     async fn pubsub(&self, arguments: &[&str]) -> Result<()> {
         let mut command = tokio::process::Command::new(binary("pubsub"));
-        command.args(arguments).env("PUBSUB_BROKERS", self.caller.cluster.url(self.via));
+        command
+            .args(arguments)
+            .env("PUBSUB_BROKERS", self.caller.cluster.url(self.via));
         let output = command.stdin(Stdio::null()).kill_on_drop(true).output();
         let output = tokio::time::timeout(scaled(Duration::from_secs(120)), output).await??;
-        ensure!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+        ensure!(
+            output.status.success(),
+            "{arguments:?}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         Ok(())
     }
 }

@@ -183,54 +183,147 @@ const PHRASES: &[(u32, Phrase)] = &[
     (6, |c| vec![c.on(Action::Lag)]),
     (8, |c| vec![c.take()]),
     (10, |c| vec![c.take(), c.any_ack(), c.any_ack()]),
-    (3, |c| vec![c.take(), c.ack(Verdict::Retry), c.take(), c.ack(Verdict::Retry)]),
-    (8, |c| vec![c.publish(), c.take(), c.ack(Verdict::Dead), c.republish()]),
+    (3, |c| {
+        vec![
+            c.take(),
+            c.ack(Verdict::Retry),
+            c.take(),
+            c.ack(Verdict::Retry),
+        ]
+    }),
+    (8, |c| {
+        vec![c.publish(), c.take(), c.ack(Verdict::Dead), c.republish()]
+    }),
     (2, |c| vec![c.republish()]),
-    (5, |c| vec![c.publish(), c.take(), c.ack(Verdict::Dead), c.redrive(), c.take()]),
-    (3, |c| vec![c.publish(), c.take(), c.ack(Verdict::Dead), c.redrive(), c.disruption(), c.redrive()]),
-    (3, |c| vec![c.publish_keyed(), c.publish_keyed(), c.disruption(), c.on(Action::RepeatKeyed)]),
+    (5, |c| {
+        vec![
+            c.publish(),
+            c.take(),
+            c.ack(Verdict::Dead),
+            c.redrive(),
+            c.take(),
+        ]
+    }),
+    (3, |c| {
+        vec![
+            c.publish(),
+            c.take(),
+            c.ack(Verdict::Dead),
+            c.redrive(),
+            c.disruption(),
+            c.redrive(),
+        ]
+    }),
+    (3, |c| {
+        vec![
+            c.publish_keyed(),
+            c.publish_keyed(),
+            c.disruption(),
+            c.on(Action::RepeatKeyed),
+        ]
+    }),
     (3, |c| vec![c.publish_keyed()]),
-    (3, |c| vec![c.on(Action::RepeatKeyed), c.on(Action::CancelDelayed)]),
+    (3, |c| {
+        vec![c.on(Action::RepeatKeyed), c.on(Action::CancelDelayed)]
+    }),
     (2, |c| vec![c.publish(), c.on(Action::LookUp)]),
-    (2, |c| vec![c.publish(), c.with(|c| Action::Pause { queue: c.queue }), c.take()]),
+    (2, |c| {
+        vec![
+            c.publish(),
+            c.with(|c| Action::Pause { queue: c.queue }),
+            c.take(),
+        ]
+    }),
     (3, |c| vec![c.take(), c.reset(), c.take(), c.ack_expired()]),
-    (2, |c| vec![c.take(), c.recreate(), c.publish(), c.take(), c.ack_expired()]),
+    (2, |c| {
+        vec![
+            c.take(),
+            c.recreate(),
+            c.publish(),
+            c.take(),
+            c.ack_expired(),
+        ]
+    }),
     (2, |c| vec![c.ack_expired()]),
     (2, |c| vec![c.delay(20)]),
     (2, |c| vec![c.delay(1_000), c.disruption()]),
     (4, |c| vec![c.disruption()]),
-    (1, |c| vec![c.on(Action::Compact(None)), c.on(Action::LookUp)]),
-    (1, |c| vec![c.with(|c| Action::Compact(Some(c.version()))), c.on(Action::LookUp), c.end()]),
-    (6, |c| vec![c.transact(), c.transact(), c.end(), c.read(), c.take()]),
-    (4, |c| vec![c.transact(), c.publish(), c.take(), c.on(Action::Poll), c.on(Action::Lag), c.end()]),
+    (1, |c| {
+        vec![c.on(Action::Compact(None)), c.on(Action::LookUp)]
+    }),
+    (1, |c| {
+        vec![
+            c.with(|c| Action::Compact(Some(c.version()))),
+            c.on(Action::LookUp),
+            c.end(),
+        ]
+    }),
+    (6, |c| {
+        vec![c.transact(), c.transact(), c.end(), c.read(), c.take()]
+    }),
+    (4, |c| {
+        vec![
+            c.transact(),
+            c.publish(),
+            c.take(),
+            c.on(Action::Poll),
+            c.on(Action::Lag),
+            c.end(),
+        ]
+    }),
     (3, |c| vec![c.transact(), c.disruption(), c.read(), c.end()]),
-    (2, |c| vec![c.transact(), c.end(), c.publish(), c.disruption()]),
+    (2, |c| {
+        vec![c.transact(), c.end(), c.publish(), c.disruption()]
+    }),
     (3, |c| vec![c.transact()]),
     (1, |c| vec![c.on(Action::Trim)]),
     (2, |c| vec![c.take(), c.purge(), c.take()]),
     (2, |c| vec![c.publish(), c.purge(), c.disruption()]),
-    (3, |c| vec![c.with(|c| Action::AddPartition { protocol: c.protocol() })]),
+    (3, |c| {
+        vec![c.with(|c| Action::AddPartition {
+            protocol: c.protocol(),
+        })]
+    }),
     (5, |c| vec![c.publish(), c.join(), c.on(Action::Lag)]),
     (2, |c| vec![c.join(), c.disruption(), c.on(Action::Lag)]),
-    (2, |c| vec![c.commit(), c.with(|c| Action::DeleteOffset { pick: c.pick() }), c.on(Action::Poll)]),
-    (1, |c| vec![c.commit(), c.on(Action::DeleteGroup), c.on(Action::Lag)]),
+    (2, |c| {
+        vec![
+            c.commit(),
+            c.with(|c| Action::DeleteOffset { pick: c.pick() }),
+            c.on(Action::Poll),
+        ]
+    }),
+    (1, |c| {
+        vec![c.commit(), c.on(Action::DeleteGroup), c.on(Action::Lag)]
+    }),
     (2, |c| vec![c.configure(false)]),
     (1, |c| vec![c.publish_huge()]),
-    (2, |c| vec![c.configure(true), c.publish_huge(), c.take(), c.any_ack()]),
+    (2, |c| {
+        vec![c.configure(true), c.publish_huge(), c.take(), c.any_ack()]
+    }),
 ];
 
 pub(super) fn sequence(seed: u64) -> Vec<Operation> {
-    let mut choices = Choices { rng: StdRng::seed_from_u64(seed), topic: 0, queue: 0 };
+    let mut choices = Choices {
+        rng: StdRng::seed_from_u64(seed),
+        topic: 0,
+        queue: 0,
+    };
     let mut operations = Vec::new();
     while operations.len() < OPERATIONS_MIN {
         // Favoring one topic and one queue makes more operations meet.
         (choices.topic, choices.queue) = (choices.one_of(&[0, 0, 1]), choices.one_of(&[0, 0, 1]));
-        let (_, phrase) = PHRASES.choose_weighted(&mut choices.rng, |(weight, _)| *weight).unwrap();
+        let (_, phrase) = PHRASES
+            .choose_weighted(&mut choices.rng, |(weight, _)| *weight)
+            .unwrap();
         operations.extend(phrase(&mut choices));
     }
     // These change nothing, so they can go anywhere, also into a phrase.
     for _ in 0..QUOTA_CHECKS {
-        let check = choices.with(|c| Action::ExceedQuota { protocol: c.protocol(), grows: c.rng.random() });
+        let check = choices.with(|c| Action::ExceedQuota {
+            protocol: c.protocol(),
+            grows: c.rng.random(),
+        });
         operations.insert(choices.rng.random_range(0..=operations.len()), check);
     }
     operations
@@ -250,7 +343,11 @@ impl Choices {
     }
 
     fn on(&mut self, action: Action) -> Operation {
-        Operation { topic: self.topic, via: self.rng.random_range(1..=3), action }
+        Operation {
+            topic: self.topic,
+            via: self.rng.random_range(1..=3),
+            action,
+        }
     }
 
     fn with(&mut self, action: impl FnOnce(&mut Self) -> Action) -> Operation {
@@ -259,25 +356,47 @@ impl Choices {
     }
 
     fn sample(&mut self) -> Sample {
-        Sample(self.one_of(Key::ALL), self.one_of(Payload::SMALL), self.one_of(Headers::ALL))
+        Sample(
+            self.one_of(Key::ALL),
+            self.one_of(Payload::SMALL),
+            self.one_of(Headers::ALL),
+        )
     }
 
     fn publish(&mut self) -> Operation {
         let samples = if self.rng.random_ratio(1, 25) {
-            vec![Sample(Key::None, self.one_of(Payload::LARGE), Headers::None)]
+            vec![Sample(
+                Key::None,
+                self.one_of(Payload::LARGE),
+                Headers::None,
+            )]
         } else {
-            (0..self.rng.random_range(1..=3)).map(|_| self.sample()).collect()
+            (0..self.rng.random_range(1..=3))
+                .map(|_| self.sample())
+                .collect()
         };
-        self.with(|c| Action::Publish { protocol: c.protocol(), samples, pick: c.pick() })
+        self.with(|c| Action::Publish {
+            protocol: c.protocol(),
+            samples,
+            pick: c.pick(),
+        })
     }
 
     fn publish_huge(&mut self) -> Operation {
         let samples = vec![Sample(Key::None, Payload::Huge, Headers::None)];
-        self.with(|c| Action::Publish { protocol: c.protocol(), samples, pick: c.pick() })
+        self.with(|c| Action::Publish {
+            protocol: c.protocol(),
+            samples,
+            pick: c.pick(),
+        })
     }
 
     fn publish_keyed(&mut self) -> Operation {
-        self.with(|c| Action::PublishKeyed { sample: c.sample(), is_delayed: c.rng.random(), pick: c.pick() })
+        self.with(|c| Action::PublishKeyed {
+            sample: c.sample(),
+            is_delayed: c.rng.random(),
+            pick: c.pick(),
+        })
     }
 
     fn redrive(&mut self) -> Operation {
@@ -289,8 +408,14 @@ impl Choices {
     }
 
     fn transact(&mut self) -> Operation {
-        let samples = (0..self.rng.random_range(1..=3)).map(|_| self.sample()).collect();
-        self.with(|c| Action::Transact { version: c.version(), samples, pick: c.pick() })
+        let samples = (0..self.rng.random_range(1..=3))
+            .map(|_| self.sample())
+            .collect();
+        self.with(|c| Action::Transact {
+            version: c.version(),
+            samples,
+            pick: c.pick(),
+        })
     }
 
     fn end(&mut self) -> Operation {
@@ -305,37 +430,70 @@ impl Choices {
     }
 
     fn read(&mut self) -> Operation {
-        self.with(|c| Action::Read { protocol: c.protocol(), pick: c.pick() })
+        self.with(|c| Action::Read {
+            protocol: c.protocol(),
+            pick: c.pick(),
+        })
     }
 
     fn commit(&mut self) -> Operation {
-        self.with(|c| Action::Commit { protocol: c.protocol(), pick: c.pick() })
+        self.with(|c| Action::Commit {
+            protocol: c.protocol(),
+            pick: c.pick(),
+        })
     }
 
     fn join(&mut self) -> Operation {
-        let all = [Membership::BrokerAssigned, Membership::ClientAssigned, Membership::Subscriber];
-        self.with(|c| Action::Join { membership: c.one_of(&all), pick: c.pick() })
+        let all = [
+            Membership::BrokerAssigned,
+            Membership::ClientAssigned,
+            Membership::Subscriber,
+        ];
+        self.with(|c| Action::Join {
+            membership: c.one_of(&all),
+            pick: c.pick(),
+        })
     }
 
     fn configure(&mut self, allows_huge: bool) -> Operation {
-        self.with(|c| Action::Configure { incremental: c.rng.random(), allows_huge, pick: c.pick() })
+        self.with(|c| Action::Configure {
+            incremental: c.rng.random(),
+            allows_huge,
+            pick: c.pick(),
+        })
     }
 
     fn delay(&mut self, delay_ms: u64) -> Operation {
-        self.with(|c| Action::Delay { sample: c.sample(), delay_ms, pick: c.pick() })
+        self.with(|c| Action::Delay {
+            sample: c.sample(),
+            delay_ms,
+            pick: c.pick(),
+        })
     }
 
     fn take(&mut self) -> Operation {
-        self.with(|c| Action::Take { queue: c.queue, max_records: c.one_of(&[1, 3, 10]) })
+        self.with(|c| Action::Take {
+            queue: c.queue,
+            max_records: c.one_of(&[1, 3, 10]),
+        })
     }
 
     fn ack(&mut self, verdict: Verdict) -> Operation {
-        self.with(|c| Action::Ack { queue: c.queue, verdict, pick: c.pick() })
+        self.with(|c| Action::Ack {
+            queue: c.queue,
+            verdict,
+            pick: c.pick(),
+        })
     }
 
     fn any_ack(&mut self) -> Operation {
-        let verdict =
-            self.one_of(&[Verdict::Done, Verdict::Done, Verdict::Retry, Verdict::Dead, Verdict::Back]);
+        let verdict = self.one_of(&[
+            Verdict::Done,
+            Verdict::Done,
+            Verdict::Retry,
+            Verdict::Dead,
+            Verdict::Back,
+        ]);
         self.ack(verdict)
     }
 
@@ -344,15 +502,24 @@ impl Choices {
     }
 
     fn reset(&mut self) -> Operation {
-        self.with(|c| Action::Reset { queue: c.queue, to_latest: c.rng.random_ratio(1, 4) })
+        self.with(|c| Action::Reset {
+            queue: c.queue,
+            to_latest: c.rng.random_ratio(1, 4),
+        })
     }
 
     fn republish(&mut self) -> Operation {
-        self.with(|c| Action::Republish { protocol: c.protocol(), to: c.one_of(&[0, 1]) })
+        self.with(|c| Action::Republish {
+            protocol: c.protocol(),
+            to: c.one_of(&[0, 1]),
+        })
     }
 
     fn purge(&mut self) -> Operation {
-        self.with(|c| Action::Purge { protocol: c.protocol(), pick: c.pick() })
+        self.with(|c| Action::Purge {
+            protocol: c.protocol(),
+            pick: c.pick(),
+        })
     }
 
     fn recreate(&mut self) -> Operation {
@@ -366,7 +533,9 @@ impl Choices {
     fn disruption(&mut self) -> Operation {
         match self.rng.random_range(0..6) {
             0 => self.recreate(),
-            1 | 2 => self.with(|c| Action::Restart { kill: c.rng.random() }),
+            1 | 2 => self.with(|c| Action::Restart {
+                kill: c.rng.random(),
+            }),
             _ => self.on(Action::BackUpAndRestore),
         }
     }

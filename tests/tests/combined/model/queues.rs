@@ -18,12 +18,21 @@ impl Run {
         fields
     }
 
-    pub(super) async fn take(&mut self, topic: usize, queue: usize, max_records: u32) -> Result<()> {
+    pub(super) async fn take(
+        &mut self,
+        topic: usize,
+        queue: usize,
+        max_records: u32,
+    ) -> Result<()> {
         let must_deliver = self.topics[topic].must_deliver(queue);
-        let fields = json!({"max_records": max_records, "timeout_ms": if must_deliver { 1_000 } else { 0 }});
+        let fields =
+            json!({"max_records": max_records, "timeout_ms": if must_deliver { 1_000 } else { 0 }});
         let content = self.caller.content(&self.of_queue(topic, queue, fields));
         let response = until("an available job is delivered", async || {
-            let response = self.caller.send_once(self.via, "POST /take", content.clone()).await?;
+            let response = self
+                .caller
+                .send_once(self.via, "POST /take", content.clone())
+                .await?;
             let is_empty = response.status == 200 && items(&response.json()["records"]).is_empty();
             let is_temporary = response.status == 503 && response.json()["ambiguous"] != true;
             ensure!(!(is_temporary || (is_empty && must_deliver)), "{response}");
@@ -35,7 +44,10 @@ impl Run {
         }
         ensure!(response.status == 200, "{response}");
         let taken = response.json();
-        ensure!(items(&taken["records"]).len() <= max_records.try_into()?, "too many records: {response}");
+        ensure!(
+            items(&taken["records"]).len() <= max_records.try_into()?,
+            "too many records: {response}"
+        );
         for job in items(&taken["records"]) {
             let position = position_of(job)?;
             self.receive(topic, queue, position, job)
@@ -44,13 +56,33 @@ impl Run {
         Ok(())
     }
 
-    fn receive(&mut self, topic: usize, queue: usize, position: Position, job: &Value) -> Result<()> {
-        let (model, receipt) = (&mut self.topics[topic], job["receipt"].as_str().context("no receipt")?);
-        ensure!(self.receipts.insert((topic, queue, receipt.to_owned())), "the receipt {receipt} is not new");
-        model.deliver(queue, position, receipt, job["attempt"].as_u64().context("no attempt")?)?;
+    fn receive(
+        &mut self,
+        topic: usize,
+        queue: usize,
+        position: Position,
+        job: &Value,
+    ) -> Result<()> {
+        let (model, receipt) = (
+            &mut self.topics[topic],
+            job["receipt"].as_str().context("no receipt")?,
+        );
+        ensure!(
+            self.receipts.insert((topic, queue, receipt.to_owned())),
+            "the receipt {receipt} is not new"
+        );
+        model.deliver(
+            queue,
+            position,
+            receipt,
+            job["attempt"].as_u64().context("no attempt")?,
+        )?;
         model.partitions[position.0].records[position.1].learn_time(job);
         model.record(position).check_http(job)?;
-        let is_redriven = model.record(position).failed_in().map(|(origin, _)| origin == model.name);
+        let is_redriven = model
+            .record(position)
+            .failed_in()
+            .map(|(origin, _)| origin == model.name);
         self.reach("a redriven job is delivered", is_redriven == Some(true));
         self.reach(
             "a job with the dead-letter headers of another topic is delivered",
@@ -67,13 +99,21 @@ impl Run {
         pick: usize,
     ) -> Result<()> {
         let in_flight = self.topics[topic].queues[queue].in_flight();
-        let Some(&position) = in_flight.get(pick % in_flight.len().max(1)) else { return Ok(()) };
+        let Some(&position) = in_flight.get(pick % in_flight.len().max(1)) else {
+            return Ok(());
+        };
         // Whether a superseded record can be delivered again depends on when compaction runs. So does whether it still blocks
         // its successor: the coordinator may forget the key of a record that compaction removed.
         let model = &self.topics[topic];
         let is_uncertain = (model.record(position).removable || model.is_blocked(queue, position))
             && verdict != Verdict::Dead;
-        self.ack(topic, queue, position, if is_uncertain { Verdict::Done } else { verdict }).await?;
+        self.ack(
+            topic,
+            queue,
+            position,
+            if is_uncertain { Verdict::Done } else { verdict },
+        )
+        .await?;
         self.retake_if_compacted(topic).await
     }
 
@@ -81,7 +121,10 @@ impl Run {
     pub(super) async fn retake_if_compacted(&mut self, topic: usize) -> Result<()> {
         for queue in 0..2 {
             while self.topics[topic].compact && self.topics[topic].queues[queue].has_waiting() {
-                ensure!(self.topics[topic].must_deliver(queue), "a job waits for a retry behind its own key");
+                ensure!(
+                    self.topics[topic].must_deliver(queue),
+                    "a job waits for a retry behind its own key"
+                );
                 self.take(topic, queue, 10).await?;
             }
         }
@@ -95,7 +138,8 @@ impl Run {
         position: Position,
         verdict: Verdict,
     ) -> Result<()> {
-        let Job::InFlight { receipt, attempt } = self.topics[topic].queues[queue].jobs[&position].clone()
+        let Job::InFlight { receipt, attempt } =
+            self.topics[topic].queues[queue].jobs[&position].clone()
         else {
             bail!("{position:?} is not in flight")
         };
@@ -108,11 +152,15 @@ impl Run {
                 (attempt < ATTEMPTS_MAX).then_some(attempt + 1),
             ),
         };
-        self.caller.call(self.via, "POST /ack", &self.of_queue(topic, queue, fields)).await?;
+        self.caller
+            .call(self.via, "POST /ack", &self.of_queue(topic, queue, fields))
+            .await?;
         let job = next_attempt.map_or(Job::Finished, |next_attempt| Job::Waiting { next_attempt });
         self.topics[topic].queues[queue].set(position, job);
         if next_attempt.is_none() && verdict != Verdict::Done {
-            let written = self.await_dead_letter(topic, queue, position, attempt).await;
+            let written = self
+                .await_dead_letter(topic, queue, position, attempt)
+                .await;
             written.with_context(|| format!("the dead letter of job {position:?}"))?;
         }
         Ok(())
@@ -138,21 +186,35 @@ impl Run {
             ("published-ms", record.appended_ms.to_string()),
         ];
         if self.topics[letters].partitions.is_empty() {
-            self.topics[letters].partitions.resize_with(partitions, Default::default);
+            self.topics[letters]
+                .partitions
+                .resize_with(partitions, Default::default);
             self.await_metadata(letters).await?;
         }
-        for found in self.read_new(letters, job.0 % self.topics[letters].partitions.len()).await? {
+        for found in self
+            .read_new(letters, job.0 % self.topics[letters].partitions.len())
+            .await?
+        {
             if record.removable && found["headers"]["dead-letter-compacted"] == "true" {
-                ensure!(found["headers"]["dead-letter-offset"] == json!(job.1.to_string()), "{found}");
-                let mut notice =
-                    Expected::from_http(json!({"key": null, "value": null, "headers": found["headers"]}));
+                ensure!(
+                    found["headers"]["dead-letter-offset"] == json!(job.1.to_string()),
+                    "{found}"
+                );
+                let mut notice = Expected::from_http(
+                    json!({"key": null, "value": null, "headers": found["headers"]}),
+                );
                 notice.kafka.value = Some(b"null".to_vec());
                 self.append(letters, notice, &found)?;
             } else {
-                let id = found["headers"]["dead-letter-id"].as_str().context("no dead-letter-id")?;
+                let id = found["headers"]["dead-letter-id"]
+                    .as_str()
+                    .context("no dead-letter-id")?;
                 let history = [&history[..], &[("id", id.to_owned())]].concat();
                 self.append(letters, record.dead_letter(&history), &found)?;
-                self.reach("a Kafka record is dead-lettered", record.origin == Protocol::Kafka);
+                self.reach(
+                    "a Kafka record is dead-lettered",
+                    record.origin == Protocol::Kafka,
+                );
             }
         }
         Ok(())
@@ -168,7 +230,12 @@ impl Run {
             .iter()
             .filter(|(position, _)| !matches!(state(position), Some(Job::Waiting { .. })));
         let (receipts, in_flight): (Vec<_>, Vec<_>) = expired
-            .map(|(position, receipt)| (receipt, matches!(state(position), Some(Job::InFlight { .. }))))
+            .map(|(position, receipt)| {
+                (
+                    receipt,
+                    matches!(state(position), Some(Job::InFlight { .. })),
+                )
+            })
             .unzip();
         if receipts.is_empty() {
             return Ok(());
@@ -176,11 +243,24 @@ impl Run {
         let body = self.of_queue(topic, queue, json!({"done": receipts}));
         let response = self.caller.send(self.via, "POST /ack", &body).await?;
         let found = response.json();
-        ensure!(response.status == 200 || found["code"] == "RECEIPT_EXPIRED", "{response}");
-        for (receipt, _) in receipts.iter().zip(&in_flight).filter(|(_, in_flight)| **in_flight) {
-            ensure!(items(&found["refused"]).contains(&json!(receipt)), "{receipt} was accepted: {response}");
+        ensure!(
+            response.status == 200 || found["code"] == "RECEIPT_EXPIRED",
+            "{response}"
+        );
+        for (receipt, _) in receipts
+            .iter()
+            .zip(&in_flight)
+            .filter(|(_, in_flight)| **in_flight)
+        {
+            ensure!(
+                items(&found["refused"]).contains(&json!(receipt)),
+                "{receipt} was accepted: {response}"
+            );
         }
-        self.reach("an old receipt names a job in flight", in_flight.contains(&true));
+        self.reach(
+            "an old receipt names a job in flight",
+            in_flight.contains(&true),
+        );
         self.check_queue(topic, queue).await
     }
 
@@ -191,14 +271,33 @@ impl Run {
         Ok(())
     }
 
-    pub(super) async fn reset(&mut self, topic: usize, queue: usize, to_latest: bool) -> Result<()> {
+    pub(super) async fn reset(
+        &mut self,
+        topic: usize,
+        queue: usize,
+        to_latest: bool,
+    ) -> Result<()> {
         self.ack_all(topic, queue).await?;
         let model = &mut self.topics[topic];
-        let finished = if to_latest { model.positions() } else { Vec::new() };
-        let body = json!({"topic": model.name, "to": if to_latest { "latest" } else { "earliest" }});
+        let finished = if to_latest {
+            model.positions()
+        } else {
+            Vec::new()
+        };
+        let body =
+            json!({"topic": model.name, "to": if to_latest { "latest" } else { "earliest" }});
         let queue = &mut model.queues[queue];
-        self.caller.call(self.via, &format!("POST /groups/{}/reset", queue.group), &body).await?;
-        queue.jobs = finished.into_iter().map(|position| (position, Job::Finished)).collect();
+        self.caller
+            .call(
+                self.via,
+                &format!("POST /groups/{}/reset", queue.group),
+                &body,
+            )
+            .await?;
+        queue.jobs = finished
+            .into_iter()
+            .map(|position| (position, Job::Finished))
+            .collect();
         Ok(())
     }
 
@@ -216,17 +315,36 @@ impl Run {
     /// Waits until a queue's description agrees with the model, which includes that no dead letter is still being written.
     pub(super) async fn check_queue(&self, topic: usize, queue: usize) -> Result<()> {
         let model = &self.topics[topic];
-        let (in_flight, (least, greatest)) = (model.queues[queue].in_flight().len(), model.queue_lag(queue));
+        let (in_flight, (least, greatest)) = (
+            model.queues[queue].in_flight().len(),
+            model.queue_lag(queue),
+        );
         until(
-            &format!("{} has {in_flight} jobs in flight, and lag {least} to {greatest}", model.name),
+            &format!(
+                "{} has {in_flight} jobs in flight, and lag {least} to {greatest}",
+                model.name
+            ),
             async || {
-                let group =
-                    self.caller.get(self.via, &format!("/groups/{}", model.queues[queue].group)).await?;
-                let rows = |list| items(&group[list]).iter().filter(|row| row["topic"] == model.name);
-                let work = rows("work").next().with_context(|| format!("no settings in {group}"))?;
-                let lag = rows("partitions").map(|row| number(&row["lag"])).sum::<Result<usize>>()?;
+                let group = self
+                    .caller
+                    .get(self.via, &format!("/groups/{}", model.queues[queue].group))
+                    .await?;
+                let rows = |list| {
+                    items(&group[list])
+                        .iter()
+                        .filter(|row| row["topic"] == model.name)
+                };
+                let work = rows("work")
+                    .next()
+                    .with_context(|| format!("no settings in {group}"))?;
+                let lag = rows("partitions")
+                    .map(|row| number(&row["lag"]))
+                    .sum::<Result<usize>>()?;
                 let counts = ["out", "dying", "max_attempts"].map(|name| work[name].clone());
-                ensure!(counts == [json!(in_flight), json!(0), json!(ATTEMPTS_MAX)], "{group}");
+                ensure!(
+                    counts == [json!(in_flight), json!(0), json!(ATTEMPTS_MAX)],
+                    "{group}"
+                );
                 ensure!((least..=greatest).contains(&lag), "{group}");
                 self.check_jobs(topic, queue).await
             },

@@ -23,7 +23,13 @@ pub(super) enum Key {
 }
 
 impl Key {
-    pub(super) const ALL: &[Self] = &[Self::None, Self::None, Self::Empty, Self::Text, Self::Binary];
+    pub(super) const ALL: &[Self] = &[
+        Self::None,
+        Self::None,
+        Self::Empty,
+        Self::Text,
+        Self::Binary,
+    ];
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -69,8 +75,13 @@ pub(super) enum Headers {
 }
 
 impl Headers {
-    pub(super) const ALL: &[Self] =
-        &[Self::None, Self::Text, Self::Repeated, Self::Repeated, Self::DeadLetter];
+    pub(super) const ALL: &[Self] = &[
+        Self::None,
+        Self::Text,
+        Self::Repeated,
+        Self::Repeated,
+        Self::DeadLetter,
+    ];
 }
 
 impl Sample {
@@ -95,12 +106,19 @@ impl Sample {
             Payload::Binary => some(b"\xff\xfe\x00"),
             Payload::ManyZeros => Some(vec![0; 750_000]),
             Payload::MaximumSize => Some(vec![b'x'; RECORD_BYTES_MAX]),
-            Payload::Huge => Some(format!("\"{}\"", "x".repeat(ESCAPED_BYTES_MAX + 1)).into_bytes()),
+            Payload::Huge => {
+                Some(format!("\"{}\"", "x".repeat(ESCAPED_BYTES_MAX + 1)).into_bytes())
+            }
         };
         let headers = match self.2 {
             Headers::None => vec![],
             Headers::Text => vec![("trace", some(b"7"))],
-            Headers::Repeated => vec![("z", some(b"1")), ("a", None), ("z", some(b"\xff")), ("m", some(b""))],
+            Headers::Repeated => vec![
+                ("z", some(b"1")),
+                ("a", None),
+                ("z", some(b"\xff")),
+                ("m", some(b"")),
+            ],
             Headers::DeadLetter => {
                 vec![
                     ("dead-letter-topic", some(topic.as_bytes())),
@@ -108,8 +126,16 @@ impl Sample {
                 ]
             }
         };
-        let headers = headers.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
-        Expected::from_kafka(Record { key, value, headers, timestamp_ms: 1_600_000_000_000 })
+        let headers = headers
+            .into_iter()
+            .map(|(name, value)| (name.to_owned(), value))
+            .collect();
+        Expected::from_kafka(Record {
+            key,
+            value,
+            headers,
+            timestamp_ms: 1_600_000_000_000,
+        })
     }
 }
 
@@ -155,7 +181,10 @@ impl Expected {
     }
 
     pub(super) fn marker() -> Self {
-        Self { visibility: Visibility::Hidden, ..Self::from_kafka(Record::default()) }
+        Self {
+            visibility: Visibility::Hidden,
+            ..Self::from_kafka(Record::default())
+        }
     }
 
     pub(super) fn is_visible(&self) -> bool {
@@ -173,7 +202,9 @@ impl Expected {
         let mut http = json!({"key": null, "value": null, "headers": headers_over_http(&kafka)});
         for (field, bytes) in [("key", &kafka.key), ("value", &kafka.value)] {
             let Some(bytes) = bytes else { continue };
-            let parsed = serde_json::from_slice::<Value>(bytes).ok().filter(|_| field == "value");
+            let parsed = serde_json::from_slice::<Value>(bytes)
+                .ok()
+                .filter(|_| field == "value");
             let text = str::from_utf8(bytes).ok().map(Value::from);
             match parsed.or(text.filter(|text| text.to_string().len() < ESCAPED_BYTES_MAX)) {
                 Some(value) => http[field] = value,
@@ -196,12 +227,23 @@ impl Expected {
         };
         let mut headers = Vec::new();
         for (name, values) in http["headers"].as_object().unwrap() {
-            for value in values.as_array().map_or(std::slice::from_ref(values), Vec::as_slice) {
+            for value in values
+                .as_array()
+                .map_or(std::slice::from_ref(values), Vec::as_slice)
+            {
                 let text = value.as_str().map(|text| text.as_bytes().to_vec());
-                headers.push((name.clone(), text.or_else(|| value.get("base64").map(decoded))));
+                headers.push((
+                    name.clone(),
+                    text.or_else(|| value.get("base64").map(decoded)),
+                ));
             }
         }
-        let kafka = Record { key: bytes("key"), value: bytes("value"), headers, timestamp_ms: 0 };
+        let kafka = Record {
+            key: bytes("key"),
+            value: bytes("value"),
+            headers,
+            timestamp_ms: 0,
+        };
         Self::new(kafka, http, Protocol::Http)
     }
 
@@ -209,9 +251,10 @@ impl Expected {
     pub(super) fn over(&self, protocol: Protocol) -> Self {
         match protocol {
             Protocol::Http => Self::from_http(self.http.clone()),
-            Protocol::Kafka => {
-                Self::from_kafka(Record { timestamp_ms: self.timestamp_ms(), ..self.kafka.clone() })
-            }
+            Protocol::Kafka => Self::from_kafka(Record {
+                timestamp_ms: self.timestamp_ms(),
+                ..self.kafka.clone()
+            }),
         }
     }
 
@@ -220,10 +263,15 @@ impl Expected {
         let mut copy = Self::new(self.kafka.clone(), self.http.clone(), self.origin);
         let headers = copy.http["headers"].as_object_mut().unwrap();
         headers.retain(|name, _| !name.starts_with(DEAD_LETTER));
-        copy.kafka.headers.retain(|(name, _)| !name.starts_with(DEAD_LETTER));
+        copy.kafka
+            .headers
+            .retain(|(name, _)| !name.starts_with(DEAD_LETTER));
         for (name, value) in history {
             headers.insert(format!("{DEAD_LETTER}{name}"), value.as_str().into());
-            copy.kafka.headers.push((format!("{DEAD_LETTER}{name}"), Some(value.clone().into_bytes())));
+            copy.kafka.headers.push((
+                format!("{DEAD_LETTER}{name}"),
+                Some(value.clone().into_bytes()),
+            ));
         }
         copy
     }
@@ -231,19 +279,31 @@ impl Expected {
     /// Returns the topic and the group that its dead-letter headers name.
     pub(super) fn failed_in(&self) -> Option<(&str, &str)> {
         let headers = &self.http["headers"];
-        headers["dead-letter-topic"].as_str().zip(headers["dead-letter-group"].as_str())
+        headers["dead-letter-topic"]
+            .as_str()
+            .zip(headers["dead-letter-group"].as_str())
     }
 
     pub(super) fn is_large(&self) -> bool {
-        self.kafka.value.as_ref().is_some_and(|value| value.len() >= RECORD_BYTES_MAX)
+        self.kafka
+            .value
+            .as_ref()
+            .is_some_and(|value| value.len() >= RECORD_BYTES_MAX)
     }
 
     pub(super) fn is_huge(&self) -> bool {
-        self.kafka.value.as_ref().is_some_and(|value| value.len() > ESCAPED_BYTES_MAX)
+        self.kafka
+            .value
+            .as_ref()
+            .is_some_and(|value| value.len() > ESCAPED_BYTES_MAX)
     }
 
     fn timestamp_ms(&self) -> i64 {
-        if self.origin == Protocol::Kafka { self.kafka.timestamp_ms } else { self.appended_ms }
+        if self.origin == Protocol::Kafka {
+            self.kafka.timestamp_ms
+        } else {
+            self.appended_ms
+        }
     }
 
     pub(super) fn check_http(&self, found: &Value) -> Result<()> {
@@ -258,25 +318,47 @@ impl Expected {
         }
         // Compaction may remove a record from one replica before it is first read, and later from another.
         let is_timely = self.appended_ms == 0 || found["ts_ms"] == self.appended_ms;
-        ensure!(is_timely, "ts_ms is {}, not {}", found["ts_ms"], self.appended_ms);
+        ensure!(
+            is_timely,
+            "ts_ms is {}, not {}",
+            found["ts_ms"],
+            self.appended_ms
+        );
         Ok(())
     }
 
     pub(super) fn check_kafka(&self, found: Record) -> Result<()> {
-        let timestamp_ms = if self.timestamp_ms() == 0 { found.timestamp_ms } else { self.timestamp_ms() };
-        let expected = Record { timestamp_ms, ..self.kafka.clone() };
+        let timestamp_ms = if self.timestamp_ms() == 0 {
+            found.timestamp_ms
+        } else {
+            self.timestamp_ms()
+        };
+        let expected = Record {
+            timestamp_ms,
+            ..self.kafka.clone()
+        };
         // The order of the dead-letter headers among themselves is not specified.
         let [found, expected] = [found, expected].map(|mut record| {
-            record.headers.sort_by_key(|(name, _)| name.starts_with(DEAD_LETTER).then(|| name.clone()));
+            record
+                .headers
+                .sort_by_key(|(name, _)| name.starts_with(DEAD_LETTER).then(|| name.clone()));
             record
         });
-        ensure!(found == expected, "found {}\nexpected {}", shown(&found), shown(&expected));
+        ensure!(
+            found == expected,
+            "found {}\nexpected {}",
+            shown(&found),
+            shown(&expected)
+        );
         Ok(())
     }
 }
 
 fn headers_over_http(record: &Record) -> Map<String, Value> {
-    let one = |value: &Option<Vec<u8>>| match value.as_deref().map(|bytes| (bytes, str::from_utf8(bytes))) {
+    let one = |value: &Option<Vec<u8>>| match value
+        .as_deref()
+        .map(|bytes| (bytes, str::from_utf8(bytes)))
+    {
         None => Value::Null,
         Some((_, Ok(text))) => text.into(),
         Some((bytes, Err(_))) => json!({"base64": STANDARD.encode(bytes)}),
@@ -284,9 +366,17 @@ fn headers_over_http(record: &Record) -> Map<String, Value> {
     let all = |name: &String| {
         let values = record.headers.iter().filter(|(other, _)| other == name);
         let mut values: Vec<_> = values.map(|(_, value)| one(value)).collect();
-        if values.len() == 1 { values.remove(0) } else { values.into() }
+        if values.len() == 1 {
+            values.remove(0)
+        } else {
+            values.into()
+        }
     };
-    record.headers.iter().map(|(name, _)| (name.clone(), all(name))).collect()
+    record
+        .headers
+        .iter()
+        .map(|(name, _)| (name.clone(), all(name)))
+        .collect()
 }
 
 fn shown(record: &Record) -> String {
@@ -294,8 +384,11 @@ fn shown(record: &Record) -> String {
         Some(bytes) => format!("<{}>", bytes[..bytes.len().min(60)].escape_ascii()),
         None => "null".to_owned(),
     };
-    let headers: Vec<_> =
-        record.headers.iter().map(|(name, value)| format!("{name}={}", text(value))).collect();
+    let headers: Vec<_> = record
+        .headers
+        .iter()
+        .map(|(name, value)| format!("{name}={}", text(value)))
+        .collect();
     format!(
         "key {} value {} at {} with {headers:?}",
         text(&record.key),

@@ -26,8 +26,9 @@ impl Run {
         pick: usize,
     ) -> Result<()> {
         for partition in 0..self.topics[topic].partitions.len() {
-            let batch =
-                records.iter().filter(|record| self.topics[topic].partition_for(record, pick) == partition);
+            let batch = records
+                .iter()
+                .filter(|record| self.topics[topic].partition_for(record, pick) == partition);
             let batch: Vec<_> = batch.map(|record| record.over(protocol)).collect();
             if batch.is_empty() {
                 continue;
@@ -53,15 +54,28 @@ impl Run {
     ) -> Result<()> {
         let model = &mut self.topics[topic];
         let end = model.partitions[partition].records.len();
-        ensure!(offset == end, "the batch for partition {partition} got offset {offset}, not {end}");
-        model.partitions[partition].inside_batches.extend(end + 1..end + batch.len());
-        batch.into_iter().for_each(|record| model.append(partition, record));
+        ensure!(
+            offset == end,
+            "the batch for partition {partition} got offset {offset}, not {end}"
+        );
+        model.partitions[partition]
+            .inside_batches
+            .extend(end + 1..end + batch.len());
+        batch
+            .into_iter()
+            .for_each(|record| model.append(partition, record));
         Ok(())
     }
 
     /// Reads what has become visible from a position on, and notes when it was appended.
     pub(super) async fn read_first_time(&mut self, topic: usize, from: Position) -> Result<()> {
-        let found = self.read_http(topic, from, self.topics[topic].partitions[from.0].visible_end()).await?;
+        let found = self
+            .read_http(
+                topic,
+                from,
+                self.topics[topic].partitions[from.0].visible_end(),
+            )
+            .await?;
         let offsets = self.check_records(topic, from, &found)?;
         for (offset, found) in offsets.iter().zip(&found) {
             self.topics[topic].partitions[from.0].records[*offset].learn_time(found);
@@ -69,31 +83,69 @@ impl Run {
         self.check_end(topic, from, &offsets).await
     }
 
-    async fn publish_http(&self, topic: usize, partition: usize, batch: &[Expected]) -> Result<usize> {
+    async fn publish_http(
+        &self,
+        topic: usize,
+        partition: usize,
+        batch: &[Expected],
+    ) -> Result<usize> {
         let records: Vec<_> = batch.iter().map(|record| &record.http).collect();
         let content = self.caller.content(&json!({"records": records}));
         let content = content.with("Producer-Id", &uuid::Uuid::new_v4().to_string());
-        let content = content.with("Producer-Epoch", "0").with("Producer-Seq", "0");
-        let operation = format!("POST /topics/{}/publish?partition={partition}", self.topics[topic].name);
-        let response = self.caller.send_content(self.via, &operation, content).await?;
+        let content = content
+            .with("Producer-Epoch", "0")
+            .with("Producer-Seq", "0");
+        let operation = format!(
+            "POST /topics/{}/publish?partition={partition}",
+            self.topics[topic].name
+        );
+        let response = self
+            .caller
+            .send_content(self.via, &operation, content)
+            .await?;
         ensure!(response.status == 200, "{response}");
         number(&response.json()["results"][0]["offset"])
     }
 
-    async fn publish_kafka(&self, topic: usize, partition: usize, batch: &[Expected]) -> Result<usize> {
+    async fn publish_kafka(
+        &self,
+        topic: usize,
+        partition: usize,
+        batch: &[Expected],
+    ) -> Result<usize> {
         let records: Vec<_> = batch.iter().map(|record| record.kafka.clone()).collect();
-        let producer = Producer { id: rand::random_range(1..i64::MAX), epoch: 0, sequence: 0 };
-        let request = Request { batch: encode(&records, Some(producer)), ..self.request(topic, partition) };
+        let producer = Producer {
+            id: rand::random_range(1..i64::MAX),
+            epoch: 0,
+            sequence: 0,
+        };
+        let request = Request {
+            batch: encode(&records, Some(producer)),
+            ..self.request(topic, partition)
+        };
         let response = self.kafka(Api::Produce, &request).await?;
-        ensure!(response.code == 0, "Produce returned error code {}", response.code);
+        ensure!(
+            response.code == 0,
+            "Produce returned error code {}",
+            response.code
+        );
         Ok(response.number.try_into()?)
     }
 
     /// Adds a record to the model, with the time of appending from its first read.
-    pub(super) fn append(&mut self, topic: usize, mut record: Expected, found: &Value) -> Result<()> {
+    pub(super) fn append(
+        &mut self,
+        topic: usize,
+        mut record: Expected,
+        found: &Value,
+    ) -> Result<()> {
         let (topic, (partition, offset)) = (&mut self.topics[topic], position_of(found)?);
         let end = topic.partitions[partition].records.len();
-        ensure!(offset == end, "the next record of {}/{partition} is {offset}, not {end}", topic.name);
+        ensure!(
+            offset == end,
+            "the next record of {}/{partition} is {offset}, not {end}",
+            topic.name
+        );
         record.appended_ms = found["ts_ms"].as_i64().context("no ts_ms")?;
         record
             .check_http(found)
@@ -107,15 +159,25 @@ impl Run {
         let known = self.topics[topic].partitions[partition].records.len();
         let end = until("a new record", async || {
             let end = self.kafka_end(topic, partition).await?;
-            ensure!(end > known, "{}/{partition} still ends at {end}", self.topics[topic].name);
+            ensure!(
+                end > known,
+                "{}/{partition} still ends at {end}",
+                self.topics[topic].name
+            );
             Ok(end)
         });
         self.read_http(topic, (partition, known), end.await?).await
     }
 
     pub(super) async fn kafka_end(&self, topic: usize, partition: usize) -> Result<usize> {
-        let response = self.kafka(Api::ListOffsets, &self.request(topic, partition)).await?;
-        ensure!(response.code == 0, "ListOffsets returned error code {}", response.code);
+        let response = self
+            .kafka(Api::ListOffsets, &self.request(topic, partition))
+            .await?;
+        ensure!(
+            response.code == 0,
+            "ListOffsets returned error code {}",
+            response.code
+        );
         Ok(response.number.try_into()?)
     }
 
@@ -131,16 +193,28 @@ impl Run {
         // The model could not tell how many copies arrive behind an open transaction.
         self.commit_if_open_in(topic, partition).await?;
         let name = &self.topics[topic].name;
-        let operation = format!("POST /topics/{name}/publish?partition={partition}&delay_ms={delay_ms}");
+        let operation =
+            format!("POST /topics/{name}/publish?partition={partition}&delay_ms={delay_ms}");
         let response = self.caller.call(self.via, &operation, &record.http).await?;
         let due_ms = response["due_ms"].as_i64().context("no due_ms")?;
-        self.delayed = Some((topic, partition, Expected { appended_ms: due_ms, ..record }));
+        self.delayed = Some((
+            topic,
+            partition,
+            Expected {
+                appended_ms: due_ms,
+                ..record
+            },
+        ));
         Ok(())
     }
 
     pub(super) async fn await_delayed(&mut self) -> Result<()> {
-        let Some((topic, partition, record)) = self.delayed.take() else { return Ok(()) };
-        self.read_new(topic, partition).await.context("the delayed record")?;
+        let Some((topic, partition, record)) = self.delayed.take() else {
+            return Ok(());
+        };
+        self.read_new(topic, partition)
+            .await
+            .context("the delayed record")?;
         let scheduled = self.topics[topic].scheduled.len();
         until("the delivery is recorded", async || {
             ensure!(
@@ -151,26 +225,50 @@ impl Run {
         })
         .await?;
         let found = self.read_new(topic, partition).await?;
-        ensure!(found.len() == 1, "the delayed record was stored {} times", found.len());
+        ensure!(
+            found.len() == 1,
+            "the delayed record was stored {} times",
+            found.len()
+        );
         for found in found {
             // A broker measures the delay on its monotonic clock, and rounds both times.
             let earliest_ms = record.appended_ms - 50;
-            ensure!(found["ts_ms"].as_i64() >= Some(earliest_ms), "due at {}: {found}", record.appended_ms);
+            ensure!(
+                found["ts_ms"].as_i64() >= Some(earliest_ms),
+                "due at {}: {found}",
+                record.appended_ms
+            );
             self.append(topic, record.clone(), &found)?;
         }
         Ok(())
     }
 
-    pub(super) async fn republish(&mut self, topic: usize, protocol: Protocol, to: usize) -> Result<()> {
+    pub(super) async fn republish(
+        &mut self,
+        topic: usize,
+        protocol: Protocol,
+        to: usize,
+    ) -> Result<()> {
         let letters = &self.topics[topic + TOPICS];
-        let records = letters.positions().into_iter().map(|position| letters.record(position));
+        let records = letters
+            .positions()
+            .into_iter()
+            .map(|position| letters.record(position));
         // With its added headers, a record of the maximum size is too large to publish.
-        let newest = records.filter(|record| !record.is_large()).max_by_key(|record| record.sequence);
-        self.publish(to, protocol, newest.into_iter().cloned().collect(), 0).await
+        let newest = records
+            .filter(|record| !record.is_large())
+            .max_by_key(|record| record.sequence);
+        self.publish(to, protocol, newest.into_iter().cloned().collect(), 0)
+            .await
     }
 
     /// Reads a partition from some offset on, and the dead letters of that partition.
-    pub(super) async fn read_some(&self, topic: usize, protocol: Protocol, pick: usize) -> Result<()> {
+    pub(super) async fn read_some(
+        &self,
+        topic: usize,
+        protocol: Protocol,
+        pick: usize,
+    ) -> Result<()> {
         for topic in [topic, topic + TOPICS] {
             if let Some(position) = self.topics[topic].pick(pick) {
                 self.read(topic, protocol, position).await?;
@@ -183,9 +281,14 @@ impl Run {
         for (index, topic) in self.topics.iter().enumerate() {
             for (partition, log) in topic.partitions.iter().enumerate() {
                 let (end, expected) = (self.kafka_end(index, partition).await?, log.records.len());
-                ensure!(end == expected, "{}/{partition} ends at {end}, not {expected}", topic.name);
+                ensure!(
+                    end == expected,
+                    "{}/{partition} ends at {end}, not {expected}",
+                    topic.name
+                );
                 self.read(index, Protocol::Http, (partition, 0)).await?;
-                self.read(index, Protocol::Kafka, (partition, log.start)).await?;
+                self.read(index, Protocol::Kafka, (partition, log.start))
+                    .await?;
             }
         }
         Ok(())
@@ -210,25 +313,48 @@ impl Run {
     }
 
     /// Checks that a read reached the last visible record, which nothing supersedes, and that no record follows.
-    async fn check_end(&self, topic: usize, (partition, from): Position, offsets: &[usize]) -> Result<()> {
-        let (name, log) = (&self.topics[topic].name, &self.topics[topic].partitions[partition]);
+    async fn check_end(
+        &self,
+        topic: usize,
+        (partition, from): Position,
+        offsets: &[usize],
+    ) -> Result<()> {
+        let (name, log) = (
+            &self.topics[topic].name,
+            &self.topics[topic].partitions[partition],
+        );
         let (last, end) = (log.visible().next_back(), log.visible_end());
         ensure!(
             offsets.last().copied() == last.filter(|last| *last >= from),
             "{name}/{partition} has {offsets:?} of {from}..{end}"
         );
         if end < log.records.len() {
-            let path = format!("/topics/{name}/records?partition={partition}&from={}", last.unwrap_or(end));
+            let path = format!(
+                "/topics/{name}/records?partition={partition}&from={}",
+                last.unwrap_or(end)
+            );
             let page = self.caller.get(self.via, &path).await?;
-            self.check_records(topic, (partition, last.unwrap_or(end)), items(&page["records"]))?;
+            self.check_records(
+                topic,
+                (partition, last.unwrap_or(end)),
+                items(&page["records"]),
+            )?;
         }
         Ok(())
     }
 
     /// Compares consecutive records of one partition with the model, and returns their offsets.
-    pub(super) fn check_records(&self, topic: usize, from: Position, found: &[Value]) -> Result<Vec<usize>> {
+    pub(super) fn check_records(
+        &self,
+        topic: usize,
+        from: Position,
+        found: &[Value],
+    ) -> Result<Vec<usize>> {
         let model = &self.topics[topic];
-        let offsets = found.iter().map(|record| number(&record["offset"])).collect::<Result<Vec<_>>>()?;
+        let offsets = found
+            .iter()
+            .map(|record| number(&record["offset"]))
+            .collect::<Result<Vec<_>>>()?;
         model.check_order(from, &offsets)?;
         for (offset, found) in offsets.iter().zip(found) {
             let checked = model.record((from.0, *offset)).check_http(found);
@@ -238,12 +364,18 @@ impl Run {
     }
 
     /// Reads until `end` or beyond. A follower learns a little later than its leader that a record is committed.
-    pub(super) async fn read_http(&self, topic: usize, from: Position, end: usize) -> Result<Vec<Value>> {
+    pub(super) async fn read_http(
+        &self,
+        topic: usize,
+        from: Position,
+        end: usize,
+    ) -> Result<Vec<Value>> {
         let ((partition, mut next), name, mut all) = (from, &self.topics[topic].name, Vec::new());
         until("the records", async || {
             while next < end {
-                let path =
-                    format!("/topics/{name}/records?partition={partition}&from={next}&max_records=1000");
+                let path = format!(
+                    "/topics/{name}/records?partition={partition}&from={next}&max_records=1000"
+                );
                 let page = self.caller.get(self.via, &path).await?;
                 let after = number(&page["next_offset"])?;
                 ensure!(after > next, "{name}/{partition} has nothing at {next}");
@@ -258,10 +390,18 @@ impl Run {
 
     async fn read_kafka(&self, topic: usize, from: Position) -> Result<Vec<usize>> {
         let (model, mut next_broker) = (&self.topics[topic], self.brokers());
-        let (partition, start, log) = (from.0.try_into()?, from.1.try_into()?, &model.partitions[from.0]);
+        let (partition, start, log) = (
+            from.0.try_into()?,
+            from.1.try_into()?,
+            &model.partitions[from.0],
+        );
         let all = if log.records.iter().all(Expected::is_visible) {
             until("the Kafka records", async || {
-                self.caller.connect(next_broker()).await?.records(&model.name, partition, start).await
+                self.caller
+                    .connect(next_broker())
+                    .await?
+                    .records(&model.name, partition, start)
+                    .await
             })
             .await?
         } else {
@@ -275,7 +415,10 @@ impl Run {
             );
             all
         };
-        let offsets: Vec<usize> = all.iter().map(|fetched| fetched.offset.try_into().unwrap()).collect();
+        let offsets: Vec<usize> = all
+            .iter()
+            .map(|fetched| fetched.offset.try_into().unwrap())
+            .collect();
         model.check_order(from, &offsets)?;
         for (offset, fetched) in offsets.iter().zip(all) {
             let checked = model.record((from.0, *offset)).check_kafka(fetched.record);

@@ -54,16 +54,24 @@ impl Run {
         for (count, operation) in (1..).zip(operations) {
             run.apply(operation).await.map_err(|error| (count, error))?;
         }
-        run.finish().await.map_err(|error| (operations.len(), error.context("in the final check")))?;
+        run.finish()
+            .await
+            .map_err(|error| (operations.len(), error.context("in the final check")))?;
         Ok(run.reached)
     }
 
     fn new(caller: Caller) -> Self {
         static RUNS: AtomicU32 = AtomicU32::new(0);
         let prefix = format!("run{}", RUNS.fetch_add(1, Ordering::Relaxed));
-        let queue = |index| Queue { group: format!("{prefix}-queue{index}"), ..Queue::default() };
-        let topic =
-            |name| Topic { name: format!("{prefix}-{name}"), queues: [0, 1].map(queue), ..Topic::default() };
+        let queue = |index| Queue {
+            group: format!("{prefix}-queue{index}"),
+            ..Queue::default()
+        };
+        let topic = |name| Topic {
+            name: format!("{prefix}-{name}"),
+            queues: [0, 1].map(queue),
+            ..Topic::default()
+        };
         Self {
             caller,
             via: 1,
@@ -81,40 +89,63 @@ impl Run {
     async fn set_up(&mut self) -> Result<()> {
         self.set_tenant(None).await?;
         for topic in 0..TOPICS {
-            self.create(topic, Protocol::Http, 1 + topic, topic == 1).await?;
+            self.create(topic, Protocol::Http, 1 + topic, topic == 1)
+                .await?;
             let Topic { name, queues, .. } = &self.topics[topic];
             // No job times out during a run, however slow the machine is.
-            let settings = json!({"topic": name, "max_attempts": ATTEMPTS_MAX, "ack_wait_ms": 3_600_000});
+            let settings =
+                json!({"topic": name, "max_attempts": ATTEMPTS_MAX, "ack_wait_ms": 3_600_000});
             for Queue { group, .. } in queues {
-                self.caller.call(self.via, &format!("PATCH /groups/{group}"), &settings).await?;
+                self.caller
+                    .call(self.via, &format!("PATCH /groups/{group}"), &settings)
+                    .await?;
             }
         }
         Ok(())
     }
 
     async fn apply(&mut self, operation: &Operation) -> Result<()> {
-        let Operation { topic, via, ref action } = *operation;
+        let Operation {
+            topic,
+            via,
+            ref action,
+        } = *operation;
         self.via = via;
-        if !matches!(action, Action::Recreate { .. } | Action::Restart { .. } | Action::BackUpAndRestore) {
+        if !matches!(
+            action,
+            Action::Recreate { .. } | Action::Restart { .. } | Action::BackUpAndRestore
+        ) {
             self.await_delayed().await?;
         }
         match *action {
-            Action::Publish { protocol, ref samples, pick } => {
+            Action::Publish {
+                protocol,
+                ref samples,
+                pick,
+            } => {
                 let records = samples.iter().map(|sample| self.sample(*sample)).collect();
                 self.publish(topic, protocol, records, pick).await
             }
-            Action::Delay { sample, delay_ms, pick } => self.delay(topic, sample, delay_ms, pick).await,
-            Action::PublishKeyed { sample, is_delayed, pick } => {
-                self.publish_keyed(topic, sample, is_delayed, pick).await
-            }
+            Action::Delay {
+                sample,
+                delay_ms,
+                pick,
+            } => self.delay(topic, sample, delay_ms, pick).await,
+            Action::PublishKeyed {
+                sample,
+                is_delayed,
+                pick,
+            } => self.publish_keyed(topic, sample, is_delayed, pick).await,
             Action::RepeatKeyed => self.repeat_keyed(topic).await,
             Action::CancelDelayed => self.cancel_scheduled(topic).await,
             Action::LookUp => self.look_up(topic).await,
             Action::Pause { queue } => self.pause(topic, queue).await,
             Action::Redrive { queue } => self.redrive(topic, queue).await,
-            Action::Transact { version, ref samples, pick } => {
-                self.transact(topic, version, samples, pick).await
-            }
+            Action::Transact {
+                version,
+                ref samples,
+                pick,
+            } => self.transact(topic, version, samples, pick).await,
             Action::EndTransaction(ending) => self.end_transaction(ending).await,
             Action::Read { protocol, pick } => self.read_some(topic, protocol, pick).await,
             Action::Commit { protocol, pick } => self.commit(topic, protocol, pick).await,
@@ -123,22 +154,32 @@ impl Run {
             Action::DeleteOffset { pick } => self.delete_offset(topic, pick).await,
             Action::DeleteGroup => self.delete_group().await,
             Action::Take { queue, max_records } => self.take(topic, queue, max_records).await,
-            Action::Ack { queue, verdict, pick } => self.ack_one(topic, queue, verdict, pick).await,
+            Action::Ack {
+                queue,
+                verdict,
+                pick,
+            } => self.ack_one(topic, queue, verdict, pick).await,
             Action::AckExpired { queue } => self.ack_expired(topic, queue).await,
             Action::Reset { queue, to_latest } => self.reset(topic, queue, to_latest).await,
             Action::Republish { protocol, to } => self.republish(topic, protocol, to).await,
             Action::Lag => self.check_lag(topic).await,
-            Action::Configure { incremental, allows_huge, pick } => {
-                self.configure(topic, incremental, allows_huge, pick).await
-            }
+            Action::Configure {
+                incremental,
+                allows_huge,
+                pick,
+            } => self.configure(topic, incremental, allows_huge, pick).await,
             Action::Compact(version) => self.compact(topic, version).await,
             Action::Trim => self.trim(topic).await,
             Action::Purge { protocol, pick } => self.purge(topic, protocol, pick).await,
             Action::AddPartition { protocol } => self.add_partition(topic, protocol).await,
-            Action::Recreate { protocol, partitions, murmur2 } => {
-                self.recreate(topic, protocol, partitions, murmur2).await
+            Action::Recreate {
+                protocol,
+                partitions,
+                murmur2,
+            } => self.recreate(topic, protocol, partitions, murmur2).await,
+            Action::ExceedQuota { protocol, grows } => {
+                self.exceed_quota(topic, protocol, grows).await
             }
-            Action::ExceedQuota { protocol, grows } => self.exceed_quota(topic, protocol, grows).await,
             Action::Restart { kill } => self.restart(kill).await,
             Action::BackUpAndRestore => self.back_up_and_restore().await,
         }
@@ -172,7 +213,12 @@ impl Run {
 
     pub(super) fn request(&self, topic: usize, partition: usize) -> Request {
         let (topic, group) = (self.topics[topic].name.clone(), self.group.clone());
-        Request { topic, group, partition: partition.try_into().unwrap(), ..Request::default() }
+        Request {
+            topic,
+            group,
+            partition: partition.try_into().unwrap(),
+            ..Request::default()
+        }
     }
 
     /// Returns all brokers in turn without end, beginning with the operation's. That is how Kafka requests find the leader.
@@ -188,8 +234,14 @@ impl Run {
     pub(super) async fn kafka(&self, api: Api, request: &Request) -> Result<Response> {
         let mut next_broker = self.brokers();
         until(&format!("{api:?} of {}", request.topic), async || {
-            let response = request.send(&mut self.caller.connect(next_broker()).await?, api).await?;
-            ensure!(!RETRIABLE.contains(&response.code), "error code {}", response.code);
+            let response = request
+                .send(&mut self.caller.connect(next_broker()).await?, api)
+                .await?;
+            ensure!(
+                !RETRIABLE.contains(&response.code),
+                "error code {}",
+                response.code
+            );
             Ok(response)
         })
         .await

@@ -28,23 +28,33 @@ impl Run {
         let mut settings = Vec::new();
         settings.extend(segment_ms.clone().map(|value| ("segment.ms", Some(value))));
         if allows_huge || incremental {
-            settings.push(("max.message.bytes", allows_huge.then(|| HUGE_BYTES_MAX.to_string())));
+            settings.push((
+                "max.message.bytes",
+                allows_huge.then(|| HUGE_BYTES_MAX.to_string()),
+            ));
         }
         if model.compact && !incremental {
             settings.push(("cleanup.policy", Some("compact".to_owned())));
         }
-        let api = if incremental { Api::IncrementalAlterConfigs } else { Api::AlterConfigs };
+        let api = if incremental {
+            Api::IncrementalAlterConfigs
+        } else {
+            Api::AlterConfigs
+        };
         until(&format!("{api:?}"), async || {
             let mut kafka = self.caller.connect(self.via).await?;
             let response = kafka.call(api, 0, |to| {
-                to.i32(1).i8(2).string(&model.name).list(&settings, |to, (name, value)| {
-                    to.string(name);
-                    if incremental {
-                        // The operation: 0 sets, 1 deletes.
-                        to.i8(value.is_none().into());
-                    }
-                    to.nullable_string(value.as_deref());
-                });
+                to.i32(1)
+                    .i8(2)
+                    .string(&model.name)
+                    .list(&settings, |to, (name, value)| {
+                        to.string(name);
+                        if incremental {
+                            // The operation: 0 sets, 1 deletes.
+                            to.i8(value.is_none().into());
+                        }
+                        to.nullable_string(value.as_deref());
+                    });
                 to.i8(0)
             });
             let response = response.await?;
@@ -70,23 +80,37 @@ impl Run {
         batch: &[Expected],
     ) -> Result<bool> {
         let (model, record) = (&self.topics[topic], &batch[0]);
-        let (is_too_large, other) =
-            (record.is_huge() && !model.allows_huge, (partition + 1) % model.partitions.len());
+        let (is_too_large, other) = (
+            record.is_huge() && !model.allows_huge,
+            (partition + 1) % model.partitions.len(),
+        );
         let is_misplaced = model.murmur2 && record.kafka.key.is_some() && other != partition;
         match protocol {
             Protocol::Http if is_too_large || is_misplaced => {
                 let operation = format!("POST /topics/{}/publish?partition={other}", model.name);
                 let response = self.caller.send(self.via, &operation, &record.http).await?;
-                ensure!(response.status == if is_too_large { 413 } else { 422 }, "{response}");
+                ensure!(
+                    response.status == if is_too_large { 413 } else { 422 },
+                    "{response}"
+                );
                 self.reach("murmur2 refuses a key in another partition", is_misplaced);
             }
             Protocol::Kafka if is_too_large => {
                 let batch = encode(std::slice::from_ref(&record.kafka), None);
                 let code = self
-                    .kafka(Api::Produce, &Request { batch, ..self.request(topic, partition) })
+                    .kafka(
+                        Api::Produce,
+                        &Request {
+                            batch,
+                            ..self.request(topic, partition)
+                        },
+                    )
                     .await?
                     .code;
-                ensure!(code == MESSAGE_TOO_LARGE, "Produce above the limit returned error code {code}");
+                ensure!(
+                    code == MESSAGE_TOO_LARGE,
+                    "Produce above the limit returned error code {code}"
+                );
             }
             Protocol::Http | Protocol::Kafka => {}
         }

@@ -60,7 +60,9 @@ impl Log {
     /// Returns the last stable offset.
     pub(super) fn stable_end(&self) -> usize {
         let end = self.records.len();
-        (self.start..end).find(|offset| self.records[*offset].visibility == Visibility::Open).unwrap_or(end)
+        (self.start..end)
+            .find(|offset| self.records[*offset].visibility == Visibility::Open)
+            .unwrap_or(end)
     }
 
     /// Returns the offsets that readers of committed records get.
@@ -69,18 +71,25 @@ impl Log {
     }
 
     pub(super) fn visible_end(&self) -> usize {
-        self.visible().next_back().map_or(self.start, |last| last + 1)
+        self.visible()
+            .next_back()
+            .map_or(self.start, |last| last + 1)
     }
 }
 
 impl Queue {
     pub(super) fn in_flight(&self) -> Vec<Position> {
-        let jobs = self.jobs.iter().filter(|(_, job)| matches!(job, Job::InFlight { .. }));
+        let jobs = self
+            .jobs
+            .iter()
+            .filter(|(_, job)| matches!(job, Job::InFlight { .. }));
         jobs.map(|(position, _)| *position).collect()
     }
 
     pub(super) fn has_waiting(&self) -> bool {
-        self.jobs.values().any(|job| matches!(job, Job::Waiting { .. }))
+        self.jobs
+            .values()
+            .any(|job| matches!(job, Job::Waiting { .. }))
     }
 
     /// Changes a job's state, which expires its receipt.
@@ -91,7 +100,9 @@ impl Queue {
     }
 
     pub(super) fn clear(&mut self) {
-        self.in_flight().into_iter().for_each(|position| self.set(position, Job::Finished));
+        self.in_flight()
+            .into_iter()
+            .for_each(|position| self.set(position, Job::Finished));
         self.jobs.clear();
     }
 }
@@ -104,16 +115,20 @@ impl Topic {
     /// Returns the positions that are visible and have not been deleted.
     pub(super) fn positions(&self) -> Vec<Position> {
         let logs = self.partitions.iter().enumerate();
-        logs.flat_map(|(index, log)| log.visible().map(move |offset| (index, offset))).collect()
+        logs.flat_map(|(index, log)| log.visible().map(move |offset| (index, offset)))
+            .collect()
     }
 
     /// Returns the newest record of a key that a lookup sees. That includes one behind an open transaction.
     pub(super) fn newest(&self, key: Option<&[u8]>) -> Option<Position> {
         let logs = self.partitions.iter().enumerate();
-        let all =
-            logs.flat_map(|(index, log)| (log.start..log.records.len()).map(move |offset| (index, offset)));
-        all.filter(|at| self.record(*at).is_visible() && self.record(*at).kafka.key.as_deref() == key)
-            .max_by_key(|at| self.record(*at).sequence)
+        let all = logs.flat_map(|(index, log)| {
+            (log.start..log.records.len()).map(move |offset| (index, offset))
+        });
+        all.filter(|at| {
+            self.record(*at).is_visible() && self.record(*at).kafka.key.as_deref() == key
+        })
+        .max_by_key(|at| self.record(*at).sequence)
     }
 
     /// Chooses a partition as a client would: by the key if there is one.
@@ -152,7 +167,8 @@ impl Topic {
             let mut newer = Vec::new();
             let stable_end = log.stable_end();
             let stable = log.records[..stable_end].iter_mut().rev();
-            for record in stable.filter(|record| record.is_visible() && record.kafka.key.is_some()) {
+            for record in stable.filter(|record| record.is_visible() && record.kafka.key.is_some())
+            {
                 record.removable = newer.contains(&record.kafka.key);
                 newer.push(record.kafka.key.clone());
             }
@@ -164,7 +180,8 @@ impl Topic {
         let log = &self.partitions[partition];
         let mut next = from.max(log.start);
         for offset in offsets {
-            let is_known = (next..log.stable_end()).contains(offset) && log.records[*offset].is_visible();
+            let is_known =
+                (next..log.stable_end()).contains(offset) && log.records[*offset].is_visible();
             ensure!(
                 is_known
                     && log.records[next..*offset]
@@ -197,7 +214,9 @@ impl Topic {
         let mut positions = self.unfinished(queue);
         positions.retain(|other| {
             let other = self.record(*other);
-            job.kafka.key.is_some() && other.kafka.key == job.kafka.key && other.sequence < job.sequence
+            job.kafka.key.is_some()
+                && other.kafka.key == job.kafka.key
+                && other.sequence < job.sequence
         });
         positions
     }
@@ -205,7 +224,9 @@ impl Topic {
     /// Returns whether an older job with the same key is in flight.
     pub(super) fn is_blocked(&self, queue: usize, position: Position) -> bool {
         let in_flight = self.queues[queue].in_flight();
-        self.predecessors(queue, position).iter().any(|other| in_flight.contains(other))
+        self.predecessors(queue, position)
+            .iter()
+            .any(|other| in_flight.contains(other))
     }
 
     /// Returns whether a worker is certain to receive a job.
@@ -235,24 +256,44 @@ impl Topic {
             Some(Job::Waiting { next_attempt }) => *next_attempt,
             Some(job) => bail!("it is {job:?}"),
         };
-        ensure!(attempt == expected, "its attempt is {attempt}, not {expected}");
+        ensure!(
+            attempt == expected,
+            "its attempt is {attempt}, not {expected}"
+        );
         for earlier in self.predecessors(queue, position) {
-            ensure!(self.record(earlier).removable, "{earlier:?} has the same key and is not finished");
-            self.queues[queue].jobs.entry(earlier).or_insert(Job::Finished);
+            ensure!(
+                self.record(earlier).removable,
+                "{earlier:?} has the same key and is not finished"
+            );
+            self.queues[queue]
+                .jobs
+                .entry(earlier)
+                .or_insert(Job::Finished);
         }
-        self.queues[queue].set(position, Job::InFlight { receipt: receipt.to_owned(), attempt });
+        self.queues[queue].set(
+            position,
+            Job::InFlight {
+                receipt: receipt.to_owned(),
+                attempt,
+            },
+        );
         Ok(())
     }
 
     /// Returns the least and the greatest lag of a queue. They differ by the records that it skips once it reaches them.
     pub(super) fn queue_lag(&self, queue: usize) -> (usize, usize) {
         let jobs = &self.queues[queue].jobs;
-        let least = self.unfinished(queue).into_iter().filter(|position| !self.record(*position).removable);
+        let least = self
+            .unfinished(queue)
+            .into_iter()
+            .filter(|position| !self.record(*position).removable);
         let greatest = self.partitions.iter().enumerate().map(|(partition, log)| {
             let is_open = |offset: &usize| jobs.get(&(partition, *offset)) != Some(&Job::Finished);
             // Markers and aborted records count only while their partition has a job left.
             let has_jobs = log.visible().any(|offset| is_open(&offset));
-            (log.start..log.visible_end()).filter(|offset| has_jobs && is_open(offset)).count()
+            (log.start..log.visible_end())
+                .filter(|offset| has_jobs && is_open(offset))
+                .count()
         });
         (least.count(), greatest.sum())
     }
@@ -264,5 +305,8 @@ pub(super) fn position_of(record: &serde_json::Value) -> Result<Position> {
 }
 
 pub(super) fn number(value: &serde_json::Value) -> Result<usize> {
-    Ok(value.as_u64().with_context(|| format!("{value} is not a number"))?.try_into()?)
+    Ok(value
+        .as_u64()
+        .with_context(|| format!("{value} is not a number"))?
+        .try_into()?)
 }

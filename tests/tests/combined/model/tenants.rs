@@ -20,38 +20,77 @@ impl Run {
             "read_bytes_per_second": UNREACHED,
         });
         let tenant = json!({"prefix": format!("{}-", self.tenant), "quotas": quotas});
-        self.caller.call(self.via, &format!("PUT /admin/tenants/{}", self.tenant), &tenant).await.map(drop)
+        self.caller
+            .call(
+                self.via,
+                &format!("PUT /admin/tenants/{}", self.tenant),
+                &tenant,
+            )
+            .await
+            .map(drop)
     }
 
     /// Compares the tenant's partitions with the model, and checks that none can be added once they are its quota.
-    pub(super) async fn exceed_quota(&mut self, topic: usize, protocol: Protocol, grows: bool) -> Result<()> {
+    pub(super) async fn exceed_quota(
+        &mut self,
+        topic: usize,
+        protocol: Protocol,
+        grows: bool,
+    ) -> Result<()> {
         let used = self.topics.iter().map(|topic| topic.partitions.len()).sum();
         self.set_tenant(Some(used)).await?;
         let (name, partitions) = match grows {
-            true => (self.topics[topic].name.clone(), self.topics[topic].partitions.len() + 1),
+            true => (
+                self.topics[topic].name.clone(),
+                self.topics[topic].partitions.len() + 1,
+            ),
             false => (format!("{}-extra", self.tenant), 1),
         };
         match protocol {
             Protocol::Http => {
                 let (operation, body) = match grows {
-                    true => (format!("PATCH /admin/topics/{name}"), json!({"partitions": partitions})),
+                    true => (
+                        format!("PATCH /admin/topics/{name}"),
+                        json!({"partitions": partitions}),
+                    ),
                     false => ("POST /admin/topics".to_owned(), json!({"name": name})),
                 };
                 let response = self.caller.send(self.via, &operation, &body).await?;
                 ensure!(response.json()["code"] == "QUOTA_EXCEEDED", "{response}");
             }
             Protocol::Kafka => {
-                let api = if grows { Api::CreatePartitions } else { Api::CreateTopics };
-                let request = Request { topic: name, ..self.request(topic, partitions) };
+                let api = if grows {
+                    Api::CreatePartitions
+                } else {
+                    Api::CreateTopics
+                };
+                let request = Request {
+                    topic: name,
+                    ..self.request(topic, partitions)
+                };
                 let code = self.kafka(api, &request).await?.code;
-                ensure!(code == POLICY_VIOLATION, "{api:?} returned error code {code}");
+                ensure!(
+                    code == POLICY_VIOLATION,
+                    "{api:?} returned error code {code}"
+                );
             }
         }
-        let found = self.caller.get(self.via, &format!("/admin/tenants/{}", self.tenant)).await?;
-        ensure!(found["usage"]["partitions"] == used, "the model has {used} partitions: {found}");
-        let has_dead_letters =
-            self.topics.iter().any(|it| it.name.ends_with(".dead") && !it.partitions.is_empty());
-        self.reach("a dead-letter topic counts against the partition quota", has_dead_letters);
+        let found = self
+            .caller
+            .get(self.via, &format!("/admin/tenants/{}", self.tenant))
+            .await?;
+        ensure!(
+            found["usage"]["partitions"] == used,
+            "the model has {used} partitions: {found}"
+        );
+        let has_dead_letters = self
+            .topics
+            .iter()
+            .any(|it| it.name.ends_with(".dead") && !it.partitions.is_empty());
+        self.reach(
+            "a dead-letter topic counts against the partition quota",
+            has_dead_letters,
+        );
         self.set_tenant(None).await
     }
 }

@@ -29,7 +29,10 @@ impl Transaction {
 
 impl Run {
     async fn start_producer(&self, version: Version) -> Result<(Transactor, Version)> {
-        let (address, id) = (self.caller.cluster.place(self.via).kafka, format!("{}-writer", self.group));
+        let (address, id) = (
+            self.caller.cluster.place(self.via).kafka,
+            format!("{}-writer", self.group),
+        );
         Ok((Transactor::init(address, &id, version).await?, version))
     }
 
@@ -46,25 +49,45 @@ impl Run {
             _ => self.start_producer(version).await?,
         };
         let name = self.topics[topic].name.clone();
-        let records: Vec<_> =
-            samples.iter().map(|sample| self.sample(*sample).over(Protocol::Kafka)).collect();
+        let records: Vec<_> = samples
+            .iter()
+            .map(|sample| self.sample(*sample).over(Protocol::Kafka))
+            .collect();
         for partition in 0..self.topics[topic].partitions.len() {
-            let batch =
-                records.iter().filter(|record| self.topics[topic].partition_for(record, pick) == partition);
-            let batch: Vec<_> =
-                batch.map(|record| Expected { visibility: Visibility::Open, ..record.clone() }).collect();
+            let batch = records
+                .iter()
+                .filter(|record| self.topics[topic].partition_for(record, pick) == partition);
+            let batch: Vec<_> = batch
+                .map(|record| Expected {
+                    visibility: Visibility::Open,
+                    ..record.clone()
+                })
+                .collect();
             if batch.is_empty() {
                 continue;
             }
             let sent: Vec<_> = batch.iter().map(|record| record.kafka.clone()).collect();
-            let (code, offset) = producer.produce(&name, partition.try_into()?, &sent).await?;
-            ensure!(code == 0, "Produce in a transaction returned error code {code}");
+            let (code, offset) = producer
+                .produce(&name, partition.try_into()?, &sent)
+                .await?;
+            ensure!(
+                code == 0,
+                "Produce in a transaction returned error code {code}"
+            );
             self.append_batch(topic, (partition, offset.try_into()?), batch)?;
             self.transaction.partitions.insert((topic, partition));
         }
-        if let Some((partition, offset)) = self.topics[topic].pick(pick).filter(|_| !pick.is_multiple_of(3)) {
-            let Request { group, partition: index, offset: next, metadata, .. } =
-                self.commit_request(topic, (partition, offset))?;
+        if let Some((partition, offset)) = self.topics[topic]
+            .pick(pick)
+            .filter(|_| !pick.is_multiple_of(3))
+        {
+            let Request {
+                group,
+                partition: index,
+                offset: next,
+                metadata,
+                ..
+            } = self.commit_request(topic, (partition, offset))?;
             let commit = Commit {
                 group: &group,
                 member: None,
@@ -75,15 +98,21 @@ impl Run {
             };
             let code = producer.commit_with(commit).await?;
             ensure!(code == 0, "TxnOffsetCommit returned error code {code}");
-            self.transaction.offsets.insert((topic, partition), (offset + 1, metadata));
+            self.transaction
+                .offsets
+                .insert((topic, partition), (offset + 1, metadata));
         }
         (self.transaction.producer, self.transaction.is_open) = (Some((producer, version)), true);
         Ok(())
     }
 
     pub(super) async fn end_transaction(&mut self, ending: Ending) -> Result<()> {
-        let Transaction { producer: Some((mut producer, version)), is_open: true, partitions, offsets } =
-            std::mem::take(&mut self.transaction)
+        let Transaction {
+            producer: Some((mut producer, version)),
+            is_open: true,
+            partitions,
+            offsets,
+        } = std::mem::take(&mut self.transaction)
         else {
             return Ok(());
         };
@@ -92,8 +121,13 @@ impl Run {
             Ending::Abort => producer.abort().await?,
             Ending::Replace => {
                 let (successor, _) = self.start_producer(version).await?;
-                let code = std::mem::replace(&mut producer, successor).end(true).await?;
-                ensure!(FENCED.contains(&code), "a replaced producer's commit returned error code {code}");
+                let code = std::mem::replace(&mut producer, successor)
+                    .end(true)
+                    .await?;
+                ensure!(
+                    FENCED.contains(&code),
+                    "a replaced producer's commit returned error code {code}"
+                );
             }
         }
         self.transaction.producer = Some((producer, version));
@@ -102,13 +136,26 @@ impl Run {
             "a transaction commits records and an offset",
             commits && !partitions.is_empty() && !offsets.is_empty(),
         );
-        self.reach("a transaction with an offset is aborted", !commits && !offsets.is_empty());
+        self.reach(
+            "a transaction with an offset is aborted",
+            !commits && !offsets.is_empty(),
+        );
         for (topic, partition) in partitions {
-            self.add_marker(topic, partition, if commits { Visibility::Visible } else { Visibility::Hidden })
-                .await?;
+            self.add_marker(
+                topic,
+                partition,
+                if commits {
+                    Visibility::Visible
+                } else {
+                    Visibility::Hidden
+                },
+            )
+            .await?;
         }
         for ((topic, partition), next) in offsets {
-            self.topics[topic].commits.extend(commits.then_some((partition, next)));
+            self.topics[topic]
+                .commits
+                .extend(commits.then_some((partition, next)));
         }
         for topic in 0..TOPICS {
             self.check_commits(topic).await?;
@@ -116,10 +163,19 @@ impl Run {
         Ok(())
     }
 
-    async fn add_marker(&mut self, topic: usize, partition: usize, outcome: Visibility) -> Result<()> {
+    async fn add_marker(
+        &mut self,
+        topic: usize,
+        partition: usize,
+        outcome: Visibility,
+    ) -> Result<()> {
         let log = &mut self.topics[topic].partitions[partition];
         let (from, end) = (log.visible_end(), log.records.len() + 1);
-        for record in log.records.iter_mut().filter(|record| record.visibility == Visibility::Open) {
+        for record in log
+            .records
+            .iter_mut()
+            .filter(|record| record.visibility == Visibility::Open)
+        {
             record.visibility = outcome;
         }
         self.topics[topic].append(partition, Expected::marker());
@@ -141,8 +197,12 @@ impl Run {
 
     /// Commits after these topics were recreated, which must not be affected. The producer's sequences are void then.
     pub(super) async fn commit_without(&mut self, topics: &[usize]) -> Result<()> {
-        self.transaction.partitions.retain(|(topic, _)| !topics.contains(topic));
-        self.transaction.offsets.retain(|(topic, _), _| !topics.contains(topic));
+        self.transaction
+            .partitions
+            .retain(|(topic, _)| !topics.contains(topic));
+        self.transaction
+            .offsets
+            .retain(|(topic, _), _| !topics.contains(topic));
         self.end_transaction(Ending::Commit).await?;
         self.transaction.producer = None;
         Ok(())

@@ -22,19 +22,36 @@ pub(super) async fn set(release: &Release, setting: &str) {
 /// Waits until an entry of the operator's status starts with a text.
 pub(super) async fn reports(release: &Release, key: &str, text: &str) {
     eventually(&format!("{key} is {text}"), ROLL_DEADLINE, async || {
-        let status = &release.namespace.get("configmap/pubsub-broker-status").await?["data"];
-        ensure!(status[key].as_str().is_some_and(|found| found.starts_with(text)), "{status}");
+        let status = &release
+            .namespace
+            .get("configmap/pubsub-broker-status")
+            .await?["data"];
+        ensure!(
+            status[key]
+                .as_str()
+                .is_some_and(|found| found.starts_with(text)),
+            "{status}"
+        );
         Ok(())
     })
     .await;
 }
 
 /// Waits until the list of brokers meets a condition, and returns it.
-pub(super) async fn brokers(release: &Release, what: &str, holds: impl Fn(&[Value]) -> bool) -> Vec<Value> {
+pub(super) async fn brokers(
+    release: &Release,
+    what: &str,
+    holds: impl Fn(&[Value]) -> bool,
+) -> Vec<Value> {
     eventually(what, ROLL_DEADLINE, async || {
-        let answer = Http::new().get(&format!("{}/admin/brokers", release.url(1))).await?;
+        let answer = Http::new()
+            .get(&format!("{}/admin/brokers", release.url(1)))
+            .await?;
         ensure!(answer.status == 200, "{answer}");
-        let listed = answer.json()["brokers"].as_array().cloned().unwrap_or_default();
+        let listed = answer.json()["brokers"]
+            .as_array()
+            .cloned()
+            .unwrap_or_default();
         ensure!(holds(&listed), "{listed:?}");
         Ok(listed)
     })
@@ -42,7 +59,10 @@ pub(super) async fn brokers(release: &Release, what: &str, holds: impl Fn(&[Valu
 }
 
 fn counts(brokers: &[Value], field: &str) -> Vec<usize> {
-    brokers.iter().map(|broker| usize::try_from(broker[field].as_u64().unwrap()).unwrap()).collect()
+    brokers
+        .iter()
+        .map(|broker| usize::try_from(broker[field].as_u64().unwrap()).unwrap())
+        .collect()
 }
 
 /// Waits until the operator is done, and each broker's replicas and leaders are within 10 % of the mean.
@@ -50,21 +70,38 @@ async fn settles_at(release: &Release, size: usize, began: Instant) {
     reports(release, "readyBrokers", &size.to_string()).await;
     let is_even = |counts: Vec<usize>| {
         let sum: usize = counts.iter().sum();
-        counts.len() == size && counts.iter().all(|count| (count * size).abs_diff(sum) * 10 <= sum)
+        counts.len() == size
+            && counts
+                .iter()
+                .all(|count| (count * size).abs_diff(sum) * 10 <= sum)
     };
-    let even = |listed: &[Value]| is_even(counts(listed, "holds")) && is_even(counts(listed, "leads"));
+    let even =
+        |listed: &[Value]| is_even(counts(listed, "holds")) && is_even(counts(listed, "leads"));
     let listed = brokers(release, "replicas and leaders are even", even).await;
     let shares = (counts(&listed, "holds"), counts(&listed, "leads"));
-    figure(&format!("replicas, leaders and time at {size} brokers"), (shares, began.elapsed()));
+    figure(
+        &format!("replicas, leaders and time at {size} brokers"),
+        (shares, began.elapsed()),
+    );
 }
 
 async fn kill_operator_and_controller(release: &Release) {
     let controller = release.pod(release.controller().await);
-    process::signal(&release.namespace, &controller, "KILL").await.unwrap();
-    let operators = release.namespace.list("pods", "app.kubernetes.io/component=operator").await.unwrap();
-    process::signal(&release.namespace, operators[0]["metadata"]["name"].as_str().unwrap(), "KILL")
+    process::signal(&release.namespace, &controller, "KILL")
         .await
         .unwrap();
+    let operators = release
+        .namespace
+        .list("pods", "app.kubernetes.io/component=operator")
+        .await
+        .unwrap();
+    process::signal(
+        &release.namespace,
+        operators[0]["metadata"]["name"].as_str().unwrap(),
+        "KILL",
+    )
+    .await
+    .unwrap();
 }
 
 /// Returns a topic that has a replica on a broker that will be removed.
@@ -73,7 +110,12 @@ async fn topic_on_new_broker(release: &Arc<Release>) -> Topic {
         let topic = Topic::create(release, 1, "moved", "replication_factor=3").await;
         let url = format!("{}/admin/topics/{}", release.url(1), topic.name);
         let described = Http::new().get(&url).await.unwrap().expect(200);
-        if described["replicas"].as_array().unwrap().iter().any(|id| id.as_u64() > Some(3)) {
+        if described["replicas"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .any(|id| id.as_u64() > Some(3))
+        {
             return topic;
         }
     }
@@ -82,22 +124,35 @@ async fn topic_on_new_broker(release: &Arc<Release>) -> Topic {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a kind cluster: make kind-test"]
-async fn one_value_takes_the_cluster_to_five_brokers_and_back_while_operator_and_controller_are_killed() {
+async fn one_value_takes_the_cluster_to_five_brokers_and_back_while_operator_and_controller_are_killed()
+ {
     let held = release().await;
     let (release, three) = (&held.release, held.release.ids());
     let (name, topic) = topic(release, "managed").await;
     Topic::create(release, 1, "spread", "partitions=50&replication_factor=3").await;
-    let (load, witness) = (Load::start(release, &topic, 1, 1), Witness::of(release, &name));
+    let (load, witness) = (
+        Load::start(release, &topic, 1, 1),
+        Witness::of(release, &name),
+    );
     load.progress(100).await;
     let before = pods(release, &three).await;
-    let keep = ["annotate", "statefulset/pubsub-broker", "helm.sh/resource-policy=keep"];
+    let keep = [
+        "annotate",
+        "statefulset/pubsub-broker",
+        "helm.sh/resource-policy=keep",
+    ];
     release.namespace.call(keep).run().await.unwrap();
     set(release, "broker.managed=true").await;
     reports(release, "readyBrokers", "3").await;
 
     let began = Instant::now();
     set(release, "broker.replicaCount=5").await;
-    let receives = |listed: &[Value]| counts(listed, "holds").iter().skip(3).any(|count| *count > 0);
+    let receives = |listed: &[Value]| {
+        counts(listed, "holds")
+            .iter()
+            .skip(3)
+            .any(|count| *count > 0)
+    };
     brokers(release, "a new broker receives replicas", receives).await;
     kill_operator_and_controller(release).await;
     settles_at(release, 5, began).await;
@@ -107,13 +162,26 @@ async fn one_value_takes_the_cluster_to_five_brokers_and_back_while_operator_and
     moved_load.progress(100).await;
     let began = Instant::now();
     set(release, "broker.replicaCount=3").await;
-    brokers(release, "a drain begins", |listed| listed.iter().any(|broker| broker["draining"] == true)).await;
+    brokers(release, "a drain begins", |listed| {
+        listed.iter().any(|broker| broker["draining"] == true)
+    })
+    .await;
     kill_operator_and_controller(release).await;
     settles_at(release, 3, began).await;
     moved_load.progress(100).await;
-    judge(moved_load, &moved, &three, "5 to 3 managed brokers", PAUSE_MAX).await;
+    judge(
+        moved_load,
+        &moved,
+        &three,
+        "5 to 3 managed brokers",
+        PAUSE_MAX,
+    )
+    .await;
     for ordinal in [3, 4] {
-        release.namespace.wait_gone(&format!("pvc/data-pubsub-broker-{ordinal}"), ROLL_DEADLINE).await;
+        release
+            .namespace
+            .wait_gone(&format!("pvc/data-pubsub-broker-{ordinal}"), ROLL_DEADLINE)
+            .await;
     }
 
     // Kind's storage cannot expand volumes, but the StatefulSet is replaced each time.
@@ -124,9 +192,20 @@ async fn one_value_takes_the_cluster_to_five_brokers_and_back_while_operator_and
     reports(release, "volumes", "Ready").await;
     reports(release, "readyBrokers", "3").await;
     release.upgrade(&["--set", "broker.managed=false"]).await;
-    assert_eq!(pods(release, &three).await, before, "the first three brokers were replaced");
+    assert_eq!(
+        pods(release, &three).await,
+        before,
+        "the first three brokers were replaced"
+    );
     load.progress(100).await;
-    judge(load, &topic, &three, "3 to 5 to 3 managed brokers", PAUSE_MAX).await;
+    judge(
+        load,
+        &topic,
+        &three,
+        "3 to 5 to 3 managed brokers",
+        PAUSE_MAX,
+    )
+    .await;
     let seen = witness.testify().await;
     assert!(seen.lie < PAUSE_MAX, "Ready did not follow: {seen:?}");
 }

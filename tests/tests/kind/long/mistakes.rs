@@ -23,29 +23,56 @@ async fn an_empty_broker_rejoins_after_a_rollback_to_a_single_founder() {
     let mut shared = crate::RELEASE.lock().await;
     *shared = None;
     forget(NAMESPACE).await;
-    let release = Release::install(NAMESPACE, &["--set", "broker.managed=true,broker.replicaCount=1"]).await;
+    let release = Release::install(
+        NAMESPACE,
+        &["--set", "broker.managed=true,broker.replicaCount=1"],
+    )
+    .await;
     let namespace = &release.namespace;
     set(&release, "broker.replicaCount=3").await;
     reports(&release, "readyBrokers", "3").await;
-    namespace.rolled_out("deployment/pubsub-discovery", ROLL_DEADLINE).await;
+    namespace
+        .rolled_out("deployment/pubsub-discovery", ROLL_DEADLINE)
+        .await;
     delete_first_pod(&release).await;
-    let all_vote = |listed: &[Value]| listed.iter().filter(|broker| broker["voter"] == true).count() == 3;
+    let all_vote = |listed: &[Value]| {
+        listed
+            .iter()
+            .filter(|broker| broker["voter"] == true)
+            .count()
+            == 3
+    };
     brokers(&release, "all three brokers vote", all_vote).await;
     let topic = Topic::create(&release, 1, "kept", "replication_factor=3").await;
     topic.wait_isr(1, &ALL).await;
     topic.publish(1, "kept").await;
     let others = crate::pods(&release, &[2, 3]).await;
 
-    Call::of("helm", ["rollback", "pubsub", "1", "-n", NAMESPACE]).run().await.unwrap();
-    namespace.rolled_out("deployment/pubsub-discovery", ROLL_DEADLINE).await;
+    Call::of("helm", ["rollback", "pubsub", "1", "-n", NAMESPACE])
+        .run()
+        .await
+        .unwrap();
+    namespace
+        .rolled_out("deployment/pubsub-discovery", ROLL_DEADLINE)
+        .await;
     namespace.remove("pvc/data-pubsub-broker-0").await;
     delete_first_pod(&release).await;
     topic.wait_isr(1, &ALL).await;
 
     // The status is cleared so that the next one is known to come from the restarted operator.
-    let operator = namespace.call(["delete", "pod", "-l", "app.kubernetes.io/component=operator"]);
+    let operator = namespace.call([
+        "delete",
+        "pod",
+        "-l",
+        "app.kubernetes.io/component=operator",
+    ]);
     operator.within(ROLL_DEADLINE).run().await.unwrap();
-    let clear = ["patch", "configmap/pubsub-broker-status", "-p", r#"{"data":{"brokers":null}}"#];
+    let clear = [
+        "patch",
+        "configmap/pubsub-broker-status",
+        "-p",
+        r#"{"data":{"brokers":null}}"#,
+    ];
     namespace.call(clear).run().await.unwrap();
     reports(&release, "brokers", "VoterCannotLeave").await;
     assert_eq!(crate::pods(&release, &[2, 3]).await, others);
@@ -60,9 +87,16 @@ async fn records_outlive_the_topic_crd() {
     let (name, topic) = topic(release, "undefined").await;
     topic.publish(1, "kept").await;
 
-    kubectl(["delete", CRD]).within(ROLL_DEADLINE).run().await.unwrap();
+    kubectl(["delete", CRD])
+        .within(ROLL_DEADLINE)
+        .run()
+        .await
+        .unwrap();
     release.upgrade(&[]).await;
-    release.namespace.wait(CRD, "condition=Established", ROLL_DEADLINE).await;
+    release
+        .namespace
+        .wait(CRD, "condition=Established", ROLL_DEADLINE)
+        .await;
     TopicObject::ready(&release.namespace, &name, &json!({})).await;
 
     assert_eq!(topic.equal_log(&ALL).await.len(), 1);
@@ -94,8 +128,16 @@ async fn apply_only(release: &Release, topic: &str) {
         "--prune-allowlist=pubsub.dev/v1alpha1/Topic",
         "--selector=app.kubernetes.io/component=topic",
     ];
-    release.namespace.call(apply).with_input(rendered).run().await.unwrap();
-    TopicObject::named(&release.namespace, topic).wait_ready().await;
+    release
+        .namespace
+        .call(apply)
+        .with_input(rendered)
+        .run()
+        .await
+        .unwrap();
+    TopicObject::named(&release.namespace, topic)
+        .wait_ready()
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -109,7 +151,10 @@ async fn records_outlive_a_topic_that_kubectl_prunes() {
     topic.publish(1, "kept").await;
 
     apply_only(release, &unique("listed")).await;
-    release.namespace.wait_gone(&format!("topic.pubsub.dev/{name}"), ROLL_DEADLINE).await;
+    release
+        .namespace
+        .wait_gone(&format!("topic.pubsub.dev/{name}"), ROLL_DEADLINE)
+        .await;
 
     assert_eq!(topic.equal_log(&ALL).await.len(), 1);
 }

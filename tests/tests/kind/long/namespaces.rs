@@ -11,8 +11,13 @@ use serde_json::json;
 use std::sync::Arc;
 
 async fn records(release: &Arc<Release>, topic: &str) -> usize {
-    let read = Http::new().get(&Topic::named(release, topic).url(1, "records?from=earliest")).await;
-    read.unwrap().expect(200)["records"].as_array().unwrap().len()
+    let read = Http::new()
+        .get(&Topic::named(release, topic).url(1, "records?from=earliest"))
+        .await;
+    read.unwrap().expect(200)["records"]
+        .as_array()
+        .unwrap()
+        .len()
 }
 
 async fn delete(namespace: &Namespace, name: &str) {
@@ -25,13 +30,28 @@ async fn delete(namespace: &Namespace, name: &str) {
 #[ignore = "needs a kind cluster: make kind-test"]
 async fn records_pass_to_another_namespace_only_with_consent() {
     let _held = release().await;
-    let (one, other) = tokio::join!(Namespace::fresh("pubsub-team-a"), Namespace::fresh("pubsub-team-b"));
-    let settings = format!("crds.install=false,operator.watch={{{},{}}}", one.name, other.name);
+    let (one, other) = tokio::join!(
+        Namespace::fresh("pubsub-team-a"),
+        Namespace::fresh("pubsub-team-b")
+    );
+    let settings = format!(
+        "crds.install=false,operator.watch={{{},{}}}",
+        one.name, other.name
+    );
     let release = Release::install(OTHER_NAMESPACE, &["--set", &settings]).await;
     TopicObject::ready(&one, "jobs", &json!({})).await;
-    TopicObject::ready(&one, "gift", &json!({"deletionPolicy": "Retain", "transferTo": other.name})).await;
+    TopicObject::ready(
+        &one,
+        "gift",
+        &json!({"deletionPolicy": "Retain", "transferTo": other.name}),
+    )
+    .await;
     for name in ["jobs.dead", "unmanaged"] {
-        Http::new().post(&format!("{}/admin/topics?name={name}", release.url(1))).await.unwrap().expect(200);
+        Http::new()
+            .post(&format!("{}/admin/topics?name={name}", release.url(1)))
+            .await
+            .unwrap()
+            .expect(200);
     }
     let wanted = [
         ("jobs.dead", "NameConflict"),
@@ -41,12 +61,21 @@ async fn records_pass_to_another_namespace_only_with_consent() {
     ];
     for (name, reason) in wanted {
         Topic::named(&release, name).publish(1, "private").await;
-        other.apply(&object(name, &json!({"adoptionPolicy": "Adopt"}))).await.unwrap();
-        TopicObject::named(&other, name).wait_condition("Accepted", "False", reason).await;
+        other
+            .apply(&object(name, &json!({"adoptionPolicy": "Adopt"})))
+            .await
+            .unwrap();
+        TopicObject::named(&other, name)
+            .wait_condition("Accepted", "False", reason)
+            .await;
     }
     for name in ["jobs.dead", "unmanaged"] {
         delete(&other, name).await;
-        assert_eq!(records(&release, name).await, 1, "{name} was deleted by a namespace that never owned it");
+        assert_eq!(
+            records(&release, name).await,
+            1,
+            "{name} was deleted by a namespace that never owned it"
+        );
     }
 
     TopicObject::ready(&one, "jobs.dead", &json!({})).await;
@@ -59,5 +88,9 @@ async fn records_pass_to_another_namespace_only_with_consent() {
     }
     release.uninstall().await;
     let end = 2 * NAMESPACE_END_MAX;
-    tokio::join!(release.namespace.delete(end), one.delete(end), other.delete(end));
+    tokio::join!(
+        release.namespace.delete(end),
+        one.delete(end),
+        other.delete(end)
+    );
 }

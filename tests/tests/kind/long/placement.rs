@@ -16,14 +16,29 @@ use std::time::Duration;
 const BROKERS_ONLY: [&str; 2] = ["--set", "crds.install=false,operator.enabled=false"];
 
 async fn workers() -> Vec<Value> {
-    let listed = kubectl(["get", "nodes", "-l", "!node-role.kubernetes.io/control-plane", "-o", "json"]);
-    listed.json().await.unwrap()["items"].as_array().unwrap().clone()
+    let listed = kubectl([
+        "get",
+        "nodes",
+        "-l",
+        "!node-role.kubernetes.io/control-plane",
+        "-o",
+        "json",
+    ]);
+    listed.json().await.unwrap()["items"]
+        .as_array()
+        .unwrap()
+        .clone()
 }
 
 /// Reserves 30 % of a node's CPU and memory with a pod that never starts, because its image does not exist.
 async fn reserve(namespace: &Namespace, node: &Value) {
     let amount = |name: &str, unit: &str| -> u64 {
-        node["status"]["capacity"][name].as_str().unwrap().trim_end_matches(unit).parse().unwrap()
+        node["status"]["capacity"][name]
+            .as_str()
+            .unwrap()
+            .trim_end_matches(unit)
+            .parse()
+            .unwrap()
     };
     let requests = json!({
         "cpu": format!("{}m", amount("cpu", "") * 300),
@@ -38,7 +53,8 @@ async fn reserve(namespace: &Namespace, node: &Value) {
         "name": "placeholder", "image": "placeholder", "imagePullPolicy": "Never",
         "resources": {"requests": requests}, "securityContext": restricted,
     });
-    let spec = json!({"nodeName": name, "terminationGracePeriodSeconds": 0, "containers": [container]});
+    let spec =
+        json!({"nodeName": name, "terminationGracePeriodSeconds": 0, "containers": [container]});
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec});
     namespace.apply(&pod).await.unwrap();
 }
@@ -54,7 +70,10 @@ async fn brokers_land_on_different_nodes_though_two_nodes_are_partly_reserved() 
     let _held = release().await;
     let neighbours = Namespace::fresh("pubsub-neighbours").await;
     for node in &workers().await[1..] {
-        assert!(node["metadata"]["labels"]["topology.kubernetes.io/zone"].is_null(), "{node}");
+        assert!(
+            node["metadata"]["labels"]["topology.kubernetes.io/zone"].is_null(),
+            "{node}"
+        );
         reserve(&neighbours, node).await;
     }
     let release = Release::install(OTHER_NAMESPACE, &BROKERS_ONLY).await;
@@ -70,32 +89,60 @@ async fn brokers_land_on_different_nodes_though_two_nodes_are_partly_reserved() 
 #[ignore = "needs a kind cluster: make kind-test"]
 async fn brokers_read_their_zone_from_the_node_where_pods_are_not_told() {
     let _held = release().await;
-    let label = async |change: &str| kubectl(["label", "nodes", "--all", "--overwrite", change]).run().await;
+    let label = async |change: &str| {
+        kubectl(["label", "nodes", "--all", "--overwrite", change])
+            .run()
+            .await
+    };
     label("topology.kubernetes.io/zone=north").await.unwrap();
     // An empty variable is what Kubernetes before 1.35 supplies.
-    let values =
-        ["--set-json", r#"broker.zoneFromNode=true,broker.extraEnv=[{"name":"PUBSUB_ZONE","value":""}]"#];
+    let values = [
+        "--set-json",
+        r#"broker.zoneFromNode=true,broker.extraEnv=[{"name":"PUBSUB_ZONE","value":""}]"#,
+    ];
     let release = Release::install(OTHER_NAMESPACE, &[BROKERS_ONLY, values].concat()).await;
-    let brokers = Http::new().get(&format!("{}/admin/brokers", release.url(1))).await;
+    let brokers = Http::new()
+        .get(&format!("{}/admin/brokers", release.url(1)))
+        .await;
     label("topology.kubernetes.io/zone-").await.unwrap();
     remove(&release).await;
     let brokers = brokers.unwrap().expect(200)["brokers"].take();
-    assert_eq!([0, 1, 2].map(|at| brokers[at]["zone"].as_str()), [Some("north"); 3], "{brokers}");
+    assert_eq!(
+        [0, 1, 2].map(|at| brokers[at]["zone"].as_str()),
+        [Some("north"); 3],
+        "{brokers}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a kind cluster: make kind-test"]
 async fn brokers_that_must_share_a_node_start_and_warn() {
     let _held = release().await;
-    let node = workers().await[0]["metadata"]["name"].as_str().unwrap().to_owned();
-    let pinned = format!("broker.nodeSelector={}", json!({"kubernetes.io/hostname": node}));
-    let release = Release::install(OTHER_NAMESPACE, &[BROKERS_ONLY, ["--set-json", &pinned]].concat()).await;
+    let node = workers().await[0]["metadata"]["name"]
+        .as_str()
+        .unwrap()
+        .to_owned();
+    let pinned = format!(
+        "broker.nodeSelector={}",
+        json!({"kubernetes.io/hostname": node})
+    );
+    let release = Release::install(
+        OTHER_NAMESPACE,
+        &[BROKERS_ONLY, ["--set-json", &pinned]].concat(),
+    )
+    .await;
     let warning = format!("voters 1, 2, 3 share node {node},");
-    eventually("health names the node", Duration::from_secs(30), async || {
-        let health = Http::new().get(&format!("{}/healthz/cluster", release.url(1))).await?;
-        ensure!(health.text().contains(&warning), "{health}");
-        Ok(())
-    })
+    eventually(
+        "health names the node",
+        Duration::from_secs(30),
+        async || {
+            let health = Http::new()
+                .get(&format!("{}/healthz/cluster", release.url(1)))
+                .await?;
+            ensure!(health.text().contains(&warning), "{health}");
+            Ok(())
+        },
+    )
     .await;
     remove(&release).await;
 }

@@ -18,8 +18,11 @@ const SETTINGS: &str = "crds.install=false,metrics.serviceMonitor.enabled=true,m
                         metrics.prometheusRule.enabled=true";
 const DEADLINE: Duration = Duration::from_secs(120);
 /// These have series only after a fault, or during a Kafka transaction.
-const ABSENT_HERE: &[&str] =
-    &["pubsub_alarms_total", "pubsub_operator_errors_total", "pubsub_last_stable_offset"];
+const ABSENT_HERE: &[&str] = &[
+    "pubsub_alarms_total",
+    "pubsub_operator_errors_total",
+    "pubsub_last_stable_offset",
+];
 
 /// Kind's volumes are on this machine's disk, so this alert may be right.
 const MACHINE_ALERT: &str = "PubsubVolumeNearlyFull";
@@ -29,8 +32,7 @@ async fn define_resources() {
     for kind in ["ServiceMonitor", "PrometheusRule"] {
         let plural = format!("{}s", kind.to_lowercase());
         let name = format!("{plural}.monitoring.coreos.com");
-        let schema =
-            json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+        let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
         let definition = json!({
             "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": name},
             "spec": {
@@ -38,22 +40,43 @@ async fn define_resources() {
                 "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}],
             },
         });
-        kubectl(["apply", "-f", "-"]).with_input(definition.to_string()).run().await.unwrap();
-        Namespace::named("default").wait(&format!("crd/{name}"), "condition=Established", DEADLINE).await;
+        kubectl(["apply", "-f", "-"])
+            .with_input(definition.to_string())
+            .run()
+            .await
+            .unwrap();
+        Namespace::named("default")
+            .wait(&format!("crd/{name}"), "condition=Established", DEADLINE)
+            .await;
     }
 }
 
 /// Translates a ServiceMonitor into a scrape job with the Prometheus Operator's default target labels.
 fn scrape_job(monitor: &Value) -> Value {
     let (spec, endpoint) = (&monitor["spec"], &monitor["spec"]["endpoints"][0]);
-    let fields = |object: &Value| object.as_object().unwrap().keys().cloned().collect::<BTreeSet<_>>();
+    let fields = |object: &Value| {
+        object
+            .as_object()
+            .unwrap()
+            .keys()
+            .cloned()
+            .collect::<BTreeSet<_>>()
+    };
     let translated = |names: [&str; 3]| BTreeSet::from(names.map(str::to_owned));
-    assert_eq!(fields(spec), translated(["endpoints", "namespaceSelector", "selector"]));
+    assert_eq!(
+        fields(spec),
+        translated(["endpoints", "namespaceSelector", "selector"])
+    );
     assert_eq!(fields(endpoint), translated(["interval", "path", "port"]));
     let keep = |source: &str, value: &Value| json!({"action": "keep", "source_labels": [format!("__meta_kubernetes_{source}")], "regex": value});
     let selector = spec["selector"]["matchLabels"].as_object().unwrap().iter();
     let mut relabelings: Vec<Value> = selector
-        .map(|(name, value)| keep(&format!("service_label_{}", name.replace(['.', '/', '-'], "_")), value))
+        .map(|(name, value)| {
+            keep(
+                &format!("service_label_{}", name.replace(['.', '/', '-'], "_")),
+                value,
+            )
+        })
         .collect();
     relabelings.push(keep("endpoint_port_name", &endpoint["port"]));
     for (source, target) in [
@@ -77,20 +100,31 @@ fn scrape_job(monitor: &Value) -> Value {
 /// Starts Prometheus beside the release, and returns the URL of its API.
 async fn start_prometheus(release: &Release, rules: &Value) -> String {
     let namespace = &release.namespace;
-    let jobs: Value = namespace.list("servicemonitors", "").await.unwrap().iter().map(scrape_job).collect();
+    let jobs: Value = namespace
+        .list("servicemonitors", "")
+        .await
+        .unwrap()
+        .iter()
+        .map(scrape_job)
+        .collect();
     let config = json!({"global": {"evaluation_interval": "2s"}, "rule_files": ["rules.json"], "scrape_configs": jobs});
-    let arguments = ["--config.file=/config/prometheus.json", "--storage.tsdb.path=/data"];
+    let arguments = [
+        "--config.file=/config/prometheus.json",
+        "--storage.tsdb.path=/data",
+    ];
     let mut pod = job::pod("prometheus", "/bin/prometheus", &arguments, &[]);
     pod["metadata"]["labels"] = json!({"app": "prometheus"});
     let spec = &mut pod["spec"];
     spec["serviceAccountName"] = "prometheus".into();
     spec["securityContext"]["runAsUser"] = 1_000.into();
-    spec["volumes"] =
-        json!([{"name": "config", "configMap": {"name": "prometheus"}}, {"name": "data", "emptyDir": {}}]);
+    spec["volumes"] = json!([{"name": "config", "configMap": {"name": "prometheus"}}, {"name": "data", "emptyDir": {}}]);
     spec["containers"][0]["image"] = IMAGE.into();
     spec["containers"][0]["volumeMounts"] =
         json!([{"name": "config", "mountPath": "/config"}, {"name": "data", "mountPath": "/data"}]);
-    let (metadata, rbac) = (json!({"name": "prometheus"}), "rbac.authorization.k8s.io/v1");
+    let (metadata, rbac) = (
+        json!({"name": "prometheus"}),
+        "rbac.authorization.k8s.io/v1",
+    );
     let items = json!([
         {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": metadata},
         {"apiVersion": rbac, "kind": "Role", "metadata": metadata,
@@ -104,9 +138,16 @@ async fn start_prometheus(release: &Release, rules: &Value) -> String {
          "spec": {"type": "NodePort", "selector": {"app": "prometheus"}, "ports": [{"port": 9090}]}},
         pod,
     ]);
-    namespace.apply(&json!({"apiVersion": "v1", "kind": "List", "items": items})).await.unwrap();
+    namespace
+        .apply(&json!({"apiVersion": "v1", "kind": "List", "items": items}))
+        .await
+        .unwrap();
     let service = namespace.get("service/prometheus").await.unwrap();
-    format!("http://{}:{}/api/v1", release.host(), service["spec"]["ports"][0]["nodePort"])
+    format!(
+        "http://{}:{}/api/v1",
+        release.host(),
+        service["spec"]["ports"][0]["nodePort"]
+    )
 }
 
 async fn ask(api: &str, path: &str, parameters: &[(&str, &str)]) -> anyhow::Result<Value> {
@@ -117,51 +158,94 @@ async fn ask(api: &str, path: &str, parameters: &[(&str, &str)]) -> anyhow::Resu
 }
 
 async fn query(api: &str, expression: &str) -> anyhow::Result<Vec<Value>> {
-    Ok(ask(api, "query", &[("query", expression)]).await?["result"].as_array().cloned().unwrap_or_default())
+    Ok(ask(api, "query", &[("query", expression)]).await?["result"]
+        .as_array()
+        .cloned()
+        .unwrap_or_default())
 }
 
 /// Gives series to the metrics of topics, groups, queues and tenants.
 async fn use_cluster(release: &Arc<Release>) {
     let (_, topic) = topic(release, "scraped").await;
     topic.publish_many(1, [json!(1), json!(2)]).await;
-    topic.subscribe(1, "readers", "reader").await.unwrap().expect(200);
-    topic.commit(1, "readers", "reader", 0).await.unwrap().expect(200);
-    let (url, queue) = (format!("{}/groups/workers", release.url(1)), json!({"topic": topic.name}));
-    Http::new().send("PATCH", &url, Content::json(queue.to_string())).await.unwrap().expect(200);
-    let tenant =
-        json!({"quotas": {"stored_bytes": 1 << 30, "partitions": 10, "publish_bytes_per_second": 1 << 20}});
+    topic
+        .subscribe(1, "readers", "reader")
+        .await
+        .unwrap()
+        .expect(200);
+    topic
+        .commit(1, "readers", "reader", 0)
+        .await
+        .unwrap()
+        .expect(200);
+    let (url, queue) = (
+        format!("{}/groups/workers", release.url(1)),
+        json!({"topic": topic.name}),
+    );
+    Http::new()
+        .send("PATCH", &url, Content::json(queue.to_string()))
+        .await
+        .unwrap()
+        .expect(200);
+    let tenant = json!({"quotas": {"stored_bytes": 1 << 30, "partitions": 10, "publish_bytes_per_second": 1 << 20}});
     let url = format!("{}/admin/tenants/shop", release.url(1));
-    let response = Http::new().send("PUT", &url, Content::json(tenant.to_string())).await.unwrap();
+    let response = Http::new()
+        .send("PUT", &url, Content::json(tenant.to_string()))
+        .await
+        .unwrap();
     assert!(response.status < 300, "{response}");
     let anonymous = Content::default().with("authorization", "");
     let url = format!("{}/metrics", release.url(1));
-    Http::new().send("GET", &url, anonymous).await.unwrap().expect_problem(401, "UNAUTHENTICATED");
+    Http::new()
+        .send("GET", &url, anonymous)
+        .await
+        .unwrap()
+        .expect_problem(401, "UNAUTHENTICATED");
 }
 
 /// Returns the expressions of all alerts and panels, with the dashboard's variables set.
 fn expressions(rules: &Value) -> Vec<String> {
-    let dashboard = std::fs::read_to_string(checkout("charts/pubsub/dashboards/pubsub.json")).unwrap();
-    let dashboard = dashboard.replace("$namespace", OTHER_NAMESPACE).replace("$__rate_interval", "1m");
+    let dashboard =
+        std::fs::read_to_string(checkout("charts/pubsub/dashboards/pubsub.json")).unwrap();
+    let dashboard = dashboard
+        .replace("$namespace", OTHER_NAMESPACE)
+        .replace("$__rate_interval", "1m");
     let dashboard: Value = serde_json::from_str(&dashboard).unwrap();
     let panels = dashboard["panels"].as_array().unwrap().iter();
     let targets = panels.flat_map(|panel| panel["targets"].as_array().unwrap());
-    let all = rules["groups"][0]["rules"].as_array().unwrap().iter().chain(targets);
-    all.map(|item| item["expr"].as_str().unwrap().to_owned()).collect()
+    let all = rules["groups"][0]["rules"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .chain(targets);
+    all.map(|item| item["expr"].as_str().unwrap().to_owned())
+        .collect()
 }
 
 /// Returns an expression's selectors, changed to match a healthy cluster and to require the labels that it groups or joins by.
 fn selectors(expression: &str) -> Vec<String> {
-    let lists = [" by (", " on ("].into_iter().flat_map(|word| expression.split(word).skip(1));
+    let lists = [" by (", " on ("]
+        .into_iter()
+        .flat_map(|word| expression.split(word).skip(1));
     let labels = lists.flat_map(|rest| rest.split(')').next().unwrap().split(", "));
     let required: String = labels.map(|label| format!(r#"{label}!="", "#)).collect();
     let selector = |(start, _)| {
         let rest: &str = &expression[start..];
-        let (name, rest) =
-            rest.split_at(rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(rest.len()));
-        let matchers = rest.strip_prefix('{').map_or("", |rest| rest.split('}').next().unwrap());
-        (!ABSENT_HERE.contains(&name)).then(|| format!("{name}{{{required}{}}}", matchers.replace("!=", "=")))
+        let (name, rest) = rest.split_at(
+            rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_')
+                .unwrap_or(rest.len()),
+        );
+        let matchers = rest
+            .strip_prefix('{')
+            .map_or("", |rest| rest.split('}').next().unwrap());
+        (!ABSENT_HERE.contains(&name))
+            .then(|| format!("{name}{{{required}{}}}", matchers.replace("!=", "=")))
     };
-    expression.match_indices("pubsub_").chain(expression.match_indices("up{")).filter_map(selector).collect()
+    expression
+        .match_indices("pubsub_")
+        .chain(expression.match_indices("up{"))
+        .filter_map(selector)
+        .collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -173,19 +257,30 @@ async fn prometheus_finds_every_target_and_metric_and_raises_no_alert() {
         .run()
         .await
         .unwrap();
-    Call::of(&checkout("tests/kind/tool-image.sh"), [IMAGE, program.trim()])
-        .within(ROLL_DEADLINE)
-        .run()
-        .await
-        .unwrap();
+    Call::of(
+        &checkout("tests/kind/tool-image.sh"),
+        [IMAGE, program.trim()],
+    )
+    .within(ROLL_DEADLINE)
+    .run()
+    .await
+    .unwrap();
     define_resources().await;
     let release = Release::install(OTHER_NAMESPACE, &["--set", SETTINGS]).await;
-    let rules = release.namespace.get("prometheusrule/pubsub").await.unwrap()["spec"].take();
+    let rules = release
+        .namespace
+        .get("prometheusrule/pubsub")
+        .await
+        .unwrap()["spec"]
+        .take();
     let api = start_prometheus(&release, &rules).await;
     use_cluster(&release).await;
     eventually("all targets are up", DEADLINE, async || {
         let up = query(&api, "up").await?;
-        let mut jobs: Vec<_> = up.iter().filter_map(|series| series["metric"]["job"].as_str()).collect();
+        let mut jobs: Vec<_> = up
+            .iter()
+            .filter_map(|series| series["metric"]["job"].as_str())
+            .collect();
         jobs.sort_unstable();
         ensure!(
             jobs == [
@@ -202,8 +297,10 @@ async fn prometheus_finds_every_target_and_metric_and_raises_no_alert() {
     })
     .await;
     let expressions = expressions(&rules);
-    let selectors: BTreeSet<String> =
-        expressions.iter().flat_map(|expression| selectors(expression)).collect();
+    let selectors: BTreeSet<String> = expressions
+        .iter()
+        .flat_map(|expression| selectors(expression))
+        .collect();
     assert!(selectors.len() > 40, "{selectors:?}");
     eventually("every selector has series", DEADLINE, async || {
         let mut missing = Vec::new();
@@ -220,20 +317,34 @@ async fn prometheus_finds_every_target_and_metric_and_raises_no_alert() {
         query(&api, expression).await.unwrap();
     }
     // Before the first scrape, alerts about absent series are pending.
-    eventually("every rule is evaluated, and none is pending", DEADLINE, async || {
-        let loaded = ask(&api, "rules", &[]).await?;
-        let loaded = loaded["groups"][0]["rules"].as_array().unwrap();
-        ensure!(loaded.len() == rules["groups"][0]["rules"].as_array().unwrap().len());
-        let is_raised = |rule: &Value| rule["state"] != "inactive" && rule["name"] != MACHINE_ALERT;
-        let active: Vec<_> = loaded.iter().filter(|rule| rule["health"] != "ok" || is_raised(rule)).collect();
-        ensure!(active.is_empty(), "{active:?}");
-        Ok(())
-    })
+    eventually(
+        "every rule is evaluated, and none is pending",
+        DEADLINE,
+        async || {
+            let loaded = ask(&api, "rules", &[]).await?;
+            let loaded = loaded["groups"][0]["rules"].as_array().unwrap();
+            ensure!(loaded.len() == rules["groups"][0]["rules"].as_array().unwrap().len());
+            let is_raised =
+                |rule: &Value| rule["state"] != "inactive" && rule["name"] != MACHINE_ALERT;
+            let active: Vec<_> = loaded
+                .iter()
+                .filter(|rule| rule["health"] != "ok" || is_raised(rule))
+                .collect();
+            ensure!(active.is_empty(), "{active:?}");
+            Ok(())
+        },
+    )
     .await;
-    let fired =
-        format!(r#"count_over_time(ALERTS{{alertstate="firing", alertname!="{MACHINE_ALERT}"}}[1h])"#);
+    let fired = format!(
+        r#"count_over_time(ALERTS{{alertstate="firing", alertname!="{MACHINE_ALERT}"}}[1h])"#
+    );
     assert_eq!(query(&api, &fired).await.unwrap(), [Value::Null; 0]);
-    release.namespace.call(["delete", "topics.pubsub.dev", "--all"]).run().await.unwrap();
+    release
+        .namespace
+        .call(["delete", "topics.pubsub.dev", "--all"])
+        .run()
+        .await
+        .unwrap();
     release.uninstall().await;
     release.namespace.delete(2 * NAMESPACE_END_MAX).await;
 }

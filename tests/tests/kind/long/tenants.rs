@@ -27,46 +27,103 @@ struct Team {
 impl Team {
     async fn new(name: &str, prefix: &str) -> Self {
         let namespace = Namespace::fresh(name).await;
-        let bind = ["create", "rolebinding", "team", "--clusterrole=edit", "--user", name];
+        let bind = [
+            "create",
+            "rolebinding",
+            "team",
+            "--clusterrole=edit",
+            "--user",
+            name,
+        ];
         namespace.call(bind).run().await.unwrap();
-        kubectl(["delete", "tenant", name, "--ignore-not-found"]).run().await.unwrap();
-        let tenant = object("Tenant", name, &json!({"prefix": prefix, "quotas": {"partitions": 8}}));
-        kubectl(["apply", "-f", "-"]).with_input(tenant).run().await.unwrap();
-        namespace.wait(&format!("tenant/{name}"), "condition=Ready", OPERATOR_DEADLINE).await;
-        let token = namespace.call(["--as", name, "create", "token", "default"]).run().await.unwrap();
-        Self { namespace, token: token.trim().to_owned() }
+        kubectl(["delete", "tenant", name, "--ignore-not-found"])
+            .run()
+            .await
+            .unwrap();
+        let tenant = object(
+            "Tenant",
+            name,
+            &json!({"prefix": prefix, "quotas": {"partitions": 8}}),
+        );
+        kubectl(["apply", "-f", "-"])
+            .with_input(tenant)
+            .run()
+            .await
+            .unwrap();
+        namespace
+            .wait(
+                &format!("tenant/{name}"),
+                "condition=Ready",
+                OPERATOR_DEADLINE,
+            )
+            .await;
+        let token = namespace
+            .call(["--as", name, "create", "token", "default"])
+            .run()
+            .await
+            .unwrap();
+        Self {
+            namespace,
+            token: token.trim().to_owned(),
+        }
     }
 
     async fn kubectl(&self, arguments: &[&str], input: &str) -> anyhow::Result<String> {
         let user = ["--as", self.namespace.name.as_str()];
-        self.namespace.call(user.into_iter().chain(arguments.iter().copied())).with_input(input).run().await
+        self.namespace
+            .call(user.into_iter().chain(arguments.iter().copied()))
+            .with_input(input)
+            .run()
+            .await
     }
 
     /// Applies an object, waits until `Ready` has a reason, and returns the status.
     async fn apply(&self, kind: &str, name: &str, spec: Value, reason: &str) -> Value {
-        self.kubectl(&["apply", "-f", "-"], &object(kind, name, &spec)).await.unwrap();
+        self.kubectl(&["apply", "-f", "-"], &object(kind, name, &spec))
+            .await
+            .unwrap();
         self.until(&format!("{kind}/{name}"), reason).await
     }
 
     async fn until(&self, object: &str, reason: &str) -> Value {
-        eventually(&format!("{object} is {reason}"), OPERATOR_DEADLINE, async || {
-            let found: Value =
-                serde_json::from_str(&self.kubectl(&["get", object, "-o", "json"], "").await?)?;
-            let mut conditions = found["status"]["conditions"].as_array().into_iter().flatten();
-            ensure!(
-                conditions.any(|one| one["type"] == "Ready" && one["reason"] == reason),
-                "{}",
-                found["status"]
-            );
-            Ok(found["status"].clone())
-        })
+        eventually(
+            &format!("{object} is {reason}"),
+            OPERATOR_DEADLINE,
+            async || {
+                let found: Value =
+                    serde_json::from_str(&self.kubectl(&["get", object, "-o", "json"], "").await?)?;
+                let mut conditions = found["status"]["conditions"]
+                    .as_array()
+                    .into_iter()
+                    .flatten();
+                ensure!(
+                    conditions.any(|one| one["type"] == "Ready" && one["reason"] == reason),
+                    "{}",
+                    found["status"]
+                );
+                Ok(found["status"].clone())
+            },
+        )
         .await
     }
 
-    async fn ask(&self, release: &Release, method: &str, path: &str, body: &Value) -> anyhow::Result<u16> {
-        let content = if body.is_null() { Content::default() } else { Content::json(body.to_string()) };
+    async fn ask(
+        &self,
+        release: &Release,
+        method: &str,
+        path: &str,
+        body: &Value,
+    ) -> anyhow::Result<u16> {
+        let content = if body.is_null() {
+            Content::default()
+        } else {
+            Content::json(body.to_string())
+        };
         let content = content.with("Authorization", &format!("Bearer {}", self.token));
-        Ok(Http::new().send(method, &format!("{}{path}", release.url(1)), content).await?.status)
+        Ok(Http::new()
+            .send(method, &format!("{}{path}", release.url(1)), content)
+            .await?
+            .status)
     }
 
     /// Waits until the team's pods get this status when they read a topic.
@@ -88,20 +145,46 @@ impl Team {
 async fn cannot_reach(release: &Release, team: &Team, other: &Team, topic: &str) {
     team.reads(release, topic, 403).await;
     let path = format!("/admin/topics/{topic}?take_ownership=true");
-    assert_eq!(team.ask(release, "PATCH", &path, &json!({"owner": null})).await.unwrap(), 403);
     assert_eq!(
-        team.ask(release, "DELETE", &format!("/admin/topics/{topic}"), &Value::Null).await.unwrap(),
+        team.ask(release, "PATCH", &path, &json!({"owner": null}))
+            .await
+            .unwrap(),
         403
     );
-    let status =
-        team.apply("Topic", "thief", json!({"topicName": topic, "adoptionPolicy": "Adopt"}), "Ready").await;
+    assert_eq!(
+        team.ask(
+            release,
+            "DELETE",
+            &format!("/admin/topics/{topic}"),
+            &Value::Null
+        )
+        .await
+        .unwrap(),
+        403
+    );
+    let status = team
+        .apply(
+            "Topic",
+            "thief",
+            json!({"topicName": topic, "adoptionPolicy": "Adopt"}),
+            "Ready",
+        )
+        .await;
     assert_ne!(status["topicName"], topic);
     let own = format!("{}/*", team.namespace.name);
-    let everything = json!({"serviceAccounts": [own], "topics": ["*", topic], "allow": ["read", "manage"]});
+    let everything =
+        json!({"serviceAccounts": [own], "topics": ["*", topic], "allow": ["read", "manage"]});
     team.apply("Grant", "thief", everything, "InForce").await;
     let forged = json!({"status": {"topicName": topic}}).to_string();
     for refused in [
-        &["patch", "pst/thief", "--subresource=status", "--type=merge", "-p", &forged][..],
+        &[
+            "patch",
+            "pst/thief",
+            "--subresource=status",
+            "--type=merge",
+            "-p",
+            &forged,
+        ][..],
         &["-n", &other.namespace.name, "delete", "pst/orders"],
         &["delete", "tenant", &other.namespace.name],
     ] {
@@ -117,16 +200,34 @@ async fn cannot_reach(release: &Release, team: &Team, other: &Team, topic: &str)
 #[ignore = "needs a kind cluster: make kind-test"]
 async fn two_teams_with_edit_share_one_topic_and_nothing_else() {
     let _held = release().await;
-    let release =
-        Release::install(OTHER_NAMESPACE, &["--set", "crds.install=false,tenancy.enabled=true"]).await;
-    let (a, b) = tokio::join!(Team::new("pubsub-team-a", "a."), Team::new("pubsub-team-b", "b."));
+    let release = Release::install(
+        OTHER_NAMESPACE,
+        &["--set", "crds.install=false,tenancy.enabled=true"],
+    )
+    .await;
+    let (a, b) = tokio::join!(
+        Team::new("pubsub-team-a", "a."),
+        Team::new("pubsub-team-b", "b.")
+    );
     let replicated = || json!({"replicationFactor": 3, "minInSyncReplicas": 2});
-    for (team, name, full) in [(&a, "orders", "a.orders"), (&b, "orders", "b.orders"), (&a, "news", "a.news")]
-    {
-        assert_eq!(team.apply("Topic", name, replicated(), "Ready").await["topicName"], full);
+    for (team, name, full) in [
+        (&a, "orders", "a.orders"),
+        (&b, "orders", "b.orders"),
+        (&a, "news", "a.news"),
+    ] {
+        assert_eq!(
+            team.apply("Topic", name, replicated(), "Ready").await["topicName"],
+            full
+        );
         team.reads(&release, full, 200).await;
-        let published =
-            team.ask(&release, "POST", &format!("/topics/{full}/publish"), &json!({"value": 1})).await;
+        let published = team
+            .ask(
+                &release,
+                "POST",
+                &format!("/topics/{full}/publish"),
+                &json!({"value": 1}),
+            )
+            .await;
         assert_eq!(published.unwrap(), 200);
     }
     a.apply("Topic", "steady", replicated(), "Ready").await;
@@ -134,7 +235,10 @@ async fn two_teams_with_edit_share_one_topic_and_nothing_else() {
     steady.wait_isr(1, &release.ids()).await;
     let load = Load::start(&release, &steady, 1, 1);
     load.progress(50).await;
-    assert_eq!(a.until("tenantusage/pubsub-team-a", "InForce").await["quotas"]["partitions"], 8);
+    assert_eq!(
+        a.until("tenantusage/pubsub-team-a", "InForce").await["quotas"]["partitions"],
+        8
+    );
 
     b.apply(
         "Subscription",
@@ -143,29 +247,52 @@ async fn two_teams_with_edit_share_one_topic_and_nothing_else() {
         "NotGranted",
     )
     .await;
-    let share = json!({"serviceAccounts": ["pubsub-team-b/*"], "topics": ["news"], "allow": ["read"]});
+    let share =
+        json!({"serviceAccounts": ["pubsub-team-b/*"], "topics": ["news"], "allow": ["read"]});
     a.apply("Grant", "share", share.clone(), "InForce").await;
     b.reads(&release, "a.news", 200).await;
     assert_eq!(b.until("pss/audit", "Ready").await["unfinished"], 1);
     let take = json!({"topic": "a.news", "group_id": "b.audit"});
     assert_eq!(b.ask(&release, "POST", "/take", &take).await.unwrap(), 200);
-    tokio::join!(cannot_reach(&release, &a, &b, "b.orders"), cannot_reach(&release, &b, &a, "a.orders"));
+    tokio::join!(
+        cannot_reach(&release, &a, &b, "b.orders"),
+        cannot_reach(&release, &b, &a, "a.orders")
+    );
     a.kubectl(&["delete", "grant/share"], "").await.unwrap();
     b.reads(&release, "a.news", 403).await;
     b.until("pss/audit", "NotGranted").await;
 
     b.namespace.delete(2 * NAMESPACE_END_MAX).await;
-    assert!(!release.has_topic("b.orders").await.unwrap() && release.has_topic("a.orders").await.unwrap());
+    assert!(
+        !release.has_topic("b.orders").await.unwrap()
+            && release.has_topic("a.orders").await.unwrap()
+    );
     release.upgrade(&[]).await;
     load.progress(50).await;
-    judge(load, &steady, &release.ids(), "a tenant's namespace is deleted", super::PAUSE_MAX).await;
+    judge(
+        load,
+        &steady,
+        &release.ids(),
+        "a tenant's namespace is deleted",
+        super::PAUSE_MAX,
+    )
+    .await;
     a.apply("Grant", "last", share, "InForce").await;
     release.uninstall().await;
     for object in ["grant/last", "tenantusage/pubsub-team-a"] {
-        assert_eq!(a.namespace.get(object).await.unwrap()["status"]["conditions"][0]["reason"], "NoOperator");
+        assert_eq!(
+            a.namespace.get(object).await.unwrap()["status"]["conditions"][0]["reason"],
+            "NoOperator"
+        );
     }
-    kubectl(["delete", "tenant", "pubsub-team-a", "pubsub-team-b"]).run().await.unwrap();
-    tokio::join!(release.namespace.delete(2 * NAMESPACE_END_MAX), a.namespace.delete(2 * NAMESPACE_END_MAX));
+    kubectl(["delete", "tenant", "pubsub-team-a", "pubsub-team-b"])
+        .run()
+        .await
+        .unwrap();
+    tokio::join!(
+        release.namespace.delete(2 * NAMESPACE_END_MAX),
+        a.namespace.delete(2 * NAMESPACE_END_MAX)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -176,22 +303,51 @@ async fn a_listed_namespace_can_be_deleted_and_the_release_upgraded_afterwards()
     let settings = format!("crds.install=false,operator.watch={{{}}}", team.name);
     let release = Release::install(OTHER_NAMESPACE, &["--set", &settings]).await;
     TopicObject::ready(&team, "orders", &json!({})).await;
-    let grant =
-        object("Grant", "g", &json!({"serviceAccounts": ["x/*"], "topics": ["*"], "allow": ["read"]}));
-    team.call(["apply", "-f", "-"]).with_input(grant).run().await.unwrap();
-    team.wait("grant/g", "jsonpath={.status.conditions[0].reason}=Ignored", OPERATOR_DEADLINE).await;
+    let grant = object(
+        "Grant",
+        "g",
+        &json!({"serviceAccounts": ["x/*"], "topics": ["*"], "allow": ["read"]}),
+    );
+    team.call(["apply", "-f", "-"])
+        .with_input(grant)
+        .run()
+        .await
+        .unwrap();
+    team.wait(
+        "grant/g",
+        "jsonpath={.status.conditions[0].reason}=Ignored",
+        OPERATOR_DEADLINE,
+    )
+    .await;
 
     let (unlisted, _) = crate::topic(&held.release, "unlisted").await;
-    let (unlisted, operator) =
-        (format!("pst/{unlisted}"), format!("system:serviceaccount:{OTHER_NAMESPACE}:pubsub-operator"));
-    let patch = ["--as", &operator, "patch", &unlisted, "--type=merge", "-p", r#"{"spec":{"paused":true}}"#];
+    let (unlisted, operator) = (
+        format!("pst/{unlisted}"),
+        format!("system:serviceaccount:{OTHER_NAMESPACE}:pubsub-operator"),
+    );
+    let patch = [
+        "--as",
+        &operator,
+        "patch",
+        &unlisted,
+        "--type=merge",
+        "-p",
+        r#"{"spec":{"paused":true}}"#,
+    ];
     let refused = held.release.namespace.call(patch).run().await.unwrap_err();
-    assert!(refused.to_string().contains("only in the namespaces of operator.watch"), "{refused}");
+    assert!(
+        refused
+            .to_string()
+            .contains("only in the namespaces of operator.watch"),
+        "{refused}"
+    );
 
     team.delete(2 * NAMESPACE_END_MAX).await;
     assert!(!release.has_topic("orders").await.unwrap());
     release.upgrade(&[]).await;
-    release.upgrade(&["--set", "operator.clusterRole=false"]).await;
+    release
+        .upgrade(&["--set", "operator.clusterRole=false"])
+        .await;
     release.uninstall().await;
     release.namespace.delete(2 * NAMESPACE_END_MAX).await;
 }

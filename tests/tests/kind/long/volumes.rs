@@ -12,12 +12,23 @@ use std::time::Instant;
 /// Runs the commands of "Replace a volume" for a broker. They end when its new pod is ready.
 async fn replace_volume(release: &Release, id: u32) {
     let page = std::fs::read_to_string(checkout("docs/operations/kubernetes.md")).unwrap();
-    let (_, section) = page.split_once("## Replace a volume").expect("the page has this section");
-    let (commands, _) = section.split_once("```sh\n").and_then(|(_, rest)| rest.split_once("```")).unwrap();
+    let (_, section) = page
+        .split_once("## Replace a volume")
+        .expect("the page has this section");
+    let (commands, _) = section
+        .split_once("```sh\n")
+        .and_then(|(_, rest)| rest.split_once("```"))
+        .unwrap();
     let commands = commands.replace("pubsub-broker-1", &release.pod(id));
-    let script =
-        format!("set -eu; kubectl() {{ command kubectl -n {} \"$@\"; }}\n{commands}", release.namespace.name);
-    Call::of("bash", ["-c", &script]).within(2 * ROLL_DEADLINE).run().await.unwrap();
+    let script = format!(
+        "set -eu; kubectl() {{ command kubectl -n {} \"$@\"; }}\n{commands}",
+        release.namespace.name
+    );
+    Call::of("bash", ["-c", &script])
+        .within(2 * ROLL_DEADLINE)
+        .run()
+        .await
+        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -33,11 +44,30 @@ async fn replacing_volumes_one_at_a_time_keeps_the_voting_majority() {
         let began = Instant::now();
         replace_volume(release, id).await;
         figure("a volume is replaced and its broker ready", began.elapsed());
-        let listed = Http::new().get(&format!("{}/admin/brokers", release.url(3))).await.unwrap().expect(200);
-        let voters = listed["brokers"].as_array().unwrap().iter().filter(|broker| broker["voter"] == true);
-        assert_eq!(voters.count(), 3, "broker {id} is ready without its vote: {listed}");
+        let listed = Http::new()
+            .get(&format!("{}/admin/brokers", release.url(3)))
+            .await
+            .unwrap()
+            .expect(200);
+        let voters = listed["brokers"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter(|broker| broker["voter"] == true);
+        assert_eq!(
+            voters.count(),
+            3,
+            "broker {id} is ready without its vote: {listed}"
+        );
     }
     release.controller().await;
     load.progress(100).await;
-    judge(load, &topic, &release.ids(), "two volumes replaced", PAUSE_MAX).await;
+    judge(
+        load,
+        &topic,
+        &release.ids(),
+        "two volumes replaced",
+        PAUSE_MAX,
+    )
+    .await;
 }

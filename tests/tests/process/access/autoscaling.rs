@@ -6,8 +6,8 @@ use serde::Deserialize;
 const SAMPLE: &str = include_str!("../../../../examples/keda/mailers.yaml");
 
 fn object(kind: &str) -> Value {
-    let mut all =
-        serde_yaml::Deserializer::from_str(SAMPLE).map(|document| Value::deserialize(document).unwrap());
+    let mut all = serde_yaml::Deserializer::from_str(SAMPLE)
+        .map(|document| Value::deserialize(document).unwrap());
     all.find(|object| object["kind"] == kind).unwrap()
 }
 
@@ -17,39 +17,76 @@ fn text(value: &Value) -> &str {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_keda_sample_is_active_exactly_while_there_is_work() {
-    let (scaled, authentication) = (object("ScaledObject")["spec"].clone(), object("TriggerAuthentication"));
+    let (scaled, authentication) = (
+        object("ScaledObject")["spec"].clone(),
+        object("TriggerAuthentication"),
+    );
     let (trigger, metadata) = (&scaled["triggers"][0], &scaled["triggers"][0]["metadata"]);
-    assert_eq!(scaled["scaleTargetRef"]["name"], object("Deployment")["metadata"]["name"]);
-    assert_eq!(trigger["authenticationRef"]["name"], authentication["metadata"]["name"]);
+    assert_eq!(
+        scaled["scaleTargetRef"]["name"],
+        object("Deployment")["metadata"]["name"]
+    );
+    assert_eq!(
+        trigger["authenticationRef"]["name"],
+        authentication["metadata"]["name"]
+    );
     let secret = &authentication["spec"]["secretTargetRef"][0];
     assert_eq!(
-        json!([scaled["minReplicaCount"], trigger["type"], metadata["authMode"], secret["parameter"]]),
+        json!([
+            scaled["minReplicaCount"],
+            trigger["type"],
+            metadata["authMode"],
+            secret["parameter"]
+        ]),
         json!([0, "metrics-api", "bearer", "token"])
     );
     let token_secret = object("Secret")["metadata"].clone();
-    assert_eq!((&secret["name"], text(&secret["key"])), (&token_secret["name"], "token"));
+    assert_eq!(
+        (&secret["name"], text(&secret["key"])),
+        (&token_secret["name"], "token")
+    );
     let grant = object("Grant")["spec"].clone();
     let owner = &token_secret["annotations"]["kubernetes.io/service-account.name"];
     assert_eq!(
         grant["serviceAccounts"],
-        json!([format!("{}/{}", text(&token_secret["namespace"]), text(owner))])
+        json!([format!(
+            "{}/{}",
+            text(&token_secret["namespace"]),
+            text(owner)
+        )])
     );
 
     let cluster = CLUSTER.get().await;
     let (topic, group) = (text(&grant["topics"][0]), text(&grant["groups"][0]));
     create(&cluster, topic).await;
-    let token =
-        granted(&cluster, "keda", json!({"topics": [topic], "groups": [group], "allow": grant["allow"]}))
-            .await;
-    let request =
-        format!("GET {}", text(&metadata["url"]).strip_prefix("http://pubsub.pubsub.svc:8080").unwrap());
+    let token = granted(
+        &cluster,
+        "keda",
+        json!({"topics": [topic], "groups": [group], "allow": grant["allow"]}),
+    )
+    .await;
+    let request = format!(
+        "GET {}",
+        text(&metadata["url"])
+            .strip_prefix("http://pubsub.pubsub.svc:8080")
+            .unwrap()
+    );
     let is_active = async || {
-        let body = ask(&cluster, Some(&token), &request, None).await.expect(200);
+        let body = ask(&cluster, Some(&token), &request, None)
+            .await
+            .expect(200);
         body[text(&metadata["valueLocation"])].as_f64().unwrap()
-            > text(&metadata["activationTargetValue"]).parse::<f64>().unwrap()
+            > text(&metadata["activationTargetValue"])
+                .parse::<f64>()
+                .unwrap()
     };
     assert!(!is_active().await, "the topic is empty");
-    root_json(&cluster, &format!("POST /topics/{topic}/publish"), Some(&json!({"value": 1}))).await;
+    root_json(
+        &cluster,
+        &format!("POST /topics/{topic}/publish"),
+        Some(&json!({"value": 1})),
+    )
+    .await;
     assert!(is_active().await, "no worker has ever run");
     for paused in [true, false] {
         root_json(
@@ -60,9 +97,20 @@ async fn the_keda_sample_is_active_exactly_while_there_is_work() {
         .await;
         assert_eq!(is_active().await, !paused);
     }
-    let taken = root_json(&cluster, "POST /take", Some(&json!({"topic": topic, "group_id": group}))).await;
+    let taken = root_json(
+        &cluster,
+        "POST /take",
+        Some(&json!({"topic": topic, "group_id": group})),
+    )
+    .await;
     assert!(is_active().await, "the job is in flight");
-    let jobs = ask(&cluster, Some(&token), &format!("GET /groups/{group}/jobs?topic={topic}"), None).await;
+    let jobs = ask(
+        &cluster,
+        Some(&token),
+        &format!("GET /groups/{group}/jobs?topic={topic}"),
+        None,
+    )
+    .await;
     jobs.expect_problem(403, "FORBIDDEN");
     let done = json!({"topic": topic, "group_id": group, "done": [taken["records"][0]["receipt"]]});
     root_json(&cluster, "POST /ack", Some(&done)).await;

@@ -16,8 +16,18 @@ const GROUP_DENIED: i16 = 30;
 async fn committed(cluster: &Cluster, name: &str) {
     create(cluster, name).await;
     let records = json!({"records": [{"value": 0}, {"value": 1}]});
-    root_json(cluster, &format!("POST /topics/{name}/publish"), Some(&records)).await;
-    root_json(cluster, "POST /commit", Some(&json!({"topic": name, "group_id": name, "offset": 0}))).await;
+    root_json(
+        cluster,
+        &format!("POST /topics/{name}/publish"),
+        Some(&records),
+    )
+    .await;
+    root_json(
+        cluster,
+        "POST /commit",
+        Some(&json!({"topic": name, "group_id": name, "offset": 0})),
+    )
+    .await;
 }
 
 async fn next_offset(cluster: &Cluster, group: &str) -> u64 {
@@ -27,7 +37,9 @@ async fn next_offset(cluster: &Cluster, group: &str) -> u64 {
 }
 
 async fn connect(cluster: &Cluster, token: &str) -> Connection {
-    Connection::authenticated(cluster.place(1).kafka, token).await.unwrap()
+    Connection::authenticated(cluster.place(1).kafka, token)
+        .await
+        .unwrap()
 }
 
 /// Joins the group and topic of that name as `member`, and returns the generation.
@@ -36,7 +48,10 @@ async fn join(kafka: &mut Connection, name: &str) -> i32 {
     subscription.i16(0).i32(1).string(name).i32(-1);
     let subscription = [subscription.into_bytes()];
     let response = kafka.call(Api::JoinGroup, 0, |to| {
-        to.string(name).i32(60_000).string("member").string("consumer");
+        to.string(name)
+            .i32(60_000)
+            .string("member")
+            .string("consumer");
         to.i32(1).string("range").bytes(&subscription)
     });
     let response = response.await.unwrap();
@@ -67,7 +82,9 @@ async fn commit(kafka: &mut Connection, name: &str, offset: i64) -> i16 {
 
 /// Returns the offset and the error code of version 1, which has no code for the whole group.
 async fn fetch_offset(kafka: &mut Connection, name: &str) -> (i64, i16) {
-    let response = kafka.call(Api::OffsetFetch, 1, |to| to.string(name).i32(1).string(name).i32(1).i32(0));
+    let response = kafka.call(Api::OffsetFetch, 1, |to| {
+        to.string(name).i32(1).string(name).i32(1).i32(0)
+    });
     let response = response.await.unwrap();
     let mut from = Reader::new(&response, false);
     skip_to_first_partition(&mut from).unwrap();
@@ -79,25 +96,50 @@ async fn fetch_offset(kafka: &mut Connection, name: &str) -> (i64, i16) {
 async fn kafka_members_cannot_be_impersonated_without_the_grants() {
     let (cluster, name) = (CLUSTER.get().await, "impersonated");
     committed(&cluster, name).await;
-    let topic_only = granted(&cluster, "member-topic", json!({"topics": [name], "allow": ["read"]})).await;
-    let group_only = granted(&cluster, "member-group", json!({"groups": [name], "allow": ["read"]})).await;
-    let both =
-        granted(&cluster, "member-both", json!({"topics": [name], "groups": [name], "allow": ["read"]}))
-            .await;
+    let topic_only = granted(
+        &cluster,
+        "member-topic",
+        json!({"topics": [name], "allow": ["read"]}),
+    )
+    .await;
+    let group_only = granted(
+        &cluster,
+        "member-group",
+        json!({"groups": [name], "allow": ["read"]}),
+    )
+    .await;
+    let both = granted(
+        &cluster,
+        "member-both",
+        json!({"topics": [name], "groups": [name], "allow": ["read"]}),
+    )
+    .await;
     let mut member = connect(&cluster, &both).await;
     let generation = join(&mut member, name).await;
     let mut stranger = connect(&cluster, &topic_only).await;
     for api in [Api::Heartbeat, Api::SyncGroup, Api::LeaveGroup] {
-        assert_eq!(as_member(&mut stranger, api, name, generation).await, GROUP_DENIED, "{api:?}");
+        assert_eq!(
+            as_member(&mut stranger, api, name, generation).await,
+            GROUP_DENIED,
+            "{api:?}"
+        );
     }
     let mut stranger = connect(&cluster, &group_only).await;
     for api in [Api::Heartbeat, Api::SyncGroup] {
-        assert_ne!(as_member(&mut stranger, api, name, generation).await, 0, "{api:?}");
+        assert_ne!(
+            as_member(&mut stranger, api, name, generation).await,
+            0,
+            "{api:?}"
+        );
     }
     let group = root_json(&cluster, &format!("GET /groups/{name}"), None).await;
     assert_eq!(group["members"][0]["consumer_id"], "member");
     for api in [Api::SyncGroup, Api::Heartbeat, Api::LeaveGroup] {
-        assert_eq!(as_member(&mut member, api, name, generation).await, 0, "{api:?}");
+        assert_eq!(
+            as_member(&mut member, api, name, generation).await,
+            0,
+            "{api:?}"
+        );
     }
 }
 
@@ -106,43 +148,84 @@ async fn kafka_offsets_need_the_grants_of_both_the_group_and_the_topic() {
     let (cluster, name) = (CLUSTER.get().await, "kafka-offsets");
     committed(&cluster, name).await;
     for (list, code) in [("groups", TOPIC_DENIED), ("topics", GROUP_DENIED)] {
-        let token =
-            granted(&cluster, &format!("offsets-{list}"), json!({list: [name], "allow": ["read"]})).await;
+        let token = granted(
+            &cluster,
+            &format!("offsets-{list}"),
+            json!({list: [name], "allow": ["read"]}),
+        )
+        .await;
         let mut kafka = connect(&cluster, &token).await;
         assert_eq!(commit(&mut kafka, name, 2).await, code, "{list}");
         assert_eq!(fetch_offset(&mut kafka, name).await, (-1, code), "{list}");
-        let all = kafka.call(Api::OffsetFetch, 2, |to| to.string(name).no_list()).await.unwrap();
+        let all = kafka
+            .call(Api::OffsetFetch, 2, |to| to.string(name).no_list())
+            .await
+            .unwrap();
         assert_eq!(Reader::new(&all, false).i32(), Ok(0), "no topic is listed");
     }
     assert_eq!(next_offset(&cluster, name).await, 1);
     let mut kafka = connect(&cluster, &administrator()).await;
-    assert_eq!((commit(&mut kafka, name, 2).await, fetch_offset(&mut kafka, name).await), (0, (2, 0)));
+    assert_eq!(
+        (
+            commit(&mut kafka, name, 2).await,
+            fetch_offset(&mut kafka, name).await
+        ),
+        (0, (2, 0))
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn offsets_in_a_topic_without_a_grant_are_not_reset_deleted_or_shown() {
     let (cluster, name) = (CLUSTER.get().await, "reset-offsets");
     committed(&cluster, name).await;
-    let token = granted(&cluster, "reset", json!({"groups": [name], "allow": ["read", "manage"]})).await;
-    let (reset, named) = (format!("POST /groups/{name}/reset"), json!({"topic": name, "to": "latest"}));
+    let token = granted(
+        &cluster,
+        "reset",
+        json!({"groups": [name], "allow": ["read", "manage"]}),
+    )
+    .await;
+    let (reset, named) = (
+        format!("POST /groups/{name}/reset"),
+        json!({"topic": name, "to": "latest"}),
+    );
     for id in cluster.ids() {
         for body in [&named, &json!({"to": "latest"})] {
-            ask_at(&cluster, id, Some(&token), &reset, Some(body)).await.expect_problem(403, "FORBIDDEN");
+            ask_at(&cluster, id, Some(&token), &reset, Some(body))
+                .await
+                .expect_problem(403, "FORBIDDEN");
         }
-        let deleted = ask_at(&cluster, id, Some(&token), &format!("DELETE /groups/{name}"), None).await;
+        let deleted = ask_at(
+            &cluster,
+            id,
+            Some(&token),
+            &format!("DELETE /groups/{name}"),
+            None,
+        )
+        .await;
         deleted.expect_problem(403, "FORBIDDEN");
-        let shown =
-            ask_at(&cluster, id, Some(&token), &format!("GET /groups/{name}"), None).await.expect(200);
+        let shown = ask_at(
+            &cluster,
+            id,
+            Some(&token),
+            &format!("GET /groups/{name}"),
+            None,
+        )
+        .await
+        .expect(200);
         assert_eq!(shown["partitions"], json!([]));
     }
     assert_eq!(next_offset(&cluster, name).await, 1);
     let reads = json!({"service_accounts": ["shop/reset"], "topics": [name], "allow": ["read"]});
     root_json(&cluster, "PUT /admin/grants/reset-reads", Some(&reads)).await;
-    eventually("the grant of the topic allows the reset", Duration::from_secs(10), async || {
-        let response = ask_at(&cluster, 1, Some(&token), &reset, Some(&named)).await;
-        anyhow::ensure!(response.status == 200, "{response}");
-        Ok(())
-    })
+    eventually(
+        "the grant of the topic allows the reset",
+        Duration::from_secs(10),
+        async || {
+            let response = ask_at(&cluster, 1, Some(&token), &reset, Some(&named)).await;
+            anyhow::ensure!(response.status == 200, "{response}");
+            Ok(())
+        },
+    )
     .await;
     assert_eq!(next_offset(&cluster, name).await, 2);
 }
@@ -151,10 +234,22 @@ async fn offsets_in_a_topic_without_a_grant_are_not_reset_deleted_or_shown() {
 async fn only_a_dead_letter_topic_other_than_the_default_needs_its_own_grant() {
     let (cluster, name) = (CLUSTER.get().await, "exact");
     create(&cluster, name).await;
-    let token =
-        granted(&cluster, name, json!({"topics": [name], "groups": [name], "allow": ["manage"]})).await;
+    let token = granted(
+        &cluster,
+        name,
+        json!({"topics": [name], "groups": [name], "allow": ["manage"]}),
+    )
+    .await;
     for (dead_letter_topic, status) in [("exact.dead", 200), ("other.dead", 403)] {
         let settings = json!({"topic": name, "dead_letter_topic": dead_letter_topic});
-        ask_at(&cluster, 2, Some(&token), "PATCH /groups/exact", Some(&settings)).await.expect(status);
+        ask_at(
+            &cluster,
+            2,
+            Some(&token),
+            "PATCH /groups/exact",
+            Some(&settings),
+        )
+        .await
+        .expect(status);
     }
 }

@@ -16,8 +16,12 @@ use tokio::io::AsyncWriteExt;
 const SASL_FAILED: i16 = 58;
 
 fn resident_mib(cluster: &Cluster, id: u32) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(id).unwrap())).unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
+    let status =
+        std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(id).unwrap())).unwrap();
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix("VmRSS:"))
+        .unwrap();
     line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() / 1024
 }
 
@@ -27,44 +31,79 @@ async fn huge_passwords_are_refused_without_being_kept() {
     let (address, before) = (cluster.place(2).kafka, resident_mib(&cluster, 2));
     for number in 0..12 {
         let password = format!("pst_{number}{}", "x".repeat(15 << 20));
-        let outcome = Connection::open(address).await.unwrap().authenticate(&password).await;
-        assert!(outcome.is_err(), "the connection is closed before the password is read");
+        let outcome = Connection::open(address)
+            .await
+            .unwrap()
+            .authenticate(&password)
+            .await;
+        assert!(
+            outcome.is_err(),
+            "the connection is closed before the password is read"
+        );
     }
     let grown = resident_mib(&cluster, 2).saturating_sub(before);
     assert!(grown < 100, "the broker grew by {grown} MiB");
     let long = format!("pst_{}", "x".repeat(20_000));
-    let (code, message) = Connection::open(address).await.unwrap().authenticate(&long).await.unwrap();
-    assert!(code == SASL_FAILED && message.contains("longer than 16384 bytes"), "{code}: {message}");
+    let (code, message) = Connection::open(address)
+        .await
+        .unwrap()
+        .authenticate(&long)
+        .await
+        .unwrap();
+    assert!(
+        code == SASL_FAILED && message.contains("longer than 16384 bytes"),
+        "{code}: {message}"
+    );
     let refused = ask_at(&cluster, 2, Some(&long), "GET /session", None).await;
-    assert!(refused.status == 401 && refused.text().contains("longer than 16384 bytes"), "{refused}");
+    assert!(
+        refused.status == 401 && refused.text().contains("longer than 16384 bytes"),
+        "{refused}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_kafka_connection_that_does_not_authenticate_is_closed() {
     let cluster = CLUSTER.get().await;
     let address = cluster.place(3).kafka;
-    let mut authenticated = Connection::authenticated(address, &account("shop/idle")).await.unwrap();
-    let (mut idle, mut stalled) =
-        (Connection::open(address).await.unwrap(), Connection::open(address).await.unwrap());
+    let mut authenticated = Connection::authenticated(address, &account("shop/idle"))
+        .await
+        .unwrap();
+    let (mut idle, mut stalled) = (
+        Connection::open(address).await.unwrap(),
+        Connection::open(address).await.unwrap(),
+    );
     idle.call(Api::ApiVersions, 0, |to| to).await.unwrap();
     stalled.stream.write_all(&[0, 0, 16, 0, 1]).await.unwrap();
     for mut connection in [idle, stalled] {
         assert!(connection.is_closed_within(Duration::from_secs(40)).await);
     }
-    authenticated.call(Api::ApiVersions, 0, |to| to).await.unwrap();
+    authenticated
+        .call(Api::ApiVersions, 0, |to| to)
+        .await
+        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn errors_and_logs_quote_only_the_start_of_a_long_name() {
     let cluster = CLUSTER.get().await;
-    let token = granted(&cluster, "long-names", json!({"topics": ["long-names"], "allow": ["read"]})).await;
+    let token = granted(
+        &cluster,
+        "long-names",
+        json!({"topics": ["long-names"], "allow": ["read"]}),
+    )
+    .await;
     let name = "n".repeat(1 << 20);
-    for (status, body) in
-        [(403, json!({"topic": name, "offset": 0})), (422, json!({"topic": "long-names", &name: 0}))]
-    {
+    for (status, body) in [
+        (403, json!({"topic": name, "offset": 0})),
+        (422, json!({"topic": "long-names", &name: 0})),
+    ] {
         let refused = ask_at(&cluster, 1, Some(&token), "POST /commit", Some(&body)).await;
         assert_eq!(refused.status, status);
-        assert!(refused.text().len() < 20_000, "the error has {} bytes", refused.text().len());
+        assert!(
+            refused.text().len() < 20_000,
+            "the error has {} bytes",
+            refused.text().len()
+        );
     }
     assert!(!cluster.whole_log(1).contains(&name[..1_000]));
 }
@@ -73,32 +112,60 @@ async fn errors_and_logs_quote_only_the_start_of_a_long_name() {
 async fn a_starting_broker_does_not_refuse_valid_tokens() {
     let _alone = alone().await;
     let mut settings = settings();
-    settings.environment.push(("PUBSUB_AUDIENCE".to_owned(), "pubsub.test".to_owned()));
+    settings
+        .environment
+        .push(("PUBSUB_AUDIENCE".to_owned(), "pubsub.test".to_owned()));
     let cluster = Cluster::ready(settings).await;
     create(&cluster, "started").await;
     // This has the algorithm and subject of a service account token, and no operator has supplied the keys.
     let unverifiable = "eyJhbGciOiJSUzI1NiJ9.eyJzdWIiOiJzeXN0ZW06c2VydmljZWFjY291bnQ6YTpiIn0.";
-    ask_at(&cluster, 1, Some(unverifiable), "GET /session", None).await.expect_problem(503, "UNAVAILABLE");
+    ask_at(&cluster, 1, Some(unverifiable), "GET /session", None)
+        .await
+        .expect_problem(503, "UNAVAILABLE");
     cluster.kill9(3);
     let token = "pst_granted-while-it-was-down";
-    let hash: String = Sha256::digest(token).iter().map(|byte| format!("{byte:02x}")).collect();
+    let hash: String = Sha256::digest(token)
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect();
     let grant = json!({"tokens": [{"sha256": hash}], "service_accounts": ["shop/late"], "topics": ["started"], "allow": ["read"]});
-    ask_at(&cluster, 1, Some(&super::administrator()), "PUT /admin/grants/late", Some(&grant))
-        .await
-        .expect(200);
+    ask_at(
+        &cluster,
+        1,
+        Some(&super::administrator()),
+        "PUT /admin/grants/late",
+        Some(&grant),
+    )
+    .await
+    .expect(200);
     // Without the others it stays in its start for as long as the test needs.
     [1, 2].into_iter().for_each(|id| cluster.sigstop(id));
     cluster.start_broker(3);
     let address = cluster.place(3).kafka;
-    let mut early =
-        eventually("broker 3 listens", READY_DEADLINE, async || Connection::open(address).await).await;
+    let mut early = eventually("broker 3 listens", READY_DEADLINE, async || {
+        Connection::open(address).await
+    })
+    .await;
     for token in [token, &account("shop/late")] {
-        let response = ask_at(&cluster, 3, Some(token), "GET /topics/started/records", None).await;
+        let response = ask_at(
+            &cluster,
+            3,
+            Some(token),
+            "GET /topics/started/records",
+            None,
+        )
+        .await;
         response.expect_problem(503, "UNAVAILABLE");
     }
-    early.send(Api::SaslHandshake, 1, |to| to.string("PLAIN")).await.unwrap();
+    early
+        .send(Api::SaslHandshake, 1, |to| to.string("PLAIN"))
+        .await
+        .unwrap();
     let password = [format!("\0any\0{token}").into()];
-    early.send(Api::SaslAuthenticate, 1, |to| to.bytes(&password)).await.unwrap();
+    early
+        .send(Api::SaslAuthenticate, 1, |to| to.bytes(&password))
+        .await
+        .unwrap();
     [1, 2].into_iter().for_each(|id| cluster.sigcont(id));
     // It succeeds, or the connection is closed, which clients retry.
     if let (Ok(_), Ok(response)) = (early.receive().await, early.receive().await) {
@@ -121,13 +188,26 @@ async fn the_session_cookie_stays_below_a_proxys_prefix_and_on_https() {
         ("/v1/session", ("Accept", "*/*"), "; Path=/"),
         ("/session", ("X-Forwarded-Proto", "https, http"), "; Secure"),
         ("/v1/session", ("X-Forwarded-Proto", "http"), ""),
-        ("/v1/session", ("Forwarded", "host=example.com;proto=https"), "; Secure"),
+        (
+            "/v1/session",
+            ("Forwarded", "host=example.com;proto=https"),
+            "; Secure",
+        ),
     ] {
-        let content = Content::default().with("Authorization", &bearer).with(header.0, header.1);
-        let response = Http::new().send("POST", &format!("{}{path}", cluster.url(1)), content).await.unwrap();
+        let content = Content::default()
+            .with("Authorization", &bearer)
+            .with(header.0, header.1);
+        let response = Http::new()
+            .send("POST", &format!("{}{path}", cluster.url(1)), content)
+            .await
+            .unwrap();
         let cookie = response.header("set-cookie");
         let expected = format!("Max-Age=28800; HttpOnly; SameSite=Strict{scope}");
-        assert_eq!(cookie.split_once("; ").unwrap().1, expected, "{path} with {header:?}");
+        assert_eq!(
+            cookie.split_once("; ").unwrap().1,
+            expected,
+            "{path} with {header:?}"
+        );
     }
 }
 
@@ -135,22 +215,51 @@ async fn the_session_cookie_stays_below_a_proxys_prefix_and_on_https() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_consoles_routes_give_nothing_without_a_login() {
     let cluster = CLUSTER.get().await;
-    let providers = ask_at(&cluster, 1, None, "GET /login", None).await.expect(200);
+    let providers = ask_at(&cluster, 1, None, "GET /login", None)
+        .await
+        .expect(200);
     assert_eq!(providers, json!({"providers": []}));
     for (operation, status) in [
-        ("POST /login:start?provider=none&redirect_uri=http://localhost/ui/", 503),
+        (
+            "POST /login:start?provider=none&redirect_uri=http://localhost/ui/",
+            503,
+        ),
         ("POST /login:finish?code=a&state=b", 401),
         ("GET /ui/permissions", 401),
     ] {
         let refused = ask_at(&cluster, 1, None, operation, None).await;
-        assert_eq!((refused.status, refused.header("set-cookie")), (status, String::new()), "{operation}");
+        assert_eq!(
+            (refused.status, refused.header("set-cookie")),
+            (status, String::new()),
+            "{operation}"
+        );
     }
     let logout = ask_at(&cluster, 1, None, "POST /logout", None).await;
-    assert!(logout.header("set-cookie").starts_with("pubsub_session=; Max-Age=0;"), "{logout}");
+    assert!(
+        logout
+            .header("set-cookie")
+            .starts_with("pubsub_session=; Max-Age=0;"),
+        "{logout}"
+    );
     let token = account("shop/console");
-    let permitted = ask_at(&cluster, 1, Some(&token), "GET /ui/permissions?topic=a", None).await.expect(200);
+    let permitted = ask_at(
+        &cluster,
+        1,
+        Some(&token),
+        "GET /ui/permissions?topic=a",
+        None,
+    )
+    .await
+    .expect(200);
     assert_eq!(permitted["subject"], "service account shop/console");
-    for permission in ["administer", "monitor", "create", "read", "publish", "manage"] {
+    for permission in [
+        "administer",
+        "monitor",
+        "create",
+        "read",
+        "publish",
+        "manage",
+    ] {
         assert_eq!(permitted[permission], json!(false), "{permission}");
     }
 }

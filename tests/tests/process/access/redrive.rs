@@ -16,27 +16,66 @@ async fn a_custom_dead_letter_topic_needs_its_own_grant() {
         "dead-letter-partition": "0", "dead-letter-offset": "0",
     });
     let letter = json!({"value": "private", "headers": headers});
-    root_json(&cluster, "POST /topics/redriven-failed/publish", Some(&letter)).await;
-    let (list, redrive) =
-        ("GET /groups/redrivers/dead-letters?topic=redriven", "POST /groups/redrivers/redrive");
+    root_json(
+        &cluster,
+        "POST /topics/redriven-failed/publish",
+        Some(&letter),
+    )
+    .await;
+    let (list, redrive) = (
+        "GET /groups/redrivers/dead-letters?topic=redriven",
+        "POST /groups/redrivers/redrive",
+    );
     let request = json!({"topic": "redriven"});
     for (name, topics, allow, statuses) in [
-        ("redrive-outsider", "redriven", json!(["publish", "read", "manage"]), (403, 403)),
-        ("redrive-reader", "redriven*", json!(["read", "manage"]), (200, 403)),
-        ("redrive-operator", "redriven*", json!(["publish", "read"]), (200, 200)),
+        (
+            "redrive-outsider",
+            "redriven",
+            json!(["publish", "read", "manage"]),
+            (403, 403),
+        ),
+        (
+            "redrive-reader",
+            "redriven*",
+            json!(["read", "manage"]),
+            (200, 403),
+        ),
+        (
+            "redrive-operator",
+            "redriven*",
+            json!(["publish", "read"]),
+            (200, 200),
+        ),
     ] {
-        let token =
-            granted(&cluster, name, json!({"topics": [topics], "groups": ["redrivers"], "allow": allow}))
-                .await;
+        let token = granted(
+            &cluster,
+            name,
+            json!({"topics": [topics], "groups": ["redrivers"], "allow": allow}),
+        )
+        .await;
         let listed = ask_at(&cluster, 2, Some(&token), list, None).await;
         let redriven = ask_at(&cluster, 2, Some(&token), redrive, Some(&request)).await;
-        assert_eq!((listed.status, redriven.status), statuses, "{name}: {listed} {redriven}");
-        assert_eq!(listed.text().contains("private"), listed.status == 200, "{listed}");
-        assert_eq!(redriven.json()["redriven"] == 1, redriven.status == 200, "{redriven}");
+        assert_eq!(
+            (listed.status, redriven.status),
+            statuses,
+            "{name}: {listed} {redriven}"
+        );
+        assert_eq!(
+            listed.text().contains("private"),
+            listed.status == 200,
+            "{listed}"
+        );
+        assert_eq!(
+            redriven.json()["redriven"] == 1,
+            redriven.status == 200,
+            "{redriven}"
+        );
     }
     let log = cluster.whole_log(2);
     let audited = |outcome| {
-        log.contains(&format!(r#"action="group.redrive" resource="redrivers" outcome="{outcome}""#))
+        log.contains(&format!(
+            r#"action="group.redrive" resource="redrivers" outcome="{outcome}""#
+        ))
     };
     assert!(audited("ok") && audited("FORBIDDEN"), "{log}");
 }

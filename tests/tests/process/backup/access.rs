@@ -15,13 +15,24 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 fn token(subject: Subject) -> String {
-    ticket::issue(&PeerSecret::new(SECRET).unwrap(), subject, Duration::from_secs(600))
+    ticket::issue(
+        &PeerSecret::new(SECRET).unwrap(),
+        subject,
+        Duration::from_secs(600),
+    )
 }
 
 async fn cluster() -> Cluster {
     let environment = vec![("PUBSUB_AUTH".to_owned(), "on".to_owned())];
-    let cluster = Cluster::ready(Settings { environment, ..Settings::default() }).await;
-    cluster.urls().iter().for_each(|url| show(url, &token(Subject::Administrator)));
+    let cluster = Cluster::ready(Settings {
+        environment,
+        ..Settings::default()
+    })
+    .await;
+    cluster
+        .urls()
+        .iter()
+        .for_each(|url| show(url, &token(Subject::Administrator)));
     cluster
 }
 
@@ -31,38 +42,73 @@ fn rights(account: &str, allow: &[&str]) -> Value {
 
 async fn send(cluster: &Cluster, via: u32, token: &str, operation: &str, body: &Value) -> Answer {
     let (method, path) = operation.split_once(' ').unwrap();
-    let content = if body.is_null() { Content::default() } else { Content::json(body.to_string()) };
+    let content = if body.is_null() {
+        Content::default()
+    } else {
+        Content::json(body.to_string())
+    };
     let content = content.with("Authorization", &format!("Bearer {token}"));
-    Http::new().send(method, &format!("{}{path}", cluster.url(via)), content).await.unwrap()
+    Http::new()
+        .send(method, &format!("{}{path}", cluster.url(via)), content)
+        .await
+        .unwrap()
 }
 
 /// Creates a grant for the topics and groups `shop*`, and returns its token once every broker knows it.
 async fn granted(cluster: &Cluster, account: &str, allow: &[&str]) -> String {
-    call(cluster, &format!("PUT /admin/grants/{account}"), rights(account, allow)).await;
+    call(
+        cluster,
+        &format!("PUT /admin/grants/{account}"),
+        rights(account, allow),
+    )
+    .await;
     let token = token(Subject::ServiceAccount(format!("shop/{account}")));
     for id in cluster.ids() {
-        eventually("every broker knows the grant", Duration::from_secs(20), async || {
-            let session = send(cluster, id, &token, "GET /session", &Value::Null).await;
-            ensure!(session.json()["grants"] == json!([account]), "{session}");
-            Ok(())
-        })
+        eventually(
+            "every broker knows the grant",
+            Duration::from_secs(20),
+            async || {
+                let session = send(cluster, id, &token, "GET /session", &Value::Null).await;
+                ensure!(session.json()["grants"] == json!([account]), "{session}");
+                Ok(())
+            },
+        )
         .await;
     }
     token
 }
 
-async fn run(cluster: &Cluster, via: u32, token: &str, (name, dir): (&str, &Path), flags: &[&str]) -> Output {
-    let mut command = command(&cluster.url(via), &[name, dir.to_str().unwrap(), "-q", "-o", "json"]);
+async fn run(
+    cluster: &Cluster,
+    via: u32,
+    token: &str,
+    (name, dir): (&str, &Path),
+    flags: &[&str],
+) -> Output {
+    let mut command = command(
+        &cluster.url(via),
+        &[name, dir.to_str().unwrap(), "-q", "-o", "json"],
+    );
     output(command.args(flags).env("PUBSUB_TOKEN", token)).await
 }
 
 /// Creates a topic with one replica of each partition, so that most requests are forwarded, and all kinds of state.
 async fn fill(cluster: &Cluster, topic: &str) {
-    call(cluster, "POST /admin/topics?wait=ready", json!({"name": topic, "partitions": 3, "rf": 1})).await;
+    call(
+        cluster,
+        "POST /admin/topics?wait=ready",
+        json!({"name": topic, "partitions": 3, "rf": 1}),
+    )
+    .await;
     for partition in 0..3 {
         let publish = format!("POST /topics/{topic}/publish?partition={partition}");
         call(cluster, &publish, json!({"value": partition})).await;
-        call(cluster, &format!("{publish}&delay_ms=3600000"), json!({"value": "later"})).await;
+        call(
+            cluster,
+            &format!("{publish}&delay_ms=3600000"),
+            json!({"value": "later"}),
+        )
+        .await;
         let commit = json!({"topic": topic, "partition": partition, "offset": 0, "group_id": format!("{topic}-group")});
         call(cluster, "POST /commit", commit).await;
     }
@@ -81,28 +127,47 @@ async fn grants_are_restored_by_administrators_only_and_never_overwritten() {
     let owner = granted(&target, "kept", &["publish", "read", "manage"]).await;
     let restore = ("restore", dir.path());
     let refused = failed(&run(&target, 3, &owner, restore, &[]).await, 4);
-    assert!(refused.contains("error: grants: ") && refused.contains("--no-grants"), "{refused}");
-    assert_eq!(call(&target, "GET /admin/grants", Value::Null).await.get("new"), None);
+    assert!(
+        refused.contains("error: grants: ") && refused.contains("--no-grants"),
+        "{refused}"
+    );
+    assert_eq!(
+        call(&target, "GET /admin/grants", Value::Null)
+            .await
+            .get("new"),
+        None
+    );
     for partition in 0..3 {
-        assert_eq!(records(&target, "shop", partition).await, records(&source, "shop", partition).await);
+        assert_eq!(
+            records(&target, "shop", partition).await,
+            records(&source, "shop", partition).await
+        );
     }
     done(&run(&target, 2, &owner, restore, &["--no-grants"]).await);
 
     let restored = run(&target, 1, &root, restore, &[]).await;
     assert_eq!(done(&restored)["grants"], 1);
     assert!(String::from_utf8_lossy(&restored.stderr).contains("grant kept exists"));
-    let expected =
-        json!({"kept": rights("kept", &["publish", "read", "manage"]), "new": rights("new", &["read"])});
-    assert_eq!(call(&target, "GET /admin/grants", Value::Null).await, expected);
+    let expected = json!({"kept": rights("kept", &["publish", "read", "manage"]), "new": rights("new", &["read"])});
+    assert_eq!(
+        call(&target, "GET /admin/grants", Value::Null).await,
+        expected
+    );
 }
 
 /// Returns the text of all pages of an export.
 async fn export(cluster: &Cluster, via: u32, token: &str, what: &str) -> String {
     let (mut text, mut next) = (String::new(), Some(0));
     while let Some(cursor) = next {
-        let page = send(cluster, via, token, &format!("GET /export/{what}?cursor={cursor}"), &Value::Null)
-            .await
-            .expect(200);
+        let page = send(
+            cluster,
+            via,
+            token,
+            &format!("GET /export/{what}?cursor={cursor}"),
+            &Value::Null,
+        )
+        .await
+        .expect(200);
         text += &page.to_string();
         next = page["next"].as_u64();
     }
@@ -134,24 +199,68 @@ async fn no_broker_exports_or_imports_what_the_grants_do_not_allow() {
     for via in cluster.ids() {
         for what in ["progress", "delayed"] {
             let text = export(&cluster, via, &owner, what).await;
-            assert!(text.matches(r#""topic":"shop""#).count() == 3 && !text.contains("secret"), "{text}");
+            assert!(
+                text.matches(r#""topic":"shop""#).count() == 3 && !text.contains("secret"),
+                "{text}"
+            );
         }
         for (token, operation, body, status) in [
-            (&owner, "GET /topics/secret/export?partition=0", &Value::Null, 403),
-            (&owner, "POST /topics/secret/import?partition=0&from=1&end=5", &Value::Null, 403),
-            (&user, "POST /topics/shop/import?partition=0&from=1&end=5", &Value::Null, 403),
-            (&manager, "POST /topics/shop/import?partition=0&from=1&end=5", &Value::Null, 403),
-            (&manager, "POST /topics/shop/import/delayed", &Value::Null, 403),
-            (&owner, "POST /topics/shop/import/progress", &foreign_group, 403),
-            (&root, "GET /topics/__later/export?partition=0", &Value::Null, 422),
-            (&root, "POST /topics/__groups/import?partition=0", &Value::Null, 422),
+            (
+                &owner,
+                "GET /topics/secret/export?partition=0",
+                &Value::Null,
+                403,
+            ),
+            (
+                &owner,
+                "POST /topics/secret/import?partition=0&from=1&end=5",
+                &Value::Null,
+                403,
+            ),
+            (
+                &user,
+                "POST /topics/shop/import?partition=0&from=1&end=5",
+                &Value::Null,
+                403,
+            ),
+            (
+                &manager,
+                "POST /topics/shop/import?partition=0&from=1&end=5",
+                &Value::Null,
+                403,
+            ),
+            (
+                &manager,
+                "POST /topics/shop/import/delayed",
+                &Value::Null,
+                403,
+            ),
+            (
+                &owner,
+                "POST /topics/shop/import/progress",
+                &foreign_group,
+                403,
+            ),
+            (
+                &root,
+                "GET /topics/__later/export?partition=0",
+                &Value::Null,
+                422,
+            ),
+            (
+                &root,
+                "POST /topics/__groups/import?partition=0",
+                &Value::Null,
+                422,
+            ),
         ] {
             let answer = send(&cluster, via, token, operation, body).await;
             assert_eq!(answer.status, status, "{answer}");
         }
     }
 
-    let blind = json!({"service_accounts": ["shop/user"], "topics": ["secret"], "allow": ["publish"]});
+    let blind =
+        json!({"service_accounts": ["shop/user"], "topics": ["secret"], "allow": ["publish"]});
     call(&cluster, "PUT /admin/grants/blind", blind).await;
     let dir = TempDir::new().unwrap();
     let saved = run(&cluster, 1, &user, ("backup", dir.path()), &[]).await;
@@ -162,7 +271,10 @@ async fn no_broker_exports_or_imports_what_the_grants_do_not_allow() {
     );
     assert_eq!(manifest["topics"].as_array().unwrap().len(), 1);
     assert_eq!(
-        [&manifest["topics"][0]["progress"]["entries"], &manifest["topics"][0]["delayed"]["entries"]],
+        [
+            &manifest["topics"][0]["progress"]["entries"],
+            &manifest["topics"][0]["delayed"]["entries"]
+        ],
         [3, 3]
     );
 }

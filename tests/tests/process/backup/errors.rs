@@ -24,7 +24,9 @@ const WAIT_MAX: Duration = Duration::from_secs(40);
 fn batch(offset: u64, kind: ValueKind, value: &[u8]) -> Batch {
     let mut builder = BatchBuilder::new();
     builder.push(None, b"", kind, value);
-    builder.build(offset, LeaderEpoch(1), YEAR_2020_MS + offset.cast_signed()).unwrap()
+    builder
+        .build(offset, LeaderEpoch(1), YEAR_2020_MS + offset.cast_signed())
+        .unwrap()
 }
 
 /// Writes a backup in the first format. Each topic has one partition, and retains records for a day.
@@ -41,7 +43,8 @@ fn write_backup(dir: &Path, topics: &[(&str, Vec<Batch>)]) {
         })
     });
     let topics: Vec<_> = topics.collect();
-    let manifest = json!({"version": 1, "started": "", "finished": "", "topics": topics, "groups": []});
+    let manifest =
+        json!({"version": 1, "started": "", "finished": "", "topics": topics, "groups": []});
     std::fs::write(dir.join("manifest.json"), manifest.to_string()).unwrap();
 }
 
@@ -51,14 +54,35 @@ async fn an_error_names_its_topic_and_the_other_topics_are_restored() {
     let [corrupt, foreign, good] = ["a-corrupt", "b-foreign", "c-good"].map(unique);
     let one = |offset| vec![batch(offset, ValueKind::Bytes, &vec![7; 1_048_900])];
     let dir = TempDir::new().unwrap();
-    write_backup(dir.path(), &[(&corrupt, one(0)), (&foreign, one(5)), (&good, one(5_000_000_000))]);
+    write_backup(
+        dir.path(),
+        &[
+            (&corrupt, one(0)),
+            (&foreign, one(5)),
+            (&good, one(5_000_000_000)),
+        ],
+    );
     std::fs::write(dir.path().join(&corrupt), "changed").unwrap();
-    call(&cluster, "POST /admin/topics?wait=ready", json!({"name": foreign})).await;
-    call(&cluster, &format!("POST /topics/{foreign}/publish"), json!({"value": "mine"})).await;
+    call(
+        &cluster,
+        "POST /admin/topics?wait=ready",
+        json!({"name": foreign}),
+    )
+    .await;
+    call(
+        &cluster,
+        &format!("POST /topics/{foreign}/publish"),
+        json!({"value": "mine"}),
+    )
+    .await;
 
-    let errors = failed(&pubsub(&cluster, &["restore", dir.path().to_str().unwrap(), "-q"]).await, 1);
+    let errors = failed(
+        &pubsub(&cluster, &["restore", dir.path().to_str().unwrap(), "-q"]).await,
+        1,
+    );
     assert!(
-        errors.contains(&format!("topic {corrupt}: ")) && errors.contains(&format!("topic {foreign}: ")),
+        errors.contains(&format!("topic {corrupt}: "))
+            && errors.contains(&format!("topic {foreign}: ")),
         "{errors}"
     );
     assert_eq!(records(&cluster, &foreign, 0).await[0]["value"], "mine");
@@ -67,13 +91,18 @@ async fn an_error_names_its_topic_and_the_other_topics_are_restored() {
     let later = Topic::create(&cluster, 1, "later", "rf=3&retention_ms=2000").await;
     later.publish(1, "expires").await;
     eventually("retention has run", WAIT_MAX, async || {
-        ensure!(records(&cluster, &later.name, 0).await.is_empty(), "not yet");
+        ensure!(
+            records(&cluster, &later.name, 0).await.is_empty(),
+            "not yet"
+        );
         Ok(())
     })
     .await;
     let restored = records(&cluster, &good, 0).await;
-    let restored: Vec<_> =
-        restored.iter().map(|record| (record["offset"].as_i64(), record["ts_ms"].as_i64())).collect();
+    let restored: Vec<_> = restored
+        .iter()
+        .map(|record| (record["offset"].as_i64(), record["ts_ms"].as_i64()))
+        .collect();
     assert_eq!(
         restored,
         [(Some(5_000_000_000), Some(YEAR_2020_MS + 5_000_000_000))],
@@ -84,21 +113,25 @@ async fn an_error_names_its_topic_and_the_other_topics_are_restored() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_survives_being_killed_and_losing_its_leader_and_stores_nothing_twice() {
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);
-    let batches: Vec<_> =
-        (100..6_100).map(|offset| batch(offset, ValueKind::Bytes, &[offset as u8; 2_000])).collect();
+    let batches: Vec<_> = (100..6_100)
+        .map(|offset| batch(offset, ValueKind::Bytes, &[offset as u8; 2_000]))
+        .collect();
     let (dir, copy) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     write_backup(dir.path(), &[("long", batches.clone())]);
     let restore = ["restore", dir.path().to_str().unwrap(), "-q"];
     let passed = async |offset: u64| {
         eventually("the restore makes progress", WAIT_MAX, async || {
-            let partition =
-                &request(&cluster, 1, "GET /replicas/long", &Value::Null).await.json()["partitions"][0];
+            let partition = &request(&cluster, 1, "GET /replicas/long", &Value::Null)
+                .await
+                .json()["partitions"][0];
             let end = partition["log_end"].as_u64().filter(|end| *end > offset);
             end.ok_or_else(|| anyhow::anyhow!("{partition}"))
         })
         .await
     };
-    let mut first = command(&cluster.urls().join(","), &restore).spawn().unwrap();
+    let mut first = command(&cluster.urls().join(","), &restore)
+        .spawn()
+        .unwrap();
     let reached = passed(100).await;
     first.kill().await.unwrap();
     let leader = Topic::named(&cluster, "long").leader().await;
@@ -108,10 +141,18 @@ async fn a_restore_survives_being_killed_and_losing_its_leader_and_stores_nothin
     });
     done(&resumed);
 
-    let manifest =
-        done(&pubsub(&cluster, &["backup", copy.path().to_str().unwrap(), "-q", "-o", "json"]).await);
+    let manifest = done(
+        &pubsub(
+            &cluster,
+            &["backup", copy.path().to_str().unwrap(), "-q", "-o", "json"],
+        )
+        .await,
+    );
     let log = &manifest["topics"][0]["logs"][0];
-    assert_eq!((&log["start"], &log["end"], &log["records"]), (&json!(100), &json!(6_100), &json!(6_000)));
+    assert_eq!(
+        (&log["start"], &log["end"], &log["records"]),
+        (&json!(100), &json!(6_100), &json!(6_000))
+    );
     let mut bytes =
         bytes::Bytes::from(std::fs::read(copy.path().join(log["file"].as_str().unwrap())).unwrap());
     for saved in &batches {
@@ -134,11 +175,20 @@ async fn a_backup_that_failed_for_one_topic_saves_the_others_and_resumes() {
     let saved = dir.path().to_str().unwrap();
     let backup = ["backup", saved, "-q", "-o", "json"];
     let mut manifest = done(
-        &pubsub(&cluster, &[&backup[..], &["--topic", &topics[0].name, "--topic", &topics[1].name]].concat())
-            .await,
+        &pubsub(
+            &cluster,
+            &[
+                &backup[..],
+                &["--topic", &topics[0].name, "--topic", &topics[1].name],
+            ]
+            .concat(),
+        )
+        .await,
     );
     // As after an interruption, and with a directory in the way of the first topic's file.
-    let blocked = dir.path().join(manifest["topics"][0]["logs"][0]["file"].as_str().unwrap());
+    let blocked = dir
+        .path()
+        .join(manifest["topics"][0]["logs"][0]["file"].as_str().unwrap());
     std::fs::remove_file(&blocked).unwrap();
     std::fs::create_dir(&blocked).unwrap();
     (manifest["finished"], manifest["state_saved"]) = (Value::Null, json!(false));
@@ -146,13 +196,19 @@ async fn a_backup_that_failed_for_one_topic_saves_the_others_and_resumes() {
     std::fs::write(dir.path().join("manifest.json"), manifest.to_string()).unwrap();
 
     let errors = failed(&pubsub(&cluster, &backup).await, 1);
-    assert!(errors.contains(&format!("topic {}: ", topics[0].name)), "{errors}");
+    assert!(
+        errors.contains(&format!("topic {}: ", topics[0].name)),
+        "{errors}"
+    );
     std::fs::remove_dir(&blocked).unwrap();
     for topic in &topics {
         topic.publish(1, "two").await;
     }
     let manifest = done(&pubsub(&cluster, &backup).await);
-    assert_eq!([0, 1].map(|index| manifest["topics"][index]["logs"][0]["end"].as_u64()), [Some(2), Some(1)]);
+    assert_eq!(
+        [0, 1].map(|index| manifest["topics"][index]["logs"][0]["end"].as_u64()),
+        [Some(2), Some(1)]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -170,30 +226,48 @@ async fn a_dead_letter_topic_that_is_created_during_a_backup_is_saved() {
     std::fs::write(dir.path().join("manifest.json"), manifest.to_string()).unwrap();
 
     let post = async |path: &str, body: &Value| {
-        Http::new().post_json(&format!("{}{path}", cluster.urls()[0]), body).await.unwrap().expect(200)
+        Http::new()
+            .post_json(&format!("{}{path}", cluster.urls()[0]), body)
+            .await
+            .unwrap()
+            .expect(200)
     };
     let mut queue = json!({"topic": topic.name, "group_id": "workers"});
     queue["dead"] = json!([post("/take", &queue).await["records"][0]["receipt"]]);
     post("/ack", &queue).await;
     let dead = format!("{}.dead", topic.name);
-    let letter = post("/take", &json!({"topic": dead, "group_id": "workers", "timeout_ms": 30_000})).await;
+    let letter = post(
+        "/take",
+        &json!({"topic": dead, "group_id": "workers", "timeout_ms": 30_000}),
+    )
+    .await;
     assert_eq!(letter["records"][0]["value"], "fails");
 
     let saved = done(&pubsub(&cluster, &backup).await)["topics"][1].take();
-    assert_eq!((&saved["name"], &saved["logs"][0]["records"]), (&json!(dead), &json!(1)));
+    assert_eq!(
+        (&saved["name"], &saved["logs"][0]["records"]),
+        (&json!(dead), &json!(1))
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_import_can_neither_corrupt_responses_nor_delete_records_nor_exhaust_the_offsets() {
     let cluster = CLUSTER.get().await;
-    let (topic, far) =
-        (Topic::create(&cluster, 1, "kept", "rf=3").await, Topic::create(&cluster, 1, "far", "rf=3").await);
+    let (topic, far) = (
+        Topic::create(&cluster, 1, "kept", "rf=3").await,
+        Topic::create(&cluster, 1, "far", "rf=3").await,
+    );
     let import = async |topic: &Topic, query: &str, body: &[u8]| {
         let content = Content::of("application/vnd.pubsub.batch", body);
-        Http::new().send("POST", &topic.url(2, &format!("import?{query}")), content).await.unwrap()
+        Http::new()
+            .send("POST", &topic.url(2, &format!("import?{query}")), content)
+            .await
+            .unwrap()
     };
     let forged = batch(0, ValueKind::Json, br#"1},{"offset":1,"value":2"#);
-    import(&topic, "from=0", forged.bytes()).await.expect_problem(422, "VALIDATION_FAILED");
+    import(&topic, "from=0", forged.bytes())
+        .await
+        .expect_problem(422, "VALIDATION_FAILED");
     topic.publish(1, "stays").await;
     import(&topic, "from=0", batch(0, ValueKind::Json, b"1").bytes())
         .await
@@ -201,18 +275,29 @@ async fn an_import_can_neither_corrupt_responses_nor_delete_records_nor_exhaust_
     import(&topic, "from=1&end=9", b"").await.expect(200);
     assert_eq!(records(&cluster, &topic.name, 0).await[0]["value"], "stays");
 
-    import(&far, &format!("end={}", 1_u64 << 40), b"").await.expect_problem(422, "VALIDATION_FAILED");
-    import(&far, &format!("end={}", (1_u64 << 40) - 2), b"").await.expect(200);
+    import(&far, &format!("end={}", 1_u64 << 40), b"")
+        .await
+        .expect_problem(422, "VALIDATION_FAILED");
+    import(&far, &format!("end={}", (1_u64 << 40) - 2), b"")
+        .await
+        .expect(200);
     assert_eq!(far.publish(1, "last").await, (1 << 40) - 2);
-    far.post(1, "", Content::json(r#"{"value":1}"#)).await.unwrap().expect_problem(507, "STORAGE_FULL");
-    cluster.ids().into_iter().for_each(|id| cluster.check_alive(id).unwrap());
+    far.post(1, "", Content::json(r#"{"value":1}"#))
+        .await
+        .unwrap()
+        .expect_problem(507, "STORAGE_FULL");
+    cluster
+        .ids()
+        .into_iter()
+        .for_each(|id| cluster.check_alive(id).unwrap());
 }
 
 #[tokio::test]
 async fn a_url_is_refused_and_creates_no_directory() {
     let (cluster, dir) = (CLUSTER.get().await, TempDir::new().unwrap());
     for name in ["backup", "restore"] {
-        let refused = output(command(&cluster.url(1), &[name, "gs://b/x"]).current_dir(dir.path())).await;
+        let refused =
+            output(command(&cluster.url(1), &[name, "gs://b/x"]).current_dir(dir.path())).await;
         assert!(failed(&refused, 2).contains("gs:// URLs are not supported"));
     }
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);

@@ -19,7 +19,10 @@ async fn crash_and_corrupt(cluster: &Cluster, topic: &Topic, running: &[u32]) {
 
     let path = cluster.place(3).data.join("pubsub.sqlite-wal");
     let mut bytes = std::fs::read(&path).unwrap();
-    let at = bytes.windows(9).position(|window| window == b"record-10").expect("it is in the log");
+    let at = bytes
+        .windows(9)
+        .position(|window| window == b"record-10")
+        .expect("it is in the log");
     bytes[at] ^= 1;
     std::fs::write(path, bytes).unwrap();
 }
@@ -57,9 +60,20 @@ async fn a_partition_waits_for_its_intact_replica_and_health_names_it() {
 
     [3, 1].into_iter().for_each(|id| cluster.restart(id));
     eventually("health names broker 2", TIMEOUT, async || {
-        let health = Http::new().get(&format!("{}/healthz/cluster", cluster.url(3))).await?.json();
-        ensure!(health["partitions_without_leader"].to_string().contains(&topic.name), "{health}");
-        ensure!(health["warnings"].to_string().contains("wait for broker 2"), "{health}");
+        let health = Http::new()
+            .get(&format!("{}/healthz/cluster", cluster.url(3)))
+            .await?
+            .json();
+        ensure!(
+            health["partitions_without_leader"]
+                .to_string()
+                .contains(&topic.name),
+            "{health}"
+        );
+        ensure!(
+            health["warnings"].to_string().contains("wait for broker 2"),
+            "{health}"
+        );
         Ok(())
     })
     .await;

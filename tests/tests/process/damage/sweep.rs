@@ -42,7 +42,10 @@ async fn damage_to_one_broker_changes_nothing_that_clients_see() {
 async fn run(seed: usize) {
     let mut rng = StdRng::seed_from_u64(seed as u64);
     let moment = [Moment::AllKilled, Moment::Running, Moment::Stopped][seed % 3];
-    let (victim, key) = (rng.random_range(1..=3), if rng.random() { STORAGE_KEY } else { "" });
+    let (victim, key) = (
+        rng.random_range(1..=3),
+        if rng.random() { STORAGE_KEY } else { "" },
+    );
     let cluster = start(3, &[FAST_SCRUBBER, ("PUBSUB_STORAGE_KEY", key)]).await;
     let (data, older) = (cluster.place(victim).data, cluster.dir().join("older"));
 
@@ -61,8 +64,14 @@ async fn run(seed: usize) {
         Moment::AllKilled => cluster.ids().into_iter().for_each(|id| cluster.kill9(id)),
     }
     let damage = damage(&data, &older, &mut rng);
-    eprintln!("PUBSUB_TEST_DAMAGE_SEEDS={seed}..{}: broker {victim}, {moment:?}, {damage}", seed + 1);
-    cluster.ids().into_iter().for_each(|id| supervise(&cluster, id));
+    eprintln!(
+        "PUBSUB_TEST_DAMAGE_SEEDS={seed}..{}: broker {victim}, {moment:?}, {damage}",
+        seed + 1
+    );
+    cluster
+        .ids()
+        .into_iter()
+        .for_each(|id| supervise(&cluster, id));
 
     if moment == Moment::Running {
         await_scrubbed(&cluster, victim).await;
@@ -76,9 +85,15 @@ async fn run(seed: usize) {
 
     await_scrubbed(&cluster, victim).await;
     await_metric(&cluster, victim, "corrupt_replicas", |count| count == 0).await;
-    eventually("all files are intact", TIMEOUT, async || verify(&data, key).await).await;
+    eventually("all files are intact", TIMEOUT, async || {
+        verify(&data, key).await
+    })
+    .await;
     assert_eq!(workload.orders.equal_log(&cluster.ids()).await, records);
-    assert_eq!(workload.orders.publish(victim, "afterwards").await, records.len() as u64);
+    assert_eq!(
+        workload.orders.publish(victim, "afterwards").await,
+        records.len() as u64
+    );
     assert_eq!(workload.take(victim).await.0, [6, 7, 8, 9]);
     for id in cluster.others(victim) {
         cluster.check_alive(id).unwrap();
@@ -139,16 +154,33 @@ impl Workload {
         for round in 0..3 * KEYS {
             let value = (round != 2 * KEYS).then(|| format!("{round} {}", "x".repeat(9_000)));
             let record = json!({"key": format!("k{}", round % KEYS), "value": value});
-            self.prices.post(1, "", Content::json(record.to_string())).await.unwrap().expect(200);
+            self.prices
+                .post(1, "", Content::json(record.to_string()))
+                .await
+                .unwrap()
+                .expect(200);
         }
 
-        let mut producer =
-            Transactor::new(Client::new(self.cluster.place(1).kafka, None), "payer", Version::One);
+        let mut producer = Transactor::new(
+            Client::new(self.cluster.place(1).kafka, None),
+            "payer",
+            Version::One,
+        );
         assert_eq!(producer.start(600_000).await.unwrap(), 0);
-        for (value, commits) in
-            [("first", Some(true)), ("aborted", Some(false)), ("second", Some(true)), ("open", None)]
-        {
-            assert_eq!(producer.produce(&self.payments.name, 0, &[Record::of(value)]).await.unwrap().0, 0);
+        for (value, commits) in [
+            ("first", Some(true)),
+            ("aborted", Some(false)),
+            ("second", Some(true)),
+            ("open", None),
+        ] {
+            assert_eq!(
+                producer
+                    .produce(&self.payments.name, 0, &[Record::of(value)])
+                    .await
+                    .unwrap()
+                    .0,
+                0
+            );
             if let Some(commits) = commits {
                 assert_eq!(producer.end(commits).await.unwrap(), 0);
             }
@@ -157,21 +189,40 @@ impl Workload {
         self.jobs.publish_many(1, (0..10).map(Value::from)).await;
         let (offsets, receipts) = self.take(1).await;
         assert_eq!(offsets, [0, 1, 2, 3, 4, 5]);
-        self.post(1, "/ack", json!({"topic": self.jobs.name, "group_id": "workers", "done": receipts})).await;
-        self.post(1, "/commit", json!({"topic": self.orders.name, "group_id": "readers", "offset": 123}))
+        self.post(
+            1,
+            "/ack",
+            json!({"topic": self.jobs.name, "group_id": "workers", "done": receipts}),
+        )
+        .await;
+        self.post(
+            1,
+            "/commit",
+            json!({"topic": self.orders.name, "group_id": "readers", "offset": 123}),
+        )
+        .await;
+        let delayed = self
+            .orders
+            .post(
+                1,
+                "?delay_ms=3600000",
+                Content::json(r#"{"value": "later"}"#),
+            )
             .await;
-        let delayed = self.orders.post(1, "?delay_ms=3600000", Content::json(r#"{"value": "later"}"#)).await;
         success(delayed).unwrap();
     }
 
     async fn post(&self, via: u32, path: &str, body: Value) -> Value {
-        Http::new().post_json(&format!("{}{path}", self.cluster.url(via)), &body).await.unwrap().expect(200)
+        Http::new()
+            .post_json(&format!("{}{path}", self.cluster.url(via)), &body)
+            .await
+            .unwrap()
+            .expect(200)
     }
 
     /// Takes up to six jobs, and returns their offsets and receipts.
     async fn take(&self, via: u32) -> (Vec<Value>, Vec<Value>) {
-        let request =
-            json!({"topic": self.jobs.name, "group_id": "workers", "max_records": 6, "timeout_ms": 5_000});
+        let request = json!({"topic": self.jobs.name, "group_id": "workers", "max_records": 6, "timeout_ms": 5_000});
         let taken = self.post(via, "/take", request).await;
         taken["records"]
             .as_array()
@@ -182,7 +233,8 @@ impl Workload {
     }
 
     async fn elect(&self, id: u32) {
-        let names = [&self.orders, &self.prices, &self.payments, &self.jobs].map(|topic| topic.name.as_str());
+        let names = [&self.orders, &self.prices, &self.payments, &self.jobs]
+            .map(|topic| topic.name.as_str());
         for name in names.into_iter().chain(["__groups", "__later"]) {
             elect(&self.cluster, name, id).await;
         }
@@ -206,28 +258,46 @@ impl Workload {
             .with("Producer-Id", "00000000-0000-4000-8000-000000000007")
             .with("Producer-Epoch", "0")
             .with("Producer-Seq", "0");
-        for (query, content) in
-            [("?partition=0", numbered), ("?dedup=true", once().with("Idempotency-Key", "k"))]
-        {
+        for (query, content) in [
+            ("?partition=0", numbered),
+            ("?dedup=true", once().with("Idempotency-Key", "k")),
+        ] {
             seen.push(success(self.orders.post(via, query, content).await)?["offset"].take());
         }
 
         for key in 0..KEYS {
-            let response = http.get(&self.prices.url(via, &format!("keys/k{key}"))).await?;
-            let field = if response.status == 404 { "code" } else { "offset" };
+            let response = http
+                .get(&self.prices.url(via, &format!("keys/k{key}")))
+                .await?;
+            let field = if response.status == 404 {
+                "code"
+            } else {
+                "offset"
+            };
             ensure!([200, 404].contains(&response.status), "{response}");
             seen.push(response.json()[field].take());
         }
         for group in ["readers", "workers"] {
-            let mut group = success(http.get(&format!("{}/groups/{group}", self.cluster.url(via))).await)?;
+            let mut group = success(
+                http.get(&format!("{}/groups/{group}", self.cluster.url(via)))
+                    .await,
+            )?;
             seen.push(group["partitions"][0]["committed"].take());
         }
-        seen.push(success(http.get(&self.orders.url(via, "delayed")).await)?["records"][0]["id"].take());
+        seen.push(
+            success(http.get(&self.orders.url(via, "delayed")).await)?["records"][0]["id"].take(),
+        );
 
         let mut kafka = Client::new(self.cluster.place(via).kafka, None);
         for topic in [&self.orders, &self.payments] {
             let (records, last_stable) = kafka.read_committed(&topic.name, 0, 0).await?;
-            seen.push(json!([records.iter().map(|record| record.offset).collect::<Vec<_>>(), last_stable]));
+            seen.push(json!([
+                records
+                    .iter()
+                    .map(|record| record.offset)
+                    .collect::<Vec<_>>(),
+                last_stable
+            ]));
         }
         assert!(!seen.contains(&Value::Null), "{seen:?}");
         Ok(seen)

@@ -11,11 +11,18 @@ const STORAGE_KEY: &str = "BwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwc=";
 async fn has_plain_hash(cluster: &Cluster, id: u32, topic: &Topic, key: &str) -> bool {
     let url = format!("{}/admin/topics/{}", cluster.url(id), topic.name);
     let topic: TopicId =
-        serde_json::from_value(Http::new().get(&url).await.unwrap().expect(200)["id"].take()).unwrap();
-    let hash = json!(KeyHash::new(topic, None, key))[0].as_u64().unwrap().to_le_bytes();
-    let files =
-        ["pubsub.sqlite", "pubsub.sqlite-wal"].map(|name| std::fs::read(cluster.place(id).data.join(name)));
-    files.iter().flatten().any(|bytes| bytes.windows(hash.len()).any(|found| found == hash))
+        serde_json::from_value(Http::new().get(&url).await.unwrap().expect(200)["id"].take())
+            .unwrap();
+    let hash = json!(KeyHash::new(topic, None, key))[0]
+        .as_u64()
+        .unwrap()
+        .to_le_bytes();
+    let files = ["pubsub.sqlite", "pubsub.sqlite-wal"]
+        .map(|name| std::fs::read(cluster.place(id).data.join(name)));
+    files
+        .iter()
+        .flatten()
+        .any(|bytes| bytes.windows(hash.len()).any(|found| found == hash))
 }
 
 async fn repeat(topic: &Topic, via: u32, key: &str, content: &Content) -> (Value, bool) {
@@ -30,7 +37,13 @@ async fn repeat(topic: &Topic, via: u32, key: &str, content: &Content) -> (Value
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_survive_a_killed_leader_a_new_storage_key_and_a_restart_of_all_brokers() {
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);
-    let topic = Topic::create(&cluster, 1, "orders", "rf=3&dedup_window_ms=3600000&wait=ready").await;
+    let topic = Topic::create(
+        &cluster,
+        1,
+        "orders",
+        "rf=3&dedup_window_ms=3600000&wait=ready",
+    )
+    .await;
     let content = body(&json!({"value": "first"}));
     let (first, _) = result(send(&topic, 1, "", "first", &content).await.expect(200));
     let leader = topic.leader().await;
@@ -43,7 +56,10 @@ async fn keys_survive_a_killed_leader_a_new_storage_key_and_a_restart_of_all_bro
             if (sender, number) == (0, 24) {
                 cluster.kill9(leader);
             }
-            let (key, record) = (number.to_string().parse().unwrap(), [NewRecord::json(&number).unwrap()]);
+            let (key, record) = (
+                number.to_string().parse().unwrap(),
+                [NewRecord::json(&number).unwrap()],
+            );
             eventually("the publish is acknowledged", WAIT_MAX, async || {
                 Ok(producer.publish_once(&key, &record).await?)
             })
@@ -51,7 +67,10 @@ async fn keys_survive_a_killed_leader_a_new_storage_key_and_a_restart_of_all_bro
         }
     });
     join_all(publishes).await;
-    assert_eq!(repeat(&topic, cluster.others(leader)[0], "first", &content).await, (first.clone(), true));
+    assert_eq!(
+        repeat(&topic, cluster.others(leader)[0], "first", &content).await,
+        (first.clone(), true)
+    );
 
     // The former leader learns the newer keys from its successor, and all read them back from their encrypted volumes.
     for id in cluster.ids() {
@@ -61,25 +80,40 @@ async fn keys_survive_a_killed_leader_a_new_storage_key_and_a_restart_of_all_bro
     cluster.wait_ready().await;
     assert_eq!(topic.equal_log(&[1, 2, 3]).await.len(), 81);
     for key in ["first", "79"] {
-        assert!(!has_plain_hash(&cluster, leader, &topic, key).await, "{key}");
+        assert!(
+            !has_plain_hash(&cluster, leader, &topic, key).await,
+            "{key}"
+        );
     }
     cluster.ids().into_iter().for_each(|id| cluster.restart(id));
     cluster.wait_ready().await;
     eventually("every broker remembers every key", WAIT_MAX, async || {
         for id in cluster.ids() {
-            let metrics = Http::new().get(&format!("{}/metrics", cluster.url(id))).await?.text();
+            let metrics = Http::new()
+                .get(&format!("{}/metrics", cluster.url(id)))
+                .await?
+                .text();
             ensure!(metrics.contains("\npubsub_dedup_keys 81\n"), "broker {id}");
         }
         Ok(())
     })
     .await;
-    assert_eq!(repeat(&topic, leader, "first", &content).await, (first, true));
+    assert_eq!(
+        repeat(&topic, leader, "first", &content).await,
+        (first, true)
+    );
     repeat_completes_a_request_that_failed_in_one_partition(&cluster).await;
 }
 
 async fn repeat_completes_a_request_that_failed_in_one_partition(cluster: &Arc<Cluster>) {
     // Only the partitions without a replica on the stopped broker accept records.
-    let topic = Topic::create(cluster, 1, "partial", "rf=2&min_isr=2&partitions=6&wait=ready").await;
+    let topic = Topic::create(
+        cluster,
+        1,
+        "partial",
+        "rf=2&min_isr=2&partitions=6&wait=ready",
+    )
+    .await;
     let content = body(&json!({"records": numbered(60)}));
     cluster.sigterm(3).await.unwrap();
     eventually("the request is stored in part", WAIT_MAX, async || {

@@ -13,14 +13,22 @@ const POLICY_VIOLATION: i16 = 44;
 const HIGH_WATERMARK: i64 = -1;
 
 /// Returns the error code and the low watermark of each partition.
-async fn delete(connection: &mut Connection, topic: &str, offsets: &[(i32, i64)]) -> Vec<(i16, i64)> {
-    let write = |to: &mut Writer, (index, offset): &(i32, i64)| _ = to.i32(*index).i64(*offset).tags();
+async fn delete(
+    connection: &mut Connection,
+    topic: &str,
+    offsets: &[(i32, i64)],
+) -> Vec<(i16, i64)> {
+    let write =
+        |to: &mut Writer, (index, offset): &(i32, i64)| _ = to.i32(*index).i64(*offset).tags();
     call(
         connection,
         (Api::DeleteRecords, 2),
         |to| one_topic(to, topic, offsets, write).i32(50_000),
         |from| {
-            of_partitions(from, |from| from.i64().and_then(|low_watermark| Ok((from.i16()?, low_watermark))))
+            of_partitions(from, |from| {
+                from.i64()
+                    .and_then(|low_watermark| Ok((from.i16()?, low_watermark)))
+            })
         },
     )
     .await
@@ -29,10 +37,19 @@ async fn delete(connection: &mut Connection, topic: &str, offsets: &[(i32, i64)]
 /// Returns the offsets of the records that a broker returns from the start of the log, as whole batches.
 async fn offsets_in_batches(topic: &Topic, via: u32, path: &str) -> Vec<u64> {
     let content = Content::default().with("accept", BATCH_MEDIA_TYPE);
-    let response = Http::new().send("GET", &topic.url(via, path), content).await.unwrap();
+    let response = Http::new()
+        .send("GET", &topic.url(via, path), content)
+        .await
+        .unwrap();
     assert_eq!(response.status, 200, "{response}");
     let batch = Batch::decode(response.body).unwrap();
-    batch.dense().unwrap().iter().flat_map(Batch::records).map(|record| record.offset).collect()
+    batch
+        .dense()
+        .unwrap()
+        .iter()
+        .flat_map(Batch::records)
+        .map(|record| record.offset)
+        .collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -44,58 +61,124 @@ async fn every_reader_starts_at_an_offset_inside_a_batch_of_either_protocol() {
         let mut at_leader = connect(&cluster, leader).await;
         if is_kafka {
             let records = ["0", "1", "2", "3", "4", "5"].map(Record::of);
-            assert_eq!(at_leader.produce(&topic.name, 0, &encode(&records, None)).await.unwrap(), (0, 0));
+            assert_eq!(
+                at_leader
+                    .produce(&topic.name, 0, &encode(&records, None))
+                    .await
+                    .unwrap(),
+                (0, 0)
+            );
         } else {
             topic.publish_many(leader, (0..6).map(Value::from)).await;
         }
         let mut elsewhere = connect(&cluster, cluster.others(leader)[0]).await;
-        assert_eq!(delete(&mut elsewhere, &topic.name, &[(0, 4)]).await, [(0, 4)]);
+        assert_eq!(
+            delete(&mut elsewhere, &topic.name, &[(0, 4)]).await,
+            [(0, 4)]
+        );
 
         for via in cluster.ids() {
-            assert_eq!(topic.replicas(via).await.unwrap()["partitions"][0]["log_start"], 4);
-            let page = Http::new().get(&topic.url(via, "records?from=0")).await.unwrap().expect(200);
-            let values: Vec<_> = records_of(&page).unwrap().into_iter().map(|record| record.value).collect();
+            assert_eq!(
+                topic.replicas(via).await.unwrap()["partitions"][0]["log_start"],
+                4
+            );
+            let page = Http::new()
+                .get(&topic.url(via, "records?from=0"))
+                .await
+                .unwrap()
+                .expect(200);
+            let values: Vec<_> = records_of(&page)
+                .unwrap()
+                .into_iter()
+                .map(|record| record.value)
+                .collect();
             assert_eq!(values, [4, 5]);
-            assert_eq!(offsets_in_batches(&topic, via, "records?from=0").await, [4, 5]);
-            assert_eq!(offsets_in_batches(&topic, via, "export?from=0").await, [4, 5]);
+            assert_eq!(
+                offsets_in_batches(&topic, via, "records?from=0").await,
+                [4, 5]
+            );
+            assert_eq!(
+                offsets_in_batches(&topic, via, "export?from=0").await,
+                [4, 5]
+            );
         }
-        assert_eq!(at_leader.fetch(&topic.name, 0, 3).await.unwrap().0, OFFSET_OUT_OF_RANGE);
+        assert_eq!(
+            at_leader.fetch(&topic.name, 0, 3).await.unwrap().0,
+            OFFSET_OUT_OF_RANGE
+        );
         let fetched = at_leader.records(&topic.name, 0, 4).await.unwrap();
-        assert_eq!(fetched.iter().map(|fetched| fetched.offset).collect::<Vec<_>>(), [4, 5]);
+        assert_eq!(
+            fetched
+                .iter()
+                .map(|fetched| fetched.offset)
+                .collect::<Vec<_>>(),
+            [4, 5]
+        );
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_partition_gets_the_result_that_kafka_gives_and_the_request_is_audited() {
     let cluster = CLUSTER.get().await;
-    let (topic, mut kafka) = (create(&cluster, &[1, 2, 3], "rf=3").await, connect(&cluster, 2).await);
+    let (topic, mut kafka) = (
+        create(&cluster, &[1, 2, 3], "rf=3").await,
+        connect(&cluster, 2).await,
+    );
     topic.publish_many(1, (0..6).map(Value::from)).await;
     let (out_of_range, unknown) = ((OFFSET_OUT_OF_RANGE, -1), (UNKNOWN_TOPIC_OR_PARTITION, -1));
-    assert_eq!(delete(&mut kafka, &topic.name, &[(1, 0), (0, 3), (-1, 0)]).await, [unknown, (0, 3), unknown]);
-    for (offset, expected) in [(1, (0, 3)), (7, out_of_range), (-2, out_of_range), (HIGH_WATERMARK, (0, 6))] {
-        assert_eq!(delete(&mut kafka, &topic.name, &[(0, offset)]).await, [expected], "offset {offset}");
+    assert_eq!(
+        delete(&mut kafka, &topic.name, &[(1, 0), (0, 3), (-1, 0)]).await,
+        [unknown, (0, 3), unknown]
+    );
+    for (offset, expected) in [
+        (1, (0, 3)),
+        (7, out_of_range),
+        (-2, out_of_range),
+        (HIGH_WATERMARK, (0, 6)),
+    ] {
+        assert_eq!(
+            delete(&mut kafka, &topic.name, &[(0, offset)]).await,
+            [expected],
+            "offset {offset}"
+        );
     }
     assert_eq!(topic.publish(1, 6).await, 6);
     for name in ["no-such-topic", "__groups", "not a name"] {
-        assert_eq!(delete(&mut kafka, name, &[(0, 0)]).await, [unknown], "{name}");
-    }
-    for (settings, expected) in
-        [("compact=true", (POLICY_VIOLATION, -1)), ("compact=true&retention_ms=3600000", (0, 0))]
-    {
-        let compacted = create(&cluster, &[1, 2, 3], settings).await;
-        assert_eq!(delete(&mut kafka, &compacted.name, &[(0, 0)]).await, [expected], "{settings}");
-    }
-    eventually("the broker that the client reached logs each outcome", TIMEOUT, async || {
-        let log = cluster.whole_log(2);
-        let lines = || log.lines().filter(|line| line.contains("topic.purge") && line.contains(&topic.name));
-        let count = |outcome| lines().filter(|line| line.contains(outcome)).count();
-        ensure!(
-            ["\"ok\"", "OFFSET_OUT_OF_RANGE", "PARTITION_NOT_FOUND"].map(count) == [3, 2, 1],
-            "{:?}",
-            Vec::from_iter(lines())
+        assert_eq!(
+            delete(&mut kafka, name, &[(0, 0)]).await,
+            [unknown],
+            "{name}"
         );
-        Ok(())
-    })
+    }
+    for (settings, expected) in [
+        ("compact=true", (POLICY_VIOLATION, -1)),
+        ("compact=true&retention_ms=3600000", (0, 0)),
+    ] {
+        let compacted = create(&cluster, &[1, 2, 3], settings).await;
+        assert_eq!(
+            delete(&mut kafka, &compacted.name, &[(0, 0)]).await,
+            [expected],
+            "{settings}"
+        );
+    }
+    eventually(
+        "the broker that the client reached logs each outcome",
+        TIMEOUT,
+        async || {
+            let log = cluster.whole_log(2);
+            let lines = || {
+                log.lines()
+                    .filter(|line| line.contains("topic.purge") && line.contains(&topic.name))
+            };
+            let count = |outcome| lines().filter(|line| line.contains(outcome)).count();
+            ensure!(
+                ["\"ok\"", "OFFSET_OUT_OF_RANGE", "PARTITION_NOT_FOUND"].map(count) == [3, 2, 1],
+                "{:?}",
+                Vec::from_iter(lines())
+            );
+            Ok(())
+        },
+    )
     .await;
 }
 
@@ -114,7 +197,10 @@ async fn a_broker_without_a_replica_delivers_no_deleted_job_from_its_cache() {
         .await
     };
     assert_eq!(take().await, 0);
-    assert_eq!(delete(&mut connect(&cluster, 3).await, &topic.name, &[(0, 10)]).await, [(0, 10)]);
+    assert_eq!(
+        delete(&mut connect(&cluster, 3).await, &topic.name, &[(0, 10)]).await,
+        [(0, 10)]
+    );
     assert_eq!(take().await, 10);
 }
 
@@ -141,11 +227,18 @@ async fn a_deletion_survives_a_crash_of_all_brokers_and_reaches_a_replica_that_w
     cluster.start_broker(3);
     topic.leader_among(&[2, 3]).await;
     for id in [2, 3] {
-        eventually("the replica has the remaining records", TIMEOUT, async || {
-            let replica = topic.replicas(id).await?["partitions"][0].clone();
-            ensure!(replica["log_start"] == 8 && topic.local(id, 8).await?.0.len() == 4, "{replica}");
-            Ok(())
-        })
+        eventually(
+            "the replica has the remaining records",
+            TIMEOUT,
+            async || {
+                let replica = topic.replicas(id).await?["partitions"][0].clone();
+                ensure!(
+                    replica["log_start"] == 8 && topic.local(id, 8).await?.0.len() == 4,
+                    "{replica}"
+                );
+                Ok(())
+            },
+        )
         .await;
     }
 }

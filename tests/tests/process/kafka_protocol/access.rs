@@ -18,41 +18,80 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 static CLUSTER: Shared = Shared::new(|| {
-    let environment = [("PUBSUB_AUTH", "on"), ("PUBSUB_KAFKA_AUTO_CREATE_TOPICS", "true")];
-    let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-    Settings { brokers: 1, voters: vec![1], environment, ..super::settings() }
+    let environment = [
+        ("PUBSUB_AUTH", "on"),
+        ("PUBSUB_KAFKA_AUTO_CREATE_TOPICS", "true"),
+    ];
+    let environment = environment
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .into();
+    Settings {
+        brokers: 1,
+        voters: vec![1],
+        environment,
+        ..super::settings()
+    }
 });
 
 const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
 const UNSUPPORTED_SASL_MECHANISM: i16 = 33;
 
 fn token(subject: Subject) -> String {
-    ticket::issue(&PeerSecret::new(SECRET).unwrap(), subject, Duration::from_secs(3_600))
+    ticket::issue(
+        &PeerSecret::new(SECRET).unwrap(),
+        subject,
+        Duration::from_secs(3_600),
+    )
 }
 
 async fn administer(cluster: &Cluster, method: &str, path: &str, body: Option<Value>) -> Answer {
     let content = body.map_or_else(Content::default, |body| Content::json(body.to_string()));
-    let content = content.with("Authorization", &format!("Bearer {}", token(Subject::Administrator)));
-    Http::new().send(method, &format!("{}{path}", cluster.url(1)), content).await.unwrap()
+    let content = content.with(
+        "Authorization",
+        &format!("Bearer {}", token(Subject::Administrator)),
+    );
+    Http::new()
+        .send(method, &format!("{}{path}", cluster.url(1)), content)
+        .await
+        .unwrap()
 }
 
 /// Connects as the account `shop/{name}`, which has these permissions on the topics that match a pattern.
 async fn connect(cluster: &Cluster, name: &str, topics: &str, allow: &[&str]) -> Connection {
     let account = format!("shop/{name}");
     let grant = json!({"service_accounts": [account], "topics": [topics], "allow": allow});
-    administer(cluster, "PUT", &format!("/admin/grants/{name}"), Some(grant)).await.expect(200);
-    Connection::authenticated(cluster.place(1).kafka, &token(Subject::ServiceAccount(account))).await.unwrap()
+    administer(
+        cluster,
+        "PUT",
+        &format!("/admin/grants/{name}"),
+        Some(grant),
+    )
+    .await
+    .expect(200);
+    Connection::authenticated(
+        cluster.place(1).kafka,
+        &token(Subject::ServiceAccount(account)),
+    )
+    .await
+    .unwrap()
 }
 
 /// Opens a connection, and returns it with the error code of its handshake.
 async fn handshake(cluster: &Cluster, v: i16, mechanism: &str) -> (Connection, i16) {
     let mut kafka = Connection::open(cluster.place(1).kafka).await.unwrap();
-    let response = kafka.call(Api::SaslHandshake, v, |to| to.string(mechanism)).await.unwrap();
+    let response = kafka
+        .call(Api::SaslHandshake, v, |to| to.string(mechanism))
+        .await
+        .unwrap();
     (kafka, Reader::new(&response, false).i16().unwrap())
 }
 
 async fn send_raw(kafka: &mut Connection, message: &str) {
-    let frame = [&u32::try_from(message.len()).unwrap().to_be_bytes(), message.as_bytes()].concat();
+    let frame = [
+        &u32::try_from(message.len()).unwrap().to_be_bytes(),
+        message.as_bytes(),
+    ]
+    .concat();
     kafka.stream.write_all(&frame).await.unwrap();
 }
 
@@ -61,7 +100,10 @@ fn sasl_messages() -> [(&'static str, String); 3] {
     [
         ("PLAIN", format!("\0auth=Bearer user\0{token}")),
         ("OAUTHBEARER", format!("n,,\x01auth=Bearer {token}\x01\x01")),
-        ("OAUTHBEARER", format!("n,a=me,\x01host=h\x01auth=bearer {token}\x01team=a\x01\x01")),
+        (
+            "OAUTHBEARER",
+            format!("n,a=me,\x01host=h\x01auth=bearer {token}\x01team=a\x01\x01"),
+        ),
     ]
 }
 
@@ -72,12 +114,27 @@ async fn a_raw_sasl_message_follows_the_first_version_of_the_handshake() {
         let (mut kafka, code) = handshake(&cluster, 0, mechanism).await;
         send_raw(&mut kafka, &message).await;
         assert_eq!((code, kafka.stream.read_u32().await.unwrap()), (0, 0));
-        let found = describe(&mut kafka, 12, Wanted { names: &["absent"], ..Wanted::default() }).await;
+        let found = describe(
+            &mut kafka,
+            12,
+            Wanted {
+                names: &["absent"],
+                ..Wanted::default()
+            },
+        )
+        .await;
         assert_eq!(found.codes(), [UNKNOWN_TOPIC]);
     }
     let (mut kafka, code) = handshake(&cluster, 0, "GSSAPI").await;
     assert_eq!(code, UNSUPPORTED_SASL_MECHANISM);
-    assert_eq!(kafka.authenticate(&token(Subject::Administrator)).await.unwrap().0, 0);
+    assert_eq!(
+        kafka
+            .authenticate(&token(Subject::Administrator))
+            .await
+            .unwrap()
+            .0,
+        0
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -113,11 +170,16 @@ async fn every_version_of_sasl_authenticate_accepts_both_mechanisms() {
                 (Api::SaslAuthenticate, v),
                 |to| to.bytes(&[message.into()]),
                 |from| {
-                    let (code, _message, _challenge) = (from.i16()?, from.nullable_string()?, from.bytes()?);
+                    let (code, _message, _challenge) =
+                        (from.i16()?, from.nullable_string()?, from.bytes()?);
                     Ok((code, v == 0 || (1..=3_600_000).contains(&from.i64()?)))
                 },
             );
-            assert_eq!(outcome.await.unwrap(), (0, true), "{mechanism} in version {v}");
+            assert_eq!(
+                outcome.await.unwrap(),
+                (0, true),
+                "{mechanism} in version {v}"
+            );
         }
     }
 }
@@ -125,7 +187,16 @@ async fn every_version_of_sasl_authenticate_accepts_both_mechanisms() {
 /// Asks for topics and allows their creation, until the broker has had time for at least one.
 async fn create(kafka: &mut Connection, v: i16, names: &[&str]) -> Metadata {
     eventually("a topic is created", WAIT_MAX, async || {
-        let found = describe(kafka, v, Wanted { names, allows_creation: true, ..Wanted::default() }).await;
+        let found = describe(
+            kafka,
+            v,
+            Wanted {
+                names,
+                allows_creation: true,
+                ..Wanted::default()
+            },
+        )
+        .await;
         ensure!(found.codes().contains(&0), "{found:?}");
         Ok(found)
     })
@@ -136,22 +207,49 @@ async fn create(kafka: &mut Connection, v: i16, names: &[&str]) -> Metadata {
 async fn a_missing_topic_is_created_if_the_client_asks_for_that_and_may_manage_it() {
     let cluster = CLUSTER.get().await;
     let exists = async |name: &str| {
-        administer(&cluster, "GET", &format!("/admin/topics/{name}"), None).await.status == 200
+        administer(&cluster, "GET", &format!("/admin/topics/{name}"), None)
+            .await
+            .status
+            == 200
     };
     let mut user = connect(&cluster, "user", "auto-*", &["publish", "read"]).await;
     let mut manager = connect(&cluster, "manager", "auto-*", &["manage"]).await;
     let names = ["auto-one", "auto-not valid", "foreign"];
-    let passive = Wanted { names: &names, ..Wanted::default() };
+    let passive = Wanted {
+        names: &names,
+        ..Wanted::default()
+    };
     for kafka in [&mut user, &mut manager] {
         let found = describe(kafka, 12, passive).await;
-        assert_eq!(found.codes(), [UNKNOWN_TOPIC, INVALID_TOPIC, TOPIC_AUTHORIZATION_FAILED]);
+        assert_eq!(
+            found.codes(),
+            [UNKNOWN_TOPIC, INVALID_TOPIC, TOPIC_AUTHORIZATION_FAILED]
+        );
     }
-    let refused = describe(&mut user, 12, Wanted { allows_creation: true, ..passive }).await;
-    assert_eq!(refused.codes(), [TOPIC_AUTHORIZATION_FAILED, INVALID_TOPIC, TOPIC_AUTHORIZATION_FAILED]);
+    let refused = describe(
+        &mut user,
+        12,
+        Wanted {
+            allows_creation: true,
+            ..passive
+        },
+    )
+    .await;
+    assert_eq!(
+        refused.codes(),
+        [
+            TOPIC_AUTHORIZATION_FAILED,
+            INVALID_TOPIC,
+            TOPIC_AUTHORIZATION_FAILED
+        ]
+    );
     assert!(!exists("auto-one").await);
 
     let created = create(&mut manager, 12, &names).await;
-    assert_eq!(created.codes(), [0, INVALID_TOPIC, TOPIC_AUTHORIZATION_FAILED]);
+    assert_eq!(
+        created.codes(),
+        [0, INVALID_TOPIC, TOPIC_AUTHORIZATION_FAILED]
+    );
     assert_eq!(created.topics[0].partitions.len(), 1);
     // Before version 4, a client cannot decline.
     create(&mut manager, 1, &["auto-two"]).await;
@@ -166,7 +264,10 @@ async fn a_missing_topic_is_created_if_the_client_asks_for_that_and_may_manage_i
         ];
         eventually("the creation is audited", WAIT_MAX, async || {
             ensure!(
-                cluster.whole_log(1).lines().any(|line| fields.iter().all(|field| line.contains(field))),
+                cluster
+                    .whole_log(1)
+                    .lines()
+                    .any(|line| fields.iter().all(|field| line.contains(field))),
                 "{fields:?}"
             );
             Ok(())
@@ -179,13 +280,31 @@ async fn a_missing_topic_is_created_if_the_client_asks_for_that_and_may_manage_i
 async fn one_request_creates_at_most_a_hundred_topics_and_refused_names_do_not_count() {
     let cluster = CLUSTER.get().await;
     let mut kafka = connect(&cluster, "bulk", "bulk-*", &["manage"]).await;
-    let names = ["refused", "bulk"].map(|prefix| (0..101).map(move |number| format!("{prefix}-{number}")));
+    let names =
+        ["refused", "bulk"].map(|prefix| (0..101).map(move |number| format!("{prefix}-{number}")));
     let names: Vec<String> = names.into_iter().flatten().collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    describe(&mut kafka, 12, Wanted { names: &names, allows_creation: true, ..Wanted::default() }).await;
+    describe(
+        &mut kafka,
+        12,
+        Wanted {
+            names: &names,
+            allows_creation: true,
+            ..Wanted::default()
+        },
+    )
+    .await;
     let codes = eventually("the topics are created", WAIT_MAX, async || {
-        let codes =
-            describe(&mut kafka, 12, Wanted { names: &names[101..], ..Wanted::default() }).await.codes();
+        let codes = describe(
+            &mut kafka,
+            12,
+            Wanted {
+                names: &names[101..],
+                ..Wanted::default()
+            },
+        )
+        .await
+        .codes();
         ensure!(codes[..100] == [0; 100], "{codes:?}");
         Ok(codes)
     });
@@ -198,16 +317,34 @@ async fn authorized_operations_follow_the_grants_and_an_id_does_not_reveal_a_nam
     let cluster = CLUSTER.get().await;
     let bits = |operations: &[i32]| Some(operations.iter().map(|operation| 1 << operation).sum());
     let mut root =
-        Connection::authenticated(cluster.place(1).kafka, &token(Subject::Administrator)).await.unwrap();
-    let id = create(&mut root, 12, &["operations"]).await.topics[0].id.unwrap();
-    let wanted = Wanted { names: &["operations"], operations: true, ..Wanted::default() };
+        Connection::authenticated(cluster.place(1).kafka, &token(Subject::Administrator))
+            .await
+            .unwrap();
+    let id = create(&mut root, 12, &["operations"]).await.topics[0]
+        .id
+        .unwrap();
+    let wanted = Wanted {
+        names: &["operations"],
+        operations: true,
+        ..Wanted::default()
+    };
     let found = describe(&mut root, 10, wanted).await;
-    assert_eq!(found.topics[0].operations, bits(&[3, 4, 5, 6, 7, 8, 10, 11]));
+    assert_eq!(
+        found.topics[0].operations,
+        bits(&[3, 4, 5, 6, 7, 8, 10, 11])
+    );
     assert_eq!(found.operations, bits(&[5, 7, 8, 9, 10, 11, 12]));
-    for (action, operations) in
-        [("read", &[3, 8, 10][..]), ("publish", &[4, 8, 10]), ("manage", &[5, 6, 7, 8, 10, 11])]
-    {
-        let found = describe(&mut connect(&cluster, action, "operations", &[action]).await, 8, wanted).await;
+    for (action, operations) in [
+        ("read", &[3, 8, 10][..]),
+        ("publish", &[4, 8, 10]),
+        ("manage", &[5, 6, 7, 8, 10, 11]),
+    ] {
+        let found = describe(
+            &mut connect(&cluster, action, "operations", &[action]).await,
+            8,
+            wanted,
+        )
+        .await;
         assert_eq!(
             (found.topics[0].operations, found.operations),
             (bits(operations), bits(&[8, 10, 12])),
@@ -215,7 +352,18 @@ async fn authorized_operations_follow_the_grants_and_an_id_does_not_reveal_a_nam
         );
     }
     let mut stranger = connect(&cluster, "stranger", "other", &["read"]).await;
-    let found = describe(&mut stranger, 12, Wanted { ids: &[id], ..Wanted::default() }).await;
+    let found = describe(
+        &mut stranger,
+        12,
+        Wanted {
+            ids: &[id],
+            ..Wanted::default()
+        },
+    )
+    .await;
     let topic = &found.topics[0];
-    assert_eq!((topic.code, &topic.name, topic.partitions.len()), (TOPIC_AUTHORIZATION_FAILED, &None, 0));
+    assert_eq!(
+        (topic.code, &topic.name, topic.partitions.len()),
+        (TOPIC_AUTHORIZATION_FAILED, &None, 0)
+    );
 }

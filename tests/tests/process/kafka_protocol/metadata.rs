@@ -46,14 +46,22 @@ pub(super) struct TopicMetadata {
 
 pub(super) async fn describe(kafka: &mut Connection, v: i16, wanted: Wanted<'_>) -> Metadata {
     let named = wanted.names.iter().map(|name| (Uuid::nil(), Some(*name)));
-    let topics: Vec<_> = named.chain(wanted.ids.iter().map(|id| (*id, None))).collect();
-    let flags = [(4..=99, wanted.allows_creation), (8..=10, wanted.operations), (8..=99, wanted.operations)];
+    let topics: Vec<_> = named
+        .chain(wanted.ids.iter().map(|id| (*id, None)))
+        .collect();
+    let flags = [
+        (4..=99, wanted.allows_creation),
+        (8..=10, wanted.operations),
+        (8..=99, wanted.operations),
+    ];
     let described = exchange(
         kafka,
         (Api::Metadata, v),
         |to| {
             to.list(&topics, |to, (id, name)| {
-                _ = (if v >= 10 { to.uuid(*id) } else { to }).nullable_string(*name).tags()
+                _ = (if v >= 10 { to.uuid(*id) } else { to })
+                    .nullable_string(*name)
+                    .tags()
             });
             flags
                 .into_iter()
@@ -69,7 +77,14 @@ fn read_metadata(from: &mut Reader<'_>, v: i16) -> Result<Metadata, Malformed> {
     let _throttle_ms = (v >= 3).then(|| from.i32());
     let brokers = read_list(from, |from| {
         let (id, _host, _port) = (from.i32()?, from.string()?, from.i32()?);
-        Ok((id, if v >= 1 { from.nullable_string()?.map(str::to_owned) } else { None }))
+        Ok((
+            id,
+            if v >= 1 {
+                from.nullable_string()?.map(str::to_owned)
+            } else {
+                None
+            },
+        ))
     })?;
     let _cluster_id = (v >= 2).then(|| from.string());
     let controller = (v >= 1).then(|| from.i32()).transpose()?;
@@ -81,7 +96,14 @@ fn read_metadata(from: &mut Reader<'_>, v: i16) -> Result<Metadata, Malformed> {
             let (_code, _index, leader) = (from.i16()?, from.i32()?, from.i32()?);
             let _leader_epoch = (v >= 7).then(|| from.i32());
             let (_replicas, _isr) = (from.list(Reader::i32)?, from.list(Reader::i32)?);
-            Ok((leader, if v >= 5 { from.list(Reader::i32)?.unwrap() } else { vec![] }))
+            Ok((
+                leader,
+                if v >= 5 {
+                    from.list(Reader::i32)?.unwrap()
+                } else {
+                    vec![]
+                },
+            ))
         })?;
         Ok(TopicMetadata {
             code,
@@ -95,7 +117,12 @@ fn read_metadata(from: &mut Reader<'_>, v: i16) -> Result<Metadata, Malformed> {
     if v >= 13 {
         assert_eq!(from.i16()?, 0, "the error code");
     }
-    Ok(Metadata { brokers, controller, topics, operations })
+    Ok(Metadata {
+        brokers,
+        controller,
+        topics,
+        operations,
+    })
 }
 
 impl Metadata {
@@ -105,23 +132,55 @@ impl Metadata {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_version_tells_known_unknown_and_invalid_names_apart_and_creates_nothing_by_default() {
+async fn every_version_tells_known_unknown_and_invalid_names_apart_and_creates_nothing_by_default()
+{
     let cluster = CLUSTER.get().await;
     let topic = Topic::create(&cluster, 1, "described", "partitions=2").await;
     let mut kafka = Connection::open(cluster.place(1).kafka).await.unwrap();
-    let names = [topic.name.as_str(), "never-created", "no blanks", "", "..", "__groups"];
+    let names = [
+        topic.name.as_str(),
+        "never-created",
+        "no blanks",
+        "",
+        "..",
+        "__groups",
+    ];
     for v in versions(Api::Metadata) {
-        let found =
-            describe(&mut kafka, v, Wanted { names: &names, allows_creation: true, ..Wanted::default() })
-                .await;
+        let found = describe(
+            &mut kafka,
+            v,
+            Wanted {
+                names: &names,
+                allows_creation: true,
+                ..Wanted::default()
+            },
+        )
+        .await;
         assert_eq!(
             found.codes(),
-            [0, UNKNOWN_TOPIC, INVALID_TOPIC, INVALID_TOPIC, INVALID_TOPIC, UNKNOWN_TOPIC]
+            [
+                0,
+                UNKNOWN_TOPIC,
+                INVALID_TOPIC,
+                INVALID_TOPIC,
+                INVALID_TOPIC,
+                UNKNOWN_TOPIC
+            ]
         );
-        assert!(found.topics.iter().map(|topic| topic.name.as_deref().unwrap()).eq(names), "{found:?}");
+        assert!(
+            found
+                .topics
+                .iter()
+                .map(|topic| topic.name.as_deref().unwrap())
+                .eq(names),
+            "{found:?}"
+        );
         assert_eq!(found.topics[0].partitions.len(), 2);
         assert!(
-            [found.operations, found.topics[0].operations].into_iter().flatten().all(|bits| bits == i32::MIN)
+            [found.operations, found.topics[0].operations]
+                .into_iter()
+                .flatten()
+                .all(|bits| bits == i32::MIN)
         );
     }
 }
@@ -131,17 +190,36 @@ async fn a_topic_is_found_by_its_id() {
     let cluster = CLUSTER.get().await;
     let topic = Topic::create(&cluster, 1, "by-id", "partitions=2").await;
     let mut kafka = Connection::open(cluster.place(1).kafka).await.unwrap();
-    let named = describe(&mut kafka, 12, Wanted { names: &[&topic.name], ..Wanted::default() }).await;
+    let named = describe(
+        &mut kafka,
+        12,
+        Wanted {
+            names: &[&topic.name],
+            ..Wanted::default()
+        },
+    )
+    .await;
     let (id, unknown) = (named.topics[0].id.unwrap(), Uuid::from_u128(7));
     for v in versions(Api::Metadata).filter(|v| *v >= 10) {
-        let found = describe(&mut kafka, v, Wanted { ids: &[id, unknown, id], ..Wanted::default() }).await;
+        let found = describe(
+            &mut kafka,
+            v,
+            Wanted {
+                ids: &[id, unknown, id],
+                ..Wanted::default()
+            },
+        )
+        .await;
         let found: Vec<_> = found
             .topics
             .iter()
             .map(|one| (one.code, one.name.as_deref(), one.id, one.partitions.len()))
             .collect();
         let missing = (UNKNOWN_TOPIC_ID, (v < 12).then_some(""), Some(unknown), 0);
-        assert_eq!(found, [(0, Some(topic.name.as_str()), Some(id), 2), missing]);
+        assert_eq!(
+            found,
+            [(0, Some(topic.name.as_str()), Some(id), 2), missing]
+        );
     }
 }
 
@@ -149,16 +227,32 @@ async fn a_topic_is_found_by_its_id() {
 async fn a_dead_broker_is_not_listed_and_its_replicas_are_offline_until_it_returns() {
     let _alone = alone().await;
     let mut settings = settings();
-    settings.environment.push(("PUBSUB_ZONE".to_owned(), "north".to_owned()));
+    settings
+        .environment
+        .push(("PUBSUB_ZONE".to_owned(), "north".to_owned()));
     let cluster = Arc::new(Cluster::ready(settings).await);
     let topic = Topic::create(&cluster, 1, "offline", "rf=3").await;
     let mut kafka = Connection::open(cluster.place(1).kafka).await.unwrap();
     let mut expect = async |live: &[i32], offline: &[i32]| {
         eventually("Metadata shows the live brokers", WAIT_MAX, async || {
-            let found = describe(&mut kafka, 12, Wanted { names: &[&topic.name], ..Wanted::default() }).await;
-            let brokers: Vec<_> = live.iter().map(|id| (*id, Some("north".to_owned()))).collect();
+            let found = describe(
+                &mut kafka,
+                12,
+                Wanted {
+                    names: &[&topic.name],
+                    ..Wanted::default()
+                },
+            )
+            .await;
+            let brokers: Vec<_> = live
+                .iter()
+                .map(|id| (*id, Some("north".to_owned())))
+                .collect();
             let (leader, reported) = &found.topics[0].partitions[0];
-            ensure!(found.brokers == brokers && reported == offline && live.contains(leader), "{found:?}");
+            ensure!(
+                found.brokers == brokers && reported == offline && live.contains(leader),
+                "{found:?}"
+            );
             assert!(live.contains(&found.controller.unwrap()), "{found:?}");
             Ok(())
         })

@@ -1,6 +1,8 @@
 //! `ListOffsets` and `OffsetForLeaderEpoch`.
 
-use super::{CLUSTER, WAIT_MAX, exchange, produce_at, read_partition, settings, to_leader, versions};
+use super::{
+    CLUSTER, WAIT_MAX, exchange, produce_at, read_partition, settings, to_leader, versions,
+};
 use super::{with_external_port, write_partition};
 use anyhow::ensure;
 use pubsub_core::kafka::Api;
@@ -24,7 +26,12 @@ const UNKNOWN_LEADER_EPOCH: i16 = 75;
 const OFFSET_NOT_AVAILABLE: i16 = 78;
 
 /// Returns the error code, the timestamp and the offset.
-pub(super) async fn list(kafka: &mut Connection, v: i16, topic: &str, timestamp: i64) -> (i16, i64, i64) {
+pub(super) async fn list(
+    kafka: &mut Connection,
+    v: i16,
+    topic: &str,
+    timestamp: i64,
+) -> (i16, i64, i64) {
     let (code, timestamp, offset, _) = list_in_epoch(kafka, v, topic, (-1, timestamp)).await;
     (code, timestamp, offset)
 }
@@ -50,7 +57,12 @@ async fn list_in_epoch(
             let _throttle_ms = (v >= 2).then(|| from.i32());
             read_partition(from, |from| {
                 let _index = from.i32()?;
-                Ok((from.i16()?, from.i64()?, from.i64()?, if v >= 4 { from.i32()? } else { -1 }))
+                Ok((
+                    from.i16()?,
+                    from.i64()?,
+                    from.i64()?,
+                    if v >= 4 { from.i32()? } else { -1 },
+                ))
             })
         },
     );
@@ -68,7 +80,9 @@ async fn epoch_end(
         kafka,
         (Api::OffsetForLeaderEpoch, v),
         |to| {
-            write_partition(if v >= 3 { to.i32(-1) } else { to }, topic, |to| _ = to.i32(current).i32(epoch))
+            write_partition(if v >= 3 { to.i32(-1) } else { to }, topic, |to| {
+                _ = to.i32(current).i32(epoch)
+            })
         },
         |from| {
             let _throttle_ms = from.i32()?;
@@ -89,11 +103,22 @@ async fn a_search_returns_the_first_record_of_a_time_by_the_producers_timestamps
     for timestamp in [0, MAX_TIMESTAMP] {
         assert_eq!(list(&mut kafka, 7, name, timestamp).await, (0, -1, -1));
     }
-    for timestamps in [&[1_000, 3_000, 2_000][..], &[500], &[5_000, 9_000, 9_000], &[9_000, 6_000]] {
+    for timestamps in [
+        &[1_000, 3_000, 2_000][..],
+        &[500],
+        &[5_000, 9_000, 9_000],
+        &[9_000, 6_000],
+    ] {
         produce_at(&mut kafka, &topic, timestamps).await;
     }
     for v in versions(Api::ListOffsets) {
-        let since = |first, found| if v >= first { found } else { (UNSUPPORTED_VERSION, -1, -1) };
+        let since = |first, found| {
+            if v >= first {
+                found
+            } else {
+                (UNSUPPORTED_VERSION, -1, -1)
+            }
+        };
         for (timestamp, expected) in [
             (0, (0, 1_000, 0)),
             (1_000, (0, 1_000, 0)),
@@ -109,13 +134,22 @@ async fn a_search_returns_the_first_record_of_a_time_by_the_producers_timestamps
             (-5, since(9, (0, -1, -1))),
             (-99, (UNSUPPORTED_VERSION, -1, -1)),
         ] {
-            assert_eq!(list(&mut kafka, v, name, timestamp).await, expected, "{timestamp} in version {v}");
+            assert_eq!(
+                list(&mut kafka, v, name, timestamp).await,
+                expected,
+                "{timestamp} in version {v}"
+            );
         }
     }
     let offset = i64::try_from(topic.publish(1, "over HTTP").await).unwrap();
-    let appended_ms = kafka.records(name, 0, offset).await.unwrap()[0].record.timestamp_ms;
+    let appended_ms = kafka.records(name, 0, offset).await.unwrap()[0]
+        .record
+        .timestamp_ms;
     for timestamp in [9_001, MAX_TIMESTAMP] {
-        assert_eq!(list(&mut kafka, 7, name, timestamp).await, (0, appended_ms, offset));
+        assert_eq!(
+            list(&mut kafka, 7, name, timestamp).await,
+            (0, appended_ms, offset)
+        );
     }
 }
 
@@ -123,15 +157,35 @@ async fn a_search_returns_the_first_record_of_a_time_by_the_producers_timestamps
 async fn the_external_port_asks_the_leader_and_fences_no_epoch() {
     let _alone = alone().await;
     let (cluster, topic, address) = with_external_port().await;
-    produce_at(&mut to_leader(&cluster, &topic).await, &topic, &[1_000, 3_000, 2_000]).await;
+    produce_at(
+        &mut to_leader(&cluster, &topic).await,
+        &topic,
+        &[1_000, 3_000, 2_000],
+    )
+    .await;
     let mut kafka = Connection::open(address).await.unwrap();
     for timestamp in [1_001, MAX_TIMESTAMP] {
-        assert_eq!(list_in_epoch(&mut kafka, 7, &topic.name, (0, timestamp)).await, (0, 3_000, 1, -1));
+        assert_eq!(
+            list_in_epoch(&mut kafka, 7, &topic.name, (0, timestamp)).await,
+            (0, 3_000, 1, -1)
+        );
     }
-    let (.., epoch) =
-        list_in_epoch(&mut to_leader(&cluster, &topic).await, 7, &topic.name, (-1, LATEST)).await;
-    for (asked, expected) in [(0, (0, 0, 0)), (epoch, (0, epoch, 3)), (epoch + 1, (0, epoch, 3))] {
-        assert_eq!(epoch_end(&mut kafka, 4, &topic.name, (0, asked)).await, expected);
+    let (.., epoch) = list_in_epoch(
+        &mut to_leader(&cluster, &topic).await,
+        7,
+        &topic.name,
+        (-1, LATEST),
+    )
+    .await;
+    for (asked, expected) in [
+        (0, (0, 0, 0)),
+        (epoch, (0, epoch, 3)),
+        (epoch + 1, (0, epoch, 3)),
+    ] {
+        assert_eq!(
+            epoch_end(&mut kafka, 4, &topic.name, (0, asked)).await,
+            expected
+        );
     }
 }
 
@@ -144,7 +198,10 @@ async fn requests_are_fenced_by_leader_epochs_and_offsets_have_those_of_their_re
     let (.., old) = list_in_epoch(&mut kafka, 7, name, (-1, LATEST)).await;
     topic.wait_isr(1, &[1, 2, 3]).await;
     let successor = cluster.others(topic.leader().await)[0];
-    let elect = format!("{}/admin/topics/{name}/elect?broker_id={successor}", cluster.url(successor));
+    let elect = format!(
+        "{}/admin/topics/{name}/elect?broker_id={successor}",
+        cluster.url(successor)
+    );
     Http::new().post(&elect).await.unwrap().expect(200);
     let mut kafka = to_leader(&cluster, &topic).await;
     let (.., new) = list_in_epoch(&mut kafka, 7, name, (-1, LATEST)).await;
@@ -157,7 +214,11 @@ async fn requests_are_fenced_by_leader_epochs_and_offsets_have_those_of_their_re
         ((old, LATEST), (FENCED_LEADER_EPOCH, -1, -1, -1)),
         ((new + 1, LATEST), (UNKNOWN_LEADER_EPOCH, -1, -1, -1)),
     ] {
-        assert_eq!(list_in_epoch(&mut kafka, 4, name, asked).await, expected, "{asked:?}");
+        assert_eq!(
+            list_in_epoch(&mut kafka, 4, name, asked).await,
+            expected,
+            "{asked:?}"
+        );
     }
     for v in versions(Api::OffsetForLeaderEpoch) {
         for (asked, expected) in [
@@ -168,7 +229,11 @@ async fn requests_are_fenced_by_leader_epochs_and_offsets_have_those_of_their_re
             ((old, old), (FENCED_LEADER_EPOCH, -1, -1)),
             ((new + 1, old), (UNKNOWN_LEADER_EPOCH, -1, -1)),
         ] {
-            assert_eq!(epoch_end(&mut kafka, v, name, asked).await, expected, "{asked:?} in version {v}");
+            assert_eq!(
+                epoch_end(&mut kafka, v, name, asked).await,
+                expected,
+                "{asked:?} in version {v}"
+            );
         }
     }
 }
@@ -180,19 +245,31 @@ async fn a_new_leader_reports_no_end_until_it_knows_what_is_committed() {
     let topic = Topic::create(&cluster, 1, "unsettled", "rf=3&min_isr=3&wait=ready").await;
     let (name, mut kafka) = (topic.name.as_str(), to_leader(&cluster, &topic).await);
     let leader = topic.leader().await;
-    let [stopped, successor] = cluster.others(leader)[..] else { panic!("there are three brokers") };
+    let [stopped, successor] = cluster.others(leader)[..] else {
+        panic!("there are three brokers")
+    };
     // The ISR cannot shrink, so this record stays above the high watermark. In the next epoch, nobody knows that it did.
     cluster.sigstop(stopped);
-    kafka.send_produce(name, 0, 1, &encode(&[Record::of("1")], None)).await.unwrap();
+    kafka
+        .send_produce(name, 0, 1, &encode(&[Record::of("1")], None))
+        .await
+        .unwrap();
     assert_eq!(kafka.produced().await.unwrap(), (0, 0));
-    eventually("the successor has the record and is elected", WAIT_MAX, async || {
-        let replicas = topic.replicas(successor).await?;
-        ensure!(replicas["partitions"][0]["log_end"] == 1, "{replicas}");
-        let url = format!("{}/admin/topics/{name}/elect?broker_id={successor}", cluster.url(successor));
-        let response = Http::new().post(&url).await?;
-        ensure!(response.status == 200, "{response}");
-        Ok(())
-    })
+    eventually(
+        "the successor has the record and is elected",
+        WAIT_MAX,
+        async || {
+            let replicas = topic.replicas(successor).await?;
+            ensure!(replicas["partitions"][0]["log_end"] == 1, "{replicas}");
+            let url = format!(
+                "{}/admin/topics/{name}/elect?broker_id={successor}",
+                cluster.url(successor)
+            );
+            let response = Http::new().post(&url).await?;
+            ensure!(response.status == 200, "{response}");
+            Ok(())
+        },
+    )
     .await;
 
     let mut kafka = eventually("the broker leads in a new epoch", WAIT_MAX, async || {
@@ -203,9 +280,18 @@ async fn a_new_leader_reports_no_end_until_it_knows_what_is_committed() {
     })
     .await;
     for timestamp in [LATEST, MAX_TIMESTAMP, 0] {
-        assert_eq!(list(&mut kafka, 7, name, timestamp).await, (OFFSET_NOT_AVAILABLE, -1, -1));
+        assert_eq!(
+            list(&mut kafka, 7, name, timestamp).await,
+            (OFFSET_NOT_AVAILABLE, -1, -1)
+        );
     }
-    assert_eq!(list(&mut kafka, 4, name, LATEST).await, (LEADER_NOT_AVAILABLE, -1, -1));
+    assert_eq!(
+        list(&mut kafka, 4, name, LATEST).await,
+        (LEADER_NOT_AVAILABLE, -1, -1)
+    );
     cluster.sigcont(stopped);
-    assert_eq!(list(&mut to_leader(&cluster, &topic).await, 7, name, LATEST).await, (0, -1, 1));
+    assert_eq!(
+        list(&mut to_leader(&cluster, &topic).await, 7, name, LATEST).await,
+        (0, -1, 1)
+    );
 }

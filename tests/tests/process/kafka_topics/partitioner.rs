@@ -19,7 +19,14 @@ fn batch(keys: &[&str]) -> Content {
     for key in keys {
         builder.push(Some(key.as_bytes()), b"", ValueKind::Json, b"1");
     }
-    Content::of(BATCH_MEDIA_TYPE, builder.build(0, Default::default(), 0).unwrap().bytes().to_vec())
+    Content::of(
+        BATCH_MEDIA_TYPE,
+        builder
+            .build(0, Default::default(), 0)
+            .unwrap()
+            .bytes()
+            .to_vec(),
+    )
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -28,11 +35,19 @@ async fn the_broker_chooses_as_java_does_and_refuses_a_key_in_another_partition(
     let topic = Topic::create(&cluster, 1, "murmur2", "partitions=5&partitioner=murmur2").await;
     for (key, partition) in KEYS {
         for content in [keyed(key), batch(&[key, key])] {
-            assert_eq!(topic.post(2, "", content).await.unwrap().expect(200)["partition"], partition);
+            assert_eq!(
+                topic.post(2, "", content).await.unwrap().expect(200)["partition"],
+                partition
+            );
         }
-        topic.post(2, &format!("?partition={partition}"), keyed(key)).await.unwrap().expect(200);
+        topic
+            .post(2, &format!("?partition={partition}"), keyed(key))
+            .await
+            .unwrap()
+            .expect(200);
     }
-    let many = json!({"records": [{"key": "21", "value": 1}, {"key": "abc", "value": 1}]}).to_string();
+    let many =
+        json!({"records": [{"key": "21", "value": 1}, {"key": "abc", "value": 1}]}).to_string();
     let lines = "{\"key\": \"21\", \"value\": 1}\n{\"key\": \"abc\", \"value\": 1}";
     for (query, content) in [
         ("?partition=0", keyed("abc")),
@@ -42,29 +57,71 @@ async fn the_broker_chooses_as_java_does_and_refuses_a_key_in_another_partition(
         ("?partition=0", Content::of(NDJSON, lines)),
         ("", batch(&["21", "abc"])),
     ] {
-        let problem = topic.post(2, query, content).await.unwrap().expect_problem(422, "VALIDATION_FAILED");
+        let problem = topic
+            .post(2, query, content)
+            .await
+            .unwrap()
+            .expect_problem(422, "VALIDATION_FAILED");
         assert!(problem.to_string().contains("murmur2"), "{problem}");
     }
-    let keyless = topic.post(2, "?partition=0", Content::json(r#"{"value": 1}"#)).await.unwrap().expect(200);
+    let keyless = topic
+        .post(2, "?partition=0", Content::json(r#"{"value": 1}"#))
+        .await
+        .unwrap()
+        .expect(200);
     assert_eq!(keyless["offset"], 4, "the refused requests stored nothing");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_rust_client_chooses_as_java_does_and_continues_when_partitions_are_added() {
     let (cluster, name) = (CLUSTER.get().await, unique("murmur2"));
-    pubsub(&cluster, &["topic", "create", &name, "--partitions", "5", "--partitioner", "murmur2"]).await;
-    assert!(pubsub(&cluster, &["topic", "describe", &name]).await.contains("partitioner      murmur2"));
+    pubsub(
+        &cluster,
+        &[
+            "topic",
+            "create",
+            &name,
+            "--partitions",
+            "5",
+            "--partitioner",
+            "murmur2",
+        ],
+    )
+    .await;
+    assert!(
+        pubsub(&cluster, &["topic", "describe", &name])
+            .await
+            .contains("partitioner      murmur2")
+    );
     let producer = Client::new(&[cluster.url(1)]).unwrap().producer(&name);
     for (key, partition) in KEYS {
         assert_eq!(
-            producer.publish(&NewRecord::text("x").key(key)).await.unwrap().placed.partition,
+            producer
+                .publish(&NewRecord::text("x").key(key))
+                .await
+                .unwrap()
+                .placed
+                .partition,
             partition
         );
     }
-    patch(&cluster, &name, &json!({"partitions": 10})).await.expect(200);
+    patch(&cluster, &name, &json!({"partitions": 10}))
+        .await
+        .expect(200);
     // Among ten, this key belongs to partition 6.
-    let delivery = producer.publish(&NewRecord::text("x").key("foobar")).await.unwrap();
+    let delivery = producer
+        .publish(&NewRecord::text("x").key("foobar"))
+        .await
+        .unwrap();
     assert!([1, 6].contains(&delivery.placed.partition));
-    let warned = patch(&cluster, &name, &json!({"partitioner": "crc32c"})).await.expect(200);
-    assert!(warned["warnings"][0].as_str().unwrap().contains("partitioner"), "{warned}");
+    let warned = patch(&cluster, &name, &json!({"partitioner": "crc32c"}))
+        .await
+        .expect(200);
+    assert!(
+        warned["warnings"][0]
+            .as_str()
+            .unwrap()
+            .contains("partitioner"),
+        "{warned}"
+    );
 }

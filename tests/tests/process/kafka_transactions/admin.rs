@@ -10,20 +10,26 @@ use pubsub_tests::kafka::transactions::{Transactor, Version};
 type Filter<'a> = (&'a [&'a str], &'a [i64], i64, Option<&'a str>);
 
 /// Returns the error code, and the unknown states followed by each listed id with its state.
-pub(super) async fn list(client: &mut Client, at: Target<'_>, filter: Filter<'_>) -> (i16, Vec<String>) {
+pub(super) async fn list(
+    client: &mut Client,
+    at: Target<'_>,
+    filter: Filter<'_>,
+) -> (i16, Vec<String>) {
     let (states, ids, duration_ms, pattern) = filter;
     let listed = client.call(
         at,
         (Api::ListTransactions, 2),
         |to| {
-            to.list(states, |to, state| _ = to.string(state)).list(ids, |to, id| _ = to.i64(*id));
+            to.list(states, |to, state| _ = to.string(state))
+                .list(ids, |to, id| _ = to.i64(*id));
             to.i64(duration_ms).nullable_string(pattern).tags()
         },
         |from| {
             let (_throttle_ms, code) = (from.i32()?, from.i16()?);
             let unknown = from.list(|from| from.string().map(str::to_owned))?;
             let listed = from.list(|from| {
-                let (id, _producer, state, ()) = (from.string()?, from.i64()?, from.string()?, from.tags()?);
+                let (id, _producer, state, ()) =
+                    (from.string()?, from.i64()?, from.string()?, from.tags()?);
                 Ok(format!("{id} {state}"))
             })?;
             Ok((code, [unknown.unwrap(), listed.unwrap()].concat()))
@@ -33,7 +39,11 @@ pub(super) async fn list(client: &mut Client, at: Target<'_>, filter: Filter<'_>
 }
 
 /// Returns each producer's id, epoch, last sequence and the start of its open transaction.
-pub(super) async fn producers(client: &mut Client, topic: &str, partition: i32) -> Vec<(i64, i32, i32, i64)> {
+pub(super) async fn producers(
+    client: &mut Client,
+    topic: &str,
+    partition: i32,
+) -> Vec<(i64, i32, i32, i64)> {
     let described = client.call(
         Target::Leader(topic, partition),
         (Api::DescribeProducers, 0),
@@ -68,7 +78,11 @@ pub(super) async fn write_marker(
         (Api::WriteTxnMarkers, 1),
         |to| {
             to.list(&[()], |to, ()| {
-                one_partition(to.i64(id).i16(epoch).i8(commits.into()), topic, |to| to.i32(0)).i32(0).tags();
+                one_partition(to.i64(id).i16(epoch).i8(commits.into()), topic, |to| {
+                    to.i32(0)
+                })
+                .i32(0)
+                .tags();
             })
             .tags()
         },
@@ -89,13 +103,22 @@ async fn describe(client: &mut Client, id: &str) -> (i16, Described) {
         (Api::DescribeTransactions, 0),
         |to| to.list(&[id], |to, id| _ = to.string(id)).tags(),
         |from| {
-            let (_throttle_ms, _length, code, _id) = (from.i32()?, from.i8()?, from.i16()?, from.string()?);
-            let (state, timeout_ms, has_begun) = (from.string()?.to_owned(), from.i32()?, from.i64()? > 0);
+            let (_throttle_ms, _length, code, _id) =
+                (from.i32()?, from.i8()?, from.i16()?, from.string()?);
+            let (state, timeout_ms, has_begun) =
+                (from.string()?.to_owned(), from.i32()?, from.i64()? > 0);
             let producer = (from.i64()?, from.i16()?);
             let topics = from.list(|from| {
-                Ok(((from.string()?.to_owned(), from.list(Reader::i32)?.unwrap()), from.tags()?).0)
+                Ok((
+                    (from.string()?.to_owned(), from.list(Reader::i32)?.unwrap()),
+                    from.tags()?,
+                )
+                    .0)
             })?;
-            Ok((code, (state, timeout_ms, has_begun, producer, topics.unwrap())))
+            Ok((
+                code,
+                (state, timeout_ms, has_begun, producer, topics.unwrap()),
+            ))
         },
     );
     described.await.unwrap()
@@ -114,12 +137,24 @@ async fn transactions_and_producers_are_described() {
     for partition in [0, 0, 2] {
         write(&mut producer, &name, partition, "open").await;
     }
-    let open = ("Ongoing".into(), 900_000, true, (id, 0), vec![(name.clone(), vec![0, 2])]);
+    let open = (
+        "Ongoing".into(),
+        900_000,
+        true,
+        (id, 0),
+        vec![(name.clone(), vec![0, 2])],
+    );
     assert_eq!(describe(&mut producer.client, &name).await, (0, open));
-    assert_eq!(producers(&mut producer.client, &name, 0).await, [(id, 0, 1, 0)]);
+    assert_eq!(
+        producers(&mut producer.client, &name, 0).await,
+        [(id, 0, 1, 0)]
+    );
     assert_eq!(producers(&mut producer.client, &name, 1).await, []);
     producer.commit().await.unwrap();
-    assert_eq!(producers(&mut producer.client, &name, 0).await, [(id, 1, -1, -1)]);
+    assert_eq!(
+        producers(&mut producer.client, &name, 0).await,
+        [(id, 1, -1, -1)]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -127,11 +162,19 @@ async fn a_coordinator_lists_its_own_transactions_by_filters() {
     let cluster = CLUSTER.get().await;
     let (name, mut producer) = start(&cluster, Version::One).await;
     write(&mut producer, &name, 0, "open").await;
-    let Transactor { mut client, producer: (id, _), .. } = producer;
+    let Transactor {
+        mut client,
+        producer: (id, _),
+        ..
+    } = producer;
     let (ids, pattern, shown) = ([id], format!("{name}|other"), format!("{name} Ongoing"));
     let cases: [(Filter<'_>, i16, &[&str]); 7] = [
         ((&[], &ids, -1, None), 0, &[&shown]),
-        ((&["Ongoing", "Unheard"], &ids, -1, None), 0, &["Unheard", &shown]),
+        (
+            (&["Ongoing", "Unheard"], &ids, -1, None),
+            0,
+            &["Unheard", &shown],
+        ),
         ((&["Empty"], &ids, -1, None), 0, &[]),
         ((&[], &ids, 900_000, None), 0, &[]),
         ((&[], &[], -1, Some(&pattern)), 0, &[&shown]),
@@ -140,12 +183,21 @@ async fn a_coordinator_lists_its_own_transactions_by_filters() {
     ];
     for (filter, code, expected) in cases {
         let listed = list(&mut client, Target::Transaction(&name), filter).await;
-        assert!(listed.0 == code && listed.1 == expected, "{filter:?}: {listed:?}");
+        assert!(
+            listed.0 == code && listed.1 == expected,
+            "{filter:?}: {listed:?}"
+        );
     }
     let mut merged = Vec::new();
     for broker in cluster.ids() {
         merged.extend(
-            list(&mut client, Target::Broker(cluster.place(broker).kafka), (&[], &ids, -1, None)).await.1,
+            list(
+                &mut client,
+                Target::Broker(cluster.place(broker).kafka),
+                (&[], &ids, -1, None),
+            )
+            .await
+            .1,
         );
     }
     assert_eq!(merged, [shown]);
@@ -160,16 +212,30 @@ async fn an_abort_in_one_partition_aborts_the_whole_transaction() {
         write(&mut producer, &name, 1, "aborted").await;
         let (id, epoch) = producer.producer;
         let client = &mut producer.client;
-        assert_eq!(write_marker(client, &name, (id, epoch), true).await, INVALID_REQUEST);
-        assert_eq!(write_marker(client, &name, (id, epoch + 1), false).await, INVALID_PRODUCER_EPOCH);
+        assert_eq!(
+            write_marker(client, &name, (id, epoch), true).await,
+            INVALID_REQUEST
+        );
+        assert_eq!(
+            write_marker(client, &name, (id, epoch + 1), false).await,
+            INVALID_PRODUCER_EPOCH
+        );
         assert_eq!(producers(client, &name, 0).await, [(id, 0, 0, 0)]);
 
         assert_eq!(write_marker(client, &name, (id, epoch), false).await, 0);
         producer.await_state("CompleteAbort").await.unwrap();
         assert_ne!(producer.end(true).await.unwrap(), 0);
-        assert_eq!(producer.client.read_committed(&name, 1, 0).await.unwrap(), (vec![], 2));
+        assert_eq!(
+            producer.client.read_committed(&name, 1, 0).await.unwrap(),
+            (vec![], 2)
+        );
         let audit = format!(r#"action="transaction.abort" resource="{name}" outcome="ok""#);
-        assert!(cluster.ids().into_iter().any(|broker| cluster.whole_log(broker).contains(&audit)));
+        assert!(
+            cluster
+                .ids()
+                .into_iter()
+                .any(|broker| cluster.whole_log(broker).contains(&audit))
+        );
 
         assert_eq!(producer.start(900_000).await.unwrap(), 0);
         write(&mut producer, &name, 0, "next").await;

@@ -30,8 +30,15 @@ async fn join(client: &mut Client, name: &str, assignor: Option<&str>) -> (Strin
                     .tags()
             },
             |from| {
-                let (_throttle_ms, code, _message) = (from.i32()?, from.i16()?, from.nullable_string()?);
-                Ok((code, (from.nullable_string()?.unwrap_or_default().to_owned(), from.i32()?)))
+                let (_throttle_ms, code, _message) =
+                    (from.i32()?, from.i16()?, from.nullable_string()?);
+                Ok((
+                    code,
+                    (
+                        from.nullable_string()?.unwrap_or_default().to_owned(),
+                        from.i32()?,
+                    ),
+                ))
             },
         );
         let (code, member) = joined.await.unwrap();
@@ -68,24 +75,52 @@ async fn join(client: &mut Client, name: &str, assignor: Option<&str>) -> (Strin
 async fn only_a_current_member_or_none_commits_in_every_kind_of_group() {
     let cluster = CLUSTER.get().await;
     // The member that assigns has not sent its assignment yet, which must not fail a transaction.
-    for (assignor, version) in
-        [Some("range"), Some("stream"), None].into_iter().zip(VERSIONS.into_iter().cycle())
+    for (assignor, version) in [Some("range"), Some("stream"), None]
+        .into_iter()
+        .zip(VERSIONS.into_iter().cycle())
     {
         let (name, mut producer) = start(&cluster, version).await;
         let (id, generation) = join(&mut producer.client, &name, assignor).await;
-        let commit = |member, next| Commit { group: &name, topic: &name, member, next, ..Commit::default() };
+        let commit = |member, next| Commit {
+            group: &name,
+            topic: &name,
+            member,
+            next,
+            ..Commit::default()
+        };
 
-        assert_eq!(producer.commit_with(commit(None, 1)).await.unwrap(), 0, "{assignor:?}");
         assert_eq!(
-            producer.commit_with(commit(Some((&id, generation)), 2)).await.unwrap(),
+            producer.commit_with(commit(None, 1)).await.unwrap(),
             0,
             "{assignor:?}"
         );
-        let other = producer.commit_with(commit(Some((&id, generation + 7)), 3)).await.unwrap();
-        let unknown = producer.commit_with(commit(Some(("stranger", generation)), 4)).await.unwrap();
-        assert_eq!((other, unknown), (ILLEGAL_GENERATION, UNKNOWN_MEMBER_ID), "{assignor:?}");
+        assert_eq!(
+            producer
+                .commit_with(commit(Some((&id, generation)), 2))
+                .await
+                .unwrap(),
+            0,
+            "{assignor:?}"
+        );
+        let other = producer
+            .commit_with(commit(Some((&id, generation + 7)), 3))
+            .await
+            .unwrap();
+        let unknown = producer
+            .commit_with(commit(Some(("stranger", generation)), 4))
+            .await
+            .unwrap();
+        assert_eq!(
+            (other, unknown),
+            (ILLEGAL_GENERATION, UNKNOWN_MEMBER_ID),
+            "{assignor:?}"
+        );
         producer.commit().await.unwrap();
-        assert_eq!(producer.client.offset(&name, &name, 0, true).await.unwrap(), (0, 2), "{assignor:?}");
+        assert_eq!(
+            producer.client.offset(&name, &name, 0, true).await.unwrap(),
+            (0, 2),
+            "{assignor:?}"
+        );
     }
 }
 
@@ -106,7 +141,12 @@ async fn a_member_of_the_consumer_protocol_fetches_offsets_only_in_its_current_e
             (Api::OffsetFetch, 9),
             |to| {
                 to.list(&[&name], |to, name| {
-                    _ = to.string(name).nullable_string(member).i32(epoch).no_list().tags()
+                    _ = to
+                        .string(name)
+                        .nullable_string(member)
+                        .i32(epoch)
+                        .no_list()
+                        .tags()
                 })
                 .i8(1)
                 .tags()

@@ -20,7 +20,9 @@ fn whole<T>(
 }
 
 fn by_partition(from: &mut Reader<'_>) -> Result<(i16, ()), Malformed> {
-    whole(from, |from| first_partition(from, |from| Ok((from.i16()?, ()))))
+    whole(from, |from| {
+        first_partition(from, |from| Ok((from.i16()?, ())))
+    })
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -65,13 +67,23 @@ async fn a_transaction_commits_in_every_offered_version() {
             |to| to.string(name).i64(id).i16(epoch).i8(1).tags(),
             |from| {
                 whole(from, |from| {
-                    Ok((from.i16()?, if v == 5 { Some((from.i64()?, from.i16()?)) } else { None }))
+                    Ok((
+                        from.i16()?,
+                        if v == 5 {
+                            Some((from.i64()?, from.i16()?))
+                        } else {
+                            None
+                        },
+                    ))
                 })
             },
         );
         assert_eq!(end.await.unwrap(), (0, (v == 5).then_some((id, epoch + 1))));
         producer.await_state("CompleteCommit").await.unwrap();
-        assert_eq!(producer.client.offset(name, name, 0, true).await.unwrap(), (0, v.into()));
+        assert_eq!(
+            producer.client.offset(name, name, 0, true).await.unwrap(),
+            (0, v.into())
+        );
     }
 }
 
@@ -87,7 +99,9 @@ async fn commit_offset(client: &mut Client, name: &str, (id, epoch): (i64, i16),
             }
             one_partition(to, name, |to| {
                 to.i32(0).i64(v.into());
-                if v >= 2 { to.i32(-1) } else { to }.nullable_string(None).tags()
+                if v >= 2 { to.i32(-1) } else { to }
+                    .nullable_string(None)
+                    .tags()
             })
             .tags()
         },
@@ -100,9 +114,17 @@ async fn commit_offset(client: &mut Client, name: &str, (id, epoch): (i64, i16),
 async fn version_2_is_announced_as_a_finalized_feature() {
     let cluster = CLUSTER.get().await;
     let (name, mut producer) = start(&cluster, Version::Two).await;
-    let coordinator = producer.client.find(Target::Transaction(&name)).await.unwrap();
+    let coordinator = producer
+        .client
+        .find(Target::Transaction(&name))
+        .await
+        .unwrap();
     let mut connection = Connection::open(coordinator).await.unwrap();
-    let response = connection.call_any(Api::ApiVersions, 3, |to| to.string("test").string("1").tags()).await;
+    let response = connection
+        .call_any(Api::ApiVersions, 3, |to| {
+            to.string("test").string("1").tags()
+        })
+        .await;
     // Tag 1 is the epoch. Tag 2 lists one feature, with its highest and lowest level.
     let tags = b"\x01\x08\0\0\0\0\0\0\0\x08\x02\x1a\x02\x14transaction.version\0\x02\0\x02\0";
     assert!(response.as_ref().unwrap().ends_with(tags), "{response:?}");
@@ -113,7 +135,11 @@ async fn only_the_coordinator_serves_a_request_that_could_act_on_a_later_transac
     let cluster = CLUSTER.get().await;
     let (name, mut producer) = start(&cluster, Version::One).await;
     write(&mut producer, &name, 0, "kept").await;
-    let coordinator = producer.client.find(Target::Transaction(&name)).await.unwrap();
+    let coordinator = producer
+        .client
+        .find(Target::Transaction(&name))
+        .await
+        .unwrap();
     let other = cluster
         .ids()
         .into_iter()
@@ -121,9 +147,16 @@ async fn only_the_coordinator_serves_a_request_that_could_act_on_a_later_transac
         .find(|it| it.port() != coordinator.port());
     let mut connection = Connection::open(other.unwrap()).await.unwrap();
     let (id, epoch) = producer.producer;
-    let abort =
-        connection.call(Api::EndTxn, 0, |to| to.string(&name).i64(id).i16(epoch).i8(0)).await.unwrap();
-    let init = connection.call(Api::InitProducerId, 0, |to| to.string(&name).i32(1_000)).await.unwrap();
+    let abort = connection
+        .call(Api::EndTxn, 0, |to| {
+            to.string(&name).i64(id).i16(epoch).i8(0)
+        })
+        .await
+        .unwrap();
+    let init = connection
+        .call(Api::InitProducerId, 0, |to| to.string(&name).i32(1_000))
+        .await
+        .unwrap();
     assert_eq!([&abort[4..6], &init[4..6]], [[0, 16]; 2], "NOT_COORDINATOR");
     producer.commit().await.unwrap();
     assert_eq!(committed(&mut producer.client, &name, 0).await, ["kept"]);
@@ -137,9 +170,19 @@ async fn partitions_are_added_all_or_none() {
     let added = producer.client.call(
         Target::Transaction(&name),
         (Api::AddPartitionsToTxn, 0),
-        |to| to.string(&name).i64(id).i16(epoch).i32(1).string(&name).i32(2).i32(0).i32(7),
+        |to| {
+            to.string(&name)
+                .i64(id)
+                .i16(epoch)
+                .i32(1)
+                .string(&name)
+                .i32(2)
+                .i32(0)
+                .i32(7)
+        },
         |from| {
-            from.i32().and_then(|_throttle_ms| skip_to_first_partition(from))?;
+            from.i32()
+                .and_then(|_throttle_ms| skip_to_first_partition(from))?;
             Ok((from.i16()?, (from.i32()?, from.i16()?)))
         },
     );
@@ -147,18 +190,32 @@ async fn partitions_are_added_all_or_none() {
     assert_eq!(added.await.unwrap(), (55, (7, 3)));
     producer.await_state("Empty").await.unwrap();
     producer.producer.0 = -1;
-    assert_eq!(producer.add_partition(&name, 0).await.unwrap(), 49, "INVALID_PRODUCER_ID_MAPPING");
+    assert_eq!(
+        producer.add_partition(&name, 0).await.unwrap(),
+        49,
+        "INVALID_PRODUCER_ID_MAPPING"
+    );
     producer.id = String::new();
     assert_eq!(producer.start(1_000).await.unwrap(), INVALID_REQUEST);
 }
 
 /// Sends Produce 3, and returns the error code.
-async fn produce(producer: &mut Transactor, topic: &str, id: Option<&str>, acks: i16, batch: Bytes) -> i16 {
+async fn produce(
+    producer: &mut Transactor,
+    topic: &str,
+    id: Option<&str>,
+    acks: i16,
+    batch: Bytes,
+) -> i16 {
     let batch = [batch];
     let produced = producer.client.call(
         Target::Leader(topic, 0),
         (Api::Produce, 3),
-        |to| one_partition(to.nullable_string(id).i16(acks).i32(30_000), topic, |to| to.i32(0).bytes(&batch)),
+        |to| {
+            one_partition(to.nullable_string(id).i16(acks).i32(30_000), topic, |to| {
+                to.i32(0).bytes(&batch)
+            })
+        },
         |from| skip_to_first_partition(from).and_then(|()| Ok((from.i16()?, ()))),
     );
     produced.await.unwrap().0
@@ -170,9 +227,24 @@ async fn a_batch_that_does_not_belong_to_its_transaction_is_refused() {
     let (name, mut producer) = start(&cluster, Version::One).await;
     let (id, epoch) = producer.producer;
     let batch = |attributes, sequence| {
-        batch::encode_with(attributes, &[Record::of("refused")], Some(Producer { id, epoch, sequence }))
+        batch::encode_with(
+            attributes,
+            &[Record::of("refused")],
+            Some(Producer {
+                id,
+                epoch,
+                sequence,
+            }),
+        )
     };
-    let not_added = produce(&mut producer, &name, Some(&name), -1, batch(TRANSACTIONAL, 0)).await;
+    let not_added = produce(
+        &mut producer,
+        &name,
+        Some(&name),
+        -1,
+        batch(TRANSACTIONAL, 0),
+    )
+    .await;
     assert_eq!(not_added, INVALID_TXN_STATE);
     write(&mut producer, &name, 0, "kept").await;
     let cases = [
@@ -182,7 +254,10 @@ async fn a_batch_that_does_not_belong_to_its_transaction_is_refused() {
         (Some(name.as_str()), -1, 0, INVALID_TXN_STATE),
     ];
     for (id, acks, attributes, code) in cases {
-        assert_eq!(produce(&mut producer, &name, id, acks, batch(attributes, 1)).await, code);
+        assert_eq!(
+            produce(&mut producer, &name, id, acks, batch(attributes, 1)).await,
+            code
+        );
     }
     producer.commit().await.unwrap();
     assert_eq!(committed(&mut producer.client, &name, 0).await, ["kept"]);

@@ -19,10 +19,18 @@ const NEXT_STORAGE_KEY: &str = "MjIyMjIyMjIyMjIyMjIyMjIyMjIyMjIyMjIyMjIyMjI=";
 const KEYS: usize = 5_000;
 
 async fn one_broker(variables: &[(&str, &str)]) -> Arc<Cluster> {
-    let environment =
-        variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+    let environment = variables
+        .iter()
+        .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+        .collect();
     Arc::new(
-        Cluster::ready(Settings { brokers: 1, voters: vec![1], environment, ..Settings::default() }).await,
+        Cluster::ready(Settings {
+            brokers: 1,
+            voters: vec![1],
+            environment,
+            ..Settings::default()
+        })
+        .await,
     )
 }
 
@@ -37,7 +45,9 @@ async fn await_entries(cluster: &Cluster, count: usize) -> BTreeSet<Vec<u8>> {
         if file(cluster).exists() {
             let sql = Connection::open_with_flags(file(cluster), OpenFlags::SQLITE_OPEN_READ_ONLY)?;
             let mut select = sql.prepare("SELECT hash FROM entry")?;
-            hashes = select.query_map([], |row| row.get(0))?.collect::<Result<_, _>>()?;
+            hashes = select
+                .query_map([], |row| row.get(0))?
+                .collect::<Result<_, _>>()?;
         }
         ensure!(hashes.len() == count, "it has {}", hashes.len());
         Ok(BTreeSet::from_iter(hashes))
@@ -47,12 +57,21 @@ async fn await_entries(cluster: &Cluster, count: usize) -> BTreeSet<Vec<u8>> {
 
 async fn fill(topic: &Topic, value: impl Fn(usize) -> Value) {
     let record = |number| json!({"key": format!("secret-key-{number}"), "value": value(number)});
-    publish(topic, 1, "", json!({"records": (0..KEYS).map(record).collect::<Vec<_>>()})).await;
+    publish(
+        topic,
+        1,
+        "",
+        json!({"records": (0..KEYS).map(record).collect::<Vec<_>>()}),
+    )
+    .await;
 }
 
 async fn assert_found(topic: &Topic) {
     for number in (0..KEYS).step_by(499) {
-        assert_eq!(value(topic, 1, &format!("secret-key-{number}")).await, number);
+        assert_eq!(
+            value(topic, 1, &format!("secret-key-{number}")).await,
+            number
+        );
     }
 }
 
@@ -60,19 +79,39 @@ async fn assert_found(topic: &Topic) {
 async fn the_index_reveals_no_encrypted_key_and_is_rebuilt_if_it_is_missing_corrupt_or_of_another_storage_key()
  {
     let _alone = alone().await;
-    let cluster =
-        one_broker(&[("PUBSUB_STORAGE_KEY", STORAGE_KEY), ("PUBSUB_LOG", "info,pubsub_broker=debug")]).await;
+    let cluster = one_broker(&[
+        ("PUBSUB_STORAGE_KEY", STORAGE_KEY),
+        ("PUBSUB_LOG", "info,pubsub_broker=debug"),
+    ])
+    .await;
     let topic = compacted(&cluster, "rf=1").await;
     fill(&topic, Value::from).await;
     let hashes = await_entries(&cluster, KEYS).await;
     assert_found(&topic).await;
-    let metrics = Http::new().get(&format!("{}/metrics", cluster.url(1))).await.unwrap().text();
+    let metrics = Http::new()
+        .get(&format!("{}/metrics", cluster.url(1)))
+        .await
+        .unwrap()
+        .text();
     assert!(metrics.contains("pubsub_key_index_bytes") && !metrics.contains("secret-key"));
-    publish(&topic, 1, "", json!({"key": "secret-key-1", "value": "unsaved"})).await;
+    publish(
+        &topic,
+        1,
+        "",
+        json!({"key": "secret-key-1", "value": "unsaved"}),
+    )
+    .await;
     cluster.kill9(1);
-    for path in std::fs::read_dir(cluster.place(1).data).unwrap().map(|entry| entry.unwrap().path()) {
+    for path in std::fs::read_dir(cluster.place(1).data)
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+    {
         let bytes = std::fs::read(&path).unwrap_or_default();
-        assert!(!String::from_utf8_lossy(&bytes).contains("secret-key"), "{}", path.display());
+        assert!(
+            !String::from_utf8_lossy(&bytes).contains("secret-key"),
+            "{}",
+            path.display()
+        );
     }
 
     cluster.start_broker(1);
@@ -94,12 +133,14 @@ async fn the_index_reveals_no_encrypted_key_and_is_rebuilt_if_it_is_missing_corr
         },
         &|| {
             let sql = Connection::open(file(&cluster)).unwrap();
-            sql.execute("UPDATE entry SET record = record + 2", []).unwrap();
+            sql.execute("UPDATE entry SET record = record + 2", [])
+                .unwrap();
         },
         // As if the indexed records had been truncated, and others appended in their place.
         &|| {
             let sql = Connection::open(file(&cluster)).unwrap();
-            sql.execute_batch("UPDATE log SET last_epoch = last_epoch + 1; DELETE FROM entry").unwrap();
+            sql.execute_batch("UPDATE log SET last_epoch = last_epoch + 1; DELETE FROM entry")
+                .unwrap();
         },
     ];
     for fault in faults {
@@ -113,11 +154,17 @@ async fn the_index_reveals_no_encrypted_key_and_is_rebuilt_if_it_is_missing_corr
     cluster.kill9(1);
     cluster.set_environment(
         1,
-        &[("PUBSUB_STORAGE_KEY", NEXT_STORAGE_KEY), ("PUBSUB_STORAGE_KEYS_OLD", STORAGE_KEY)],
+        &[
+            ("PUBSUB_STORAGE_KEY", NEXT_STORAGE_KEY),
+            ("PUBSUB_STORAGE_KEYS_OLD", STORAGE_KEY),
+        ],
     );
     cluster.start_broker(1);
     assert_found(&topic).await;
-    assert!(await_entries(&cluster, KEYS).await.is_disjoint(&hashes), "the hashes depend on the storage key");
+    assert!(
+        await_entries(&cluster, KEYS).await.is_disjoint(&hashes),
+        "the hashes depend on the storage key"
+    );
     assert!(!cluster.whole_log(1).contains("secret-key"));
 }
 
@@ -126,15 +173,27 @@ async fn the_index_follows_compaction_retention_and_the_deletion_of_its_topic() 
     let cluster = one_broker(&[]).await;
     let topic = Topic::create(&cluster, 1, "lookup", "rf=1&wait=ready").await;
     fill(&topic, Value::from).await;
-    get(&topic, 1, "secret-key-0").await.expect_problem(409, "CONFLICT");
+    get(&topic, 1, "secret-key-0")
+        .await
+        .expect_problem(409, "CONFLICT");
     assert!(!file(&cluster).exists());
     alter(&topic, json!({"compact": true})).await;
     assert_found(&topic).await;
     await_entries(&cluster, KEYS).await;
 
-    alter(&topic, json!({"kafka_settings": {"delete.retention.ms": "1", "max.compaction.lag.ms": "1"}}))
-        .await;
-    fill(&topic, |number| if number < 10 { json!("left") } else { Value::Null }).await;
+    alter(
+        &topic,
+        json!({"kafka_settings": {"delete.retention.ms": "1", "max.compaction.lag.ms": "1"}}),
+    )
+    .await;
+    fill(&topic, |number| {
+        if number < 10 {
+            json!("left")
+        } else {
+            Value::Null
+        }
+    })
+    .await;
     assert_eq!(value(&topic, 1, "secret-key-10").await, Value::Null);
     // Compaction skips the newest batch.
     publish(&topic, 1, "", json!({"key": "last", "value": 1})).await;
@@ -146,7 +205,11 @@ async fn the_index_follows_compaction_retention_and_the_deletion_of_its_topic() 
     await_entries(&cluster, 0).await;
     assert_eq!(value(&topic, 1, "secret-key-9").await, Value::Null);
 
-    Http::new().delete(&format!("{}/admin/topics/{}", cluster.url(1), topic.name)).await.unwrap().expect(200);
+    Http::new()
+        .delete(&format!("{}/admin/topics/{}", cluster.url(1), topic.name))
+        .await
+        .unwrap()
+        .expect(200);
     eventually("the file is deleted", TIMEOUT, async || {
         ensure!(!file(&cluster).exists());
         Ok(())

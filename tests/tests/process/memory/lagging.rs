@@ -19,7 +19,10 @@ struct Received {
 
 impl Received {
     fn new() -> Self {
-        Self { next: [0; PARTITIONS], bytes: 0 }
+        Self {
+            next: [0; PARTITIONS],
+            bytes: 0,
+        }
     }
 
     fn is_complete(&self) -> bool {
@@ -35,7 +38,11 @@ impl Received {
     fn add_response(&mut self, response: pubsub_tests::http::Answer) -> Value {
         self.bytes += response.body.len();
         let page = response.expect(200);
-        page["records"].as_array().unwrap().iter().for_each(|record| self.add(record));
+        page["records"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .for_each(|record| self.add(record));
         page
     }
 }
@@ -43,8 +50,10 @@ impl Received {
 async fn poll(setup: &Setup, via: u32) -> usize {
     let (http, mut received) = (Http::new(), Received::new());
     while !received.is_complete() {
-        let from: Vec<_> =
-            (0..).zip(received.next).map(|(partition, next)| format!("{partition}:{next}")).collect();
+        let from: Vec<_> = (0..)
+            .zip(received.next)
+            .map(|(partition, next)| format!("{partition}:{next}"))
+            .collect();
         let url = format!(
             "{}/poll?topic={}&from_offset={}",
             setup.cluster.url(via),
@@ -52,8 +61,12 @@ async fn poll(setup: &Setup, via: u32) -> usize {
             from.join(",")
         );
         let page = received.add_response(http.get(&url).await.unwrap());
-        let lags: Vec<_> =
-            page["partitions"].as_array().unwrap().iter().map(|at| at["lag"].clone()).collect();
+        let lags: Vec<_> = page["partitions"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|at| at["lag"].clone())
+            .collect();
         assert_eq!(
             lags,
             received.next.map(|next| RECORDS - next),
@@ -67,8 +80,10 @@ async fn records(setup: &Setup, via: u32) -> usize {
     let (http, mut received) = (Http::new(), Received::new());
     for partition in 0..PARTITIONS {
         while let from @ ..RECORDS = received.next[partition] {
-            let url =
-                setup.topic.url(via, &format!("records?partition={partition}&from={from}&max_records=40"));
+            let url = setup.topic.url(
+                via,
+                &format!("records?partition={partition}&from={from}&max_records=40"),
+            );
             received.add_response(http.get(&url).await.unwrap());
         }
     }
@@ -76,14 +91,20 @@ async fn records(setup: &Setup, via: u32) -> usize {
 }
 
 async fn stream(setup: &Setup, via: u32) -> usize {
-    let mut response = Http::new().open(&setup.topic.url(via, "stream"), "text/event-stream").await.unwrap();
+    let mut response = Http::new()
+        .open(&setup.topic.url(via, "stream"), "text/event-stream")
+        .await
+        .unwrap();
     let (mut received, mut text) = (Received::new(), String::new());
     while !received.is_complete() {
         let chunk = response.chunk().await.unwrap().unwrap();
         received.bytes += chunk.len();
         text.push_str(std::str::from_utf8(&chunk).unwrap());
         let whole = text.rfind("\n\n").map_or(0, |end| end + 2);
-        for event in text[..whole].split("\n\n").filter(|event| event.starts_with("event: record")) {
+        for event in text[..whole]
+            .split("\n\n")
+            .filter(|event| event.starts_with("event: record"))
+        {
             received.add(&serde_json::from_str(event.split_once("\ndata: ").unwrap().1).unwrap());
         }
         text.drain(..whole);
@@ -95,9 +116,17 @@ async fn take(setup: &Setup, via: u32) -> usize {
     let (http, mut received, mut done) = (Http::new(), Received::new(), Vec::new());
     while !received.is_complete() {
         let take = json!({"topic": setup.topic.name, "group_id": format!("via-{via}"), "max_records": 100, "done": done});
-        let taken = received
-            .add_response(http.post_json(&format!("{}/take", setup.cluster.url(via)), &take).await.unwrap());
-        done = taken["records"].as_array().unwrap().iter().map(|record| record["receipt"].clone()).collect();
+        let taken = received.add_response(
+            http.post_json(&format!("{}/take", setup.cluster.url(via)), &take)
+                .await
+                .unwrap(),
+        );
+        done = taken["records"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|record| record["receipt"].clone())
+            .collect();
     }
     received.bytes
 }
@@ -105,7 +134,14 @@ async fn take(setup: &Setup, via: u32) -> usize {
 async fn export(setup: &Setup, via: u32) -> usize {
     let (http, mut bytes) = (Http::new(), 0);
     for partition in 0..PARTITIONS {
-        let page = http.get(&setup.topic.url(via, &format!("export?partition={partition}"))).await.unwrap();
+        let page = http
+            .get(
+                &setup
+                    .topic
+                    .url(via, &format!("export?partition={partition}")),
+            )
+            .await
+            .unwrap();
         assert_eq!(page.header("x-pubsub-next-offset"), RECORDS.to_string());
         bytes += page.body.len();
     }
@@ -113,10 +149,14 @@ async fn export(setup: &Setup, via: u32) -> usize {
 }
 
 async fn kafka(setup: &Setup, address: SocketAddr) -> usize {
-    let (mut kafka, mut next, mut bytes) = (Connection::open(address).await.unwrap(), [0; PARTITIONS], 0);
+    let (mut kafka, mut next, mut bytes) =
+        (Connection::open(address).await.unwrap(), [0; PARTITIONS], 0);
     while next.iter().any(|next| *next < RECORDS as i64) {
         send_fetch(&mut kafka, &setup.topic.name, &next, 300 << 10).await;
-        for (next, batches) in next.iter_mut().zip(fetched(&kafka.receive().await.unwrap())) {
+        for (next, batches) in next
+            .iter_mut()
+            .zip(fetched(&kafka.receive().await.unwrap()))
+        {
             bytes += batches.len();
             *next = batch::decode(batches).unwrap().1.max(*next);
         }
@@ -132,10 +172,17 @@ async fn a_lagging_consumer_costs_at_most_three_times_the_bytes_that_it_receives
     let (mut before, mut costs) = (read(), Vec::new());
     let mut note = |consumer: &str, via: u32, received: usize| {
         let after = read();
-        costs.push((format!("{consumer} at {via}"), (after - before) as f64 / received as f64));
+        costs.push((
+            format!("{consumer} at {via}"),
+            (after - before) as f64 / received as f64,
+        ));
         before = after;
     };
-    note("Kafka", HOLDER, kafka(setup, setup.cluster.place(HOLDER).kafka).await);
+    note(
+        "Kafka",
+        HOLDER,
+        kafka(setup, setup.cluster.place(HOLDER).kafka).await,
+    );
     for (via, outside) in [HOLDER, RELAY].into_iter().zip(setup.outside) {
         note("Kafka outside", via, kafka(setup, outside).await);
         note("poll", via, poll(setup, via).await);
@@ -153,8 +200,9 @@ async fn partitions_take_turns_although_their_batches_never_end_with_a_response(
     let setup = Setup::new(4, 10, 130, 100).await;
     let (http, mut received) = (Http::new(), Received::new());
     for _ in 0..12 {
-        let from: Vec<_> =
-            (0..4).map(|partition| format!("{partition}:{}", received.next[partition])).collect();
+        let from: Vec<_> = (0..4)
+            .map(|partition| format!("{partition}:{}", received.next[partition]))
+            .collect();
         let url = format!(
             "{}/poll?topic={}&from_offset={}",
             setup.cluster.url(HOLDER),
@@ -164,7 +212,11 @@ async fn partitions_take_turns_although_their_batches_never_end_with_a_response(
         let page = received.add_response(http.get(&url).await.unwrap());
         assert_eq!(page["records"].as_array().unwrap().len(), 100);
     }
-    assert!(received.next[..4].iter().all(|next| *next >= 130), "{:?}", &received.next[..4]);
+    assert!(
+        received.next[..4].iter().all(|next| *next >= 130),
+        "{:?}",
+        &received.next[..4]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -173,12 +225,29 @@ async fn a_poll_that_does_not_wait_finds_one_record_among_hundreds_of_partitions
     let mut cursors = Vec::new();
     for (via, partition) in [(HOLDER, 299), (RELAY, 150), (RELAY, 0)] {
         let record = Content::json(json!({"value": partition}).to_string());
-        setup.topic.post(HOLDER, &format!("?partition={partition}"), record).await.unwrap().expect(200);
-        let from = if cursors.is_empty() { "0".to_owned() } else { cursors.join(",") };
-        let page =
-            setup.topic.poll(via, &format!("from_offset={from}&timeout_ms=0")).await.unwrap().expect(200);
-        let values: Vec<_> =
-            page["records"].as_array().unwrap().iter().map(|record| &record["value"]).collect();
+        setup
+            .topic
+            .post(HOLDER, &format!("?partition={partition}"), record)
+            .await
+            .unwrap()
+            .expect(200);
+        let from = if cursors.is_empty() {
+            "0".to_owned()
+        } else {
+            cursors.join(",")
+        };
+        let page = setup
+            .topic
+            .poll(via, &format!("from_offset={from}&timeout_ms=0"))
+            .await
+            .unwrap()
+            .expect(200);
+        let values: Vec<_> = page["records"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|record| &record["value"])
+            .collect();
         assert_eq!(values, [partition]);
         assert_eq!(page["partitions"].as_array().unwrap().len(), 300);
         cursors.push(format!("{partition}:1"));

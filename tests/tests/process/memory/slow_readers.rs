@@ -29,13 +29,26 @@ enum Kind {
     KafkaOutside,
 }
 
-const HTTP: [Kind; 5] = [Kind::Poll, Kind::Records, Kind::Stream, Kind::Take, Kind::Export];
+const HTTP: [Kind; 5] = [
+    Kind::Poll,
+    Kind::Records,
+    Kind::Stream,
+    Kind::Take,
+    Kind::Export,
+];
 
 /// Starts brokers with 8 MiB of records.
 async fn setup() -> Setup {
     // Brokers inherit the limit.
     let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
+    setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: maximum,
+            maximum,
+        },
+    )
+    .unwrap();
     Setup::new(1, 8, RECORDS / 8, 10 << 10).await
 }
 
@@ -50,8 +63,14 @@ fn kafka_address(setup: &Setup, kind: Kind, via: u32) -> SocketAddr {
 async fn slow_reader(setup: &Setup, kind: Kind, via: u32, number: usize) -> TcpStream {
     let topic = &setup.topic.name;
     let (target, body) = match kind {
-        Kind::Poll => (format!("GET /poll?topic={topic}&max_records=1000&timeout_ms=0"), String::new()),
-        Kind::Records => (format!("GET /topics/{topic}/records?max_records=1000"), String::new()),
+        Kind::Poll => (
+            format!("GET /poll?topic={topic}&max_records=1000&timeout_ms=0"),
+            String::new(),
+        ),
+        Kind::Records => (
+            format!("GET /topics/{topic}/records?max_records=1000"),
+            String::new(),
+        ),
         Kind::Stream => (format!("GET /topics/{topic}/stream"), String::new()),
         Kind::Export => (format!("GET /topics/{topic}/export"), String::new()),
         Kind::Take => {
@@ -59,15 +78,25 @@ async fn slow_reader(setup: &Setup, kind: Kind, via: u32, number: usize) -> TcpS
             ("POST /take".to_owned(), take.to_string())
         }
         Kind::Kafka | Kind::KafkaOutside => {
-            let mut kafka = Connection::open(kafka_address(setup, kind, via)).await.unwrap();
+            let mut kafka = Connection::open(kafka_address(setup, kind, via))
+                .await
+                .unwrap();
             send_fetch(&mut kafka, topic, &[0], 4 << 20).await;
             send_fetch(&mut kafka, topic, &[0], 4 << 20).await;
             return kafka.stream;
         }
     };
-    let mut stream = TcpStream::connect(setup.cluster.place(via).http).await.unwrap();
-    let head = format!("host: localhost\r\ncontent-type: application/json\r\ncontent-length: {}", body.len());
-    stream.write_all(format!("{target} HTTP/1.1\r\n{head}\r\n\r\n{body}").as_bytes()).await.unwrap();
+    let mut stream = TcpStream::connect(setup.cluster.place(via).http)
+        .await
+        .unwrap();
+    let head = format!(
+        "host: localhost\r\ncontent-type: application/json\r\ncontent-length: {}",
+        body.len()
+    );
+    stream
+        .write_all(format!("{target} HTTP/1.1\r\n{head}\r\n\r\n{body}").as_bytes())
+        .await
+        .unwrap();
     stream
 }
 
@@ -81,16 +110,26 @@ struct Consumers {
 
 impl Consumers {
     async fn connect(setup: &Setup, via: u32) -> Self {
-        let kafka = Connection::open(kafka_address(setup, Kind::Kafka, via)).await.unwrap();
-        Self { http: Http::new(), kafka, slowest: Duration::ZERO }
+        let kafka = Connection::open(kafka_address(setup, Kind::Kafka, via))
+            .await
+            .unwrap();
+        Self {
+            http: Http::new(),
+            kafka,
+            slowest: Duration::ZERO,
+        }
     }
 
     async fn read_topic(&mut self, setup: &Setup, via: u32) {
         let mut next = 0;
         while next < RECORDS as u64 {
             // A consumer long-polls, by default for 15 s, and waits as long for memory.
-            let (began, url) =
-                (Instant::now(), setup.topic.url(via, &format!("records?from={next}&wait_ms=15000")));
+            let (began, url) = (
+                Instant::now(),
+                setup
+                    .topic
+                    .url(via, &format!("records?from={next}&wait_ms=15000")),
+            );
             let page = self.http.get(&url).await.unwrap().expect(200);
             self.slowest = self.slowest.max(began.elapsed());
             assert_eq!(page["records"][0]["offset"], next);
@@ -150,8 +189,9 @@ async fn flood(kinds: &[Kind], via: u32, readers: usize) {
 
     let peaks = [HOLDER, RELAY].map(|id| setup.statistic(id, "status", "VmHWM:") >> 10);
     let slowest = [consumers.slowest, newcomers.slowest];
-    let result =
-        format!("{kinds:?} at {via}: peaks of {peaks:?} MiB, {rounds} rounds, slowest requests {slowest:?}");
+    let result = format!(
+        "{kinds:?} at {via}: peaks of {peaks:?} MiB, {rounds} rounds, slowest requests {slowest:?}"
+    );
     eprintln!("{result}");
     assert!(peaks.iter().all(|peak| *peak < PEAK_MIB_MAX), "{result}");
 }
@@ -160,18 +200,36 @@ async fn flood(kinds: &[Kind], via: u32, readers: usize) {
 async fn many_readers_of_a_large_record_take_bounded_memory() {
     let _alone = alone().await;
     let (setup, http) = (Setup::new(1, 0, 0, 0).await, Http::new());
-    let url = format!("{}/admin/topics/{}", setup.cluster.url(HOLDER), setup.topic.name);
+    let url = format!(
+        "{}/admin/topics/{}",
+        setup.cluster.url(HOLDER),
+        setup.topic.name
+    );
     let raise = Content::json(json!({"max_record_bytes": LARGE_RECORD_BYTES_MAX}).to_string());
     http.send("PATCH", &url, raise).await.unwrap().expect(200);
-    let record = Content::of("application/octet-stream", vec![0xff; LARGE_RECORD_BYTES_MAX]);
-    setup.topic.post(HOLDER, "?timeout_ms=60000", record).await.unwrap().expect(200);
+    let record = Content::of(
+        "application/octet-stream",
+        vec![0xff; LARGE_RECORD_BYTES_MAX],
+    );
+    setup
+        .topic
+        .post(HOLDER, "?timeout_ms=60000", record)
+        .await
+        .unwrap()
+        .expect(200);
     let mut slow = Vec::new();
-    for (number, kind) in (0..28).zip(HTTP.iter().chain(&[Kind::Kafka, Kind::KafkaOutside]).cycle()) {
+    for (number, kind) in (0..28).zip(
+        HTTP.iter()
+            .chain(&[Kind::Kafka, Kind::KafkaOutside])
+            .cycle(),
+    ) {
         slow.push(slow_reader(&setup, *kind, [HOLDER, RELAY][number % 2], number).await);
     }
     // Together they read 640 MiB.
     let read = async |number: usize| {
-        let url = setup.topic.url([HOLDER, RELAY][number % 2], "records?wait_ms=55000");
+        let url = setup
+            .topic
+            .url([HOLDER, RELAY][number % 2], "records?wait_ms=55000");
         let accept = Content::default().with("accept", LARGE_BATCH_MEDIA_TYPE);
         let page = http.send("GET", &url, accept).await.unwrap();
         assert!(page.body.len() > LARGE_RECORD_BYTES_MAX, "{page}");
@@ -179,7 +237,10 @@ async fn many_readers_of_a_large_record_take_bounded_memory() {
     join_all((0..64).map(read)).await;
     let peaks = [HOLDER, RELAY].map(|id| setup.statistic(id, "status", "VmHWM:") >> 10);
     eprintln!("peaks of {peaks:?} MiB");
-    assert!(peaks.iter().all(|peak| *peak < PEAK_MIB_MAX), "peaks of {peaks:?} MiB");
+    assert!(
+        peaks.iter().all(|peak| *peak < PEAK_MIB_MAX),
+        "peaks of {peaks:?} MiB"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

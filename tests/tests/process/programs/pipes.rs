@@ -8,13 +8,21 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 /// Creates a topic of the numbers from 1 to `count`. Its name also serves as the group's.
 async fn numbers(cluster: &Cluster, count: u32) -> String {
     let topic = unique("numbers");
-    succeed(cluster, &format!("pubsub topic create {topic} && seq {count} | pubsub publish {topic}")).await;
+    succeed(
+        cluster,
+        &format!("pubsub topic create {topic} && seq {count} | pubsub publish {topic}"),
+    )
+    .await;
     topic
 }
 
 /// Returns what the topic's group has not committed.
 async fn rest(cluster: &Cluster, topic: &str) -> Vec<u32> {
-    let printed = succeed(cluster, &format!("pubsub subscribe {topic} --group-id {topic} --until-end")).await;
+    let printed = succeed(
+        cluster,
+        &format!("pubsub subscribe {topic} --group-id {topic} --until-end"),
+    )
+    .await;
     printed.lines().map(|line| line.parse().unwrap()).collect()
 }
 
@@ -51,10 +59,21 @@ async fn subscribe_waits_for_a_slow_reader_and_then_commits_everything() {
     let script = format!("exec pubsub subscribe {topic} --group-id {topic} --until-end");
     let mut reader = shell(&cluster, &script).spawn().unwrap();
     let mut messages = BufReader::new(reader.stderr.take().unwrap()).lines();
-    soon(async { while !messages.next_line().await.unwrap().unwrap().contains("waiting for the reader") {} })
-        .await;
+    soon(async {
+        while !messages
+            .next_line()
+            .await
+            .unwrap()
+            .unwrap()
+            .contains("waiting for the reader")
+        {}
+    })
+    .await;
     let output = soon(reader.wait_with_output()).await.unwrap();
-    assert_eq!((output.status.code(), text(&output.stdout).lines().count()), (Some(0), 300));
+    assert_eq!(
+        (output.status.code(), text(&output.stdout).lines().count()),
+        (Some(0), 300)
+    );
     assert!(rest(&cluster, &topic).await.is_empty());
 }
 
@@ -62,10 +81,15 @@ async fn subscribe_waits_for_a_slow_reader_and_then_commits_everything() {
 async fn subscribe_stops_on_sigterm_while_its_pipe_is_full() {
     let cluster = CLUSTER.get().await;
     let topic = unique("full");
-    let fill = format!("pubsub topic create {topic} && seq -f %01000g 300 | pubsub publish {topic}");
+    let fill =
+        format!("pubsub topic create {topic} && seq -f %01000g 300 | pubsub publish {topic}");
     succeed(&cluster, &fill).await;
-    let mut reader =
-        shell(&cluster, &format!("exec pubsub subscribe {topic} --group-id {topic}")).spawn().unwrap();
+    let mut reader = shell(
+        &cluster,
+        &format!("exec pubsub subscribe {topic} --group-id {topic}"),
+    )
+    .spawn()
+    .unwrap();
     let mut lines = BufReader::with_capacity(1, reader.stdout.take().unwrap()).lines();
     soon(lines.next_line()).await.unwrap();
     terminate(&reader);
@@ -75,8 +99,9 @@ async fn subscribe_stops_on_sigterm_while_its_pipe_is_full() {
 
 /// Returns the attempt numbers of the jobs that are left.
 async fn attempts(cluster: &Cluster, topic: &str) -> String {
-    let work =
-        format!("pubsub work {topic} --group {topic} --until-empty --exec sh -c 'echo $PUBSUB_ATTEMPT'");
+    let work = format!(
+        "pubsub work {topic} --group {topic} --until-empty --exec sh -c 'echo $PUBSUB_ATTEMPT'"
+    );
     succeed(cluster, &work).await
 }
 
@@ -86,12 +111,26 @@ async fn work_releases_its_job_and_stops_when_its_output_fails() {
     // The first command writes until it is killed by SIGPIPE.
     for (command, output) in [("yes", "| head -1"), ("echo job", "> /dev/full")] {
         let topic = numbers(&cluster, 5).await;
-        let script =
-            format!("pubsub work {topic} --group {topic} --until-empty --delay 0 --exec {command} {output}");
+        let script = format!(
+            "pubsub work {topic} --group {topic} --until-empty --delay 0 --exec {command} {output}"
+        );
         let stopped = run(&cluster, &script).await;
-        assert_eq!(stopped.status.code(), Some(1), "{output}: {}", text(&stopped.stderr));
-        assert!(text(&stopped.stderr).contains("standard output"), "{}", text(&stopped.stderr));
-        assert_eq!(attempts(&cluster, &topic).await, "1\n".repeat(5), "{output}");
+        assert_eq!(
+            stopped.status.code(),
+            Some(1),
+            "{output}: {}",
+            text(&stopped.stderr)
+        );
+        assert!(
+            text(&stopped.stderr).contains("standard output"),
+            "{}",
+            text(&stopped.stderr)
+        );
+        assert_eq!(
+            attempts(&cluster, &topic).await,
+            "1\n".repeat(5),
+            "{output}"
+        );
     }
 }
 
@@ -99,10 +138,10 @@ async fn work_releases_its_job_and_stops_when_its_output_fails() {
 async fn work_signals_its_command_and_releases_the_job_after_the_grace_period() {
     let cluster = CLUSTER.get().await;
     let topic = numbers(&cluster, 1).await;
-    let command =
-        "trap \"echo signalled; exit 1\" TERM; echo started; for n in $(seq 900); do sleep 0.1; done";
-    let script =
-        format!("exec pubsub work {topic} --group {topic} --grace-period 100ms --exec sh -c '{command}'");
+    let command = "trap \"echo signalled; exit 1\" TERM; echo started; for n in $(seq 900); do sleep 0.1; done";
+    let script = format!(
+        "exec pubsub work {topic} --group {topic} --grace-period 100ms --exec sh -c '{command}'"
+    );
     let mut worker = shell(&cluster, &script).spawn().unwrap();
     let mut lines = BufReader::new(worker.stdout.take().unwrap()).lines();
     assert_eq!(soon(lines.next_line()).await.unwrap().unwrap(), "started");
@@ -116,10 +155,26 @@ async fn work_signals_its_command_and_releases_the_job_after_the_grace_period() 
 async fn the_exit_code_reports_the_outcome_when_standard_error_fails() {
     let cluster = CLUSTER.get().await;
     let topic = numbers(&cluster, 1).await;
-    succeed(&cluster, &format!("echo 2 | pubsub publish {topic} 2> /dev/full")).await;
+    succeed(
+        &cluster,
+        &format!("echo 2 | pubsub publish {topic} 2> /dev/full"),
+    )
+    .await;
     assert_eq!(rest(&cluster, &topic).await, [1, 2]);
-    let missing = run(&cluster, "echo 1 | pubsub publish no-such-topic 2> /dev/full").await;
+    let missing = run(
+        &cluster,
+        "echo 1 | pubsub publish no-such-topic 2> /dev/full",
+    )
+    .await;
     assert_eq!(missing.status.code(), Some(4));
-    let created = run(&cluster, &format!("pubsub topic create {topic}-2 > /dev/full")).await;
-    assert!(text(&created.stderr).contains("the command itself succeeded"), "{}", text(&created.stderr));
+    let created = run(
+        &cluster,
+        &format!("pubsub topic create {topic}-2 > /dev/full"),
+    )
+    .await;
+    assert!(
+        text(&created.stderr).contains("the command itself succeeded"),
+        "{}",
+        text(&created.stderr)
+    );
 }

@@ -30,7 +30,9 @@ async fn await_throttled(team: &Team, quota: &str, requests: u64) {
 }
 
 async fn high_watermark(team: &Team) -> String {
-    get(&team.administrator(), 1, "/topics/TOPIC/records").await.header("x-pubsub-high-watermark")
+    get(&team.administrator(), 1, "/topics/TOPIC/records")
+        .await
+        .header("x-pubsub-high-watermark")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -42,17 +44,29 @@ async fn a_large_publish_is_admitted_and_then_every_broker_refuses_the_tenant_al
     );
     // Once brokers have each other's reports, they debit what follows.
     team.administrator().publish(1, LARGE).await.expect(200);
-    team.await_description("all replicas are counted", |described| stored_bytes(described) >= 3 * LARGE)
-        .await;
+    team.await_description("all replicas are counted", |described| {
+        stored_bytes(described) >= 3 * LARGE
+    })
+    .await;
 
     team.publish(1, LARGE).await.expect(200);
     assert_refused(team.publish(1, 4 << 20).await, &team, PUBLISH);
     for via in cluster.ids() {
         // An empty body is refused without being counted, so the debt that this waits for is the first broker's.
-        let probe = async || team.send(via, "POST /topics/TOPIC/publish", Content::json("")).await;
+        let probe = async || {
+            team.send(via, "POST /topics/TOPIC/publish", Content::json(""))
+                .await
+        };
         assert_refused(await_status(429, probe).await, &team, PUBLISH);
-        for operation in ["POST /v1/topics/TOPIC/publish?delay_ms=1000", "POST /topics/TOPIC/import"] {
-            assert_refused(team.json(via, operation, &json!({"value": 1})).await, &team, PUBLISH);
+        for operation in [
+            "POST /v1/topics/TOPIC/publish?delay_ms=1000",
+            "POST /topics/TOPIC/import",
+        ] {
+            assert_refused(
+                team.json(via, operation, &json!({"value": 1})).await,
+                &team,
+                PUBLISH,
+            );
         }
         get(&team, via, "/topics/TOPIC/records").await.expect(200);
         other.publish(via, 1).await.expect(200);
@@ -73,14 +87,24 @@ async fn a_large_publish_is_admitted_and_then_every_broker_refuses_the_tenant_al
 #[tokio::test(flavor = "multi_thread")]
 async fn a_caller_without_a_tenant_uses_the_rate_of_the_topic_and_a_member_its_own() {
     let cluster = CLUSTER.get().await;
-    let (owner, guest) =
-        tokio::join!(Team::create(&cluster, 1, json!({PUBLISH: SLOW})), Team::create(&cluster, 1, json!({})));
+    let (owner, guest) = tokio::join!(
+        Team::create(&cluster, 1, json!({PUBLISH: SLOW})),
+        Team::create(&cluster, 1, json!({}))
+    );
     let accounts = ["outside/*".to_owned(), format!("{}/*", guest.name)];
     let guest = owner.with_token(guest.token);
     let outsider = owner.with_token(token_of(Subject::ServiceAccount("outside/app".into())));
-    outsider.publish(1, LARGE).await.expect_problem(403, "FORBIDDEN");
-    let grant = json!({"service_accounts": accounts, "topics": [owner.topic], "allow": ["publish"]});
-    owner.administrator().json(1, &format!("PUT /admin/grants/{}", owner.name), &grant).await.expect(200);
+    outsider
+        .publish(1, LARGE)
+        .await
+        .expect_problem(403, "FORBIDDEN");
+    let grant =
+        json!({"service_accounts": accounts, "topics": [owner.topic], "allow": ["publish"]});
+    owner
+        .administrator()
+        .json(1, &format!("PUT /admin/grants/{}", owner.name), &grant)
+        .await
+        .expect(200);
 
     guest.publish(1, LARGE).await.expect(200);
     outsider.publish(1, LARGE).await.expect(200);
@@ -92,11 +116,20 @@ async fn a_caller_without_a_tenant_uses_the_rate_of_the_topic_and_a_member_its_o
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lookup_counts_against_the_read_rate() {
     let team = Team::create(&*CLUSTER.get().await, 1, json!({READ: SLOW})).await;
-    team.administrator().json(1, "PATCH /admin/topics/TOPIC", &json!({"compact": true})).await.expect(200);
+    team.administrator()
+        .json(1, "PATCH /admin/topics/TOPIC", &json!({"compact": true}))
+        .await
+        .expect(200);
     let record = json!({"key": "k", "value": "x".repeat(LARGE)});
-    team.json(1, "POST /topics/TOPIC/publish", &record).await.expect(200);
+    team.json(1, "POST /topics/TOPIC/publish", &record)
+        .await
+        .expect(200);
     await_status(200, async || get(&team, 1, "/topics/TOPIC/keys/k").await).await;
-    assert_refused(get(&team, 1, "/topics/TOPIC/keys/absent").await, &team, READ);
+    assert_refused(
+        get(&team, 1, "/topics/TOPIC/keys/absent").await,
+        &team,
+        READ,
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -105,11 +138,19 @@ async fn a_compressed_batch_counts_with_the_size_of_its_records() {
     let team = Team::create(&cluster, 1, json!({PUBLISH: 1_000})).await;
     let mut builder = BatchBuilder::new();
     builder.push(None, b"", ValueKind::Bytes, &vec![0; LARGE]);
-    let batch = builder.build(0, Default::default(), 0).unwrap().compressed(Compression::Zstd).unwrap();
+    let batch = builder
+        .build(0, Default::default(), 0)
+        .unwrap()
+        .compressed(Compression::Zstd)
+        .unwrap();
     assert!(batch.bytes().len() < 1_000);
-    team.send(2, "POST /topics/TOPIC/publish", Content::of(BATCH_MEDIA_TYPE, batch.bytes().to_vec()))
-        .await
-        .expect(200);
+    team.send(
+        2,
+        "POST /topics/TOPIC/publish",
+        Content::of(BATCH_MEDIA_TYPE, batch.bytes().to_vec()),
+    )
+    .await
+    .expect(200);
     assert_refused(team.publish(2, 1).await, &team, PUBLISH);
 }
 
@@ -119,19 +160,35 @@ async fn a_kafka_producer_that_ignores_its_throttle_time_is_held_back_and_loses_
     let team = Team::create(&cluster, 1, json!({PUBLISH: SLOW})).await;
     let mut kafka = team.kafka(0).await;
     for (sequence, bytes) in [(0, LARGE), (1, 1), (2, 1)] {
-        let batch = encode(&[Record::of(vec![b'x'; bytes])], Some(Producer { id: 7, epoch: 0, sequence }));
-        kafka.send_produce(&team.topic, 0, -1, &batch).await.unwrap();
+        let batch = encode(
+            &[Record::of(vec![b'x'; bytes])],
+            Some(Producer {
+                id: 7,
+                epoch: 0,
+                sequence,
+            }),
+        );
+        kafka
+            .send_produce(&team.topic, 0, -1, &batch)
+            .await
+            .unwrap();
     }
     assert_eq!(produced(&mut kafka).await.unwrap(), (0, 0, 20_000));
     // A new connection is no way around it, although it can read.
     let mut again = team.kafka(0).await;
     assert_eq!(again.records(&team.topic, 0, 0).await.unwrap().len(), 1);
-    again.send_produce(&team.topic, 0, -1, &encode(&[Record::of("y")], None)).await.unwrap();
+    again
+        .send_produce(&team.topic, 0, -1, &encode(&[Record::of("y")], None))
+        .await
+        .unwrap();
     await_throttled(&team, PUBLISH, 2).await;
     assert_eq!(high_watermark(&team).await, "1");
 
     team.set_quotas(json!({})).await;
-    let (second, third) = (produced(&mut kafka).await.unwrap(), produced(&mut kafka).await.unwrap());
+    let (second, third) = (
+        produced(&mut kafka).await.unwrap(),
+        produced(&mut kafka).await.unwrap(),
+    );
     assert!(
         matches!((second, third), ((0, before, 0), (0, after, 0)) if before < after),
         "{second:?} {third:?}"
@@ -144,11 +201,18 @@ async fn a_kafka_producer_that_ignores_its_throttle_time_is_held_back_and_loses_
 async fn the_client_publishes_every_record_once_through_a_rate_limit() {
     let cluster = CLUSTER.get().await;
     let team = Team::create(&cluster, 1, json!({PUBLISH: 20_000})).await;
-    let config =
-        TransportConfig { credentials: Credentials::Token(team.token.clone()), ..TransportConfig::default() };
-    let producer = Client::with_config(&cluster.urls(), config).unwrap().producer(&team.topic);
+    let config = TransportConfig {
+        credentials: Credentials::Token(team.token.clone()),
+        ..TransportConfig::default()
+    };
+    let producer = Client::with_config(&cluster.urls(), config)
+        .unwrap()
+        .producer(&team.topic);
     for offset in 0..4 {
-        let delivery = producer.publish(&NewRecord::text(&"x".repeat(21_000))).await.unwrap();
+        let delivery = producer
+            .publish(&NewRecord::text(&"x".repeat(21_000)))
+            .await
+            .unwrap();
         assert_eq!(delivery.placed.offset, offset);
     }
 }
@@ -207,13 +271,19 @@ async fn a_stream_pauses_over_the_read_rate_and_continues_where_it_was() {
     let content = Content::default()
         .with("accept", "text/event-stream")
         .with("authorization", &format!("Bearer {}", team.token));
-    let mut stream = pubsub_tests::http::Http::new().stream(&url, content).await.unwrap();
+    let mut stream = pubsub_tests::http::Http::new()
+        .stream(&url, content)
+        .await
+        .unwrap();
     let mut text = String::new();
     let mut records_until = async |end: &str| {
         while !text.contains(end) {
             text += str::from_utf8(&stream.chunk().await.unwrap().unwrap()).unwrap();
         }
-        (text.matches("event: record").count(), text.contains("event: error"))
+        (
+            text.matches("event: record").count(),
+            text.contains("event: error"),
+        )
     };
     // Control events continue while records are held back.
     assert_eq!(records_until("\"next_offset\":1").await, (1, false));
@@ -231,13 +301,22 @@ async fn a_kafka_consumer_over_the_read_rate_gets_a_throttle_time_and_no_records
     let mut kafka = team.kafka(0).await;
     let response = kafka.call(Api::Fetch, 4, |to| {
         to.i32(-1).i32(20_000).i32(1).i32(8 << 20).i8(0);
-        to.i32(1).string(&team.topic).i32(1).i32(0).i64(0).i32(8 << 20)
+        to.i32(1)
+            .string(&team.topic)
+            .i32(1)
+            .i32(0)
+            .i64(0)
+            .i32(8 << 20)
     });
     let response = response.await.unwrap();
     assert_eq!(Reader::new(&response, false).i32().unwrap(), 20_000);
-    assert!((LARGE..2 * LARGE).contains(&response.len()), "one batch is more than enough");
+    assert!(
+        (LARGE..2 * LARGE).contains(&response.len()),
+        "one batch is more than enough"
+    );
 
-    let (code, high_watermark, batches) = team.kafka(0).await.fetch(&team.topic, 0, 1).await.unwrap();
+    let (code, high_watermark, batches) =
+        team.kafka(0).await.fetch(&team.topic, 0, 1).await.unwrap();
     assert_eq!((code, high_watermark, batches.len()), (0, 2, 0));
     // The first connection is muted, so this request is served only under the new quotas.
     let (fetched, ()) = tokio::join!(kafka.fetch(&team.topic, 0, 1), team.set_quotas(json!({})));

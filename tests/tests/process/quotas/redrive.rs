@@ -10,22 +10,36 @@ async fn a_redrive_waits_for_the_publish_rate() {
     let team = Team::create(&cluster, 1, json!({quota: 100})).await;
     let (administrator, group) = (team.administrator(), format!("{}.workers", team.name));
     let request = json!({"topic": team.topic});
-    team.json(1, &format!("PATCH /groups/{group}"), &request).await.expect(200);
+    team.json(1, &format!("PATCH /groups/{group}"), &request)
+        .await
+        .expect(200);
     let dead = json!({"name": format!("{}.dead", team.topic)});
-    administrator.json(1, "POST /admin/topics?wait=ready", &dead).await.expect(200);
+    administrator
+        .json(1, "POST /admin/topics?wait=ready", &dead)
+        .await
+        .expect(200);
     let fail = async |offset: &str| {
         let headers = json!({
             "dead-letter-group": group, "dead-letter-topic": team.topic,
             "dead-letter-partition": "0", "dead-letter-offset": offset,
         });
         let letter = json!({"value": "x".repeat(LARGE), "headers": headers});
-        administrator.json(1, "POST /topics/TOPIC.dead/publish", &letter).await.expect(200);
+        administrator
+            .json(1, "POST /topics/TOPIC.dead/publish", &letter)
+            .await
+            .expect(200);
     };
     let route = format!("POST /groups/{group}/redrive");
     fail("0").await;
-    assert_eq!(team.json(1, &route, &request).await.expect(200)["redriven"], 1);
+    assert_eq!(
+        team.json(1, &route, &request).await.expect(200)["redriven"],
+        1
+    );
     fail("1").await;
     assert_refused(team.json(1, &route, &request).await, &team, quota);
     team.set_quotas(json!({})).await;
-    assert_eq!(team.json(1, &route, &request).await.expect(200)["redriven"], 1);
+    assert_eq!(
+        team.json(1, &route, &request).await.expect(200)["redriven"],
+        1
+    );
 }

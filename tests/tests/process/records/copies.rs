@@ -15,8 +15,15 @@ use std::sync::Arc;
 /// Publishes records that a conversion would change, over both protocols, and returns how many are from Kafka and how many there
 /// are in all.
 async fn fill(cluster: &Cluster, topic: &Topic, with_large: bool) -> (usize, usize) {
-    let headers = [("z", Some(&b"1"[..])), ("a", None), ("z", Some(&b"\xff"[..])), ("", Some(&b""[..]))];
-    let headers = headers.map(|(name, value)| (name.to_owned(), value.map(<[u8]>::to_vec))).to_vec();
+    let headers = [
+        ("z", Some(&b"1"[..])),
+        ("a", None),
+        ("z", Some(&b"\xff"[..])),
+        ("", Some(&b""[..])),
+    ];
+    let headers = headers
+        .map(|(name, value)| (name.to_owned(), value.map(<[u8]>::to_vec)))
+        .to_vec();
     let values: [&[u8]; 9] = [
         b"hello",
         b"\"hello\"",
@@ -28,22 +35,39 @@ async fn fill(cluster: &Cluster, topic: &Topic, with_large: bool) -> (usize, usi
         b" 1",
         b"1e999",
     ];
-    let values = values.iter().map(|value| Some(value.to_vec())).chain([None]);
+    let values = values
+        .iter()
+        .map(|value| Some(value.to_vec()))
+        .chain([None]);
     let record = |(index, value): (u8, _)| {
         let timestamp_ms = 1_600_000_000_000 - i64::from(index);
-        Record { key: Some(vec![0x7b + index]), value, headers: headers.clone(), timestamp_ms }
+        Record {
+            key: Some(vec![0x7b + index]),
+            value,
+            headers: headers.clone(),
+            timestamp_ms,
+        }
     };
     let mut records: Vec<_> = (0..).zip(values).map(record).collect();
-    let large = [vec![0; 750_000], vec![b'"'; RECORD_BYTES_MAX], vec![0x7f; RECORD_BYTES_MAX]];
+    let large = [
+        vec![0; 750_000],
+        vec![b'"'; RECORD_BYTES_MAX],
+        vec![0x7f; RECORD_BYTES_MAX],
+    ];
     records.extend(large.into_iter().filter(|_| with_large).map(Record::of));
     produce(cluster, topic, &records).await;
     let plain = [
-        "{\"value\": [1.10,\n 2], \"headers\": {\"z\":12345678901234567890,\"a\":{\"b\":[]}}}".to_owned(),
+        "{\"value\": [1.10,\n 2], \"headers\": {\"z\":12345678901234567890,\"a\":{\"b\":[]}}}"
+            .to_owned(),
         json!({"value": "aGk=", "value_encoding": "base64"}).to_string(),
         json!({"value": "x".repeat(if with_large { RECORD_BYTES_MAX } else { 1 })}).to_string(),
     ];
     for record in &plain {
-        topic.post(1, "", Content::json(record.as_str())).await.unwrap().expect(200);
+        topic
+            .post(1, "", Content::json(record.as_str()))
+            .await
+            .unwrap()
+            .expect(200);
     }
     (records.len(), records.len() + plain.len())
 }
@@ -56,14 +80,30 @@ async fn assert_copied(
     (from_kafka, count): (usize, usize),
 ) {
     let is_own = |name: &str| !name.starts_with("dead-letter-");
-    let (originals, copies) = (json_records(original, 1, count).await, json_records(copy, 1, count).await);
+    let (originals, copies) = (
+        json_records(original, 1, count).await,
+        json_records(copy, 1, count).await,
+    );
     for (index, (original, mut copy)) in originals.into_iter().zip(copies).enumerate() {
-        assert!(copy["ts_ms"].as_i64() >= original["ts_ms"].as_i64(), "retention counts from the arrival");
+        assert!(
+            copy["ts_ms"].as_i64() >= original["ts_ms"].as_i64(),
+            "retention counts from the arrival"
+        );
         copy["ts_ms"] = original["ts_ms"].clone();
-        copy["headers"].as_object_mut().unwrap().retain(|name, _| is_own(name));
-        assert!(copy == original, "record {index} over HTTP: {:.300}", copy.to_string());
+        copy["headers"]
+            .as_object_mut()
+            .unwrap()
+            .retain(|name, _| is_own(name));
+        assert!(
+            copy == original,
+            "record {index} over HTTP: {:.300}",
+            copy.to_string()
+        );
     }
-    let (originals, copies) = (kafka_records(cluster, original).await, kafka_records(cluster, copy).await);
+    let (originals, copies) = (
+        kafka_records(cluster, original).await,
+        kafka_records(cluster, copy).await,
+    );
     assert_eq!(copies.len(), count);
     for (index, (original, mut copy)) in originals.into_iter().zip(copies).enumerate() {
         if index < from_kafka {
@@ -72,7 +112,11 @@ async fn assert_copied(
             copy.headers.retain(|(name, _)| is_own(name));
             copy.timestamp_ms = original.timestamp_ms;
         }
-        assert!(copy == original, "record {index} over Kafka: {:.300}", format!("{copy:?}"));
+        assert!(
+            copy == original,
+            "record {index} over Kafka: {:.300}",
+            format!("{copy:?}")
+        );
     }
 }
 
@@ -94,11 +138,19 @@ async fn assert_dead_lettered(with_large: bool) {
     let dead = Topic::named(&cluster, &format!("{}.dead", topic.name));
     let (group, http) = (unique("g"), Http::new());
     for offset in 0..counts.1 {
-        let take = json!({"topic": topic.name, "group_id": group, "max_records": 1, "timeout_ms": 15_000});
-        let taken = http.post_json(&format!("{}/take", cluster.url(1)), &take).await.unwrap().expect(200);
+        let take =
+            json!({"topic": topic.name, "group_id": group, "max_records": 1, "timeout_ms": 15_000});
+        let taken = http
+            .post_json(&format!("{}/take", cluster.url(1)), &take)
+            .await
+            .unwrap()
+            .expect(200);
         let failed = [&taken["records"][0]["receipt"]];
         let ack = json!({"topic": topic.name, "group_id": group, "dead": failed});
-        http.post_json(&format!("{}/ack", cluster.url(1)), &ack).await.unwrap().expect(200);
+        http.post_json(&format!("{}/ack", cluster.url(1)), &ack)
+            .await
+            .unwrap()
+            .expect(200);
         // One at a time keeps their order.
         let url = dead.url(1, &format!("records?from={offset}&wait_ms=15000"));
         eventually("the dead letter", WAIT_MAX, async || {
@@ -115,13 +167,38 @@ async fn assert_dead_lettered(with_large: bool) {
 }
 
 /// Prints a topic as JSON, edits the lines, and publishes them to a new topic.
-async fn piped(cluster: &Arc<Cluster>, topic: &Topic, edit: impl FnOnce(String) -> String) -> Topic {
-    let lines =
-        pubsub(cluster, &["subscribe", &topic.name, "--from", "0", "--until-end", "-o", "json"]).await;
+async fn piped(
+    cluster: &Arc<Cluster>,
+    topic: &Topic,
+    edit: impl FnOnce(String) -> String,
+) -> Topic {
+    let lines = pubsub(
+        cluster,
+        &[
+            "subscribe",
+            &topic.name,
+            "--from",
+            "0",
+            "--until-end",
+            "-o",
+            "json",
+        ],
+    )
+    .await;
     let copy = Topic::create(cluster, 1, "copy", "rf=1").await;
     let file = cluster.dir().join(&copy.name);
     std::fs::write(&file, edit(lines)).unwrap();
-    pubsub(cluster, &["publish", &copy.name, "--records", "--file", file.to_str().unwrap()]).await;
+    pubsub(
+        cluster,
+        &[
+            "publish",
+            &copy.name,
+            "--records",
+            "--file",
+            file.to_str().unwrap(),
+        ],
+    )
+    .await;
     copy
 }
 
@@ -131,7 +208,13 @@ async fn subscribe_and_publish_make_an_exact_copy() {
     for with_large in [false, true] {
         let topic = Topic::create(&cluster, 1, "original", "rf=1").await;
         let counts = fill(&cluster, &topic, with_large).await;
-        assert_copied(&cluster, &topic, &piped(&cluster, &topic, |lines| lines).await, counts).await;
+        assert_copied(
+            &cluster,
+            &topic,
+            &piped(&cluster, &topic, |lines| lines).await,
+            counts,
+        )
+        .await;
     }
 }
 
@@ -139,9 +222,20 @@ async fn subscribe_and_publish_make_an_exact_copy() {
 async fn values_that_are_edited_on_their_way_into_a_copy_stay_edited() {
     let cluster = CLUSTER.get().await;
     let topic = Topic::create(&cluster, 1, "edited", "rf=1").await;
-    produce(&cluster, &topic, &[Record::of("hello"), Record::of("[1,\n2]")]).await;
-    let copy = piped(&cluster, &topic, |lines| lines.replace("hello", "bye").replace("[1,2]", "[3]")).await;
-    assert_eq!(kafka_records(&cluster, &copy).await, [Record::of("bye"), Record::of("[3]")]);
+    produce(
+        &cluster,
+        &topic,
+        &[Record::of("hello"), Record::of("[1,\n2]")],
+    )
+    .await;
+    let copy = piped(&cluster, &topic, |lines| {
+        lines.replace("hello", "bye").replace("[1,2]", "[3]")
+    })
+    .await;
+    assert_eq!(
+        kafka_records(&cluster, &copy).await,
+        [Record::of("bye"), Record::of("[3]")]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -150,15 +244,32 @@ async fn records_with_a_kafka_field_are_stored_as_kafka_records() {
     let topic = Topic::create(&cluster, 1, "forms", "rf=3").await;
     let copy = json!({"value": "hello", "kafka": {"timestamp_ms": 5, "text": true}});
     let plain = json!({"value": "hello"});
-    let post =
-        async |query, body: &Value| topic.post(1, query, Content::json(body.to_string())).await.unwrap();
-    post("", &json!({"records": [copy, plain]})).await.expect_problem(422, "VALIDATION_FAILED");
-    post("?delay_ms=5", &copy).await.expect_problem(422, "VALIDATION_FAILED");
-    post("", &json!({"value": 1, "kafka": {"time": 5}})).await.expect_problem(422, "VALIDATION_FAILED");
+    let post = async |query, body: &Value| {
+        topic
+            .post(1, query, Content::json(body.to_string()))
+            .await
+            .unwrap()
+    };
+    post("", &json!({"records": [copy, plain]}))
+        .await
+        .expect_problem(422, "VALIDATION_FAILED");
+    post("?delay_ms=5", &copy)
+        .await
+        .expect_problem(422, "VALIDATION_FAILED");
+    post("", &json!({"value": 1, "kafka": {"time": 5}}))
+        .await
+        .expect_problem(422, "VALIDATION_FAILED");
     post("", &copy).await.expect(200);
-    topic.post(2, "", Content::of(NDJSON, format!("{plain}\n{copy}\n"))).await.unwrap().expect(200);
+    topic
+        .post(2, "", Content::of(NDJSON, format!("{plain}\n{copy}\n")))
+        .await
+        .unwrap()
+        .expect(200);
     let stored = kafka_records(&cluster, &topic).await;
-    let text = Record { timestamp_ms: 5, ..Record::of("hello") };
+    let text = Record {
+        timestamp_ms: 5,
+        ..Record::of("hello")
+    };
     assert_eq!([&stored[0], &stored[2]], [&text; 2]);
     assert_eq!(stored[1].value.as_deref(), Some(&b"\"hello\""[..]));
 }

@@ -39,7 +39,14 @@ async fn what_a_kafka_request_repeats_is_answered_once() {
     let cluster = CLUSTER.get().await;
     let topic = Topic::create(&cluster, 1, "repeats", "rf=3").await;
     let mut kafka = to_leader(&cluster, &topic).await;
-    assert_eq!(kafka.produce(&topic.name, 0, &encode(&[Record::of("1")], None)).await.unwrap().0, 0);
+    assert_eq!(
+        kafka
+            .produce(&topic.name, 0, &encode(&[Record::of("1")], None))
+            .await
+            .unwrap()
+            .0,
+        0
+    );
     let mut grown = Vec::new();
     for (api, version) in [
         (Api::Metadata, 1),
@@ -51,8 +58,14 @@ async fn what_a_kafka_request_repeats_is_answered_once() {
         (Api::DescribeGroups, 0),
         (Api::DescribeConfigs, 1),
     ] {
-        let once = kafka.call(api, version, |to| repeating(to, api, &topic.name, 1)).await.unwrap();
-        let often = kafka.call(api, version, |to| repeating(to, api, &topic.name, 100)).await.unwrap();
+        let once = kafka
+            .call(api, version, |to| repeating(to, api, &topic.name, 1))
+            .await
+            .unwrap();
+        let often = kafka
+            .call(api, version, |to| repeating(to, api, &topic.name, 100))
+            .await
+            .unwrap();
         // The metadata may change between the two.
         grown.extend((often.len() > 2 * once.len()).then_some((api, once.len(), often.len())));
     }
@@ -64,8 +77,12 @@ async fn an_ambiguous_repeat_is_refused_and_changes_nothing() {
     let cluster = CLUSTER.get().await;
     let topic = Topic::create(&cluster, 1, "ambiguous", "rf=3").await;
     let (name, mut kafka) = (topic.name.as_str(), to_leader(&cluster, &topic).await);
-    let listed =
-        kafka.call(Api::ListOffsets, 1, |to| repeating(to, Api::ListOffsets, name, 2)).await.unwrap();
+    let listed = kafka
+        .call(Api::ListOffsets, 1, |to| {
+            repeating(to, Api::ListOffsets, name, 2)
+        })
+        .await
+        .unwrap();
     let mut from = Reader::new(&listed, false);
     skip_to_first_partition(&mut from).unwrap();
     assert_eq!(from.i16(), Ok(INVALID_REQUEST));
@@ -76,16 +93,26 @@ async fn an_ambiguous_repeat_is_refused_and_changes_nothing() {
         assert_eq!(count, Ok(1));
         from.i16().unwrap()
     };
-    let deleted = kafka.call(Api::DeleteTopics, 1, |to| to.i32(2).string(name).string(name).i32(1_000));
+    let deleted = kafka.call(Api::DeleteTopics, 1, |to| {
+        to.i32(2).string(name).string(name).i32(1_000)
+    });
     assert_eq!(only_code(deleted.await.unwrap()), INVALID_REQUEST);
     let created = kafka.call(Api::CreateTopics, 2, |to| {
-        to.list(&[1, 2], |to, count| _ = to.string("twice").i32(*count).i16(1).i32(0).i32(0)).i32(1_000).i8(0)
+        to.list(&[1, 2], |to, count| {
+            _ = to.string("twice").i32(*count).i16(1).i32(0).i32(0)
+        })
+        .i32(1_000)
+        .i8(0)
     });
     assert_eq!(only_code(created.await.unwrap()), INVALID_REQUEST);
 
     let batch = [encode(&[Record::of("1")], None)];
     let produced = kafka.call(Api::Produce, 3, |to| {
-        to.nullable_string(None).i16(-1).i32(1_000).i32(1).string(name);
+        to.nullable_string(None)
+            .i16(-1)
+            .i32(1_000)
+            .i32(1)
+            .string(name);
         to.i32(2).i32(0).bytes(&batch).i32(0).bytes(&batch)
     });
     assert!(produced.await.is_err(), "the connection is closed");
@@ -97,9 +124,21 @@ async fn a_kafka_record_has_at_most_ten_thousand_headers() {
     let cluster = CLUSTER.get().await;
     let topic = Topic::create(&cluster, 1, "many-headers", "rf=3").await;
     let mut kafka = to_leader(&cluster, &topic).await;
-    let with = |count| [Record { headers: vec![(String::new(), None); count], ..Record::of("1") }];
+    let with = |count| {
+        [Record {
+            headers: vec![(String::new(), None); count],
+            ..Record::of("1")
+        }]
+    };
     for (count, code) in [(10_001, INVALID_RECORD), (10_000, 0)] {
-        assert_eq!(kafka.produce(&topic.name, 0, &encode(&with(count), None)).await.unwrap().0, code);
+        assert_eq!(
+            kafka
+                .produce(&topic.name, 0, &encode(&with(count), None))
+                .await
+                .unwrap()
+                .0,
+            code
+        );
     }
     assert!(kafka_records(&cluster, &topic).await == with(10_000));
 }

@@ -25,7 +25,12 @@ const MESSAGE_TOO_LARGE: i16 = 10;
 const SLOWLY: &str = "?timeout_ms=60000";
 
 fn one_broker() -> Settings {
-    Settings { brokers: 1, voters: vec![1], kafka: true, ..Settings::default() }
+    Settings {
+        brokers: 1,
+        voters: vec![1],
+        kafka: true,
+        ..Settings::default()
+    }
 }
 
 async fn large_topic(cluster: &Arc<Cluster>, name: &str, more: &str) -> Topic {
@@ -49,7 +54,11 @@ fn raw(value: &[u8]) -> Content {
 fn compressed(value: &[u8]) -> Content {
     let mut builder = BatchBuilder::new();
     builder.push(None, b"", ValueKind::Bytes, value);
-    let batch = builder.build(0, LeaderEpoch(0), 0).unwrap().compressed(Compression::Zstd).unwrap();
+    let batch = builder
+        .build(0, LeaderEpoch(0), 0)
+        .unwrap()
+        .compressed(Compression::Zstd)
+        .unwrap();
     Content::of(BATCH_MEDIA_TYPE, batch.bytes().to_vec())
 }
 
@@ -58,14 +67,22 @@ async fn publish(topic: &Topic, via: u32, content: Content) {
 }
 
 async fn refusal(topic: &Topic, query: &str, content: Content) -> String {
-    let refused = topic.post(1, query, content).await.unwrap().expect_problem(413, "RECORD_TOO_LARGE");
+    let refused = topic
+        .post(1, query, content)
+        .await
+        .unwrap()
+        .expect_problem(413, "RECORD_TOO_LARGE");
     refused["detail"].as_str().unwrap().to_owned()
 }
 
 /// Returns the bytes or the text of a JSON record.
 fn value_of(record: &Value) -> Vec<u8> {
     let value = record["value"].as_str().unwrap();
-    if record["value_encoding"] == "base64" { BASE64_STANDARD.decode(value).unwrap() } else { value.into() }
+    if record["value_encoding"] == "base64" {
+        BASE64_STANDARD.decode(value).unwrap()
+    } else {
+        value.into()
+    }
 }
 
 /// Compares without printing megabytes.
@@ -73,7 +90,11 @@ async fn assert_holds(topic: &Topic, via: u32, values: &[&[u8]]) {
     let records = json_records(topic, via, values.len()).await;
     assert_eq!(records.len(), values.len());
     for (record, value) in records.iter().zip(values) {
-        assert!(value_of(record) == *value, "offset {} differs at broker {via}", record["offset"]);
+        assert!(
+            value_of(record) == *value,
+            "offset {} differs at broker {via}",
+            record["offset"]
+        );
     }
 }
 
@@ -91,12 +112,21 @@ async fn the_largest_records_of_both_protocols_are_read_through_a_broker_without
     let several = [b"a".as_slice(), &binary[..5 << 20], b"b"];
     produce(&cluster, &topic, &several.map(Record::of)).await;
 
-    let values = [&[text.as_bytes(), &binary, text.as_bytes(), &unprintable][..], &several].concat();
+    let values = [
+        &[text.as_bytes(), &binary, text.as_bytes(), &unprintable][..],
+        &several,
+    ]
+    .concat();
     assert_holds(&topic, via, &values).await;
     let fetched = kafka_records(&cluster, &topic).await;
-    let fetched: Vec<_> = fetched.iter().map(|record| record.value.as_deref().unwrap()).collect();
+    let fetched: Vec<_> = fetched
+        .iter()
+        .map(|record| record.value.as_deref().unwrap())
+        .collect();
     assert!(fetched[0] == serde_json::to_vec(&text).unwrap() && fetched[1..] == values[1..]);
-    let mut stream = EventStream::open(&topic.url(via, "stream?from=2"), "").await.unwrap();
+    let mut stream = EventStream::open(&topic.url(via, "stream?from=2"), "")
+        .await
+        .unwrap();
     let streamed = stream.next_of("record", WAIT_MAX).await.unwrap().data;
     assert!(streamed["value"] == text, "text from Kafka is a string");
 }
@@ -111,15 +141,27 @@ async fn what_exceeds_the_limits_of_a_topic_with_large_records_is_refused() {
         (raw(&over), "10485760"),
         (compressed(&over), "10485760"),
         (Content::of("text/plain", vec![0; 3 << 20]), "escapes"),
-        (Content::json(json!({"key": key, "value": 1}).to_string()), "key and headers"),
+        (
+            Content::json(json!({"key": key, "value": 1}).to_string()),
+            "key and headers",
+        ),
         (Content::json(several.to_string()), "its own request"),
     ] {
         let detail = refusal(&topic, "", content).await;
         assert!(detail.contains(reason), "{detail}");
     }
     let mut kafka = to_leader(&cluster, &topic).await;
-    for record in [Record::of(over), Record { key: Some(key.into()), ..Record::of("1") }] {
-        let produced = kafka.produce(&topic.name, 0, &encode(&[record], None)).await.unwrap();
+    for record in [
+        Record::of(over),
+        Record {
+            key: Some(key.into()),
+            ..Record::of("1")
+        },
+    ] {
+        let produced = kafka
+            .produce(&topic.name, 0, &encode(&[record], None))
+            .await
+            .unwrap();
         assert_eq!(produced.0, MESSAGE_TOO_LARGE);
     }
     assert_eq!(topic.publish(1, "first").await, 0);
@@ -132,12 +174,26 @@ async fn other_topics_store_no_large_batch() {
     refusal(&topic, "", raw(&binary(RECORD_BYTES_MAX + 1))).await;
     // Within the limit of a record, and 6 MiB with its escapes.
     for query in ["", "?delay_ms=1"] {
-        refusal(&topic, query, Content::of("text/plain", vec![0; RECORD_BYTES_MAX])).await;
+        refusal(
+            &topic,
+            query,
+            Content::of("text/plain", vec![0; RECORD_BYTES_MAX]),
+        )
+        .await;
     }
-    topic.post(1, "", compressed(&binary(5 << 20))).await.unwrap().expect_problem(422, "VALIDATION_FAILED");
+    topic
+        .post(1, "", compressed(&binary(5 << 20)))
+        .await
+        .unwrap()
+        .expect_problem(422, "VALIDATION_FAILED");
     let producer = Client::new(&cluster.urls()).unwrap().producer(&topic.name);
-    let refused = producer.publish(&NewRecord::binary(&binary(RECORD_BYTES_MAX + 1))).await;
-    assert!(matches!(refused, Err(PublishError::TooLarge { .. })), "{refused:?}");
+    let refused = producer
+        .publish(&NewRecord::binary(&binary(RECORD_BYTES_MAX + 1)))
+        .await;
+    assert!(
+        matches!(refused, Err(PublishError::TooLarge { .. })),
+        "{refused:?}"
+    );
     assert_eq!(topic.publish(1, "first").await, 0);
 }
 
@@ -146,22 +202,44 @@ async fn a_binary_reader_gets_a_large_batch_only_if_it_announces_that_it_can() {
     let cluster = CLUSTER.get().await;
     let topic = large_topic(&cluster, "binary", "rf=1").await;
     let values = ["before".to_owned(), "x".repeat(5 << 20), "after".to_owned()];
-    let lines = values.each_ref().map(|value| json!({"value": value}).to_string()).join("\n");
+    let lines = values
+        .each_ref()
+        .map(|value| json!({"value": value}).to_string())
+        .join("\n");
     publish(&topic, 1, Content::of(NDJSON, lines)).await;
     let read = async |via, from: u64, accept| {
         let url = topic.url(via, &format!("records?from={from}&wait_ms=15000"));
-        Http::new().send("GET", &url, Content::default().with("accept", accept)).await.unwrap()
+        Http::new()
+            .send("GET", &url, Content::default().with("accept", accept))
+            .await
+            .unwrap()
     };
     for via in cluster.ids() {
-        for (from, accept) in [(0, BATCH_MEDIA_TYPE), (1, LARGE_BATCH_MEDIA_TYPE), (2, BATCH_MEDIA_TYPE)] {
+        for (from, accept) in [
+            (0, BATCH_MEDIA_TYPE),
+            (1, LARGE_BATCH_MEDIA_TYPE),
+            (2, BATCH_MEDIA_TYPE),
+        ] {
             let body = read(via, from, accept).await.body;
             let batch = Batch::decode(body.clone()).unwrap();
-            assert_eq!((batch.base_offset(), batch.count(), batch.bytes().len()), (from, 1, body.len()));
+            assert_eq!(
+                (batch.base_offset(), batch.count(), batch.bytes().len()),
+                (from, 1, body.len())
+            );
         }
-        let refused = read(via, 1, BATCH_MEDIA_TYPE).await.expect_problem(413, "RECORD_TOO_LARGE");
-        assert!(refused["detail"].as_str().unwrap().contains("offset 1 "), "{refused}");
+        let refused = read(via, 1, BATCH_MEDIA_TYPE)
+            .await
+            .expect_problem(413, "RECORD_TOO_LARGE");
+        assert!(
+            refused["detail"].as_str().unwrap().contains("offset 1 "),
+            "{refused}"
+        );
     }
-    let page = Client::new(&cluster.urls()).unwrap().partition_log(&topic.name, 0).read(Some(1)).await;
+    let page = Client::new(&cluster.urls())
+        .unwrap()
+        .partition_log(&topic.name, 0)
+        .read(Some(1))
+        .await;
     assert!(page.unwrap().batches[0].is_large());
 }
 
@@ -170,7 +248,11 @@ async fn a_large_record_is_delayed_worked_on_and_dead_lettered() {
     let cluster = CLUSTER.get().await;
     let topic = large_topic(&cluster, "jobs", "rf=2&compression=lz4").await;
     let (delayed, produced) = (binary(MOST), text(MOST));
-    topic.post(1, &format!("{SLOWLY}&delay_ms=1"), raw(&delayed)).await.unwrap().expect(202);
+    topic
+        .post(1, &format!("{SLOWLY}&delay_ms=1"), raw(&delayed))
+        .await
+        .unwrap()
+        .expect(202);
     assert_holds(&topic, 2, &[&delayed]).await;
     produce(&cluster, &topic, &[Record::of(produced.as_str())]).await;
 
@@ -178,23 +260,43 @@ async fn a_large_record_is_delayed_worked_on_and_dead_lettered() {
     let dead = Topic::named(&cluster, &format!("{}.dead", topic.name));
     let (group, http) = (unique("g"), Http::new());
     for (index, value) in values.into_iter().enumerate() {
-        let take = json!({"topic": topic.name, "group_id": group, "max_records": 1, "timeout_ms": 30_000});
-        let taken = http.post_json(&format!("{}/take", cluster.url(3)), &take).await.unwrap().expect(200);
+        let take =
+            json!({"topic": topic.name, "group_id": group, "max_records": 1, "timeout_ms": 30_000});
+        let taken = http
+            .post_json(&format!("{}/take", cluster.url(3)), &take)
+            .await
+            .unwrap()
+            .expect(200);
         assert!(value_of(&taken["records"][0]) == value);
         let ack = json!({"topic": topic.name, "group_id": group, "dead": [&taken["records"][0]["receipt"]]});
-        http.post_json(&format!("{}/ack", cluster.url(3)), &ack).await.unwrap().expect(200);
+        http.post_json(&format!("{}/ack", cluster.url(3)), &ack)
+            .await
+            .unwrap()
+            .expect(200);
         let letter = json_records(&dead, 1, index + 1).await.remove(index);
         assert!(value_of(&letter) == value);
         assert_eq!(letter["headers"]["dead-letter-offset"], index.to_string());
     }
-    let described = http.get(&format!("{}/admin/topics/{}", cluster.url(1), dead.name)).await.unwrap();
+    let described = http
+        .get(&format!("{}/admin/topics/{}", cluster.url(1), dead.name))
+        .await
+        .unwrap();
     assert_eq!(described.expect(200)["config"]["max_record_bytes"], MOST);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_encrypted_large_record_survives_a_restart() {
-    let environment = vec![("PUBSUB_STORAGE_KEY".to_owned(), BASE64_STANDARD.encode([7; 32]))];
-    let cluster = Arc::new(Cluster::ready(Settings { environment, ..one_broker() }).await);
+    let environment = vec![(
+        "PUBSUB_STORAGE_KEY".to_owned(),
+        BASE64_STANDARD.encode([7; 32]),
+    )];
+    let cluster = Arc::new(
+        Cluster::ready(Settings {
+            environment,
+            ..one_broker()
+        })
+        .await,
+    );
     let topic = large_topic(&cluster, "encrypted", "rf=1").await;
     // Just above an ordinary batch: a debug build encrypts slowly.
     let value = binary(BATCH_BYTES_MAX);
@@ -220,8 +322,10 @@ async fn large_records_reach_a_follower_that_was_down_and_survive_a_restart() {
     cluster.ids().into_iter().for_each(|id| cluster.restart(id));
     cluster.wait_ready().await;
     for (offset, value) in values.iter().enumerate() {
-        let url =
-            topic.url(follower, &format!("records?local=true&max_records=1&wait_ms=1000&from={offset}"));
+        let url = topic.url(
+            follower,
+            &format!("records?local=true&max_records=1&wait_ms=1000&from={offset}"),
+        );
         let record = eventually("the follower serves its copy", WAIT_MAX, async || {
             let record = Http::new().get(&url).await?.json()["records"][0].take();
             ensure!(!record.is_null(), "no record");
@@ -235,20 +339,38 @@ async fn large_records_reach_a_follower_that_was_down_and_survive_a_restart() {
 async fn compaction_keeps_the_newest_large_record_of_a_key() {
     let cluster = CLUSTER.get().await;
     let topic = large_topic(&cluster, "compacted", "rf=1&compact=true").await;
-    let keyed = |key: &str, value: &[u8]| Record { key: Some(key.into()), ..Record::of(value) };
+    let keyed = |key: &str, value: &[u8]| Record {
+        key: Some(key.into()),
+        ..Record::of(value)
+    };
     let kept = binary(6 << 20);
     publish(&topic, 1, raw(&kept).with("pubsub-key", "a")).await;
     produce(&cluster, &topic, &[keyed("b", &kept), keyed("c", &kept)]).await;
     let mut numbers = 0..;
-    let first = eventually("only the record that was not replaced is left", WAIT_MAX, async || {
-        // A round starts once enough has been appended since the last one.
-        let newer = binary(numbers.next().map_or(1, |number: usize| if number < 3 { 6 << 20 } else { 1 }));
-        produce(&cluster, &topic, &[keyed("a", &newer), keyed("b", b"1")]).await;
-        let first =
-            Http::new().get(&topic.url(1, "records?max_records=1")).await?.json()["records"][0].take();
-        ensure!(first["offset"] == 2, "the first offset is {}", first["offset"]);
-        Ok(first)
-    });
+    let first = eventually(
+        "only the record that was not replaced is left",
+        WAIT_MAX,
+        async || {
+            // A round starts once enough has been appended since the last one.
+            let newer = binary(
+                numbers
+                    .next()
+                    .map_or(1, |number: usize| if number < 3 { 6 << 20 } else { 1 }),
+            );
+            produce(&cluster, &topic, &[keyed("a", &newer), keyed("b", b"1")]).await;
+            let first = Http::new()
+                .get(&topic.url(1, "records?max_records=1"))
+                .await?
+                .json()["records"][0]
+                .take();
+            ensure!(
+                first["offset"] == 2,
+                "the first offset is {}",
+                first["offset"]
+            );
+            Ok(first)
+        },
+    );
     assert!(value_of(&first.await) == kept);
 }
 
@@ -259,15 +381,27 @@ async fn large_records_are_published_with_the_cli_backed_up_and_restored() {
     let (dir, text, binary) = (TempDir::new().unwrap(), text(MOST), binary(MOST));
     let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
     std::fs::write(path("lines"), format!("before\n{text}\nafter\n")).unwrap();
-    pubsub(&cluster, &["publish", &topic.name, "--file", &path("lines")]).await;
+    pubsub(
+        &cluster,
+        &["publish", &topic.name, "--file", &path("lines")],
+    )
+    .await;
     produce(&cluster, &topic, &[Record::of(binary.as_slice())]).await;
-    topic.post(1, &format!("{SLOWLY}&delay_ms=3600000"), raw(&binary)).await.unwrap().expect(202);
+    topic
+        .post(1, &format!("{SLOWLY}&delay_ms=3600000"), raw(&binary))
+        .await
+        .unwrap()
+        .expect(202);
     pubsub(&cluster, &["backup", &path("backup")]).await;
 
     let other = Arc::new(Cluster::ready(one_broker()).await);
     pubsub(&other, &["restore", &path("backup")]).await;
-    assert_holds(&Topic::named(&other, &topic.name), 1, &[b"before", text.as_bytes(), b"after", &binary])
-        .await;
+    assert_holds(
+        &Topic::named(&other, &topic.name),
+        1,
+        &[b"before", text.as_bytes(), b"after", &binary],
+    )
+    .await;
     let backup = pubsub_client::backup::Backup::new(&Client::new(&other.urls()).unwrap());
     let (mut cursor, mut delayed) = (Some(0), Vec::new());
     while let Some(at) = cursor {
@@ -275,7 +409,9 @@ async fn large_records_are_published_with_the_cli_backed_up_and_restored() {
         delayed.extend(page.added);
         cursor = page.next;
     }
-    let [delayed] = &delayed[..] else { panic!("{} delayed batches", delayed.len()) };
+    let [delayed] = &delayed[..] else {
+        panic!("{} delayed batches", delayed.len())
+    };
     let batch = Batch::decode(BASE64_STANDARD.decode(&delayed.batch).unwrap().into()).unwrap();
     assert!(batch.records().next().unwrap().value == binary);
 }

@@ -17,13 +17,23 @@ use serde_json::{Value, json};
 /// Returns the bytes of a value that is a string or base64.
 fn bytes_of(record: &Value) -> Vec<u8> {
     let text = record["value"].as_str().expect("the value is a string");
-    if record["value_encoding"] == "base64" { BASE64_STANDARD.decode(text).unwrap() } else { text.into() }
+    if record["value_encoding"] == "base64" {
+        BASE64_STANDARD.decode(text).unwrap()
+    } else {
+        text.into()
+    }
 }
 
 /// Returns the first plain batch that a batch reader gets.
 async fn first_batch(topic: &Topic, via: u32, from: usize) -> Batch {
     let url = topic.url(via, &format!("records?from={from}&wait_ms=5000"));
-    let body = Http::new().open(&url, BATCH_MEDIA_TYPE).await.unwrap().bytes().await.unwrap();
+    let body = Http::new()
+        .open(&url, BATCH_MEDIA_TYPE)
+        .await
+        .unwrap()
+        .bytes()
+        .await
+        .unwrap();
     let batch = Batch::decode(body).unwrap();
     assert!(batch.is_plain() && batch.count() as usize <= BATCH_RECORDS_MAX);
     batch
@@ -33,15 +43,32 @@ async fn first_batch(topic: &Topic, via: u32, from: usize) -> Batch {
 async fn a_kafka_batch_of_more_than_ten_thousand_records_is_stored_and_read_by_everybody() {
     let cluster = CLUSTER.get().await;
     let topic = Topic::create(&cluster, 1, "many", "rf=2").await;
-    let records: Vec<_> = (0..21_000).map(|number| Record::of(number.to_string())).collect();
+    let records: Vec<_> = (0..21_000)
+        .map(|number| Record::of(number.to_string()))
+        .collect();
     produce(&cluster, &topic, &records).await;
     assert!(kafka_records(&cluster, &topic).await == records);
     for via in cluster.ids() {
         let batch = first_batch(&topic, via, 15_000).await;
         assert_eq!((batch.base_offset(), batch.end_offset()), (10_000, 20_000));
     }
-    let printed = pubsub(&cluster, &["subscribe", &topic.name, "--from", "earliest", "--until-end"]).await;
-    assert!(printed.lines().map(|line| line.parse::<u32>().unwrap()).eq(0..21_000));
+    let printed = pubsub(
+        &cluster,
+        &[
+            "subscribe",
+            &topic.name,
+            "--from",
+            "earliest",
+            "--until-end",
+        ],
+    )
+    .await;
+    assert!(
+        printed
+            .lines()
+            .map(|line| line.parse::<u32>().unwrap())
+            .eq(0..21_000)
+    );
     pubsub(&cluster, &["check", &topic.name]).await;
 }
 
@@ -49,25 +76,54 @@ async fn a_kafka_batch_of_more_than_ten_thousand_records_is_stored_and_read_by_e
 async fn a_large_kafka_batch_is_compacted_and_workers_get_what_is_left() {
     let cluster = CLUSTER.get().await;
     let topic = Topic::create(&cluster, 1, "many-keys", "rf=3&compact=true").await;
-    let key = |number: u32| if number == 5 { b"once".to_vec() } else { b"often".to_vec() };
-    let keyed = |number: u32| Record { key: Some(key(number)), ..Record::of(number.to_string()) };
-    produce(&cluster, &topic, &(0..12_000).map(keyed).collect::<Vec<_>>()).await;
+    let key = |number: u32| {
+        if number == 5 {
+            b"once".to_vec()
+        } else {
+            b"often".to_vec()
+        }
+    };
+    let keyed = |number: u32| Record {
+        key: Some(key(number)),
+        ..Record::of(number.to_string())
+    };
+    produce(
+        &cluster,
+        &topic,
+        &(0..12_000).map(keyed).collect::<Vec<_>>(),
+    )
+    .await;
     // The newest batch is not compacted.
     topic.publish(1, 12_000).await;
     let values = |records: &Value| -> Vec<Value> {
-        records.as_array().into_iter().flatten().map(|record| record["value"].clone()).collect()
+        records
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(|record| record["value"].clone())
+            .collect()
     };
     for via in cluster.ids() {
         eventually("the batch is compacted", WAIT_MAX, async || {
-            let page = Http::new().get(&topic.url(via, "records?from=0&max_records=5")).await?.json();
+            let page = Http::new()
+                .get(&topic.url(via, "records?from=0&max_records=5"))
+                .await?
+                .json();
             ensure!(page["records"][0]["value"] == 5, "{page}");
             Ok(())
         })
         .await;
     }
-    assert_eq!(kafka_records(&cluster, &topic).await[..2], [keyed(5), keyed(11_999)]);
+    assert_eq!(
+        kafka_records(&cluster, &topic).await[..2],
+        [keyed(5), keyed(11_999)]
+    );
     let take = json!({"topic": topic.name, "group_id": unique("g"), "max_records": 10, "timeout_ms": 10_000});
-    let taken = Http::new().post_json(&format!("{}/take", cluster.url(2)), &take).await.unwrap().expect(200);
+    let taken = Http::new()
+        .post_json(&format!("{}/take", cluster.url(2)), &take)
+        .await
+        .unwrap()
+        .expect(200);
     assert_eq!(values(&taken["records"]), [5, 11_999, 12_000]);
 }
 
@@ -77,25 +133,54 @@ async fn kafka_values_that_json_parsers_or_batches_cannot_hold_reach_every_reade
     // Two brokers have no replica, and forward.
     let topic = Topic::create(&cluster, 1, "awkward", "rf=1").await;
     let deep = "[".repeat(100_000) + &"]".repeat(100_000);
-    let texts = [&deep, "1e999", r#""\ud800""#, &"9".repeat(5_000)].map(|text| text.as_bytes().to_vec());
-    let values = [texts.to_vec(), vec![vec![0; 750_000], vec![1; 400_000], vec![2; 400_000]]].concat();
-    produce(&cluster, &topic, &values.iter().cloned().map(Record::of).collect::<Vec<_>>()).await;
+    let texts =
+        [&deep, "1e999", r#""\ud800""#, &"9".repeat(5_000)].map(|text| text.as_bytes().to_vec());
+    let values = [
+        texts.to_vec(),
+        vec![vec![0; 750_000], vec![1; 400_000], vec![2; 400_000]],
+    ]
+    .concat();
+    produce(
+        &cluster,
+        &topic,
+        &values.iter().cloned().map(Record::of).collect::<Vec<_>>(),
+    )
+    .await;
     let assert_read = |reader: &str, records: &[Value]| {
-        assert!(records.iter().map(bytes_of).collect::<Vec<_>>() == values, "{reader}");
+        assert!(
+            records.iter().map(bytes_of).collect::<Vec<_>>() == values,
+            "{reader}"
+        );
     };
 
     for via in cluster.ids() {
         assert_read("pages", &json_records(&topic, via, values.len()).await);
         assert_eq!(first_batch(&topic, via, 6).await.end_offset(), 7);
     }
-    let printed =
-        pubsub(&cluster, &["subscribe", &topic.name, "--from", "0", "--until-end", "-o", "json"]).await;
+    let printed = pubsub(
+        &cluster,
+        &[
+            "subscribe",
+            &topic.name,
+            "--from",
+            "0",
+            "--until-end",
+            "-o",
+            "json",
+        ],
+    )
+    .await;
     assert_read(
         "polls",
-        &printed.lines().map(|line| serde_json::from_str(line).unwrap()).collect::<Vec<_>>(),
+        &printed
+            .lines()
+            .map(|line| serde_json::from_str(line).unwrap())
+            .collect::<Vec<_>>(),
     );
 
-    let mut stream = EventStream::open(&topic.url(2, "records?from=0"), "").await.unwrap();
+    let mut stream = EventStream::open(&topic.url(2, "records?from=0"), "")
+        .await
+        .unwrap();
     let mut streamed = Vec::new();
     for _ in &values {
         streamed.push(stream.next_of("record", WAIT_MAX).await.unwrap().data);
@@ -106,7 +191,10 @@ async fn kafka_values_that_json_parsers_or_batches_cannot_hold_reach_every_reade
     let mut taken = Vec::new();
     for _ in &values {
         if taken.len() < values.len() {
-            let answer = Http::new().post_json(&format!("{}/take", cluster.url(3)), &take).await.unwrap();
+            let answer = Http::new()
+                .post_json(&format!("{}/take", cluster.url(3)), &take)
+                .await
+                .unwrap();
             taken.extend(answer.expect(200)["records"].as_array().unwrap().clone());
         }
     }
@@ -119,10 +207,17 @@ async fn a_page_that_ends_with_a_key_of_control_characters_is_forwarded() {
     let topic = Topic::create(&cluster, 1, "keys", "rf=1").await;
     let key = vec![1; RECORD_BYTES_MAX - 1];
     let mut records = vec![Record::of(vec![b'x'; 1_048_480]); 3];
-    records.push(Record { key: Some(key.clone()), ..Record::of("1") });
+    records.push(Record {
+        key: Some(key.clone()),
+        ..Record::of("1")
+    });
     produce(&cluster, &topic, &records).await;
     let via = cluster.others(topic.leader().await)[0];
-    let page = Http::new().get(&topic.url(via, "records?from=0")).await.unwrap().expect(200);
+    let page = Http::new()
+        .get(&topic.url(via, "records?from=0"))
+        .await
+        .unwrap()
+        .expect(200);
     assert!(page["records"][3]["key"].as_str().map(str::as_bytes) == Some(&key[..]));
 }
 
@@ -132,9 +227,14 @@ async fn a_long_header_name_with_a_long_list_reaches_kafka_clients() {
     let topic = Topic::create(&cluster, 1, "lists", "rf=1").await;
     let (name, list) = ("n".repeat(10_000), json!(vec![0; 2_000]));
     let record = json!({"value": 1, "headers": {&name: list}});
-    topic.post(1, "", Content::json(record.to_string())).await.unwrap().expect(200);
+    topic
+        .post(1, "", Content::json(record.to_string()))
+        .await
+        .unwrap()
+        .expect(200);
     assert!(
-        kafka_records(&cluster, &topic).await[0].headers == [(name, Some(list.to_string().into_bytes()))]
+        kafka_records(&cluster, &topic).await[0].headers
+            == [(name, Some(list.to_string().into_bytes()))]
     );
 }
 
@@ -158,7 +258,19 @@ async fn a_leader_epoch_without_records_does_not_look_like_a_truncation() {
 
     let successor = (topic.leader().await % 3 + 1).to_string();
     topic.wait_isr(1, &[1, 2, 3]).await;
-    pubsub(&cluster, &["topic", "elect", &topic.name, "--partition", "0", "--broker-id", &successor]).await;
+    pubsub(
+        &cluster,
+        &[
+            "topic",
+            "elect",
+            &topic.name,
+            "--partition",
+            "0",
+            "--broker-id",
+            &successor,
+        ],
+    )
+    .await;
     topic.publish(1, "in the second epoch").await;
     assert_eq!(end_of_first_epoch().await, (0, 1, 0));
 }

@@ -14,7 +14,10 @@ use std::sync::Arc;
 async fn redrive_until_done(queue: &Queue, count: u64) {
     eventually("a redrive succeeds", WAIT_MAX, async || {
         let result = queue.admin.redrive(&queue.group, &queue.topic.name).await?;
-        ensure!(result.redriven + result.already_redriven == count, "{result:?}");
+        ensure!(
+            result.redriven + result.already_redriven == count,
+            "{result:?}"
+        );
         Ok(())
     })
     .await;
@@ -22,9 +25,10 @@ async fn redrive_until_done(queue: &Queue, count: u64) {
 
 /// Waits until a partition has a record at this offset.
 async fn await_record(queue: &Queue, partition: u32, offset: u64) {
-    let url = queue
-        .topic
-        .url(1, &format!("records?partition={partition}&from={offset}&wait_ms=2000&max_records=1"));
+    let url = queue.topic.url(
+        1,
+        &format!("records?partition={partition}&from={offset}&wait_ms=2000&max_records=1"),
+    );
     eventually("the record is published", WAIT_MAX, async || {
         let page = Http::new().get(&url).await?;
         ensure!(page.json()["records"][0].is_object(), "{page}");
@@ -55,11 +59,21 @@ async fn a_redrive_that_completes_another_counts_each_dead_letter_once() {
     // The first redrive raises the feature level, which needs all brokers.
     assert_eq!(queue.redrive().await, (0, 0, 0));
     let name = format!("{}.dead", queue.topic.name);
-    queue.call("POST /admin/topics?wait=ready", json!({"name": name, "rf": 3, "partitions": 2})).await;
+    queue
+        .call(
+            "POST /admin/topics?wait=ready",
+            json!({"name": name, "rf": 3, "partitions": 2}),
+        )
+        .await;
     for (partition, offsets) in [(0, 0..4), (1, 4..6)] {
-        let letters: Vec<_> = offsets.map(|offset| queue.letter(offset % 2, offset)).collect();
+        let letters: Vec<_> = offsets
+            .map(|offset| queue.letter(offset % 2, offset))
+            .collect();
         queue
-            .call(&format!("POST /topics/{name}/publish?partition={partition}"), json!({"records": letters}))
+            .call(
+                &format!("POST /topics/{name}/publish?partition={partition}"),
+                json!({"records": letters}),
+            )
             .await;
     }
 
@@ -69,8 +83,13 @@ async fn a_redrive_that_completes_another_counts_each_dead_letter_once() {
     let request = json!({"topic": queue.topic.name, "dead_letters": selected});
     let route = format!("POST /groups/{}/redrive", queue.group);
     let page = async |partition: u32| {
-        let page =
-            Http::new().get(&queue.topic.url(1, &format!("records?partition={partition}&from=0"))).await?;
+        let page = Http::new()
+            .get(
+                &queue
+                    .topic
+                    .url(1, &format!("records?partition={partition}&from=0")),
+            )
+            .await?;
         ensure!(page.status == 200, "{page}");
         Ok(page.json())
     };
@@ -82,7 +101,10 @@ async fn a_redrive_that_completes_another_counts_each_dead_letter_once() {
     .await;
     cluster.start_broker(3);
     cluster.wait_ready().await;
-    eventually("the other partition is online", WAIT_MAX, async || page(0).await).await;
+    eventually("the other partition is online", WAIT_MAX, async || {
+        page(0).await
+    })
+    .await;
     assert_eq!(queue.redrive().await, (6, 0, 0));
 }
 
@@ -95,7 +117,11 @@ async fn each_job_returns_once_despite_concurrent_redrives_and_killed_brokers() 
     queue.write_letters(&dead, 0..2_500, 2).await;
     let through = async |via: u32| {
         let admin = Client::new(&[cluster.url(via)]).unwrap().admin();
-        admin.redrive(&queue.group, &queue.topic.name).await.unwrap().redriven
+        admin
+            .redrive(&queue.group, &queue.topic.name)
+            .await
+            .unwrap()
+            .redriven
     };
     let (first, second, third) = tokio::join!(through(1), through(2), through(3));
     assert_eq!(first + second + third, 2_500);
@@ -105,12 +131,17 @@ async fn each_job_returns_once_despite_concurrent_redrives_and_killed_brokers() 
 
     // One partition accepts its batch and the other is offline, so the intent stays open and half published.
     let half = Queue::create(&cluster, "rf=1&partitions=2&owner_id=3").await;
-    half.write_letters(&half.create_dead_letter_topic().await, 0..10, 2).await;
+    half.write_letters(&half.create_dead_letter_topic().await, 0..10, 2)
+        .await;
     cluster.kill9(3);
-    let (route, request) =
-        (format!("POST /groups/{}/redrive", half.group), json!({"topic": half.topic.name}));
+    let (route, request) = (
+        format!("POST /groups/{}/redrive", half.group),
+        json!({"topic": half.topic.name}),
+    );
     let attempts = async {
-        while half.send(1, &route, request.clone()).await.unwrap().json()["redriven"].as_u64().unwrap_or(0)
+        while half.send(1, &route, request.clone()).await.unwrap().json()["redriven"]
+            .as_u64()
+            .unwrap_or(0)
             == 0
         {}
     };
@@ -122,9 +153,15 @@ async fn each_job_returns_once_despite_concurrent_redrives_and_killed_brokers() 
     let kills = async {
         await_record(&queue, 0, 1_250).await;
         [1, 2].into_iter().for_each(|id| cluster.kill9(id));
-        [1, 2, 3].into_iter().for_each(|id| cluster.start_broker(id));
+        [1, 2, 3]
+            .into_iter()
+            .for_each(|id| cluster.start_broker(id));
     };
-    tokio::join!(redrive_until_done(&queue, 8_000), redrive_until_done(&queue, 8_000), kills);
+    tokio::join!(
+        redrive_until_done(&queue, 8_000),
+        redrive_until_done(&queue, 8_000),
+        kills
+    );
     cluster.wait_ready().await;
     redrive_until_done(&half, 10).await;
     assert_returned_once(&half, 10).await;

@@ -8,8 +8,16 @@ use pubsub_tests::http::Content;
 use serde_json::{Value, json};
 
 async fn purge(queue: &Queue, request: PurgeRequest) -> Vec<(u32, u64)> {
-    let purged = queue.admin.purge_topic(&queue.topic.name, &request).await.unwrap();
-    purged.partitions.iter().map(|one| (one.partition, one.log_start)).collect()
+    let purged = queue
+        .admin
+        .purge_topic(&queue.topic.name, &request)
+        .await
+        .unwrap();
+    purged
+        .partitions
+        .iter()
+        .map(|one| (one.partition, one.log_start))
+        .collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -19,8 +27,15 @@ async fn a_purge_trims_to_an_offset_or_a_time_or_empties_the_topic() {
     let name = &queue.topic.name;
     let append = async |partition: u32, value: u64| {
         let body = Content::json(json!({"value": value}).to_string());
-        queue.topic.post(1, &format!("?partition={partition}"), body).await.unwrap().expect(200);
-        queue.records(partition).await.pop().unwrap()["ts_ms"].as_i64().unwrap()
+        queue
+            .topic
+            .post(1, &format!("?partition={partition}"), body)
+            .await
+            .unwrap()
+            .expect(200);
+        queue.records(partition).await.pop().unwrap()["ts_ms"]
+            .as_i64()
+            .unwrap()
     };
     let mut old_ms = 0;
     for (partition, value) in [(0, 1), (0, 2), (0, 3), (1, 4)] {
@@ -28,23 +43,58 @@ async fn a_purge_trims_to_an_offset_or_a_time_or_empties_the_topic() {
     }
     for (body, cause) in [
         (json!({"before_offset": 1}), "specify one"),
-        (json!({"before_offset": 4, "partition": 0}), "high watermark"),
+        (
+            json!({"before_offset": 4, "partition": 0}),
+            "high watermark",
+        ),
         (json!({"before_ms": old_ms / 1_000}), "seconds"),
-        (json!({"before_ms": old_ms, "before_offset": 1, "partition": 0}), "combined"),
+        (
+            json!({"before_ms": old_ms, "before_offset": 1, "partition": 0}),
+            "combined",
+        ),
         (json!({"before": 1}), "before"),
         (Value::Null, "JSON object"),
     ] {
-        let refused = queue.send(2, &format!("POST /admin/topics/{name}/purge"), body).await.unwrap();
-        assert!(refused.status == 422 && refused.text().contains(cause), "{refused}");
+        let refused = queue
+            .send(2, &format!("POST /admin/topics/{name}/purge"), body)
+            .await
+            .unwrap();
+        assert!(
+            refused.status == 422 && refused.text().contains(cause),
+            "{refused}"
+        );
     }
-    assert_eq!(purge(&queue, PurgeRequest::before_offset(2).in_partition(0)).await, [(0, 2)]);
-    assert_eq!((values(&queue.records(0).await), values(&queue.records(1).await)), (vec![3], vec![4]));
+    assert_eq!(
+        purge(&queue, PurgeRequest::before_offset(2).in_partition(0)).await,
+        [(0, 2)]
+    );
+    assert_eq!(
+        (
+            values(&queue.records(0).await),
+            values(&queue.records(1).await)
+        ),
+        (vec![3], vec![4])
+    );
 
     while append(1, 5).await <= old_ms {}
-    assert_eq!(purge(&queue, PurgeRequest::before_ms(old_ms + 1)).await[0], (0, 3));
-    assert_eq!((values(&queue.records(0).await), values(&queue.records(1).await)), (vec![], vec![5]));
+    assert_eq!(
+        purge(&queue, PurgeRequest::before_ms(old_ms + 1)).await[0],
+        (0, 3)
+    );
+    assert_eq!(
+        (
+            values(&queue.records(0).await),
+            values(&queue.records(1).await)
+        ),
+        (vec![], vec![5])
+    );
 
-    queue.call(&format!("PATCH /admin/topics/{name}"), json!({"compact": true})).await;
+    queue
+        .call(
+            &format!("PATCH /admin/topics/{name}"),
+            json!({"compact": true}),
+        )
+        .await;
     let (code, output) = queue.cli(&format!("topic purge {name}")).await;
     assert!(
         code == 0 && output.contains("deleted all records") && output.contains("dead letters"),
@@ -52,7 +102,9 @@ async fn a_purge_trims_to_an_offset_or_a_time_or_empties_the_topic() {
     );
     assert!(queue.records(1).await.is_empty());
     assert_eq!(
-        queue.call(&format!("GET /admin/topics/{name}"), Value::Null).await["config"]["compact"],
+        queue
+            .call(&format!("GET /admin/topics/{name}"), Value::Null)
+            .await["config"]["compact"],
         true
     );
 }
@@ -62,8 +114,8 @@ async fn a_purge_ends_open_jobs_and_frees_their_keys() {
     let cluster = CLUSTER.get().await;
     let queue = Queue::create(&cluster, "rf=2").await;
     queue.set(json!({"max_attempts": 5})).await;
-    let records =
-        [("a", 0), ("b", 1), ("a", 2), ("c", 3)].map(|(key, value)| json!({"key": key, "value": value}));
+    let records = [("a", 0), ("b", 1), ("a", 2), ("c", 3)]
+        .map(|(key, value)| json!({"key": key, "value": value}));
     publish(&queue.topic, &records).await;
     let jobs = queue.take(2).await;
     let retry = json!({"topic": queue.topic.name, "group_id": queue.group, "retry": [jobs[0]["receipt"]], "delay_ms": 3_600_000});
@@ -72,16 +124,34 @@ async fn a_purge_ends_open_jobs_and_frees_their_keys() {
     // No worker is waiting, so only the purge can inform the queue. It does not insist if the coordinator is slow.
     let described = eventually("the queue has no open jobs", WAIT_MAX, async || {
         assert_eq!(purge(&queue, PurgeRequest::all()).await, [(0, 4)]);
-        let described = queue.call(&format!("GET /groups/{}", queue.group), Value::Null).await;
+        let described = queue
+            .call(&format!("GET /groups/{}", queue.group), Value::Null)
+            .await;
         ensure!(described["partitions"][0]["committed"] == 3, "{described}");
         Ok(described)
     })
     .await;
     assert_eq!(
-        (&described["partitions"][0]["lag"], &described["work"][0]["max_attempts"]),
+        (
+            &described["partitions"][0]["lag"],
+            &described["work"][0]["max_attempts"]
+        ),
         (&json!(0), &json!(5))
     );
     queue.report("dead", &jobs[1..]).await;
-    publish(&queue.topic, &[json!({"key": "a", "value": 4}), json!({"key": "b", "value": 5})]).await;
-    assert_eq!((values(&queue.take(2).await), queue.list(true, 100).await.len()), (vec![4, 5], 0));
+    publish(
+        &queue.topic,
+        &[
+            json!({"key": "a", "value": 4}),
+            json!({"key": "b", "value": 5}),
+        ],
+    )
+    .await;
+    assert_eq!(
+        (
+            values(&queue.take(2).await),
+            queue.list(true, 100).await.len()
+        ),
+        (vec![4, 5], 0)
+    );
 }

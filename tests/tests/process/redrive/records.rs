@@ -17,15 +17,26 @@ async fn copies_are_exact_in_both_protocols_up_to_the_record_limit() {
     // One of the brokers has no replica.
     let queue = Queue::create(&cluster, "rf=2").await;
     let name = &queue.topic.name;
-    let mut kafka = Connection::open(cluster.place(queue.topic.leader().await).kafka).await.unwrap();
+    let mut kafka = Connection::open(cluster.place(queue.topic.leader().await).kafka)
+        .await
+        .unwrap();
     eventually("the leader serves", WAIT_MAX, async || {
         ensure!(kafka.fetch(name, 0, 0).await?.0 == 0);
         Ok(())
     })
     .await;
-    let headers =
-        vec![("z".to_owned(), Some(vec![0xff])), ("a".to_owned(), None), ("z".to_owned(), Some(vec![]))];
-    let small = [Some(&b"hello"[..]), Some(b"\"hello\""), Some(b"\xff\x00"), Some(b"null"), None];
+    let headers = vec![
+        ("z".to_owned(), Some(vec![0xff])),
+        ("a".to_owned(), None),
+        ("z".to_owned(), Some(vec![])),
+    ];
+    let small = [
+        Some(&b"hello"[..]),
+        Some(b"\"hello\""),
+        Some(b"\xff\x00"),
+        Some(b"null"),
+        None,
+    ];
     let record = |(index, value): (u8, Option<&[u8]>)| Record {
         key: Some(vec![0x7e + index]),
         value: value.map(<[u8]>::to_vec),
@@ -34,27 +45,63 @@ async fn copies_are_exact_in_both_protocols_up_to_the_record_limit() {
     };
     let mut sent: Vec<Record> = (0..).zip(small).map(record).collect();
     sent.push(Record::of(vec![b'"'; RECORD_BYTES_MAX]));
-    assert_eq!(kafka.produce(name, 0, &encode(&sent, None)).await.unwrap().0, 0);
+    assert_eq!(
+        kafka
+            .produce(name, 0, &encode(&sent, None))
+            .await
+            .unwrap()
+            .0,
+        0
+    );
     let largest = json!({"value": "\n".repeat(RECORD_BYTES_MAX)}).to_string();
-    for body in [r#"{"value": [1.10, 2], "headers": {"n":12345678901234567890}}"#, &largest] {
-        queue.topic.post(1, "", Content::json(body)).await.unwrap().expect(200);
+    for body in [
+        r#"{"value": [1.10, 2], "headers": {"n":12345678901234567890}}"#,
+        &largest,
+    ] {
+        queue
+            .topic
+            .post(1, "", Content::json(body))
+            .await
+            .unwrap()
+            .expect(200);
     }
     let count = sent.len() + 2;
     queue.fail(count).await;
     assert_eq!(queue.redrive().await, (count as u64, 0, 0));
 
-    let (over_http, over_kafka) = (queue.records(0).await, kafka.records(name, 0, 0).await.unwrap());
+    let (over_http, over_kafka) = (
+        queue.records(0).await,
+        kafka.records(name, 0, 0).await.unwrap(),
+    );
     assert_eq!((over_http.len(), over_kafka.len()), (2 * count, 2 * count));
     for (copy, fetched) in over_http.iter().zip(&over_kafka).skip(count) {
-        let index: usize = copy["headers"]["dead-letter-offset"].as_str().unwrap().parse().unwrap();
+        let index: usize = copy["headers"]["dead-letter-offset"]
+            .as_str()
+            .unwrap()
+            .parse()
+            .unwrap();
         let (mut copy, mut record) = (copy.clone(), fetched.record.clone());
-        copy["headers"].as_object_mut().unwrap().retain(|name, _| !name.starts_with("dead-letter-"));
+        copy["headers"]
+            .as_object_mut()
+            .unwrap()
+            .retain(|name, _| !name.starts_with("dead-letter-"));
         for field in ["key", "key_encoding", "value", "value_encoding", "headers"] {
-            assert!(copy[field] == over_http[index][field], "{field} of record {index}");
+            assert!(
+                copy[field] == over_http[index][field],
+                "{field} of record {index}"
+            );
         }
-        record.headers.retain(|(name, _)| !name.starts_with("dead-letter-"));
-        assert!(record.value == over_kafka[index].record.value, "record {index}");
-        assert!(sent.get(index).is_none_or(|original| *original == record), "record {index}");
+        record
+            .headers
+            .retain(|(name, _)| !name.starts_with("dead-letter-"));
+        assert!(
+            record.value == over_kafka[index].record.value,
+            "record {index}"
+        );
+        assert!(
+            sent.get(index).is_none_or(|original| *original == record),
+            "record {index}"
+        );
     }
 }
 
@@ -62,51 +109,110 @@ async fn copies_are_exact_in_both_protocols_up_to_the_record_limit() {
 async fn a_shared_dead_letter_topic_gives_each_queue_its_own_and_reports_what_cannot_return() {
     let cluster = CLUSTER.get().await;
     let queue = Queue::create(&cluster, "rf=3").await;
-    let (name, shared) = (&queue.topic.name, Topic::create(&cluster, 1, "failed", "rf=1&wait=ready").await);
+    let (name, shared) = (
+        &queue.topic.name,
+        Topic::create(&cluster, 1, "failed", "rf=1&wait=ready").await,
+    );
     let second = Topic::create(&cluster, 1, "second", "rf=3&wait=ready").await;
     let second = Queue::on(&cluster, &second.name, &queue.group).await;
     for one in [&queue, &second] {
         one.set(json!({"dead_letter_topic": shared.name})).await;
     }
-    let (mut notice, mut large, mut malformed) = (queue.letter(0, 2), queue.letter(0, 3), queue.letter(0, 4));
+    let (mut notice, mut large, mut malformed) =
+        (queue.letter(0, 2), queue.letter(0, 3), queue.letter(0, 4));
     notice["headers"]["dead-letter-compacted"] = json!("true");
     large["value"] = json!("x".repeat(2_000));
     malformed["headers"]["dead-letter-partition"] = json!("none");
     let unrelated = json!({"value": 0});
     publish(
         &shared,
-        &[unrelated, queue.letter(0, 1), notice, large, malformed, second.letter(0, 5), queue.letter(9, 6)],
+        &[
+            unrelated,
+            queue.letter(0, 1),
+            notice,
+            large,
+            malformed,
+            second.letter(0, 5),
+            queue.letter(9, 6),
+        ],
     )
     .await;
-    queue.call(&format!("PATCH /admin/topics/{name}"), json!({"max_record_bytes": 1_024})).await;
+    queue
+        .call(
+            &format!("PATCH /admin/topics/{name}"),
+            json!({"max_record_bytes": 1_024}),
+        )
+        .await;
 
     let route = format!("POST /groups/{}/redrive", queue.group);
     let result = queue.call(&route, json!({"topic": name})).await;
-    assert_eq!((&result["redriven"], values(&queue.records(0).await)), (&json!(2), vec![1, 6]));
+    assert_eq!(
+        (&result["redriven"], values(&queue.records(0).await)),
+        (&json!(2), vec![1, 6])
+    );
     let skipped = result["skipped"].as_array().unwrap();
-    assert_eq!(skipped.iter().map(|one| &one["offset"]).collect::<Vec<_>>(), [2, 3]);
+    assert_eq!(
+        skipped.iter().map(|one| &one["offset"]).collect::<Vec<_>>(),
+        [2, 3]
+    );
     for (one, cause) in skipped.iter().zip(["compaction", "max_record_bytes"]) {
         assert!(one["reason"].as_str().unwrap().contains(cause), "{one}");
     }
-    queue.call(&format!("PATCH /admin/topics/{name}"), json!({"max_record_bytes": 4_096})).await;
+    queue
+        .call(
+            &format!("PATCH /admin/topics/{name}"),
+            json!({"max_record_bytes": 4_096}),
+        )
+        .await;
     let result = queue.call(&route, json!({"topic": name})).await;
-    assert_eq!((&result["redriven"], &result["already_redriven"]), (&json!(1), &json!(2)), "{result}");
-    assert_eq!((second.redrive().await, values(&second.records(0).await)), ((1, 0, 0), vec![5]));
+    assert_eq!(
+        (&result["redriven"], &result["already_redriven"]),
+        (&json!(1), &json!(2)),
+        "{result}"
+    );
+    assert_eq!(
+        (second.redrive().await, values(&second.records(0).await)),
+        ((1, 0, 0), vec![5])
+    );
 
-    queue.call(&format!("POST /admin/topics/{}/purge", shared.name), json!({})).await;
-    assert_eq!((queue.redrive().await, queue.list(true, 100).await.len()), ((0, 0, 0), 0));
-    let listing = format!("GET /groups/{}/dead-letters?topic={name}&after=x", queue.group);
-    queue.send(2, &listing, Value::Null).await.unwrap().expect_problem(422, "VALIDATION_FAILED");
+    queue
+        .call(
+            &format!("POST /admin/topics/{}/purge", shared.name),
+            json!({}),
+        )
+        .await;
+    assert_eq!(
+        (queue.redrive().await, queue.list(true, 100).await.len()),
+        ((0, 0, 0), 0)
+    );
+    let listing = format!(
+        "GET /groups/{}/dead-letters?topic={name}&after=x",
+        queue.group
+    );
+    queue
+        .send(2, &listing, Value::Null)
+        .await
+        .unwrap()
+        .expect_problem(422, "VALIDATION_FAILED");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_dead_letters_of_a_compacted_topic_are_listed_but_not_redriven() {
     let cluster = CLUSTER.get().await;
     let queue = Queue::create(&cluster, "rf=3").await;
-    queue.call(&format!("PATCH /admin/topics/{}", queue.topic.name), json!({"compact": true})).await;
+    queue
+        .call(
+            &format!("PATCH /admin/topics/{}", queue.topic.name),
+            json!({"compact": true}),
+        )
+        .await;
     publish(&queue.topic, &[json!({"key": "k", "value": 1})]).await;
     assert_eq!(queue.fail(1).await[0].key.as_deref(), Some("k"));
-    let refused = queue.admin.redrive(&queue.group, &queue.topic.name).await.unwrap_err();
+    let refused = queue
+        .admin
+        .redrive(&queue.group, &queue.topic.name)
+        .await
+        .unwrap_err();
     assert!(
         refused.code() == Some(ErrorCode::Conflict) && refused.to_string().contains("compacted"),
         "{refused}"

@@ -22,8 +22,15 @@ async fn restore(cluster: &Cluster, source: &str, environment: &[(&str, &str)]) 
         .envs(environment.iter().copied());
 
     let restoring = command.stdin(Stdio::null()).kill_on_drop(true).output();
-    let output = tokio::time::timeout(scaled(Duration::from_secs(90)), restoring).await.unwrap().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let output = tokio::time::timeout(scaled(Duration::from_secs(90)), restoring)
+        .await
+        .unwrap()
+        .unwrap();
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -39,24 +46,47 @@ async fn a_backup_of_0_2_0_is_restored_with_its_offsets_timestamps_and_groups() 
     // The records of `settings` are far older than its retention of a week. They outlast two rounds of retention, which show
     // in the topic that keeps one batch only.
     let http = Http::new();
-    let (publish, topic) = (format!("{url}/topics/trimmed/publish"), format!("{url}/admin/topics/trimmed"));
+    let (publish, topic) = (
+        format!("{url}/topics/trimmed/publish"),
+        format!("{url}/admin/topics/trimmed"),
+    );
     for _ in 0..2 {
-        let published = http.post_json(&publish, &json!({"value": "new"})).await.unwrap().expect(200);
+        let published = http
+            .post_json(&publish, &json!({"value": "new"}))
+            .await
+            .unwrap()
+            .expect(200);
         eventually("retention runs", Duration::from_secs(20), async || {
             let found = http.get(&topic).await?.json();
-            ensure!(found["partitions"][0]["log_start"] == published["offset"], "{found}");
+            ensure!(
+                found["partitions"][0]["log_start"] == published["offset"],
+                "{found}"
+            );
             Ok(())
         })
         .await;
     }
-    let reads_it = |then: &&Value| then["request"].as_str().unwrap().contains("/topics/settings/records");
+    let reads_it = |then: &&Value| {
+        then["request"]
+            .as_str()
+            .unwrap()
+            .contains("/topics/settings/records")
+    };
     replay_http(&cluster, exchanges.iter().find(reads_it).unwrap()).await;
 }
 
 /// Restores into a broker with the clock of the fixtures, so that the delayed records are still pending.
 async fn restores_as_0_3_0_did(source: &str, environment: &[(&str, &str)]) {
-    let clock = ("PUBSUB_TEST_WALL_OFFSET_MS".to_owned(), clock_offset_ms(&list("0.3.0/plain.json")[0]));
-    let settings = Settings { brokers: 1, voters: vec![1], environment: vec![clock], ..Settings::default() };
+    let clock = (
+        "PUBSUB_TEST_WALL_OFFSET_MS".to_owned(),
+        clock_offset_ms(&list("0.3.0/plain.json")[0]),
+    );
+    let settings = Settings {
+        brokers: 1,
+        voters: vec![1],
+        environment: vec![clock],
+        ..Settings::default()
+    };
     let cluster = Cluster::ready(settings).await;
 
     restore(&cluster, source, environment).await;
@@ -88,7 +118,10 @@ async fn incremental_backups_of_0_3_0_are_restored_from_a_bucket_with_and_withou
     let bucket = fixture("0.3.0/bucket");
     for file in files(&bucket) {
         let content = std::fs::read(bucket.join(&file)).unwrap();
-        store.put(&file.to_str().unwrap().into(), content.into()).await.unwrap();
+        store
+            .put(&file.to_str().unwrap().into(), content.into())
+            .await
+            .unwrap();
     }
 
     let mut environment = vec![

@@ -8,7 +8,9 @@ use std::path::Path;
 type Offer = BTreeMap<String, bool>;
 
 fn document(file: &str) -> Value {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(file);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("golden")
+        .join(file);
     serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap()
 }
 
@@ -26,8 +28,14 @@ fn offer(document: &Value) -> Offer {
         for (method, operation) in members(methods) {
             let at = format!("{} {path}", method.to_uppercase());
             for parameter in items(&operation["parameters"]) {
-                let (place, name) = (parameter["in"].as_str().unwrap(), parameter["name"].as_str().unwrap());
-                offer.insert(format!("{at} > {place} {name}"), parameter["required"] == true);
+                let (place, name) = (
+                    parameter["in"].as_str().unwrap(),
+                    parameter["name"].as_str().unwrap(),
+                );
+                offer.insert(
+                    format!("{at} > {place} {name}"),
+                    parameter["required"] == true,
+                );
             }
             let body = &operation["requestBody"];
             offer.insert(format!("{at} > body"), body["required"] == true);
@@ -59,20 +67,34 @@ fn fields(document: &Value, schema: &Value, at: &str, offer: &mut Offer) {
         let named = document.pointer(reference.trim_start_matches('#')).unwrap();
         return fields(document, named, at, offer);
     }
-    for part in items(&schema["allOf"]).iter().chain([&schema["items"], &schema["additionalProperties"]]) {
+    for part in items(&schema["allOf"])
+        .iter()
+        .chain([&schema["items"], &schema["additionalProperties"]])
+    {
         fields(document, part, at, offer);
     }
-    let alternatives = items(&schema["anyOf"]).iter().chain(items(&schema["oneOf"]));
-    let alternatives: Vec<_> = alternatives.filter(|schema| schema["type"] != "null").collect();
+    let alternatives = items(&schema["anyOf"])
+        .iter()
+        .chain(items(&schema["oneOf"]));
+    let alternatives: Vec<_> = alternatives
+        .filter(|schema| schema["type"] != "null")
+        .collect();
     for schema in &alternatives {
-        let name = schema["$ref"].as_str().and_then(|path| path.rsplit('/').next());
-        let below = name.filter(|_| alternatives.len() > 1).map(|name| format!("{at} > {name}"));
+        let name = schema["$ref"]
+            .as_str()
+            .and_then(|path| path.rsplit('/').next());
+        let below = name
+            .filter(|_| alternatives.len() > 1)
+            .map(|name| format!("{at} > {name}"));
         offer.extend(below.clone().map(|name| (name, false)));
         fields(document, schema, below.as_deref().unwrap_or(at), offer);
     }
     for (name, field) in members(&schema["properties"]) {
         let at = format!("{at} > {name}");
-        offer.insert(at.clone(), items(&schema["required"]).contains(&json!(name)));
+        offer.insert(
+            at.clone(),
+            items(&schema["required"]).contains(&json!(name)),
+        );
         fields(document, field, &at, offer);
     }
 }
@@ -80,21 +102,37 @@ fn fields(document: &Value, schema: &Value, at: &str, offer: &mut Offer) {
 /// Returns what programs written for `then` miss in `now`, and what they don't send although it is required now.
 fn broken(then: &Value, now: &Value) -> Vec<String> {
     let (then, now) = (offer(then), offer(now));
-    let gone = then.keys().filter(|name| !now.contains_key(*name)).map(|name| format!("{name}: is gone"));
+    let gone = then
+        .keys()
+        .filter(|name| !now.contains_key(*name))
+        .map(|name| format!("{name}: is gone"));
     let required = now.iter().filter(|(name, required)| {
         // An answer may promise more, and what belongs to something new is not sent by old programs.
-        let above = name.rsplit_once(" > ").is_some_and(|(above, _)| then.contains_key(above));
-        let sent = [" > body", " > query", " > header"].iter().any(|place| name.contains(place));
+        let above = name
+            .rsplit_once(" > ")
+            .is_some_and(|(above, _)| then.contains_key(above));
+        let sent = [" > body", " > query", " > header"]
+            .iter()
+            .any(|place| name.contains(place));
         **required && sent && above && then.get(*name) != Some(&true)
     });
-    gone.chain(required.map(|(name, _)| format!("{name}: is required now"))).collect()
+    gone.chain(required.map(|(name, _)| format!("{name}: is required now")))
+        .collect()
 }
 
 #[test]
 fn the_api_offers_what_the_released_one_did_and_asks_for_no_more() {
-    for released in ["released/openapi.json", "released/0.2.0/openapi.json", "released/0.3.0/openapi.json"] {
+    for released in [
+        "released/openapi.json",
+        "released/0.2.0/openapi.json",
+        "released/0.3.0/openapi.json",
+    ] {
         let broken = broken(&document(released), &document("openapi.json"));
-        assert!(broken.is_empty(), "programs written for {released} break:\n{}", broken.join("\n"));
+        assert!(
+            broken.is_empty(),
+            "programs written for {released} break:\n{}",
+            broken.join("\n")
+        );
     }
 }
 
@@ -103,7 +141,10 @@ fn what_is_gone_and_what_is_required_now_is_named() {
     let then = document("released/openapi.json");
     let mut now = then.clone();
     let schemas = &mut now["components"]["schemas"];
-    schemas["Polled"]["properties"].as_object_mut().unwrap().remove("lag");
+    schemas["Polled"]["properties"]
+        .as_object_mut()
+        .unwrap()
+        .remove("lag");
     schemas["CommitRequest"]["required"] = json!(["topic", "offset", "partition"]);
     now["paths"]["/poll"]["get"]["parameters"][1]["required"] = json!(true);
     now["paths"].as_object_mut().unwrap().remove("/livez");
@@ -114,6 +155,9 @@ fn what_is_gone_and_what_is_required_now_is_named() {
         "POST /commit > body > application/json > partition: is required now",
         "GET /poll > query partition: is required now",
     ] {
-        assert!(broken.iter().any(|line| line == expected), "{expected} is not in {broken:#?}");
+        assert!(
+            broken.iter().any(|line| line == expected),
+            "{expected} is not in {broken:#?}"
+        );
     }
 }

@@ -18,7 +18,9 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 
 pub(super) fn fixture(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/released").join(path)
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("golden/released")
+        .join(path)
 }
 
 pub(super) fn list(path: &str) -> Vec<Value> {
@@ -43,13 +45,25 @@ pub(super) fn files(directory: &Path) -> Vec<PathBuf> {
 
 /// Returns the value of `PUBSUB_TEST_WALL_OFFSET_MS` that sets a broker's clock to that of a recorded start.
 pub(super) fn clock_offset_ms(start: &Value) -> String {
-    let now_ms = i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis()).unwrap();
+    let now_ms = i64::try_from(
+        SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap()
+            .as_millis(),
+    )
+    .unwrap();
     (start["clock_ms"].as_i64().unwrap() - now_ms).to_string()
 }
 
 /// Returns a cluster of one broker, like those that wrote the fixtures.
 pub(super) async fn single_broker() -> Cluster {
-    Cluster::ready(Settings { brokers: 1, voters: vec![1], discovery: false, ..Settings::default() }).await
+    Cluster::ready(Settings {
+        brokers: 1,
+        voters: vec![1],
+        discovery: false,
+        ..Settings::default()
+    })
+    .await
 }
 
 /// Returns what of `then` is missing or different in `now`; members that are new don't count.
@@ -59,9 +73,11 @@ fn missing(then: &Value, now: &Value, at: &str) -> Vec<String> {
             .iter()
             .flat_map(|(name, value)| missing(value, &now[name], &format!("{at}.{name}")))
             .collect(),
-        (Value::Array(then), Value::Array(now)) if then.len() == now.len() => {
-            then.iter().zip(now).flat_map(|(then, now)| missing(then, now, &format!("{at}[]"))).collect()
-        }
+        (Value::Array(then), Value::Array(now)) if then.len() == now.len() => then
+            .iter()
+            .zip(now)
+            .flat_map(|(then, now)| missing(then, now, &format!("{at}[]")))
+            .collect(),
         _ if then == now => vec![],
         _ => vec![format!("{at} was {then} and is {now}")],
     }
@@ -70,13 +86,19 @@ fn missing(then: &Value, now: &Value, at: &str) -> Vec<String> {
 /// Asserts that the response to an HTTP request has everything that the recorded one had.
 pub(super) async fn replay_http(cluster: &Cluster, then: &Value) {
     let (method, path) = then["request"].as_str().unwrap().split_once(' ').unwrap();
-    let mut content =
-        if then["body"].is_null() { Content::default() } else { Content::json(then["body"].to_string()) };
+    let mut content = if then["body"].is_null() {
+        Content::default()
+    } else {
+        Content::json(then["body"].to_string())
+    };
     for (name, value) in then["headers"].as_object().unwrap() {
         content = content.with(name, value.as_str().unwrap());
     }
     let url = format!("{}{path}", cluster.url(1));
-    let now = Http::new().try_send(method, &url, content, scaled(TIMEOUT)).await.unwrap();
+    let now = Http::new()
+        .try_send(method, &url, content, scaled(TIMEOUT))
+        .await
+        .unwrap();
     assert_eq!(then["status"], now.status, "{now}");
     let mut expected = then["answer"].clone();
     // 0.2.0 reported a queue's lag in offsets. It now counts unfinished jobs, of which there are no more.
@@ -84,8 +106,14 @@ pub(super) async fn replay_http(cluster: &Cluster, then: &Value) {
     if expected["work"][0].is_object() && is_of_0_2_0 {
         let mut partitions = expected["partitions"].take();
         for (index, partition) in partitions.as_array_mut().unwrap().iter_mut().enumerate() {
-            let jobs = now.json()["partitions"].get(index).map(|now| now["lag"].clone()).unwrap_or_default();
-            assert!(jobs.is_u64() && jobs.as_u64() <= partition["lag"].as_u64(), "{now}");
+            let jobs = now.json()["partitions"]
+                .get(index)
+                .map(|now| now["lag"].clone())
+                .unwrap_or_default();
+            assert!(
+                jobs.is_u64() && jobs.as_u64() <= partition["lag"].as_u64(),
+                "{now}"
+            );
             partition["lag"] = jobs;
         }
         expected["partitions"] = partitions;
@@ -99,13 +127,23 @@ pub(super) async fn replay_kafka(address: SocketAddr, then: &Value) {
     let request = STANDARD.decode(then["request"].as_str().unwrap()).unwrap();
     let exchange = async {
         let mut connection = TcpStream::connect(address).await.unwrap();
-        connection.write_u32(u32::try_from(request.len()).unwrap()).await.unwrap();
+        connection
+            .write_u32(u32::try_from(request.len()).unwrap())
+            .await
+            .unwrap();
         connection.write_all(&request).await.unwrap();
         let length = connection.read_u32().await.unwrap();
         let mut response = vec![0_u8; usize::try_from(length).unwrap()];
         connection.read_exact(&mut response).await.unwrap();
         response
     };
-    let response = tokio::time::timeout(scaled(TIMEOUT), exchange).await.expect("the broker responds");
-    assert_eq!(then["response"].as_str().unwrap(), STANDARD.encode(response), "{}", then["kafka"]);
+    let response = tokio::time::timeout(scaled(TIMEOUT), exchange)
+        .await
+        .expect("the broker responds");
+    assert_eq!(
+        then["response"].as_str().unwrap(),
+        STANDARD.encode(response),
+        "{}",
+        then["kafka"]
+    );
 }

@@ -16,21 +16,31 @@ const PLACES: &[(&str, &str)] = &[
     ("Dockerfile", "org.opencontainers.image.version=\""),
     ("compose.yaml", "image: ${PUBSUB_IMAGE:-pubsub:"),
     ("clients/python/pyproject.toml", "version = \""),
-    ("clients/python/src/pubsub_client/transport.py", "VERSION = \""),
+    (
+        "clients/python/src/pubsub_client/transport.py",
+        "VERSION = \"",
+    ),
     ("clients/javascript/package.json", "\"version\": \""),
     ("package.json", "\"version\": \""),
 ];
 
 fn read(path: &str) -> String {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join(path);
+    let file = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .parent()
+        .unwrap()
+        .join(path);
     std::fs::read_to_string(file).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
 /// Returns what follows `before` in all lines that begin with it, up to a quote or a brace.
 fn values(path: &str, before: &str) -> Vec<String> {
     let text = read(path);
-    let rests = text.lines().filter_map(|line| line.trim_start().strip_prefix(before));
-    let found: Vec<String> = rests.map(|rest| rest.split(['"', '}']).next().unwrap().to_owned()).collect();
+    let rests = text
+        .lines()
+        .filter_map(|line| line.trim_start().strip_prefix(before));
+    let found: Vec<String> = rests
+        .map(|rest| rest.split(['"', '}']).next().unwrap().to_owned())
+        .collect();
     assert!(!found.is_empty(), "no line of {path} begins with {before}");
     found
 }
@@ -47,23 +57,43 @@ fn chart_image_manifests_and_clients_have_the_version_of_the_crates() {
 #[test]
 fn all_crates_and_the_program_have_one_version() {
     let lock = read("Cargo.lock");
-    let ours: Vec<&str> =
-        lock.split("[[package]]\n").filter(|entry| entry.starts_with("name = \"pubsub-")).collect();
+    let ours: Vec<&str> = lock
+        .split("[[package]]\n")
+        .filter(|entry| entry.starts_with("name = \"pubsub-"))
+        .collect();
     assert!(!ours.is_empty());
     for entry in ours {
-        assert!(entry.contains(&format!("\nversion = \"{VERSION}\"\n")), "{entry}");
+        assert!(
+            entry.contains(&format!("\nversion = \"{VERSION}\"\n")),
+            "{entry}"
+        );
     }
-    let printed = Command::new(binary("pubsub")).arg("--version").output().unwrap().stdout;
-    assert_eq!(String::from_utf8_lossy(&printed).trim(), format!("pubsub {VERSION}"));
+    let printed = Command::new(binary("pubsub"))
+        .arg("--version")
+        .output()
+        .unwrap()
+        .stdout;
+    assert_eq!(
+        String::from_utf8_lossy(&printed).trim(),
+        format!("pubsub {VERSION}")
+    );
 }
 
 #[test]
 fn the_changelog_has_an_entry_for_this_version() {
     let headings = values("CHANGELOG.md", "## ");
-    assert!(headings.iter().any(|heading| heading.split(' ').next() == Some(VERSION)), "{headings:?}");
+    assert!(
+        headings
+            .iter()
+            .any(|heading| heading.split(' ').next() == Some(VERSION)),
+        "{headings:?}"
+    );
 }
 
 #[test]
 fn the_dockerfile_builds_with_the_rust_version_that_the_crates_require() {
-    assert_eq!(values("Dockerfile", "ARG RUST_VERSION="), values("Cargo.toml", "rust-version = \""));
+    assert_eq!(
+        values("Dockerfile", "ARG RUST_VERSION="),
+        values("Cargo.toml", "rust-version = \"")
+    );
 }

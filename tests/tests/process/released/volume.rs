@@ -37,8 +37,10 @@ async fn behaves_as_the_release_did(name: &str) {
     for start in &list(&format!("{name}.json")) {
         let offset_ms = clock_offset_ms(start);
         let port = kafka.port().to_string();
-        let mut environment =
-            vec![("PUBSUB_TEST_WALL_OFFSET_MS", offset_ms.as_str()), ("PUBSUB_KAFKA_PORT", port.as_str())];
+        let mut environment = vec![
+            ("PUBSUB_TEST_WALL_OFFSET_MS", offset_ms.as_str()),
+            ("PUBSUB_KAFKA_PORT", port.as_str()),
+        ];
         for (variable, value) in start["environment"].as_object().unwrap() {
             environment.push((variable.as_str(), value.as_str().unwrap()));
         }

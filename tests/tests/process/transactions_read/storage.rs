@@ -20,22 +20,40 @@ const EARLIEST: i64 = -2;
 
 fn pubsub(cluster: &Cluster, arguments: &[&str]) -> String {
     let mut command = Command::new(binary("pubsub"));
-    let done = command.args(arguments).env("PUBSUB_BROKERS", cluster.urls().join(",")).output().unwrap();
+    let done = command
+        .args(arguments)
+        .env("PUBSUB_BROKERS", cluster.urls().join(","))
+        .output()
+        .unwrap();
     assert!(done.status.success(), "{arguments:?}: {done:?}");
     String::from_utf8(done.stdout).unwrap()
 }
 
 impl Log {
     async fn write_key(&self, producer: &mut Transactor, key: &str, offset: i64) {
-        let keyed = Record { key: Some(key.into()), ..record(offset) };
-        assert_eq!(producer.produce(&self.topic.name, 0, &[keyed]).await.unwrap(), (0, offset));
+        let keyed = Record {
+            key: Some(key.into()),
+            ..record(offset)
+        };
+        assert_eq!(
+            producer
+                .produce(&self.topic.name, 0, &[keyed])
+                .await
+                .unwrap(),
+            (0, offset)
+        );
     }
 
     async fn await_records(&self, expected: &[u64]) {
         for via in self.cluster.ids() {
             eventually("the replica has these records", WAIT_MAX, async || {
-                let page = Http::new().get(&self.topic.url(via, "records?from=0&local=true")).await?;
-                ensure!(page.status == 200 && offsets(&page.json()) == expected, "{page}");
+                let page = Http::new()
+                    .get(&self.topic.url(via, "records?from=0&local=true"))
+                    .await?;
+                ensure!(
+                    page.status == 200 && offsets(&page.json()) == expected,
+                    "{page}"
+                );
                 Ok(())
             })
             .await;
@@ -53,18 +71,28 @@ async fn only_committed_records_replace_others_also_on_a_replica_that_copies_the
     let cluster = Arc::new(Cluster::ready(settings()).await);
     let log = Log::create(&cluster, "rf=3&owner_id=1").await;
     let (mut producer, mut open) = (log.producer().await, log.producer().await);
-    for (key, offset, commits) in
-        [("a", 0, true), ("b", 2, true), ("a", 4, true), ("b", 6, false), ("c", 8, true)]
-    {
+    for (key, offset, commits) in [
+        ("a", 0, true),
+        ("b", 2, true),
+        ("a", 4, true),
+        ("b", 6, false),
+        ("c", 8, true),
+    ] {
         log.write_key(&mut producer, key, offset).await;
         log.finish(&mut producer, commits, offset + 1).await;
     }
     log.write_key(&mut open, "a", 10).await;
     log.await_end(9).await;
     let compact = Content::json(json!({"compact": true}).to_string());
-    Http::new().send("PATCH", &log.admin_url(), compact).await.unwrap().expect(200);
+    Http::new()
+        .send("PATCH", &log.admin_url(), compact)
+        .await
+        .unwrap()
+        .expect(200);
     log.await_records(&[2, 4, 8]).await;
-    let fetched = fetch(&mut log.leader().await, &log.topic.name, ALL).await.unwrap();
+    let fetched = fetch(&mut log.leader().await, &log.topic.name, ALL)
+        .await
+        .unwrap();
     assert_eq!(
         (fetched.aborted, fetched.offsets),
         (Some(vec![]), vec![1, 2, 3, 4, 5, 7, 8, 9]),
@@ -92,7 +120,13 @@ async fn retention_deletes_a_log_that_has_only_aborted_records() {
     let log = Log::create(&*CLUSTER.get().await, "rf=3&retention_ms=1000").await;
     log.transact(&mut log.producer().await, 0..3, false).await;
     eventually("the log is empty", WAIT_MAX, async || {
-        let start = list(&mut log.leader().await, &log.topic.name, COMMITTED, EARLIEST).await?;
+        let start = list(
+            &mut log.leader().await,
+            &log.topic.name,
+            COMMITTED,
+            EARLIEST,
+        )
+        .await?;
         ensure!(start == 4, "it starts at {start}");
         Ok(())
     })
@@ -105,9 +139,16 @@ async fn a_topic_is_empty_with_aborted_records_but_not_with_open_or_committed_on
     let cluster = CLUSTER.get().await;
     for (commits, status) in [(false, 200), (true, 409)] {
         let log = Log::create(&cluster, "rf=3").await;
-        let (mut producer, url) = (log.producer().await, format!("{}?if_empty=true", log.admin_url()));
+        let (mut producer, url) = (
+            log.producer().await,
+            format!("{}?if_empty=true", log.admin_url()),
+        );
         log.write(&mut producer, 0..2).await;
-        Http::new().delete(&url).await.unwrap().expect_problem(409, "TOPIC_NOT_EMPTY");
+        Http::new()
+            .delete(&url)
+            .await
+            .unwrap()
+            .expect_problem(409, "TOPIC_NOT_EMPTY");
         log.finish(&mut producer, commits, 2).await;
         Http::new().delete(&url).await.unwrap().expect(status);
     }
@@ -119,28 +160,55 @@ async fn a_backup_has_committed_records_and_offsets_only() {
     let log = Log::mixed(&cluster, "rf=3").await;
     let (mut producer, name) = (log.producer().await, log.topic.name.as_str());
     let (finished, behind) = (unique("finished"), unique("behind"));
-    log.topic.commit(1, &finished, "gone", 11).await.unwrap().expect(200);
-    log.topic.commit(1, &behind, "gone", 2).await.unwrap().expect(200);
+    log.topic
+        .commit(1, &finished, "gone", 11)
+        .await
+        .unwrap()
+        .expect(200);
+    log.topic
+        .commit(1, &behind, "gone", 2)
+        .await
+        .unwrap()
+        .expect(200);
     log.write(&mut producer, 12..13).await;
-    assert_eq!(producer.commit_offset(&behind, name, 0, 9).await.unwrap(), 0);
+    assert_eq!(
+        producer.commit_offset(&behind, name, 0, 9).await.unwrap(),
+        0
+    );
     assert_eq!(log.in_batches(1, "export?from=0").await, MIXED);
     pubsub(&cluster, &["check", name]);
 
     let dir = TempDir::new().unwrap();
     let saved = dir.path().join("saved");
-    pubsub(&cluster, &["backup", saved.to_str().unwrap(), "--topic", name]);
+    pubsub(
+        &cluster,
+        &["backup", saved.to_str().unwrap(), "--topic", name],
+    );
     log.finish(&mut producer, false, 13).await;
     let other = Arc::new(Cluster::ready(settings()).await);
     pubsub(&other, &["restore", saved.to_str().unwrap()]);
-    let restored = Log { topic: Topic::named(&other, name), cluster: other };
+    let restored = Log {
+        topic: Topic::named(&other, name),
+        cluster: other,
+    };
     assert_eq!(restored.read(1, 100).await, MIXED);
-    let fetched = fetch(&mut restored.leader().await, name, ALL).await.unwrap();
-    assert_eq!((fetched.aborted, fetched.offsets), (Some(vec![]), vec![0, 1, 6, 7, 8]));
+    let fetched = fetch(&mut restored.leader().await, name, ALL)
+        .await
+        .unwrap();
+    assert_eq!(
+        (fetched.aborted, fetched.offsets),
+        (Some(vec![]), vec![0, 1, 6, 7, 8])
+    );
     for (group, committed) in [(&finished, 8), (&behind, 2)] {
-        assert_eq!(restored.group(1, group).await["partitions"][0]["committed"], committed);
+        assert_eq!(
+            restored.group(1, group).await["partitions"][0]["committed"],
+            committed
+        );
     }
     // A repeated restore must not wait for a marker to become readable.
-    restored.transact(&mut restored.producer().await, 9..10, true).await;
+    restored
+        .transact(&mut restored.producer().await, 9..10, true)
+        .await;
     pubsub(&restored.cluster, &["restore", saved.to_str().unwrap()]);
 }
 
@@ -154,12 +222,33 @@ async fn inspect_lists_no_markers_and_tells_which_records_are_committed() {
     eventually("the high watermark is stored", WAIT_MAX, async || {
         let dump = pubsub(
             &cluster,
-            &["inspect", "--data", data.to_str().unwrap(), "--dump", "--topic", &log.topic.name],
+            &[
+                "inspect",
+                "--data",
+                data.to_str().unwrap(),
+                "--dump",
+                "--topic",
+                &log.topic.name,
+            ],
         );
-        let rows = dump.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
-        let found: Value = rows.map(|row| json!([row["offset"], row["committed"]])).collect();
-        let expected =
-            json!([[0, 1], [1, 1], [3, 0], [4, 0], [6, 1], [7, 1], [8, 1], [10, 0], [12, 0], [13, 1]]);
+        let rows = dump
+            .lines()
+            .map(|line| serde_json::from_str::<Value>(line).unwrap());
+        let found: Value = rows
+            .map(|row| json!([row["offset"], row["committed"]]))
+            .collect();
+        let expected = json!([
+            [0, 1],
+            [1, 1],
+            [3, 0],
+            [4, 0],
+            [6, 1],
+            [7, 1],
+            [8, 1],
+            [10, 0],
+            [12, 0],
+            [13, 1]
+        ]);
         ensure!(found == expected, "{found}");
         Ok(())
     })

@@ -11,11 +11,16 @@ async fn a_partition_that_nobody_serves_is_not_called_empty_and_costs_no_record_
     let leader = topic.leader().await;
     let via = leader % 3 + 1;
     let first = begun.take(leader, 1, 10_000).await;
-    begun.ack(leader, json!({"done": receipts(&first)})).await.expect(200);
+    begun
+        .ack(leader, json!({"done": receipts(&first)}))
+        .await
+        .expect(200);
     cluster.kill9(leader);
     for group in [&new, &begun] {
         let told = eventually("a coordinator answers", WAIT_MAX, async || {
-            let answer = group.send(via, "POST", "/take", json!({"timeout_ms": 0})).await;
+            let answer = group
+                .send(via, "POST", "/take", json!({"timeout_ms": 0}))
+                .await;
             ensure!(answer.status == 200, "{answer}");
             Ok(answer.json())
         })
@@ -25,7 +30,10 @@ async fn a_partition_that_nobody_serves_is_not_called_empty_and_costs_no_record_
     cluster.start_broker(leader);
     cluster.wait_ready().await;
     let second = begun.take(via, 1, 15_000).await;
-    assert_eq!((offsets(&second), &second["records"][0]["attempt"]), (vec![1], &json!(1)));
+    assert_eq!(
+        (offsets(&second), &second["records"][0]["attempt"]),
+        (vec![1], &json!(1))
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -36,12 +44,19 @@ async fn a_dead_letter_that_is_published_to_its_topic_again_is_set_aside_again()
     publish(&topic, 1).await;
     for (offset, reason) in [(0, "broken"), (1, "still broken")] {
         let taken = group.take(1, 1, 10_000).await;
-        group.ack(1, json!({"dead": receipts(&taken), "reason": reason})).await.expect(200);
+        group
+            .ack(1, json!({"dead": receipts(&taken), "reason": reason}))
+            .await
+            .expect(200);
         group.finishes(offset).await;
         let letter = group.dead().await.pop().unwrap();
         assert_eq!(letter["headers"]["dead-letter-reason"], reason);
         let again = json!({"value": letter["value"], "headers": letter["headers"]});
-        topic.post(1, "", Content::json(again.to_string())).await.unwrap().expect(200);
+        topic
+            .post(1, "", Content::json(again.to_string()))
+            .await
+            .unwrap()
+            .expect(200);
     }
 }
 
@@ -59,7 +74,10 @@ async fn records_that_retention_deletes_before_they_end_are_counted_as_expired()
         Ok(())
     })
     .await;
-    group.ack(1, json!({"dead": receipts(&taken)})).await.expect(200);
+    group
+        .ack(1, json!({"dead": receipts(&taken)}))
+        .await
+        .expect(200);
     let kept = group.take(2, 1, 10_000).await;
     assert_eq!(offsets(&kept), [2]);
     group.finishes(1).await;
@@ -75,18 +93,25 @@ async fn metrics_show_what_became_of_records_and_the_age_of_the_oldest() {
     publish(&topic, 1).await;
     for verdict in ["back", "retry"] {
         let taken = group.take(1, 1, 10_000).await;
-        group.ack(1, json!({verdict: receipts(&taken), "delay_ms": 0})).await.expect(200);
+        group
+            .ack(1, json!({verdict: receipts(&taken), "delay_ms": 0}))
+            .await
+            .expect(200);
     }
     group.take(1, 1, 10_000).await;
     eventually("they are shown", Duration::from_secs(40), async || {
         let mut text = String::new();
         for url in cluster.urls() {
-            text += &String::from_utf8_lossy(&group.http.get(&format!("{url}/metrics")).await?.body);
+            text +=
+                &String::from_utf8_lossy(&group.http.get(&format!("{url}/metrics")).await?.body);
         }
         let value = |name: &str, more: &str| {
-            let of =
-                format!(r#"pubsub_group_{name}{{group="{}",topic="{}"{more}}} "#, group.name, topic.name);
-            text.lines().find_map(|line| line.strip_prefix(&of)?.parse::<u64>().ok())
+            let of = format!(
+                r#"pubsub_group_{name}{{group="{}",topic="{}"{more}}} "#,
+                group.name, topic.name
+            );
+            text.lines()
+                .find_map(|line| line.strip_prefix(&of)?.parse::<u64>().ok())
         };
         ensure!(value("open", r#",state="out""#) == Some(1));
         ensure!(value("redeliveries_total", r#",cause="failed""#) == Some(1));

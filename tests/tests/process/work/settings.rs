@@ -3,8 +3,19 @@
 use super::*;
 
 async fn publish_keys(topic: &Topic, keys: &[&str]) {
-    let records: Vec<Value> = keys.iter().map(|key| json!({"key": key, "value": 1})).collect();
-    topic.post(1, "", Content::json(json!({"records": records}).to_string())).await.unwrap().expect(200);
+    let records: Vec<Value> = keys
+        .iter()
+        .map(|key| json!({"key": key, "value": 1}))
+        .collect();
+    topic
+        .post(
+            1,
+            "",
+            Content::json(json!({"records": records}).to_string()),
+        )
+        .await
+        .unwrap()
+        .expect(200);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -13,11 +24,21 @@ async fn any_broker_brings_the_usual_topic_of_dead_letters_back() {
     let topic = Topic::create(&cluster, 1, &unique("work"), "rf=3").await;
     let group = Group::of(&topic);
     for via in [1, 2, 3] {
-        group.set(json!({"dead_letter_topic": "elsewhere", "max_attempts": 3})).await;
-        let told = group
-            .send(via, "PATCH", &format!("/groups/{}", group.name), json!({"dead_letter_topic": ""}))
+        group
+            .set(json!({"dead_letter_topic": "elsewhere", "max_attempts": 3}))
             .await;
-        assert_eq!(told.expect(200)["dead_letter_topic"], format!("{}.dead", topic.name));
+        let told = group
+            .send(
+                via,
+                "PATCH",
+                &format!("/groups/{}", group.name),
+                json!({"dead_letter_topic": ""}),
+            )
+            .await;
+        assert_eq!(
+            told.expect(200)["dead_letter_topic"],
+            format!("{}.dead", topic.name)
+        );
     }
 }
 
@@ -27,10 +48,18 @@ async fn dead_letters_go_to_no_topic_of_the_brokers_themselves() {
     let topic = Topic::create(&cluster, 1, &unique("work"), "rf=3").await;
     let group = Group::of(&topic);
     let told = group
-        .send(1, "PATCH", &format!("/groups/{}", group.name), json!({"dead_letter_topic": "__groups"}))
+        .send(
+            1,
+            "PATCH",
+            &format!("/groups/{}", group.name),
+            json!({"dead_letter_topic": "__groups"}),
+        )
         .await;
     let told = told.expect_problem(422, "VALIDATION_FAILED");
-    assert_eq!(told["detail"][0]["loc"], json!(["body", "dead_letter_topic"]));
+    assert_eq!(
+        told["detail"][0]["loc"],
+        json!(["body", "dead_letter_topic"])
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -54,7 +83,12 @@ async fn a_reset_also_moves_a_group_that_began_with_new_records() {
     group.set(json!({"from": "latest"})).await;
     group.take(1, 1, 0).await;
     let url = format!("{}/groups/{}/reset", cluster.url(1), group.name);
-    group.http.post_json(&url, &json!({"to": "earliest"})).await.unwrap().expect(200);
+    group
+        .http
+        .post_json(&url, &json!({"to": "earliest"}))
+        .await
+        .unwrap()
+        .expect(200);
     assert_eq!(offsets(&group.take(1, 10, 10_000).await), [0, 1, 2]);
 }
 
@@ -68,7 +102,11 @@ async fn a_new_filter_holds_for_all_records_that_nobody_has_had() {
     group.set(json!({"filter": [{"prefix": "eu-"}]})).await;
     assert_eq!(offsets(&group.take(1, 10, 10_000).await), [2]);
     let work = &group.described().await["work"][0];
-    assert_eq!((&work["out"], &work["expired"]), (&json!(2), &json!(0)), "the first is still worked on");
+    assert_eq!(
+        (&work["out"], &work["expired"]),
+        (&json!(2), &json!(0)),
+        "the first is still worked on"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -102,12 +140,21 @@ async fn a_topic_whose_name_leaves_no_room_for_dead_letters_is_worked_on_once_th
     assert_eq!(topic.name.len(), 245);
     let group = Group::of(&topic);
     publish(&topic, 1).await;
-    for settings in [json!({"max_attempts": 3}), json!({"dead_letter_topic": unique("hopeless")})] {
+    for settings in [
+        json!({"max_attempts": 3}),
+        json!({"dead_letter_topic": unique("hopeless")}),
+    ] {
         let refusal = group.send(2, "POST", "/take", json!({})).await.expect(422);
-        assert!(refusal["detail"].to_string().contains("dead_letter_topic"), "{refusal}");
+        assert!(
+            refusal["detail"].to_string().contains("dead_letter_topic"),
+            "{refusal}"
+        );
         group.set(settings).await;
     }
     let taken = group.take(2, 1, 10_000).await;
-    group.ack(3, json!({"dead": receipts(&taken)})).await.expect(200);
+    group
+        .ack(3, json!({"dead": receipts(&taken)}))
+        .await
+        .expect(200);
     group.finishes(0).await;
 }

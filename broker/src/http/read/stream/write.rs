@@ -27,7 +27,11 @@ fn id_line(stream: &Stream) -> String {
     let mut id = String::new();
     stream.write_id(&mut id);
     // An empty id would take the client's back.
-    if id.is_empty() { id } else { format!("id: {id}\n") }
+    if id.is_empty() {
+        id
+    } else {
+        format!("id: {id}\n")
+    }
 }
 
 /// Tells a client where it is without an event, and when to come back: one whose connection breaks before the first
@@ -44,7 +48,11 @@ pub(super) fn come_back() -> Vec<u8> {
 /// Tells a client why its stream ends, and when to come back.
 pub(super) fn failed(error: &ServiceError) -> Vec<u8> {
     let problem = serde_json::to_string(&error.0).expect("a problem has only string keys");
-    let retry = if error.code() == ErrorCode::MemberFenced { RETRY_FENCED_MS } else { RETRY_MS };
+    let retry = if error.code() == ErrorCode::MemberFenced {
+        RETRY_FENCED_MS
+    } else {
+        RETRY_MS
+    };
     format!("retry: {retry}\nevent: error\ndata: {problem}\n\n").into_bytes()
 }
 
@@ -55,7 +63,11 @@ pub(super) fn rebalance(topic: &str, stream: &Stream, change: Rebalanced) -> Vec
         topic: topic.to_owned(),
         member_epoch: stream.member_epoch().unwrap_or_default(),
         partitions: partitions
-            .map(|(partition, next_offset, committed)| StreamPartition { partition, next_offset, committed })
+            .map(|(partition, next_offset, committed)| StreamPartition {
+                partition,
+                next_offset,
+                committed,
+            })
             .collect(),
         gained: change.gained,
         lost: change.lost,
@@ -64,12 +76,28 @@ pub(super) fn rebalance(topic: &str, stream: &Stream, change: Rebalanced) -> Vec
 }
 
 /// Tells a client how far it is.
-pub(super) fn control(topic: &str, stream: &Stream, high_watermarks: &BTreeMap<u32, Offset>) -> Vec<u8> {
-    let partitions = stream.cursors().into_iter().map(|(partition, next_offset, committed)| {
-        let high_watermark = high_watermarks.get(&partition).copied().unwrap_or(next_offset);
-        let lag = high_watermark.saturating_sub(next_offset);
-        Position { partition, next_offset, committed, high_watermark, lag }
-    });
+pub(super) fn control(
+    topic: &str,
+    stream: &Stream,
+    high_watermarks: &BTreeMap<u32, Offset>,
+) -> Vec<u8> {
+    let partitions = stream
+        .cursors()
+        .into_iter()
+        .map(|(partition, next_offset, committed)| {
+            let high_watermark = high_watermarks
+                .get(&partition)
+                .copied()
+                .unwrap_or(next_offset);
+            let lag = high_watermark.saturating_sub(next_offset);
+            Position {
+                partition,
+                next_offset,
+                committed,
+                high_watermark,
+                lag,
+            }
+        });
     let partitions: Vec<Position> = partitions.collect();
     let data = StreamStanding {
         topic: topic.to_owned(),
@@ -93,7 +121,8 @@ pub(super) fn records(
         stream.skipped_to(page.partition, page.from);
         stream.readable(page.partition, page.readable_end);
         for record in page.records() {
-            let size = record.key.map_or(0, <[u8]>::len) + record.headers.len() + record.value.len();
+            let size =
+                record.key.map_or(0, <[u8]>::len) + record.headers.len() + record.value.len();
             if count >= records_max || (count > 0 && out.len() + size > bytes_max) {
                 return (out, delivered);
             }
@@ -119,8 +148,18 @@ mod tests {
     use uuid::Uuid;
 
     fn stream(partitions: u32) -> Stream {
-        let mut stream = Stream::new(TopicId(Uuid::from_u128(0xabc)), 1, Commits::Auto, BTreeMap::new());
-        let at = |partition| Readable { partition, committed: 9, by_other: false, is_set: true };
+        let mut stream = Stream::new(
+            TopicId(Uuid::from_u128(0xabc)),
+            1,
+            Commits::Auto,
+            BTreeMap::new(),
+        );
+        let at = |partition| Readable {
+            partition,
+            committed: 9,
+            by_other: false,
+            is_set: true,
+        };
         stream.joined(3, &(0..partitions).map(at).collect::<Vec<_>>());
         stream
     }
@@ -128,7 +167,12 @@ mod tests {
     fn page(partition: u32, count: u32, high_watermark: Offset) -> (Cursor, Page) {
         let mut builder = BatchBuilder::new();
         for number in 0..count {
-            builder.push(None, b"", ValueKind::Json, format!("\n{number}\r").as_bytes());
+            builder.push(
+                None,
+                b"",
+                ValueKind::Json,
+                format!("\n{number}\r").as_bytes(),
+            );
         }
         let batches = vec![builder.build(8, LeaderEpoch(3), 5).unwrap()];
         let (leader_epoch, replica) = (LeaderEpoch(3), BrokerId(1));
@@ -145,15 +189,28 @@ mod tests {
             leader_epoch,
             replica,
         };
-        let at = pubsub_core::ids::TopicPartition { topic: TopicId(Uuid::nil()), partition };
-        (Cursor { committed: 9, ..Cursor::new(at, 10) }, page)
+        let at = pubsub_core::ids::TopicPartition {
+            topic: TopicId(Uuid::nil()),
+            partition,
+        };
+        (
+            Cursor {
+                committed: 9,
+                ..Cursor::new(at, 10)
+            },
+            page,
+        )
     }
 
     #[test]
     fn every_record_has_the_id_to_go_on_behind_it_and_is_one_line() {
         let mut stream = stream(2);
-        let text = String::from_utf8(records(&mut stream, &[page(1, 9, 12)], (10, 1_000)).0).unwrap();
-        let ids: Vec<_> = text.lines().filter_map(|line| line.strip_prefix("id: ")).collect();
+        let text =
+            String::from_utf8(records(&mut stream, &[page(1, 9, 12)], (10, 1_000)).0).unwrap();
+        let ids: Vec<_> = text
+            .lines()
+            .filter_map(|line| line.strip_prefix("id: "))
+            .collect();
         assert_eq!(ids, ["0:9,1:10@abc.1", "0:9,1:11@abc.1"]);
         assert_eq!(text.lines().count(), 8, "{text:?}");
         assert_eq!(stream.cursors(), [(0, 10, 9), (1, 12, 9)]);
@@ -162,7 +219,11 @@ mod tests {
     #[test]
     fn a_piece_is_bounded_and_the_rest_comes_with_the_next_one() {
         let mut stream = stream(2);
-        let (_, delivered) = records(&mut stream, &[page(0, 9, 99), page(1, 9, 99)], (3, 1_000_000));
+        let (_, delivered) = records(
+            &mut stream,
+            &[page(0, 9, 99), page(1, 9, 99)],
+            (3, 1_000_000),
+        );
         assert_eq!(delivered, 3 * (FRAME_BYTES + 3));
         assert_eq!(stream.cursors(), [(0, 13, 9), (1, 10, 9)]);
         records(&mut stream, &[page(1, 9, 99)], (100, 1));
@@ -171,10 +232,24 @@ mod tests {
 
     #[test]
     fn a_standing_adds_the_lag_of_all_partitions() {
-        let text = String::from_utf8(control("t", &stream(2), &BTreeMap::from([(0, 14), (1, 10)]))).unwrap();
-        let data = text.lines().find_map(|line| line.strip_prefix("data: ")).unwrap();
+        let text = String::from_utf8(control(
+            "t",
+            &stream(2),
+            &BTreeMap::from([(0, 14), (1, 10)]),
+        ))
+        .unwrap();
+        let data = text
+            .lines()
+            .find_map(|line| line.strip_prefix("data: "))
+            .unwrap();
         let standing: StreamStanding = serde_json::from_str(data).unwrap();
-        assert_eq!((standing.lag, standing.partitions[0].high_watermark), (4, 14));
-        assert!(text.starts_with("event: control\nid: 0:9,1:9@abc.1\n"), "{text}");
+        assert_eq!(
+            (standing.lag, standing.partitions[0].high_watermark),
+            (4, 14)
+        );
+        assert!(
+            text.starts_with("event: control\nid: 0:9,1:9@abc.1\n"),
+            "{text}"
+        );
     }
 }

@@ -24,18 +24,25 @@ const REMEMBERED_SECONDS: &str = "600";
 impl Origins {
     /// Returns whether another broker serves the page that sent a request to `host`.
     pub(crate) fn is_of_broker(&self, origin: &str, host: &str) -> bool {
-        let Some(images) = &self.images else { return false };
+        let Some(images) = &self.images else {
+            return false;
+        };
         if !fits(&self.api_base, host) || fits(origin, host) {
             return false;
         }
         let image = images.borrow();
-        image.iter().flat_map(|image| image.brokers.values()).any(|broker| serves(&broker.api_base, origin))
+        image
+            .iter()
+            .flat_map(|image| image.brokers.values())
+            .any(|broker| serves(&broker.api_base, origin))
     }
 }
 
 /// Whether an origin is all of what lies at an address.
 fn serves(api_base: &str, origin: &str) -> bool {
-    let Some((scheme, host)) = api_base.trim_end_matches('/').split_once("://") else { return false };
+    let Some((scheme, host)) = api_base.trim_end_matches('/').split_once("://") else {
+        return false;
+    };
     origin.split_once("://").is_some_and(|(of, _)| of == scheme) && fits(origin, host)
 }
 
@@ -43,7 +50,9 @@ fn serves(api_base: &str, origin: &str) -> bool {
 pub(crate) async fn answer(origin: HeaderValue, request: Request, next: Next) -> Response {
     // What the browser asks before it sends what no form could.
     let asks = *request.method() == Method::OPTIONS
-        && request.headers().contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
+        && request
+            .headers()
+            .contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
     let mut response = if asks {
         let taken = [
             (header::ACCESS_CONTROL_ALLOW_METHODS, METHODS_TAKEN),
@@ -58,7 +67,10 @@ pub(crate) async fn answer(origin: HeaderValue, request: Request, next: Next) ->
     headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     headers.append(header::VARY, HeaderValue::from_static("origin"));
     for name in [BROKER_HEADER, REQUEST_ID_HEADER] {
-        headers.append(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderName::from_static(name).into());
+        headers.append(
+            header::ACCESS_CONTROL_EXPOSE_HEADERS,
+            HeaderName::from_static(name).into(),
+        );
     }
     response
 }
@@ -80,7 +92,10 @@ mod tests {
         ] {
             assert_eq!(serves(api_base, ORIGIN), is_served, "{api_base}");
         }
-        assert!(serves("http://b.example:80", "http://b.example"), "a port that follows from the scheme");
+        assert!(
+            serves("http://b.example:80", "http://b.example"),
+            "a port that follows from the scheme"
+        );
         assert!(!serves("http://127.0.0.1:8082", "null"));
     }
 }

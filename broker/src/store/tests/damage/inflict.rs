@@ -33,7 +33,9 @@ pub(super) enum FileDamage {
 pub(super) fn files(dir: &Path) -> Vec<String> {
     let mut names = Vec::new();
     for prefix in ["", "segments/"] {
-        let entries = std::fs::read_dir(dir.join(prefix)).unwrap().map(Result::unwrap);
+        let entries = std::fs::read_dir(dir.join(prefix))
+            .unwrap()
+            .map(Result::unwrap);
         let filled = entries.filter(|entry| entry.metadata().is_ok_and(|found| found.len() > 0));
         names.extend(filled.map(|entry| format!("{prefix}{}", entry.file_name().display())));
     }
@@ -44,7 +46,9 @@ pub(super) fn files(dir: &Path) -> Vec<String> {
 
 /// Chooses a file. The catalog, the segments and all other files are equally likely.
 pub(super) fn choose_file(dir: &Path, rng: &mut StdRng) -> String {
-    let prefixes = *[&["pubsub"][..], &["segments"], &["meta", "key"]].choose(rng).unwrap();
+    let prefixes = *[&["pubsub"][..], &["segments"], &["meta", "key"]]
+        .choose(rng)
+        .unwrap();
     let mut names = files(dir);
     names.retain(|name| prefixes.iter().any(|prefix| name.starts_with(prefix)));
     names.choose(rng).unwrap().clone()
@@ -60,25 +64,41 @@ pub(super) fn copy_files(from: &Path, to: &Path) {
 /// Opens a database so that closing it leaves its write-ahead log.
 pub(super) fn connect(path: &Path) -> Connection {
     let sql = Connection::open(path).unwrap();
-    sql.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true).unwrap();
-    sql.execute_batch("PRAGMA ignore_check_constraints=ON").unwrap();
+    sql.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)
+        .unwrap();
+    sql.execute_batch("PRAGMA ignore_check_constraints=ON")
+        .unwrap();
     sql
 }
 
 fn texts(sql: &Connection, query: &str) -> Vec<String> {
-    sql.prepare(query).unwrap().query_map([], |row| row.get(0)).unwrap().map(Result::unwrap).collect()
+    sql.prepare(query)
+        .unwrap()
+        .query_map([], |row| row.get(0))
+        .unwrap()
+        .map(Result::unwrap)
+        .collect()
 }
 
 fn count(sql: &Connection, table: &str) -> u32 {
-    sql.query_row(&format!("SELECT count(*) FROM {table}"), [], |row| row.get(0)).unwrap()
+    sql.query_row(&format!("SELECT count(*) FROM {table}"), [], |row| {
+        row.get(0)
+    })
+    .unwrap()
 }
 
 pub(super) fn columns(dir: &Path, file: &str) -> Vec<Column> {
     let sql = connect(&dir.join(file));
     let mut columns = Vec::new();
-    for table in texts(&sql, "SELECT name FROM sqlite_schema WHERE type = 'table' ORDER BY name") {
+    for table in texts(
+        &sql,
+        "SELECT name FROM sqlite_schema WHERE type = 'table' ORDER BY name",
+    ) {
         if count(&sql, &table) > 0 {
-            let names = texts(&sql, &format!("SELECT name FROM pragma_table_info('{table}')"));
+            let names = texts(
+                &sql,
+                &format!("SELECT name FROM pragma_table_info('{table}')"),
+            );
             columns.extend(names.into_iter().map(|name| Column {
                 file: file.to_owned(),
                 table: table.clone(),
@@ -100,18 +120,29 @@ impl Column {
             return false;
         }
 
-        let key =
-            texts(&sql, &format!("SELECT name FROM pragma_table_info('{table}') WHERE pk > 0")).join(", ");
+        let key = texts(
+            &sql,
+            &format!("SELECT name FROM pragma_table_info('{table}') WHERE pk > 0"),
+        )
+        .join(", ");
         let key = if key.is_empty() { "rowid" } else { &key };
         let row = format!(
             "({key}) = (SELECT {key} FROM {table} ORDER BY {key} LIMIT 1 OFFSET {})",
             rng.random_range(0..rows)
         );
-        let value =
-            sql.query_row(&format!("SELECT {name} FROM {table} WHERE {row}"), [], |row| row.get(0)).unwrap();
-
-        sql.execute(&format!("UPDATE OR REPLACE {table} SET {name} = ?1 WHERE {row}"), [flipped(value, rng)])
+        let value = sql
+            .query_row(
+                &format!("SELECT {name} FROM {table} WHERE {row}"),
+                [],
+                |row| row.get(0),
+            )
             .unwrap();
+
+        sql.execute(
+            &format!("UPDATE OR REPLACE {table} SET {name} = ?1 WHERE {row}"),
+            [flipped(value, rng)],
+        )
+        .unwrap();
         sql.execute_batch("COMMIT").unwrap();
         true
     }
@@ -125,7 +156,9 @@ fn flipped(value: Value, rng: &mut StdRng) -> Value {
         bytes
     };
     match value {
-        Value::Text(text) => Value::Text(String::from_utf8_lossy(&flip(text.into_bytes())).into_owned()),
+        Value::Text(text) => {
+            Value::Text(String::from_utf8_lossy(&flip(text.into_bytes())).into_owned())
+        }
         Value::Blob(bytes) => Value::Blob(flip(bytes)),
         Value::Integer(number) => {
             // A plausible value is the harder case.
@@ -150,14 +183,19 @@ impl FileDamage {
     /// Changes a file in place. `older` is an earlier copy of the volume.
     pub(super) fn inflict(self, dir: &Path, name: &str, older: &Path, rng: &mut StdRng) {
         let path = dir.join(name);
-        let (bytes, old) =
-            (std::fs::read(&path).unwrap(), std::fs::read(older.join(name)).unwrap_or_default());
+        let (bytes, old) = (
+            std::fs::read(&path).unwrap(),
+            std::fs::read(older.join(name)).unwrap_or_default(),
+        );
         let page_bytes = match name {
             _ if name.starts_with("segments") => 16 << 10,
             _ if name.starts_with("key") => 4 << 10,
             _ => 8 << 10,
         };
-        let pages: Vec<_> = (0..).step_by(page_bytes).zip(bytes.chunks(page_bytes)).collect();
+        let pages: Vec<_> = (0..)
+            .step_by(page_bytes)
+            .zip(bytes.chunks(page_bytes))
+            .collect();
         let [(at, page), (other_at, other)] = [(); 2].map(|()| *pages.choose(rng).unwrap());
 
         let file = std::fs::File::options().write(true).open(&path).unwrap();
@@ -165,7 +203,9 @@ impl FileDamage {
         match self {
             Self::FlippedBit => {
                 // Most zeros are unused space.
-                let used: Vec<_> = (0..page.len()).filter(|index| *index == 0 || page[*index] != 0).collect();
+                let used: Vec<_> = (0..page.len())
+                    .filter(|index| *index == 0 || page[*index] != 0)
+                    .collect();
                 let index = *used.choose(rng).unwrap();
                 write(at + index, &[page[index] ^ (1 << rng.random_range(0..8))]);
             }
@@ -175,14 +215,19 @@ impl FileDamage {
                 write(other_at, page);
             }
             Self::OlderPage => {
-                let changed: Vec<_> =
-                    pages.iter().zip(old.chunks(page_bytes)).filter(|((_, new), old)| new != old).collect();
+                let changed: Vec<_> = pages
+                    .iter()
+                    .zip(old.chunks(page_bytes))
+                    .filter(|((_, new), old)| new != old)
+                    .collect();
                 match changed.choose(rng) {
                     Some(((at, _), old)) => write(*at, old),
                     None => write(at, &vec![0; page.len()]),
                 }
             }
-            Self::Truncated => file.set_len(rng.random_range(0..bytes.len()) as u64).unwrap(),
+            Self::Truncated => file
+                .set_len(rng.random_range(0..bytes.len()) as u64)
+                .unwrap(),
             Self::OlderCopy => {
                 write(0, &old);
                 file.set_len(old.len() as u64).unwrap();

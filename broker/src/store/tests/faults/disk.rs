@@ -75,7 +75,9 @@ pub(super) enum Change {
 impl Change {
     fn file(&self) -> Option<usize> {
         match self {
-            Self::Write { file, .. } | Self::Hole { file, .. } | Self::Truncate { file, .. } => Some(*file),
+            Self::Write { file, .. } | Self::Hole { file, .. } | Self::Truncate { file, .. } => {
+                Some(*file)
+            }
             Self::Entry { .. } => None,
         }
     }
@@ -92,18 +94,35 @@ pub(super) struct Trace {
 
 impl Trace {
     pub(super) fn parse(before: &Image, mut text: Bytes) -> Self {
-        let (mut names, mut files) = (BTreeMap::from([(String::new(), Node::Directory)]), Vec::new());
+        let (mut names, mut files) = (
+            BTreeMap::from([(String::new(), Node::Directory)]),
+            Vec::new(),
+        );
         for (path, content) in before {
-            names.insert(path.clone(), content.as_ref().map_or(Node::Directory, |_| Node::File(files.len())));
+            names.insert(
+                path.clone(),
+                content
+                    .as_ref()
+                    .map_or(Node::Directory, |_| Node::File(files.len())),
+            );
             files.extend(content.clone());
         }
-        let mut trace = Self { names: names.clone(), files, events: Vec::new(), lines: Vec::new() };
+        let mut trace = Self {
+            names: names.clone(),
+            files,
+            events: Vec::new(),
+            lines: Vec::new(),
+        };
         let mut open = HashMap::<String, (String, Node)>::new();
         while let Some(end) = text.iter().position(|byte| *byte == b'\n') {
             let line = String::from_utf8(text.split_to(end + 1)[..end].to_vec()).unwrap();
             let words: Vec<&str> = line.split(' ').collect();
             let number = |index: usize| words[index].parse::<usize>().unwrap();
-            let target = words.get(1).filter(|_| words[0] != "open").and_then(|fd| open.get(*fd)).cloned();
+            let target = words
+                .get(1)
+                .filter(|_| words[0] != "open")
+                .and_then(|fd| open.get(*fd))
+                .cloned();
             let file = || match target {
                 Some((_, Node::File(file))) => file,
                 _ => panic!("no open file in `{line}`"),
@@ -112,7 +131,10 @@ impl Trace {
                 let node = removed.and_then(|path| names.remove(path)).or(new).unwrap();
                 let added = added.map(|path| (path.to_owned(), node));
                 names.extend(added.clone());
-                Event::Change(Change::Entry { removed: removed.map(str::to_owned), added })
+                Event::Change(Change::Entry {
+                    removed: removed.map(str::to_owned),
+                    added,
+                })
             };
             let event = match words[0] {
                 "open" => {
@@ -125,7 +147,10 @@ impl Trace {
                     }
                     trace.files.push(Vec::new());
                     names.insert(path.clone(), node);
-                    Event::Change(Change::Entry { removed: None, added: Some((path, node)) })
+                    Event::Change(Change::Entry {
+                        removed: None,
+                        added: Some((path, node)),
+                    })
                 }
                 "mkdir" => entry(None, Some(words[1]), Some(Node::Directory)),
                 "unlink" => entry(Some(words[1]), None, None),
@@ -135,19 +160,35 @@ impl Trace {
                     at: number(2),
                     data: text.split_to(number(3)),
                 }),
-                "hole" => Event::Change(Change::Hole { file: file(), at: number(2), bytes: number(3) }),
-                "truncate" => Event::Change(Change::Truncate { file: file(), length: number(2) }),
-                "sync" => target.clone().map(|(path, node)| Event::Sync { path, node }).unwrap(),
+                "hole" => Event::Change(Change::Hole {
+                    file: file(),
+                    at: number(2),
+                    bytes: number(3),
+                }),
+                "truncate" => Event::Change(Change::Truncate {
+                    file: file(),
+                    length: number(2),
+                }),
+                "sync" => target
+                    .clone()
+                    .map(|(path, node)| Event::Sync { path, node })
+                    .unwrap(),
                 "failed-sync" => {
                     let (path, node) = target.clone().unwrap();
-                    Event::FailedSync { path, node, caller: words[2].to_owned() }
+                    Event::FailedSync {
+                        path,
+                        node,
+                        caller: words[2].to_owned(),
+                    }
                 }
                 "allocate" | "full" => Event::Allocate(words[0] == "allocate"),
                 "note" => Event::Note(words[1..].join(" ")),
                 _ => panic!("unknown event `{line}`"),
             };
             trace.events.push(event);
-            trace.lines.push(target.map_or_else(|| line.clone(), |(path, _)| format!("{line} (./{path})")));
+            trace.lines.push(
+                target.map_or_else(|| line.clone(), |(path, _)| format!("{line} (./{path})")),
+            );
         }
         trace
     }
@@ -155,8 +196,11 @@ impl Trace {
     /// Returns what the disk holds if the power fails after the first `count` events.
     pub(super) fn image(&self, count: usize, survivors: Survivors) -> Image {
         let (mut names, mut files) = (self.names.clone(), self.files.clone());
-        let mut random =
-            StdRng::seed_from_u64(if let Survivors::Seeded(seed) = survivors { seed } else { 0 });
+        let mut random = StdRng::seed_from_u64(if let Survivors::Seeded(seed) = survivors {
+            seed
+        } else {
+            0
+        });
         // The chance of an unsynced change: one for each file, and the last for the directories.
         let chance = |_| match survivors {
             Survivors::None => 0.0,
@@ -165,13 +209,21 @@ impl Trace {
         };
         let chances: Vec<f64> = (0..=files.len()).map(chance).collect();
         for (change, is_durable) in self.changes(count) {
-            let chance = if is_durable { 1.0 } else { chances[change.file().unwrap_or(files.len())] };
+            let chance = if is_durable {
+                1.0
+            } else {
+                chances[change.file().unwrap_or(files.len())]
+            };
             let mut survives = || random.random_bool(chance);
             match change {
                 Change::Write { file, at, data } => {
                     let (mut at, mut rest) = (*at, &data[..]);
                     while !rest.is_empty() {
-                        let bytes = if is_durable { rest.len() } else { PAGE_BYTES - at % PAGE_BYTES };
+                        let bytes = if is_durable {
+                            rest.len()
+                        } else {
+                            PAGE_BYTES - at % PAGE_BYTES
+                        };
                         let (page, after) = rest.split_at(bytes.min(rest.len()));
                         if survives() {
                             put(&mut files[*file], at, page);
@@ -193,10 +245,19 @@ impl Trace {
                 }
             }
         }
-        let reachable = names.iter().filter(|(path, _)| !path.is_empty() && names.contains_key(parent(path)));
-        let content =
-            |node: &Node| if let Node::File(file) = node { Some(files[*file].clone()) } else { None };
-        reachable.map(|(path, node)| (path.clone(), content(node))).collect()
+        let reachable = names
+            .iter()
+            .filter(|(path, _)| !path.is_empty() && names.contains_key(parent(path)));
+        let content = |node: &Node| {
+            if let Node::File(file) = node {
+                Some(files[*file].clone())
+            } else {
+                None
+            }
+        };
+        reachable
+            .map(|(path, node)| (path.clone(), content(node)))
+            .collect()
     }
 
     /// Returns the changes among the first `count` events, and whether each is durable by then.
@@ -206,12 +267,23 @@ impl Trace {
         let mut changes = Vec::new();
         for event in self.events[..count].iter().rev() {
             match event {
-                Event::Sync { node: Node::File(file), .. } => files[*file] = true,
-                Event::FailedSync { node: Node::File(file), .. } => files[*file] = false,
-                Event::Sync { path, .. } if !directories.contains(&path.as_str()) => directories.push(path),
+                Event::Sync {
+                    node: Node::File(file),
+                    ..
+                } => files[*file] = true,
+                Event::FailedSync {
+                    node: Node::File(file),
+                    ..
+                } => files[*file] = false,
+                Event::Sync { path, .. } if !directories.contains(&path.as_str()) => {
+                    directories.push(path)
+                }
                 Event::Change(change @ Change::Entry { removed, added }) => {
                     let mut paths = removed.iter().chain(added.iter().map(|(path, _)| path));
-                    changes.push((change, paths.all(|path| directories.contains(&parent(path)))));
+                    changes.push((
+                        change,
+                        paths.all(|path| directories.contains(&parent(path))),
+                    ));
                 }
                 Event::Change(change) => changes.push((change, files[change.file().unwrap()])),
                 _ => {}
@@ -234,7 +306,10 @@ fn put(file: &mut Vec<u8>, at: usize, data: &[u8]) {
 pub(super) fn read_image(dir: &Path) -> Image {
     let (mut image, mut unread) = (Image::new(), vec![dir.to_owned()]);
     while let Some(next) = unread.pop() {
-        for path in std::fs::read_dir(next).unwrap().map(|entry| entry.unwrap().path()) {
+        for path in std::fs::read_dir(next)
+            .unwrap()
+            .map(|entry| entry.unwrap().path())
+        {
             let name = path.strip_prefix(dir).unwrap().to_str().unwrap().to_owned();
             if path.is_dir() {
                 image.insert(name, None);

@@ -31,13 +31,24 @@ pub(super) struct Plan {
 }
 
 impl Workload {
-    pub(super) const ALL: [Self; 4] = [Self::Commits, Self::Reencryption, Self::Migration, Self::Punching];
+    pub(super) const ALL: [Self; 4] = [
+        Self::Commits,
+        Self::Reencryption,
+        Self::Migration,
+        Self::Punching,
+    ];
 
     pub(super) fn config(self, dir: &Path) -> StoreConfig {
         match self {
             Self::Commits | Self::Migration => config(dir),
-            Self::Reencryption => StoreConfig { keys_old: vec![key(KEY_1)], ..with_key(dir, KEY_2) },
-            Self::Punching => StoreConfig { free_bytes_min: Some(u64::MAX / 2), ..config(dir) },
+            Self::Reencryption => StoreConfig {
+                keys_old: vec![key(KEY_1)],
+                ..with_key(dir, KEY_2)
+            },
+            Self::Punching => StoreConfig {
+                free_bytes_min: Some(u64::MAX / 2),
+                ..config(dir)
+            },
         }
     }
 
@@ -59,7 +70,9 @@ impl Workload {
             Self::Reencryption => {
                 let opened = open_small(with_key(dir, KEY_1)).unwrap();
                 for (partition, batches) in self.logs() {
-                    write(&opened.store, vec![append(partition, 0, batches)]).await.unwrap();
+                    write(&opened.store, vec![append(partition, 0, batches)])
+                        .await
+                        .unwrap();
                 }
                 close(opened).await;
             }
@@ -68,13 +81,21 @@ impl Workload {
 
     pub(super) fn plan(self) -> Plan {
         let mut state = State::new();
-        self.logs().into_iter().for_each(|(at, batches)| apply(&mut state, &append(at, 0, batches)));
-        let mut plan = Plan { steps: Vec::new(), states: vec![state] };
+        self.logs()
+            .into_iter()
+            .for_each(|(at, batches)| apply(&mut state, &append(at, 0, batches)));
+        let mut plan = Plan {
+            steps: Vec::new(),
+            states: vec![state],
+        };
         if self == Self::Commits {
             commits(&mut plan);
         } else {
             plan.write([append(A, 0, vec![produced(8, 2, 1)])]);
-            plan.write([ReplicaWrite { truncate_to: Some(4), ..append(B, 1, vec![batch(4, 1, 1)]) }]);
+            plan.write([ReplicaWrite {
+                truncate_to: Some(4),
+                ..append(B, 1, vec![batch(4, 1, 1)])
+            }]);
             plan.push(Step::Drain(false));
             plan.write([append(A, 0, vec![produced(10, 1, 1)])]);
         }
@@ -84,23 +105,36 @@ impl Workload {
 
 /// A commit of less than 512 bytes for a topic goes into the head, and one of 8 KiB into a segment. An extent has up to 2 KiB.
 fn commits(plan: &mut Plan) {
-    let in_epoch = |epoch, write| ReplicaWrite { leader_epoch: LeaderEpoch(epoch), ..write };
+    let in_epoch = |epoch, write| ReplicaWrite {
+        leader_epoch: LeaderEpoch(epoch),
+        ..write
+    };
     let starts = |epoch, start, write| ReplicaWrite {
         epoch_starts: vec![(LeaderEpoch(epoch), start)],
         ..in_epoch(epoch, write)
     };
     plan.write([
-        starts(1, 0, append(A, 0, vec![produced(0, 1, 1), produced(1, 2, 1)])),
+        starts(
+            1,
+            0,
+            append(A, 0, vec![produced(0, 1, 1), produced(1, 2, 1)]),
+        ),
         append(B, 0, vec![batch(0, 2, 1)]),
         append(C, 0, vec![batch(0, 1, 1)]),
     ]);
     let forgotten = vec![(Uuid::from_u128(1), 3)];
-    plan.write([ReplicaWrite { forgotten, ..append(A, 0, vec![produced(3, 1, 1)]) }]);
+    plan.write([ReplicaWrite {
+        forgotten,
+        ..append(A, 0, vec![produced(3, 1, 1)])
+    }]);
     plan.push(Step::Drain(true));
     // Direct commits: into a new segment, and into one that has acknowledged batches, taking a batch of the head along.
     plan.write([append(A, 0, larges(4..20, 500))]);
     plan.write([append(A, 0, vec![produced(20, 2, 1)])]);
-    plan.write([append(A, 0, larges(22..24, 9_000)), append(B, 0, vec![batch(2, 2, 1)])]);
+    plan.write([
+        append(A, 0, larges(22..24, 9_000)),
+        append(B, 0, vec![batch(2, 2, 1)]),
+    ]);
     // A truncation inside an extent.
     plan.write([ReplicaWrite {
         truncate_to: Some(18),
@@ -108,7 +142,13 @@ fn commits(plan: &mut Plan) {
     }]);
     // Compaction in a segment, and in the head.
     for (partition, old) in [(A, large(11, 500)), (B, batch(2, 2, 1))] {
-        plan.push(Step::Compact(partition, Box::new(Change { new: Some(old.gap_after(None)), old })));
+        plan.push(Step::Compact(
+            partition,
+            Box::new(Change {
+                new: Some(old.gap_after(None)),
+                old,
+            }),
+        ));
     }
     // A full segment is followed by a new one, and is deleted after a trim. The one of A is mostly dead, and is rewritten.
     plan.write([append(B, 0, larges(4..6, 70_000))]);
@@ -116,8 +156,14 @@ fn commits(plan: &mut Plan) {
     plan.write([bare(B, 6, 7), in_epoch(2, bare(A, 8, 20))]);
     plan.push(Step::Drain(false));
     plan.write([
-        ReplicaWrite { reset_to: Some(50), ..append(B, 50, vec![batch(50, 1, 1)]) },
-        ReplicaWrite { delete: true, ..bare(C, 0, 0) },
+        ReplicaWrite {
+            reset_to: Some(50),
+            ..append(B, 50, vec![batch(50, 1, 1)])
+        },
+        ReplicaWrite {
+            delete: true,
+            ..bare(C, 0, 0)
+        },
     ]);
     plan.push(Step::Drain(true));
     plan.write([in_epoch(2, append(A, 8, vec![produced(20, 1, 2)]))]);
@@ -138,8 +184,10 @@ impl Plan {
             Step::Write(writes) => writes.iter().for_each(|write| apply(&mut state, write)),
             Step::Compact(partition, change) => {
                 let batches = &mut state.get_mut(partition).unwrap().1;
-                *batches.iter_mut().find(|batch| **batch == change.old).unwrap() =
-                    change.new.clone().unwrap();
+                *batches
+                    .iter_mut()
+                    .find(|batch| **batch == change.old)
+                    .unwrap() = change.new.clone().unwrap();
             }
             Step::Drain(_) => {}
         }
@@ -149,13 +197,23 @@ impl Plan {
 }
 
 pub(super) fn apply(state: &mut State, write: &ReplicaWrite) {
-    let ReplicaWrite { partition, leader_epoch, log_start, log_end, high_watermark, .. } = *write;
-    let before = state.remove(&partition).filter(|_| write.reset_to.is_none());
+    let ReplicaWrite {
+        partition,
+        leader_epoch,
+        log_start,
+        log_end,
+        high_watermark,
+        ..
+    } = *write;
+    let before = state
+        .remove(&partition)
+        .filter(|_| write.reset_to.is_none());
     if write.delete {
         return;
     }
-    let (mut epochs, mut producers, mut batches) =
-        before.map(|(replica, batches)| (replica.epochs, replica.producers, batches)).unwrap_or_default();
+    let (mut epochs, mut producers, mut batches) = before
+        .map(|(replica, batches)| (replica.epochs, replica.producers, batches))
+        .unwrap_or_default();
     if let Some(end) = write.truncate_to {
         epochs.retain(|(_, start)| *start < end);
         batches.retain(|batch| batch.base_offset() < end);
@@ -197,7 +255,10 @@ impl Step {
             }
             Self::Compact(partition, change) => loop {
                 // Refused while the disk is full.
-                match store.compact(partition, 0, vec![(*change).clone()], None).await {
+                match store
+                    .compact(partition, 0, vec![(*change).clone()], None)
+                    .await
+                {
                     Ok(false) => {}
                     result => break result.map(|_| acknowledge()).is_ok(),
                 }
@@ -208,6 +269,10 @@ impl Step {
                     && drained.await.map(|()| acknowledge()).is_ok()
             }
         };
-        if is_done { Ok(()) } else { Err(store.failed().await) }
+        if is_done {
+            Ok(())
+        } else {
+            Err(store.failed().await)
+        }
     }
 }

@@ -81,7 +81,10 @@ enum Partitioner {
 
 impl Manifest {
     /// Returns the request that makes the topic, and adds the fields to `left_out` that it has no place for.
-    pub(super) fn request(self, left_out: &mut BTreeSet<String>) -> WithOptions<CreateTopicRequest> {
+    pub(super) fn request(
+        self,
+        left_out: &mut BTreeSet<String>,
+    ) -> WithOptions<CreateTopicRequest> {
         let spec = self.spec;
         let others = [
             ("encryption", spec.encryption),
@@ -89,8 +92,12 @@ impl Manifest {
             ("deletionPolicy", spec.deletion_policy),
             ("paused", spec.paused),
         ];
-        left_out
-            .extend(others.into_iter().filter(|(_, given)| given.is_some()).map(|(name, _)| name.to_owned()));
+        left_out.extend(
+            others
+                .into_iter()
+                .filter(|(_, given)| given.is_some())
+                .map(|(name, _)| name.to_owned()),
+        );
         let partitioner = spec.partitioner.map(|partitioner| match partitioner {
             Partitioner::Crc32c => admin::Partitioner::Crc32c,
             Partitioner::Murmur2 => admin::Partitioner::Murmur2,
@@ -114,13 +121,20 @@ impl Manifest {
             owner: None,
         };
         let options = TopicOptions::default().with_partitioner(partitioner);
-        WithOptions::new(request, options.with_dedup_window_ms(spec.dedup_window.map(Some)))
+        WithOptions::new(
+            request,
+            options.with_dedup_window_ms(spec.dedup_window.map(Some)),
+        )
     }
 }
 
 fn duration<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
     let text = String::deserialize(from)?;
-    let wrong = || D::Error::custom(format!("{text:?} is not a valid duration: use one such as 168h"));
+    let wrong = || {
+        D::Error::custom(format!(
+            "{text:?} is not a valid duration: use one such as 168h"
+        ))
+    };
     amount::milliseconds(&text).map(Some).ok_or_else(wrong)
 }
 
@@ -157,7 +171,10 @@ mod tests {
             ..CreateTopicRequest::default()
         };
         let expected = WithOptions::new(expected, TopicOptions::default());
-        assert_eq!((found.topics, found.left_out), (vec![expected], BTreeSet::new()));
+        assert_eq!(
+            (found.topics, found.left_out),
+            (vec![expected], BTreeSet::new())
+        );
     }
 
     #[test]
@@ -167,10 +184,17 @@ mod tests {
         let found = declared(text).unwrap();
         let topic = &found.topics[0].request;
         assert_eq!(
-            (topic.name.as_str(), topic.max_record_bytes, topic.retention_bytes),
+            (
+                topic.name.as_str(),
+                topic.max_record_bytes,
+                topic.retention_bytes
+            ),
             ("A", Some(524_288), Some(7))
         );
-        assert_eq!(found.left_out, BTreeSet::from(["deletionPolicy".to_owned()]));
+        assert_eq!(
+            found.left_out,
+            BTreeSet::from(["deletionPolicy".to_owned()])
+        );
     }
 
     #[test]
@@ -178,13 +202,20 @@ mod tests {
         let text = |spec: &str| format!("kind: Topic\nmetadata: {{name: a}}\nspec:\n  {spec}\n");
         for (spec, named) in [
             ("partitons: 3", "`partitons`"),
-            ("retention: {duration: 1w}", "\"1w\" is not a valid duration"),
+            (
+                "retention: {duration: 1w}",
+                "\"1w\" is not a valid duration",
+            ),
             ("maxRecordBytes: 1KiB", "\"1KiB\" is not a valid size"),
             ("cleanupPolicy: compact", "`compact`"),
         ] {
             let error = declared(&text(spec)).unwrap_err();
             assert!(error.contains(named) && error.contains("line 4"), "{error}");
         }
-        assert!(declared("kind: ConfigMap\nmetadata: {name: a}\n").unwrap_err().contains("ConfigMap"));
+        assert!(
+            declared("kind: ConfigMap\nmetadata: {name: a}\n")
+                .unwrap_err()
+                .contains("ConfigMap")
+        );
     }
 }

@@ -15,7 +15,10 @@ struct Expiring {
 impl Expiring {
     /// Returns a coordinator with one group that has committed and has no members.
     fn new(feature_level: u16) -> Self {
-        let mut this = Self { world: World::default(), now: 0 };
+        let mut this = Self {
+            world: World::default(),
+            now: 0,
+        };
         this.world.commit(0, None, None, 5).unwrap();
         this.fail_over(feature_level);
         this
@@ -37,7 +40,15 @@ impl Expiring {
     }
 
     fn exists(&mut self) -> bool {
-        self.world.ask(self.now, GroupRequest::Describe { group: group(), details: false }).is_ok()
+        self.world
+            .ask(
+                self.now,
+                GroupRequest::Describe {
+                    group: group(),
+                    details: false,
+                },
+            )
+            .is_ok()
     }
 }
 
@@ -52,7 +63,10 @@ fn an_idle_group_is_deleted_after_the_limit_even_if_it_is_looked_at() {
     assert!(!site.exists());
     assert_eq!(site.world.expired, [group()]);
     site.fail_over(8);
-    assert_eq!(site.world.groups.snapshot(site.now), [records::of_epochs(0)]);
+    assert_eq!(
+        site.world.groups.snapshot(site.now),
+        [records::of_epochs(0)]
+    );
 }
 
 #[test]
@@ -99,7 +113,16 @@ fn a_work_queue_is_kept() {
     let mut site = Expiring::new(8);
     site.world.fail_over(0);
     let change = SettingsChange::default();
-    site.world.ask(0, GroupRequest::Configure { group: group(), topic: TOPIC, change }).unwrap();
+    site.world
+        .ask(
+            0,
+            GroupRequest::Configure {
+                group: group(),
+                topic: TOPIC,
+                change,
+            },
+        )
+        .unwrap();
     site.fail_over(8);
     site.run(2 * LIMIT_MS);
     assert_eq!(site.world.position(), 5);

@@ -57,7 +57,9 @@ impl Site {
     fn fail_over(&mut self) {
         self.groups = Groups::new();
         self.waiting.clear();
-        self.log.iter().for_each(|(key, value)| self.groups.replay(key, value.as_deref(), 0));
+        self.log
+            .iter()
+            .for_each(|(key, value)| self.groups.replay(key, value.as_deref(), 0));
         self.groups.begin(self.now);
         self.announce();
     }
@@ -83,17 +85,28 @@ impl Site {
         };
         let entry = Arc::new(TopicEntry {
             name: TopicName::try_from("orders").unwrap(),
-            config: TopicConfig { compact: true, ..TopicConfig::with_copies(1, 1) },
+            config: TopicConfig {
+                compact: true,
+                ..TopicConfig::with_copies(1, 1)
+            },
             partitions: vec![partition; self.partitions.len()],
             grown: self.grown,
         });
         if !self.deleted.contains(&self.topic) {
             image = image
-                .apply(&[crate::control::image::Op::AddTopic { id: self.topic, entry }], image.at)
+                .apply(
+                    &[crate::control::image::Op::AddTopic {
+                        id: self.topic,
+                        entry,
+                    }],
+                    image.at,
+                )
                 .unwrap();
         }
         self.step(Input::Metadata(Arc::new(image)));
-        self.step(Input::Deleted { topics: self.deleted.clone() });
+        self.step(Input::Deleted {
+            topics: self.deleted.clone(),
+        });
     }
 
     fn grow(&mut self) {
@@ -116,11 +129,16 @@ impl Site {
     fn publish(&mut self, key: u64) {
         self.published += 1;
         let partition = usize::try_from(key).unwrap() % self.partitions.len();
-        self.partitions[partition].push(Job { key, published_ms: self.published, compacted: false });
+        self.partitions[partition].push(Job {
+            key,
+            published_ms: self.published,
+            compacted: false,
+        });
     }
 
     fn job(&self, receipt: Receipt) -> Job {
-        self.partitions[usize::try_from(receipt.partition).unwrap()][usize::try_from(receipt.offset).unwrap()]
+        self.partitions[usize::try_from(receipt.partition).unwrap()]
+            [usize::try_from(receipt.offset).unwrap()]
     }
 
     /// Reads five records at most.
@@ -129,8 +147,15 @@ impl Site {
             return None;
         }
         let jobs = &self.partitions[usize::try_from(peek.place.partition).unwrap()];
-        let mut found = Found { next: peek.from, ..Found::default() };
-        for (offset, job) in (0..).zip(jobs).skip(usize::try_from(peek.from).unwrap()).take(5) {
+        let mut found = Found {
+            next: peek.from,
+            ..Found::default()
+        };
+        for (offset, job) in (0..)
+            .zip(jobs)
+            .skip(usize::try_from(peek.from).unwrap())
+            .take(5)
+        {
             found.next = offset + 1;
             found.times.push((offset, job.published_ms));
             if job.key == 0 && !peek.filter.is_empty() {
@@ -157,10 +182,15 @@ impl Site {
                     Action::Peek(peek) => self.waiting.push(peek),
                     Action::WriteDeadLetter(dead_letter) => {
                         self.dead.push(dead_letter.clone());
-                        inputs
-                            .push(Input::DeadLetterWritten { dead_letter, outcome: DeadLetterOutcome::Done });
+                        inputs.push(Input::DeadLetterWritten {
+                            dead_letter,
+                            outcome: DeadLetterOutcome::Done,
+                        });
                     }
-                    Action::Trim { .. } | Action::Reload | Action::Expired(_) | Action::WriteMarkers(_) => {
+                    Action::Trim { .. }
+                    | Action::Reload
+                    | Action::Expired(_)
+                    | Action::WriteMarkers(_) => {
                         panic!("no append failed, and none was cut")
                     }
                 }
@@ -170,7 +200,10 @@ impl Site {
 
     /// Asks the coordinator. The newest partition is read first, and each only a little at a time.
     fn ask(&mut self, request: GroupRequest) -> GroupReply {
-        self.step(Input::Request { ticket: Ticket(1), request });
+        self.step(Input::Request {
+            ticket: Ticket(1),
+            request,
+        });
         loop {
             if let Some(reply) = self.reply.take() {
                 return reply.unwrap();
@@ -185,31 +218,68 @@ impl Site {
     }
 
     fn work(&mut self, verdicts: Verdicts, take: Option<Take>) -> Worked {
-        let request = WorkRequest { group: group(), topic: self.topic, partitions: 1, verdicts, take };
-        let GroupReply::Worked(worked) = self.ask(GroupRequest::Work(request)) else { panic!("not worked") };
+        let request = WorkRequest {
+            group: group(),
+            topic: self.topic,
+            partitions: 1,
+            verdicts,
+            take,
+        };
+        let GroupReply::Worked(worked) = self.ask(GroupRequest::Work(request)) else {
+            panic!("not worked")
+        };
         worked
     }
 
     fn take(&mut self, records_max: u32) -> Vec<Receipt> {
-        let worked = self.work(Verdicts::default(), Some(Take { records_max, wait_ms: 0 }));
-        worked.taken.into_iter().map(|(receipt, _)| receipt).collect()
+        let worked = self.work(
+            Verdicts::default(),
+            Some(Take {
+                records_max,
+                wait_ms: 0,
+            }),
+        );
+        worked
+            .taken
+            .into_iter()
+            .map(|(receipt, _)| receipt)
+            .collect()
     }
 
     /// Acknowledges records, and returns the receipts that were refused.
     fn ack(&mut self, done: &[Receipt]) -> Vec<Receipt> {
-        self.work(Verdicts { done: done.to_vec(), ..Verdicts::default() }, None).refused
+        self.work(
+            Verdicts {
+                done: done.to_vec(),
+                ..Verdicts::default()
+            },
+            None,
+        )
+        .refused
     }
 
     fn filter(&mut self, prefix: &str) {
-        let filter = Some(vec![Condition { header: None, equals: None, prefix: Some(prefix.to_owned()) }]);
-        let change = SettingsChange { filter, ..SettingsChange::default() };
-        self.ask(GroupRequest::Configure { group: group(), topic: self.topic, change });
+        let filter = Some(vec![Condition {
+            header: None,
+            equals: None,
+            prefix: Some(prefix.to_owned()),
+        }]);
+        let change = SettingsChange {
+            filter,
+            ..SettingsChange::default()
+        };
+        self.ask(GroupRequest::Configure {
+            group: group(),
+            topic: self.topic,
+            change,
+        });
     }
 
     fn status(&mut self) -> Vec<WorkingOn> {
-        let GroupReply::Described(described) =
-            self.ask(GroupRequest::Describe { group: group(), details: false })
-        else {
+        let GroupReply::Described(described) = self.ask(GroupRequest::Describe {
+            group: group(),
+            details: false,
+        }) else {
             panic!("not described")
         };
         described.working_on
@@ -229,7 +299,11 @@ fn each_key_is_with_one_worker_and_in_order_while_partitions_are_added() {
                 0..12 => {
                     for receipt in site.take(3) {
                         let job = site.job(receipt);
-                        let mut same = site.partitions.iter().flatten().filter(|other| other.key == job.key);
+                        let mut same = site
+                            .partitions
+                            .iter()
+                            .flatten()
+                            .filter(|other| other.key == job.key);
                         let next = |other: &Job| other.published_ms >= job.published_ms;
                         assert!(
                             same.all(|other| next(other) != finished.contains(&other.published_ms)),
@@ -250,7 +324,11 @@ fn each_key_is_with_one_worker_and_in_order_while_partitions_are_added() {
                 break;
             }
         }
-        assert_eq!(u64::try_from(finished.len()), Ok(site.published), "seed {seed}");
+        assert_eq!(
+            u64::try_from(finished.len()),
+            Ok(site.published),
+            "seed {seed}"
+        );
     }
 }
 
@@ -260,7 +338,11 @@ fn a_key_that_a_producer_sends_to_its_old_partition_waits_for_the_worker_of_the_
     site.grow();
     site.publish(1);
     let first = site.take(5);
-    site.partitions[0].push(Job { key: 1, published_ms: 0, compacted: false });
+    site.partitions[0].push(Job {
+        key: 1,
+        published_ms: 0,
+        compacted: false,
+    });
     assert_eq!(site.take(5), []);
     site.fail_over();
     assert_eq!(site.take(5), []);
@@ -282,7 +364,12 @@ fn an_offline_partition_holds_the_others_back_only_if_keys_have_moved() {
 #[test]
 fn no_receipt_repeats_and_an_old_one_is_refused() {
     let restarts: [fn(&mut Site); 3] = [
-        |site| drop(site.ask(GroupRequest::Reset { group: group(), positions: vec![(site.topic, 0, -1)] })),
+        |site| {
+            drop(site.ask(GroupRequest::Reset {
+                group: group(),
+                positions: vec![(site.topic, 0, -1)],
+            }))
+        },
         |site| drop(site.ask(GroupRequest::Delete { group: group() })),
         |site| {
             site.delete();
@@ -291,7 +378,11 @@ fn no_receipt_repeats_and_an_old_one_is_refused() {
         },
     ];
     for restart in restarts {
-        for fail_over in [|_: &mut Site| (), Site::fail_over, Site::fail_over_to_snapshot] {
+        for fail_over in [
+            |_: &mut Site| (),
+            Site::fail_over,
+            Site::fail_over_to_snapshot,
+        ] {
             let mut site = Site::new(1);
             site.publish(1);
             let old = site.take(1);
@@ -302,7 +393,11 @@ fn no_receipt_repeats_and_an_old_one_is_refused() {
             assert_eq!(site.ack(&old), old);
             assert_eq!(site.ack(&new), []);
             fail_over(&mut site);
-            assert_eq!(site.ack(&[old[0], new[0]]), old, "also once the record is finished");
+            assert_eq!(
+                site.ack(&[old[0], new[0]]),
+                old,
+                "also once the record is finished"
+            );
         }
     }
 }
@@ -312,7 +407,10 @@ fn receipts_of_an_older_coordinator_stay_valid() {
     let mut site = Site::new(1);
     (1..=3).for_each(|key| site.publish(key));
     let queue = br#"{"all":true,"n":2,"d":[[0,1]],"o":[[1,1,2,1]]}"#;
-    site.log.push((format!("q/g/{}/0", TOPIC.0).into_bytes(), Some(queue.to_vec())));
+    site.log.push((
+        format!("q/g/{}/0", TOPIC.0).into_bytes(),
+        Some(queue.to_vec()),
+    ));
     site.fail_over();
     site.groups.number_receipts_from(5);
     assert_eq!(site.take(5), [Receipt::from((0, 2, 5_001))]);
@@ -328,8 +426,20 @@ fn a_filter_passes_to_the_next_topic_of_the_same_name() {
     site.create();
     site.fail_over();
     (0..2).for_each(|key| site.publish(key));
-    assert_eq!(site.take(5).iter().map(|receipt| receipt.offset).collect::<Vec<_>>(), [1]);
-    assert_eq!(site.status().iter().map(|status| status.topic).collect::<Vec<_>>(), [site.topic]);
+    assert_eq!(
+        site.take(5)
+            .iter()
+            .map(|receipt| receipt.offset)
+            .collect::<Vec<_>>(),
+        [1]
+    );
+    assert_eq!(
+        site.status()
+            .iter()
+            .map(|status| status.topic)
+            .collect::<Vec<_>>(),
+        [site.topic]
+    );
 }
 
 #[test]
@@ -339,9 +449,12 @@ fn a_filtered_record_is_counted_once_and_the_count_survives_the_coordinator() {
     for key in [1, 0, 0, 1, 0] {
         site.publish(key);
     }
-    for rescan in
-        [|_: &mut Site| (), |site: &mut Site| site.filter("b"), Site::fail_over, Site::fail_over_to_snapshot]
-    {
+    for rescan in [
+        |_: &mut Site| (),
+        |site: &mut Site| site.filter("b"),
+        Site::fail_over,
+        Site::fail_over_to_snapshot,
+    ] {
         rescan(&mut site);
         site.take(5);
         assert_eq!(site.status()[0].partitions[0].filtered, 3);
@@ -353,13 +466,24 @@ fn a_failed_job_that_is_compacted_away_is_dead_lettered_and_frees_its_key() {
     let mut site = Site::new(1);
     (0..2).for_each(|_| site.publish(1));
     let retry = site.take(5);
-    site.work(Verdicts { retry, delay_ms: Some(3_600_000), ..Verdicts::default() }, None);
+    site.work(
+        Verdicts {
+            retry,
+            delay_ms: Some(3_600_000),
+            ..Verdicts::default()
+        },
+        None,
+    );
     site.now += 1_000;
     assert_eq!(site.take(5), [], "it is still in the log");
     site.partitions[0][0].compacted = true;
     site.now += 1_000;
     assert_eq!(site.take(5)[0].offset, 1);
-    let dead: Vec<_> = site.dead.iter().map(|dead| (dead.offset, dead.attempts, dead.successor)).collect();
+    let dead: Vec<_> = site
+        .dead
+        .iter()
+        .map(|dead| (dead.offset, dead.attempts, dead.successor))
+        .collect();
     assert_eq!(dead, [(0, 1, Some(1))]);
 }
 
@@ -368,9 +492,28 @@ fn a_job_that_cannot_be_read_is_dead_lettered_only_if_it_has_failed_before() {
     let mut site = Site::new(1);
     (1..=2).for_each(|key| site.publish(key));
     let retry = site.take(1);
-    site.work(Verdicts { retry, delay_ms: Some(0), ..Verdicts::default() }, None);
+    site.work(
+        Verdicts {
+            retry,
+            delay_ms: Some(0),
+            ..Verdicts::default()
+        },
+        None,
+    );
     let gone = site.take(2);
     assert_eq!(gone.len(), 2);
-    site.work(Verdicts { gone, ..Verdicts::default() }, None);
-    assert_eq!(site.dead.iter().map(|dead| (dead.offset, dead.attempts)).collect::<Vec<_>>(), [(0, 1)]);
+    site.work(
+        Verdicts {
+            gone,
+            ..Verdicts::default()
+        },
+        None,
+    );
+    assert_eq!(
+        site.dead
+            .iter()
+            .map(|dead| (dead.offset, dead.attempts))
+            .collect::<Vec<_>>(),
+        [(0, 1)]
+    );
 }

@@ -50,10 +50,22 @@ type Answer = Result<GroupReply, GroupError>;
 
 impl Life {
     fn new(seed: u64, without: Option<Without>) -> Self {
-        let clients = std::iter::repeat_with(Client::default).take(MEMBERS).collect();
+        let clients = std::iter::repeat_with(Client::default)
+            .take(MEMBERS)
+            .collect();
         let coordinators = vec![Groups::new()];
         let (log, told) = (vec![], BTreeMap::new());
-        Self { rng: Rng(seed), without, now: 0, log, start: 0, coordinators, clients, offset: 0, told }
+        Self {
+            rng: Rng(seed),
+            without,
+            now: 0,
+            log,
+            start: 0,
+            coordinators,
+            clients,
+            offset: 0,
+            told,
+        }
     }
 
     fn fresh(&self) -> Groups {
@@ -73,7 +85,13 @@ impl Life {
         let last = self.coordinators.len() - 1;
         let replaced = last > 0 && self.rng.chance(20);
         let at = if replaced { last - 1 } else { last };
-        let mut actions = self.coordinators[at].step(self.now, Input::Request { ticket: Ticket(1), request });
+        let mut actions = self.coordinators[at].step(
+            self.now,
+            Input::Request {
+                ticket: Ticket(1),
+                request,
+            },
+        );
         let mut answer = Err(GroupError::Unavailable);
         while !actions.is_empty() {
             let mut snapshot_at = None;
@@ -114,8 +132,11 @@ impl Life {
                     break;
                 }
             };
-            let snapshot_at = snapshot_at.filter(|_| sure).map(|at| u64::try_from(at).unwrap());
-            actions.extend(self.coordinators[at].step(self.now, Input::Settled { sure, snapshot_at }));
+            let snapshot_at = snapshot_at
+                .filter(|_| sure)
+                .map(|at| u64::try_from(at).unwrap());
+            actions
+                .extend(self.coordinators[at].step(self.now, Input::Settled { sure, snapshot_at }));
         }
         Ok(answer)
     }
@@ -126,9 +147,13 @@ impl Life {
             match (Key::parse(&key), &value) {
                 (Some(Key::Group(_)), Some(value)) => {
                     let membership: Membership = serde_json::from_slice(value).unwrap();
-                    let members = membership.topics.values().flat_map(|sharing| sharing.members.values());
-                    let owned: Vec<u32> =
-                        members.flat_map(|member| member.assigned.keys().copied()).collect();
+                    let members = membership
+                        .topics
+                        .values()
+                        .flat_map(|sharing| sharing.members.values());
+                    let owned: Vec<u32> = members
+                        .flat_map(|member| member.assigned.keys().copied())
+                        .collect();
                     let once: BTreeSet<u32> = owned.iter().copied().collect();
                     if owned.len() != once.len() {
                         return Err(format!("a partition has two owners: {membership:?}"));
@@ -139,7 +164,10 @@ impl Life {
                     // Owners only go on: what is behind came from a member that had lost the partition.
                     let before = self.told.get(&position.2).copied().unwrap_or(-1);
                     if finished.offset < before {
-                        return Err(format!("{before} was told, then {} was taken", finished.offset));
+                        return Err(format!(
+                            "{before} was told, then {} was taken",
+                            finished.offset
+                        ));
                     }
                 }
                 _ => {}
@@ -152,7 +180,10 @@ impl Life {
     fn join(&mut self, member: usize, heartbeat: bool) -> Result<(), Broken> {
         let client = &self.clients[member];
         let owned = (!heartbeat).then(|| client.owned.iter().copied().collect());
-        let held = client.epoch.map(|member_epoch| Held { member_epoch, owned });
+        let held = client.epoch.map(|member_epoch| Held {
+            member_epoch,
+            owned,
+        });
         let (reader, consumer) = (Reader::Group(group()), Some(name(&format!("c{member}"))));
         let before = self.told.clone();
         let known = held.is_some();
@@ -169,7 +200,11 @@ impl Life {
             profile: None,
         };
         match self.ask(request)? {
-            Ok(GroupReply::Joined { member_epoch, partitions, .. }) => {
+            Ok(GroupReply::Joined {
+                member_epoch,
+                partitions,
+                ..
+            }) => {
                 for (partition, told) in &partitions {
                     let least = before.get(partition).copied().unwrap_or(-1);
                     if *told < least {
@@ -179,7 +214,10 @@ impl Life {
                 }
                 if !heartbeat || !known {
                     let owned = partitions.into_iter().map(|(no, _)| no).collect();
-                    self.clients[member] = Client { epoch: Some(member_epoch), owned };
+                    self.clients[member] = Client {
+                        epoch: Some(member_epoch),
+                        owned,
+                    };
                 }
             }
             Err(GroupError::Fenced) => self.clients[member] = Client::default(),
@@ -190,13 +228,20 @@ impl Life {
 
     fn commit(&mut self, member: usize) -> Result<(), Broken> {
         let client = &self.clients[member];
-        let Some(partition) = client.owned.first().copied() else { return Ok(()) };
-        let member_epoch = client.epoch.filter(|_| self.without != Some(Without::Epochs));
+        let Some(partition) = client.owned.first().copied() else {
+            return Ok(());
+        };
+        let member_epoch = client
+            .epoch
+            .filter(|_| self.without != Some(Without::Epochs));
         self.offset += 1;
         // Now and then a process of the same name that was stopped long ago wakes up and says what it had finished.
         let late = self.rng.chance(20);
-        let (offset, member_epoch) =
-            if late { (self.offset / 2, member_epoch.map(|_| 0)) } else { (self.offset, member_epoch) };
+        let (offset, member_epoch) = if late {
+            (self.offset / 2, member_epoch.map(|_| 0))
+        } else {
+            (self.offset, member_epoch)
+        };
         let (reader, consumer) = (Reader::Group(group()), Some(name(&format!("c{member}"))));
         let commit = GroupRequest::Commit {
             reader,
@@ -224,7 +269,9 @@ impl Life {
     fn exclusive(&mut self) -> Result<(), Broken> {
         let leader = self.coordinators.last_mut().unwrap();
         let mut owners: BTreeMap<u32, usize> = BTreeMap::new();
-        let Some(membership) = leader.groups.get(&group()) else { return Ok(()) };
+        let Some(membership) = leader.groups.get(&group()) else {
+            return Ok(());
+        };
         for (member, client) in self.clients.iter().enumerate() {
             let Some(epoch) = client.epoch else { continue };
             for partition in &client.owned {
@@ -248,8 +295,12 @@ impl Life {
             15 => {
                 let epoch = std::mem::take(&mut self.clients[member]).epoch;
                 let consumer = name(&format!("c{member}"));
-                let leave =
-                    GroupRequest::Leave { group: group(), consumer, topic: None, member_epoch: epoch };
+                let leave = GroupRequest::Leave {
+                    group: group(),
+                    consumer,
+                    topic: None,
+                    member_epoch: epoch,
+                };
                 self.ask(leave).map(drop)
             }
             16 => {
@@ -274,7 +325,10 @@ impl Life {
     fn survivors(&mut self, member: usize) -> Result<(), Broken> {
         let leader = self.coordinators.last_mut().unwrap();
         let count = |groups: &Groups| {
-            let members = groups.groups.get(&group()).and_then(|membership| membership.topics.get(&TOPIC));
+            let members = groups
+                .groups
+                .get(&group())
+                .and_then(|membership| membership.topics.get(&TOPIC));
             members.map_or(0, |sharing| sharing.members.len())
         };
         let before = count(leader);
@@ -286,7 +340,10 @@ impl Life {
         if before == after {
             Ok(())
         } else {
-            Err(format!("{} of {before} members were dropped, asked by {member}", before - after))
+            Err(format!(
+                "{} of {before} members were dropped, asked by {member}",
+                before - after
+            ))
         }
     }
 }
@@ -312,8 +369,16 @@ fn groups_keep_their_promises_through_random_lives() {
 
 #[test]
 fn every_rule_is_missed_when_it_is_switched_off() {
-    for without in [Without::Proof, Without::Commit, Without::FreshSessions, Without::Epochs, Without::Reload]
-    {
-        assert!((0..400).any(|seed| live(seed, Some(without)).is_err()), "nobody misses {without:?}");
+    for without in [
+        Without::Proof,
+        Without::Commit,
+        Without::FreshSessions,
+        Without::Epochs,
+        Without::Reload,
+    ] {
+        assert!(
+            (0..400).any(|seed| live(seed, Some(without)).is_err()),
+            "nobody misses {without:?}"
+        );
     }
 }

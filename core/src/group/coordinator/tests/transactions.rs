@@ -3,8 +3,8 @@ use crate::group::transactions::TransactionError::{
     Concurrent, Fenced, InvalidState, InvalidTimeout, TooLarge, UnknownId,
 };
 use crate::group::transactions::{
-    ID_EXPIRY_MS, InTransaction, Operation, Outcome, PARTITIONS_MAX, Participants, State, TIMEOUT_MS_MAX,
-    TransactionError,
+    ID_EXPIRY_MS, InTransaction, Operation, Outcome, PARTITIONS_MAX, Participants, State,
+    TIMEOUT_MS_MAX, TransactionError,
 };
 use crate::ids::TopicPartition;
 use crate::record::transaction::{ProducerEpoch, TransactionNumber};
@@ -23,15 +23,26 @@ fn epoch(epoch: u16) -> ProducerEpoch {
 }
 
 fn partitions(count: usize) -> Participants {
-    Participants::of_partitions((0..).take(count).map(|partition| TopicPartition { topic: TOPIC, partition }))
+    Participants::of_partitions((0..).take(count).map(|partition| TopicPartition {
+        topic: TOPIC,
+        partition,
+    }))
 }
 
 fn init(current: Option<ProducerEpoch>) -> Operation {
-    Operation::Init { timeout_ms: TIMEOUT_MS, current, random_id: 42 }
+    Operation::Init {
+        timeout_ms: TIMEOUT_MS,
+        current,
+        random_id: 42,
+    }
 }
 
 fn end(producer: ProducerEpoch, commits: bool, raises_epoch: bool) -> Operation {
-    Operation::End { producer, commits, raises_epoch }
+    Operation::End {
+        producer,
+        commits,
+        raises_epoch,
+    }
 }
 
 #[allow(clippy::unnecessary_wraps, reason = "it is compared with replies")]
@@ -51,19 +62,36 @@ impl World {
     fn with_open_transaction() -> Self {
         let mut world = Self::default();
         assert_eq!(world.transact(0, init(None)), producer(0));
-        world.transact(0, Operation::Add(epoch(0), partitions(2))).unwrap().unwrap();
+        world
+            .transact(0, Operation::Add(epoch(0), partitions(2)))
+            .unwrap()
+            .unwrap();
         world
     }
 
     fn transact(&mut self, now: Mono, operation: Operation) -> Reply {
-        let request = GroupRequest::Transaction { id: id(), operation };
-        self.step(now, Input::Request { ticket: Ticket(1), request }).map(outcome)
+        let request = GroupRequest::Transaction {
+            id: id(),
+            operation,
+        };
+        self.step(
+            now,
+            Input::Request {
+                ticket: Ticket(1),
+                request,
+            },
+        )
+        .map(outcome)
     }
 
     /// Returns the one marker that is due, and the reply that waited for it.
     fn write_markers(&mut self, now: Mono) -> (Marker, Reply) {
         let [Ending { id, marker, .. }] = std::mem::take(&mut self.endings).try_into().unwrap();
-        (marker, self.step(now, Input::MarkersWritten { id, marker }).map(outcome))
+        (
+            marker,
+            self.step(now, Input::MarkersWritten { id, marker })
+                .map(outcome),
+        )
     }
 
     fn state(&mut self, now: Mono) -> State {
@@ -76,14 +104,28 @@ impl World {
     fn commit_in(&mut self, number: u32, offset: i64) -> Result<GroupReply, GroupError> {
         let mut request = commit(None, None, offset);
         if let GroupRequest::Commit { transaction, .. } = &mut request {
-            *transaction = Some(InTransaction { producer_id: 42, number: TransactionNumber(number) });
+            *transaction = Some(InTransaction {
+                producer_id: 42,
+                number: TransactionNumber(number),
+            });
         }
         self.ask(0, request)
     }
 
     fn end_offsets(&mut self, number: u32, commits: bool) {
-        let marker = Marker { producer: epoch(0), commits, number: Some(TransactionNumber(number)) };
-        self.ask(0, GroupRequest::EndOffsets { group: group(), marker }).unwrap();
+        let marker = Marker {
+            producer: epoch(0),
+            commits,
+            number: Some(TransactionNumber(number)),
+        };
+        self.ask(
+            0,
+            GroupRequest::EndOffsets {
+                group: group(),
+                marker,
+            },
+        )
+        .unwrap();
     }
 }
 
@@ -93,15 +135,37 @@ fn a_commit_is_answered_after_its_markers_and_can_be_repeated_in_both_versions()
         let (mut world, next) = (World::with_open_transaction(), u16::from(raises_epoch));
         assert_eq!(world.transact(1, end(epoch(0), true, raises_epoch)), None);
         assert_eq!(world.endings[0].participants, partitions(2));
-        let marker = Marker { producer: epoch(next), commits: true, number: Some(TransactionNumber(1)) };
+        let marker = Marker {
+            producer: epoch(next),
+            commits: true,
+            number: Some(TransactionNumber(1)),
+        };
         assert_eq!(world.write_markers(2), (marker, producer(next)));
-        assert_eq!(world.transact(3, end(epoch(0), true, raises_epoch)), producer(next));
-        assert_eq!(world.transact(3, end(epoch(0), false, raises_epoch)), Some(Err(InvalidState)));
-        assert_eq!(world.transact(3, Operation::Verify(epoch(next), partitions(1))), Some(Err(InvalidState)));
+        assert_eq!(
+            world.transact(3, end(epoch(0), true, raises_epoch)),
+            producer(next)
+        );
+        assert_eq!(
+            world.transact(3, end(epoch(0), false, raises_epoch)),
+            Some(Err(InvalidState))
+        );
+        assert_eq!(
+            world.transact(3, Operation::Verify(epoch(next), partitions(1))),
+            Some(Err(InvalidState))
+        );
         let second = Some(Ok(Outcome::Member(TransactionNumber(2))));
-        assert_eq!(world.transact(4, Operation::Add(epoch(next), partitions(1))), second);
-        assert_eq!(world.transact(4, Operation::Verify(epoch(next), partitions(1))), second);
-        assert_eq!(world.transact(4, Operation::Verify(epoch(next), partitions(2))), Some(Err(InvalidState)));
+        assert_eq!(
+            world.transact(4, Operation::Add(epoch(next), partitions(1))),
+            second
+        );
+        assert_eq!(
+            world.transact(4, Operation::Verify(epoch(next), partitions(1))),
+            second
+        );
+        assert_eq!(
+            world.transact(4, Operation::Verify(epoch(next), partitions(2))),
+            Some(Err(InvalidState))
+        );
     }
 }
 
@@ -110,9 +174,18 @@ fn in_version_two_a_delayed_request_does_not_touch_the_next_transaction() {
     let mut world = World::with_open_transaction();
     world.transact(1, end(epoch(0), true, true));
     world.write_markers(1);
-    world.transact(2, Operation::Add(epoch(1), partitions(1))).unwrap().unwrap();
-    assert_eq!(world.transact(3, end(epoch(0), true, true)), Some(Err(Fenced)));
-    assert_eq!(world.transact(3, Operation::Add(epoch(0), partitions(1))), Some(Err(Fenced)));
+    world
+        .transact(2, Operation::Add(epoch(1), partitions(1)))
+        .unwrap()
+        .unwrap();
+    assert_eq!(
+        world.transact(3, end(epoch(0), true, true)),
+        Some(Err(Fenced))
+    );
+    assert_eq!(
+        world.transact(3, Operation::Add(epoch(0), partitions(1))),
+        Some(Err(Fenced))
+    );
     assert_eq!(world.state(3), State::Ongoing);
 }
 
@@ -120,8 +193,14 @@ fn in_version_two_a_delayed_request_does_not_touch_the_next_transaction() {
 fn only_version_two_aborts_an_empty_transaction() {
     let mut world = World::default();
     world.transact(0, init(None));
-    assert_eq!(world.transact(0, end(epoch(0), false, false)), Some(Err(InvalidState)));
-    assert_eq!(world.transact(0, end(epoch(0), true, true)), Some(Err(InvalidState)));
+    assert_eq!(
+        world.transact(0, end(epoch(0), false, false)),
+        Some(Err(InvalidState))
+    );
+    assert_eq!(
+        world.transact(0, end(epoch(0), true, true)),
+        Some(Err(InvalidState))
+    );
     for _ in 0..2 {
         assert_eq!(world.transact(0, end(epoch(0), false, true)), producer(1));
     }
@@ -133,10 +212,16 @@ fn a_new_producer_aborts_the_open_transaction_and_fences_the_old_one() {
     let mut world = World::with_open_transaction();
     assert_eq!(world.transact(1, init(None)), None);
     let (marker, reply) = world.write_markers(2);
-    assert_eq!((marker.producer, marker.commits, reply), (epoch(1), false, producer(2)));
-    for operation in
-        [end(epoch(0), false, true), end(epoch(0), true, false), init(Some(epoch(0))), init(Some(epoch(1)))]
-    {
+    assert_eq!(
+        (marker.producer, marker.commits, reply),
+        (epoch(1), false, producer(2))
+    );
+    for operation in [
+        end(epoch(0), false, true),
+        end(epoch(0), true, false),
+        init(Some(epoch(0))),
+        init(Some(epoch(1))),
+    ] {
         assert_eq!(world.transact(3, operation), Some(Err(Fenced)));
     }
     for _ in 0..2 {
@@ -148,14 +233,20 @@ fn a_new_producer_aborts_the_open_transaction_and_fences_the_old_one() {
 fn a_timeout_counts_across_coordinators_and_ends_in_an_abort() {
     let mut world = World::with_open_transaction();
     world.groups = Groups::new();
-    world.log.iter().for_each(|(key, value)| world.groups.replay(key, value.as_deref(), TIMEOUT_MS - 100));
+    world
+        .log
+        .iter()
+        .for_each(|(key, value)| world.groups.replay(key, value.as_deref(), TIMEOUT_MS - 100));
     world.groups.begin(5);
     assert!(world.groups.is_timed());
     world.step(104, Input::Tick);
     assert_eq!(world.state(104), State::Ongoing);
     world.step(105, Input::Tick);
     assert!(!world.write_markers(106).0.commits);
-    assert_eq!(world.transact(107, end(epoch(0), true, true)), Some(Err(Fenced)));
+    assert_eq!(
+        world.transact(107, end(epoch(0), true, true)),
+        Some(Err(Fenced))
+    );
     assert_eq!(world.transact(107, end(epoch(0), false, true)), producer(1));
     world.step(200, Input::Tick);
     assert!(!world.groups.is_timed());
@@ -166,14 +257,34 @@ fn a_timeout_counts_across_coordinators_and_ends_in_an_abort() {
 #[test]
 fn markers_follow_a_committed_decision_and_a_new_coordinator_writes_them_again() {
     let mut world = World::with_open_transaction();
-    let request = GroupRequest::Transaction { id: id(), operation: end(epoch(0), true, true) };
-    let actions = world.groups.step(1, Input::Request { ticket: Ticket(1), request });
-    let [Action::Append { records, .. }] = &actions[..] else { panic!("unexpected {actions:?}") };
-    let lost = world.groups.step(2, Input::Settled { sure: false, snapshot_at: None });
+    let request = GroupRequest::Transaction {
+        id: id(),
+        operation: end(epoch(0), true, true),
+    };
+    let actions = world.groups.step(
+        1,
+        Input::Request {
+            ticket: Ticket(1),
+            request,
+        },
+    );
+    let [Action::Append { records, .. }] = &actions[..] else {
+        panic!("unexpected {actions:?}")
+    };
+    let lost = world.groups.step(
+        2,
+        Input::Settled {
+            sure: false,
+            snapshot_at: None,
+        },
+    );
     assert_eq!(lost, [Action::Reload]);
     assert_eq!(
         world.groups.end(),
-        [Action::Reply { ticket: Ticket(1), result: Err(GroupError::Unavailable) }]
+        [Action::Reply {
+            ticket: Ticket(1),
+            result: Err(GroupError::Unavailable)
+        }]
     );
     world.log.extend(records.clone());
     world.fail_over(3);
@@ -189,10 +300,22 @@ fn requests_wait_for_markers_only_for_a_while() {
     let mut world = World::with_open_transaction();
     assert_eq!(world.transact(0, end(epoch(0), true, false)), None);
     assert_eq!(world.step(WAIT_MS, Input::Tick).map(outcome), producer(0));
-    assert_eq!(world.transact(WAIT_MS, Operation::Add(epoch(0), partitions(1))), None);
-    assert_eq!(world.step(2 * WAIT_MS, Input::Tick).map(outcome), Some(Err(Concurrent)));
-    assert_eq!(world.transact(2 * WAIT_MS, Operation::Add(epoch(0), partitions(1))), None);
-    assert_eq!(world.write_markers(2 * WAIT_MS).1, Some(Ok(Outcome::Member(TransactionNumber(2)))));
+    assert_eq!(
+        world.transact(WAIT_MS, Operation::Add(epoch(0), partitions(1))),
+        None
+    );
+    assert_eq!(
+        world.step(2 * WAIT_MS, Input::Tick).map(outcome),
+        Some(Err(Concurrent))
+    );
+    assert_eq!(
+        world.transact(2 * WAIT_MS, Operation::Add(epoch(0), partitions(1))),
+        None
+    );
+    assert_eq!(
+        world.write_markers(2 * WAIT_MS).1,
+        Some(Ok(Outcome::Member(TransactionNumber(2))))
+    );
 }
 
 #[test]
@@ -201,8 +324,14 @@ fn a_producer_whose_epochs_are_used_up_gets_a_new_id() {
     for _ in 0..i16::MAX {
         world.transact(0, init(None));
     }
-    let (last, next) = (epoch(32_766), Some(Ok(Outcome::Producer(ProducerEpoch { id: 43, epoch: 0 }))));
-    world.transact(0, Operation::Add(last, partitions(1))).unwrap().unwrap();
+    let (last, next) = (
+        epoch(32_766),
+        Some(Ok(Outcome::Producer(ProducerEpoch { id: 43, epoch: 0 }))),
+    );
+    world
+        .transact(0, Operation::Add(last, partitions(1)))
+        .unwrap()
+        .unwrap();
     world.transact(0, end(last, true, true));
     let (marker, reply) = world.write_markers(0);
     assert_eq!((marker.producer, reply), (epoch(32_767), next.clone()));
@@ -212,7 +341,11 @@ fn a_producer_whose_epochs_are_used_up_gets_a_new_id() {
 #[test]
 fn limits_are_refused_and_unused_ids_expire() {
     let mut world = World::default();
-    let too_long = Operation::Init { timeout_ms: TIMEOUT_MS_MAX + 1, current: None, random_id: 1 };
+    let too_long = Operation::Init {
+        timeout_ms: TIMEOUT_MS_MAX + 1,
+        current: None,
+        random_id: 1,
+    };
     assert_eq!(world.transact(0, too_long), Some(Err(InvalidTimeout)));
     world.transact(0, init(None));
     assert_eq!(
@@ -220,7 +353,10 @@ fn limits_are_refused_and_unused_ids_expire() {
         Some(Err(TooLarge))
     );
     assert_eq!(world.state(ID_EXPIRY_MS / 2), State::Empty);
-    assert_eq!(world.transact(ID_EXPIRY_MS, Operation::Describe), Some(Err(UnknownId)));
+    assert_eq!(
+        world.transact(ID_EXPIRY_MS, Operation::Describe),
+        Some(Err(UnknownId))
+    );
     world.fail_over(0);
     assert_eq!(world.transact(0, Operation::Describe), Some(Err(UnknownId)));
 }
@@ -230,24 +366,41 @@ fn offsets_count_from_their_own_commit_marker_on_and_never_after_it() {
     let mut world = World::default();
     world.commit_in(1, 10).unwrap();
     world.fail_over(0);
-    assert_eq!((world.position(), world.groups.pending.of(&group())), (-1, vec![(TOPIC, 0)]));
+    assert_eq!(
+        (world.position(), world.groups.pending.of(&group())),
+        (-1, vec![(TOPIC, 0)])
+    );
     world.end_offsets(1, true);
     world.commit_in(2, 20).unwrap();
     world.log = world.groups.snapshot(0);
     world.fail_over(0);
     world.end_offsets(1, true);
-    assert_eq!((world.position(), world.groups.pending.of(&group()).len()), (10, 1));
+    assert_eq!(
+        (world.position(), world.groups.pending.of(&group()).len()),
+        (10, 1)
+    );
     world.end_offsets(2, false);
     world.fail_over(0);
-    assert_eq!(world.commit_in(2, 30), Err(GroupError::Transaction { cause: InvalidState }));
-    assert_eq!((world.position(), world.groups.pending.of(&group())), (10, vec![]));
+    assert_eq!(
+        world.commit_in(2, 30),
+        Err(GroupError::Transaction {
+            cause: InvalidState
+        })
+    );
+    assert_eq!(
+        (world.position(), world.groups.pending.of(&group())),
+        (10, vec![])
+    );
 }
 
 #[test]
 fn a_later_ordinary_commit_wins_over_a_pending_one() {
     let mut world = World::default();
     world.commit_in(1, 10).unwrap();
-    assert_eq!(world.ask(0, GroupRequest::Delete { group: group() }), Err(GroupError::NotEmpty));
+    assert_eq!(
+        world.ask(0, GroupRequest::Delete { group: group() }),
+        Err(GroupError::NotEmpty)
+    );
     world.commit(0, None, None, 5).unwrap();
     world.end_offsets(1, true);
     assert_eq!(world.position(), 5);
@@ -256,14 +409,35 @@ fn a_later_ordinary_commit_wins_over_a_pending_one() {
 #[test]
 fn a_tenant_cannot_use_up_the_transactional_ids_of_others() {
     use crate::ids::{ClusterId, ControllerEpoch};
-    let mut image = Image::genesis(ClusterId(uuid::Uuid::nil()), ControllerEpoch(1), BTreeMap::new());
-    let tenant = crate::wire::tenants::Tenant { prefix: "a.".to_owned(), ..Default::default() };
+    let mut image = Image::genesis(
+        ClusterId(uuid::Uuid::nil()),
+        ControllerEpoch(1),
+        BTreeMap::new(),
+    );
+    let tenant = crate::wire::tenants::Tenant {
+        prefix: "a.".to_owned(),
+        ..Default::default()
+    };
     Arc::make_mut(&mut image.tenants).insert("a".to_owned(), tenant);
     let mut world = World::default();
     world.step(0, Input::Metadata(Arc::new(image)));
     let mut start = |id: &str| {
-        let request = GroupRequest::Transaction { id: id.try_into().unwrap(), operation: init(None) };
-        outcome(world.step(0, Input::Request { ticket: Ticket(1), request }).unwrap()).err()
+        let request = GroupRequest::Transaction {
+            id: id.try_into().unwrap(),
+            operation: init(None),
+        };
+        outcome(
+            world
+                .step(
+                    0,
+                    Input::Request {
+                        ticket: Ticket(1),
+                        request,
+                    },
+                )
+                .unwrap(),
+        )
+        .err()
     };
     for index in 0..crate::group::transactions::TENANT_IDS_MAX {
         assert_eq!(start(&format!("a.{index}")), None);

@@ -5,8 +5,8 @@ mod control;
 
 use super::*;
 use crate::group::work::{
-    Condition, DeadLetter, DeadLetterOutcome, Found, Peek, Receipt, Settings, SettingsChange, Take, Verdicts,
-    WaitingFor, WorkRequest, Worked,
+    Condition, DeadLetter, DeadLetterOutcome, Found, Peek, Receipt, Settings, SettingsChange, Take,
+    Verdicts, WaitingFor, WorkRequest, Worked,
 };
 use crate::ids::TopicPartition;
 use crate::rules::{Rules, Weakening};
@@ -73,7 +73,8 @@ impl Shop {
     fn restart(&mut self) {
         self.groups = Groups::with(1_000, self.rules);
         for ((key, value), written) in &self.log[self.start..] {
-            self.groups.replay(key, value.as_deref(), self.now - written);
+            self.groups
+                .replay(key, value.as_deref(), self.now - written);
         }
         self.groups.begin(self.now);
     }
@@ -86,21 +87,37 @@ impl Shop {
                     Action::Append { records, snapshot } => {
                         let unknown = !self.calm && self.rng.chance(8);
                         let kept = !unknown || self.rng.chance(50);
-                        let at = (kept && !snapshot.is_empty()).then_some(self.log.len() + records.len());
+                        let at = (kept && !snapshot.is_empty())
+                            .then_some(self.log.len() + records.len());
                         if kept {
                             let now = self.now;
-                            self.log.extend(records.into_iter().chain(snapshot).map(|record| (record, now)));
+                            self.log.extend(
+                                records
+                                    .into_iter()
+                                    .chain(snapshot)
+                                    .map(|record| (record, now)),
+                            );
                         }
-                        let snapshot_at = at.filter(|_| !unknown).map(|at| u64::try_from(at).unwrap());
-                        inputs.push(Input::Settled { sure: !unknown, snapshot_at });
+                        let snapshot_at =
+                            at.filter(|_| !unknown).map(|at| u64::try_from(at).unwrap());
+                        inputs.push(Input::Settled {
+                            sure: !unknown,
+                            snapshot_at,
+                        });
                     }
                     Action::Trim { to } => self.start = usize::try_from(to).unwrap(),
-                    Action::Confirm => inputs.push(Input::Settled { sure: true, snapshot_at: None }),
+                    Action::Confirm => inputs.push(Input::Settled {
+                        sure: true,
+                        snapshot_at: None,
+                    }),
                     Action::Reply { ticket, result } => drop(self.replies.insert(ticket, result)),
                     Action::Peek(peek) => {
                         let found = (self.calm || !self.rng.chance(10)).then(|| self.peek(&peek));
                         // A look that would wait is answered later, with nothing new.
-                        if found.as_ref().is_none_or(|found| peek.wait_ms == 0 || found.next > peek.from) {
+                        if found
+                            .as_ref()
+                            .is_none_or(|found| peek.wait_ms == 0 || found.next > peek.from)
+                        {
                             inputs.push(Input::Peeked { peek, found });
                         } else {
                             self.waiting = Some(peek);
@@ -108,20 +125,34 @@ impl Shop {
                     }
                     Action::WriteDeadLetter(dead_letter) => {
                         let fails = !self.calm && self.rng.chance(30);
-                        let outcome = if fails { DeadLetterOutcome::Later } else { DeadLetterOutcome::Done };
+                        let outcome = if fails {
+                            DeadLetterOutcome::Later
+                        } else {
+                            DeadLetterOutcome::Done
+                        };
                         if !fails {
-                            let DeadLetter { offset, attempts, reason, .. } = &dead_letter;
+                            let DeadLetter {
+                                offset,
+                                attempts,
+                                reason,
+                                ..
+                            } = &dead_letter;
                             self.dead.insert(*offset, (*attempts, reason.clone()));
                             self.end_of(*offset);
                         }
-                        inputs.push(Input::DeadLetterWritten { dead_letter, outcome });
+                        inputs.push(Input::DeadLetterWritten {
+                            dead_letter,
+                            outcome,
+                        });
                     }
                     Action::Expired(_) | Action::WriteMarkers(_) => {
                         panic!("there is no expiry and no transaction")
                     }
                     Action::Reload => {
                         for action in self.groups.end() {
-                            let Action::Reply { ticket, result } = action else { panic!("{action:?}") };
+                            let Action::Reply { ticket, result } = action else {
+                                panic!("{action:?}")
+                            };
                             self.replies.insert(ticket, result);
                         }
                         self.restart();
@@ -135,12 +166,22 @@ impl Shop {
 
     fn peek(&self, peek: &Peek) -> Found {
         // Of several partitions, only the first two have records.
-        let end = if peek.place.partition < 2 { u64::try_from(self.keys.len()).unwrap() } else { 0 };
+        let end = if peek.place.partition < 2 {
+            u64::try_from(self.keys.len()).unwrap()
+        } else {
+            0
+        };
         let from = peek.from;
         let next = (from + if end > 100 { 2_000 } else { 7 }).min(end);
-        let records =
-            (from..next).map(|offset| (offset, self.keys[usize::try_from(offset).unwrap()])).collect();
-        Found { next, more: next < end, records, ..Found::default() }
+        let records = (from..next)
+            .map(|offset| (offset, self.keys[usize::try_from(offset).unwrap()]))
+            .collect();
+        Found {
+            next,
+            more: next < end,
+            records,
+            ..Found::default()
+        }
     }
 
     fn end_of(&mut self, offset: u64) {
@@ -156,12 +197,24 @@ impl Shop {
         }
     }
 
-    fn ask(&mut self, verdicts: Verdicts, take: Option<Take>) -> Option<Result<Worked, GroupError>> {
+    fn ask(
+        &mut self,
+        verdicts: Verdicts,
+        take: Option<Take>,
+    ) -> Option<Result<Worked, GroupError>> {
         self.next += 1;
         let ticket = Ticket(self.next);
-        let request =
-            WorkRequest { group: group(), topic: TOPIC, partitions: self.partitions, verdicts, take };
-        self.step(Input::Request { ticket, request: GroupRequest::Work(request) });
+        let request = WorkRequest {
+            group: group(),
+            topic: TOPIC,
+            partitions: self.partitions,
+            verdicts,
+            take,
+        };
+        self.step(Input::Request {
+            ticket,
+            request: GroupRequest::Work(request),
+        });
         for _ in 0..300 {
             if let Some(answer) = self.replies.remove(&ticket) {
                 return Some(answer.map(|reply| match reply {
@@ -176,17 +229,30 @@ impl Shop {
     }
 
     fn request(&mut self, request: GroupRequest) -> Result<GroupReply, GroupError> {
-        self.step(Input::Request { ticket: Ticket(0), request });
-        self.replies.remove(&Ticket(0)).unwrap_or(Err(GroupError::Unknown))
+        self.step(Input::Request {
+            ticket: Ticket(0),
+            request,
+        });
+        self.replies
+            .remove(&Ticket(0))
+            .unwrap_or(Err(GroupError::Unknown))
     }
 
     fn configure(&mut self, change: SettingsChange) {
-        self.request(GroupRequest::Configure { group: group(), topic: TOPIC, change }).unwrap();
+        self.request(GroupRequest::Configure {
+            group: group(),
+            topic: TOPIC,
+            change,
+        })
+        .unwrap();
     }
 
     /// Takes records, and checks that nobody else has them, or others of their keys.
     fn take(&mut self, most: u32) -> Result<Worked, Broken> {
-        let take = Take { records_max: most, wait_ms: 0 };
+        let take = Take {
+            records_max: most,
+            wait_ms: 0,
+        };
         let worked = match self.ask(Verdicts::default(), Some(take)) {
             Some(Ok(worked)) => worked,
             Some(Err(GroupError::Unavailable)) => return Ok(Worked::default()),
@@ -194,7 +260,10 @@ impl Shop {
         };
         for (receipt, attempt) in &worked.taken {
             if self.finished.contains(&receipt.offset) || self.dead.contains_key(&receipt.offset) {
-                return Err(format!("{} comes again although it has ended", receipt.offset));
+                return Err(format!(
+                    "{} comes again although it has ended",
+                    receipt.offset
+                ));
             }
             self.held.retain(|(held, _)| held.offset != receipt.offset);
             self.held.push((*receipt, *attempt));
@@ -205,7 +274,10 @@ impl Shop {
                     && !self.has_ended(*offset)
             });
             if let Some(earlier) = earlier {
-                return Err(format!("{} of a key was handed out before {earlier} ended", receipt.offset));
+                return Err(format!(
+                    "{} of a key was handed out before {earlier} ended",
+                    receipt.offset
+                ));
             }
         }
         Ok(worked)
@@ -249,9 +321,20 @@ impl Shop {
 
     /// Sets another filter. Every record fits it, but the coordinator has to look anew.
     fn change_filter(&mut self) {
-        let condition = Condition { header: None, equals: None, prefix: Some(self.next.to_string()) };
-        let change = SettingsChange { filter: Some(vec![condition]), ..SettingsChange::default() };
-        drop(self.request(GroupRequest::Configure { group: group(), topic: TOPIC, change }));
+        let condition = Condition {
+            header: None,
+            equals: None,
+            prefix: Some(self.next.to_string()),
+        };
+        let change = SettingsChange {
+            filter: Some(vec![condition]),
+            ..SettingsChange::default()
+        };
+        drop(self.request(GroupRequest::Configure {
+            group: group(),
+            topic: TOPIC,
+            change,
+        }));
     }
 
     fn live(&mut self) -> Result<(), Broken> {
@@ -286,7 +369,12 @@ impl Shop {
                     Err(format!("keys ended in disorder: {:?}", self.ended))
                 };
             }
-            let done: Vec<Receipt> = self.take(10)?.taken.iter().map(|(receipt, _)| *receipt).collect();
+            let done: Vec<Receipt> = self
+                .take(10)?
+                .taken
+                .iter()
+                .map(|(receipt, _)| *receipt)
+                .collect();
             for receipt in &done {
                 self.finished.insert(receipt.offset);
                 self.end_of(receipt.offset);
@@ -294,9 +382,19 @@ impl Shop {
             if done.is_empty() {
                 self.now += 10_000;
             }
-            self.ask(Verdicts { done, ..Verdicts::default() }, None);
+            self.ask(
+                Verdicts {
+                    done,
+                    ..Verdicts::default()
+                },
+                None,
+            );
         }
-        Err(format!("{} of {} records ended", self.finished.len() + self.dead.len(), self.keys.len()))
+        Err(format!(
+            "{} of {} records ended",
+            self.finished.len() + self.dead.len(),
+            self.keys.len()
+        ))
     }
 }
 
@@ -308,7 +406,9 @@ impl Rng {
 
 fn run(seed: u64, weakened: &[Weakening]) -> Result<(), Broken> {
     let mut rng = Rng(seed ^ 0x5eed);
-    let keys = (0..40).map(|_| Some(rng.below(6)).filter(|key| *key > 0)).collect();
+    let keys = (0..40)
+        .map(|_| Some(rng.below(6)).filter(|key| *key > 0))
+        .collect();
     let mut shop = Shop::new(seed, keys, weakened);
     if rng.chance(50) {
         // The group has read in order before.
@@ -331,7 +431,10 @@ fn each_key_finishes_in_order_and_each_record_ends_once() {
 #[test]
 fn the_rules_are_missed() {
     for weakening in [Weakening::KeysTogether, Weakening::AnswerBeforeCommit] {
-        assert!((0..300).any(|seed| run(seed, &[weakening]).is_err()), "nobody misses {weakening:?}");
+        assert!(
+            (0..300).any(|seed| run(seed, &[weakening]).is_err()),
+            "nobody misses {weakening:?}"
+        );
     }
 }
 
@@ -357,7 +460,14 @@ fn a_keys_first_record_dies_and_the_second_comes() {
     let first = receipts(&shop.take(2).unwrap());
     assert_eq!(first.len(), 1, "the second waits for the first");
     assert_eq!(shop.take(1).unwrap().waiting_for, Some(WaitingFor::Keys));
-    shop.ask(Verdicts { dead: first, reason: Some("broken".into()), ..Verdicts::default() }, None);
+    shop.ask(
+        Verdicts {
+            dead: first,
+            reason: Some("broken".into()),
+            ..Verdicts::default()
+        },
+        None,
+    );
     assert_eq!(shop.dead[&0], (1, "broken".to_owned()));
     assert_eq!(shop.take(1).unwrap().taken[0].0.offset, 1);
 }
@@ -377,11 +487,18 @@ fn a_record_that_kills_its_worker_is_dead_after_the_last_try_and_those_taken_wit
             shop.now += shop.settings.ack_wait_ms;
             continue;
         }
-        shop.finished.extend(taken.iter().map(|receipt| receipt.offset));
+        shop.finished
+            .extend(taken.iter().map(|receipt| receipt.offset));
         if taken.is_empty() {
             shop.now += 1_000;
         }
-        shop.ask(Verdicts { done: taken, ..Verdicts::default() }, None);
+        shop.ask(
+            Verdicts {
+                done: taken,
+                ..Verdicts::default()
+            },
+            None,
+        );
     }
     assert_eq!((shop.finished.len(), died), (99, 10));
     assert_eq!(shop.dead.keys().collect::<Vec<_>>(), [&deadly]);
@@ -394,10 +511,19 @@ fn every_other_of_many_acked_records_stays_acked_through_a_restart() {
     let mut left = BTreeSet::new();
     for _ in 0..19 {
         let taken = receipts(&shop.take(1_000).unwrap());
-        let (done, open): (Vec<Receipt>, _) = taken.into_iter().partition(|receipt| receipt.offset % 2 == 1);
+        let (done, open): (Vec<Receipt>, _) = taken
+            .into_iter()
+            .partition(|receipt| receipt.offset % 2 == 1);
         left.extend(open.into_iter().map(|receipt: Receipt| receipt.offset));
-        shop.finished.extend(done.iter().map(|receipt| receipt.offset));
-        shop.ask(Verdicts { done, ..Verdicts::default() }, None);
+        shop.finished
+            .extend(done.iter().map(|receipt| receipt.offset));
+        shop.ask(
+            Verdicts {
+                done,
+                ..Verdicts::default()
+            },
+            None,
+        );
     }
     shop.restart();
     shop.rest();
@@ -417,9 +543,16 @@ fn at_the_limit_of_open_records_workers_are_told_and_silence_frees_them() {
         taken += worked.taken.len();
     }
     assert_eq!(taken, 10_000);
-    assert_eq!(shop.take(1).unwrap().waiting_for, Some(WaitingFor::OpenLimit));
+    assert_eq!(
+        shop.take(1).unwrap().waiting_for,
+        Some(WaitingFor::OpenLimit)
+    );
     shop.rest();
-    assert_eq!(shop.take(100).unwrap().taken.len(), 1, "what fell silent comes alone");
+    assert_eq!(
+        shop.take(100).unwrap().taken.len(),
+        1,
+        "what fell silent comes alone"
+    );
 }
 
 #[test]
@@ -428,11 +561,23 @@ fn a_record_that_is_worked_on_for_long_and_renewed_is_tried_once() {
     let taken = receipts(&shop.take(1).unwrap());
     for _ in 0..18 {
         shop.now += 10_000;
-        let worked = shop.ask(Verdicts { renew: taken.clone(), ..Verdicts::default() }, None);
+        let worked = shop.ask(
+            Verdicts {
+                renew: taken.clone(),
+                ..Verdicts::default()
+            },
+            None,
+        );
         assert_eq!(worked, Some(Ok(Worked::default())));
         assert_eq!(shop.take(1).unwrap().taken, []);
     }
-    let worked = shop.ask(Verdicts { done: taken, ..Verdicts::default() }, None);
+    let worked = shop.ask(
+        Verdicts {
+            done: taken,
+            ..Verdicts::default()
+        },
+        None,
+    );
     assert_eq!(worked, Some(Ok(Worked::default())));
 }
 
@@ -440,7 +585,14 @@ fn a_record_that_is_worked_on_for_long_and_renewed_is_tried_once() {
 fn a_restart_shortens_no_wait_and_lengthens_none() {
     let mut shop = shop(&[None]);
     let retry = receipts(&shop.take(1).unwrap());
-    shop.ask(Verdicts { retry, delay_ms: Some(60_000), ..Verdicts::default() }, None);
+    shop.ask(
+        Verdicts {
+            retry,
+            delay_ms: Some(60_000),
+            ..Verdicts::default()
+        },
+        None,
+    );
     shop.now += 30_000;
     shop.restart();
     let due = shop.now + 29_000;
@@ -457,7 +609,10 @@ fn an_old_receipt_is_refused_and_a_repeated_one_is_not() {
     let old = receipts(&shop.take(1).unwrap());
     shop.rest();
     let new = receipts(&shop.take(1).unwrap());
-    let done = |receipts: &[Receipt]| Verdicts { done: receipts.to_vec(), ..Verdicts::default() };
+    let done = |receipts: &[Receipt]| Verdicts {
+        done: receipts.to_vec(),
+        ..Verdicts::default()
+    };
     assert_eq!(shop.ask(done(&old), None).unwrap().unwrap().refused, old);
     for _ in 0..2 {
         assert_eq!(shop.ask(done(&new), None).unwrap().unwrap().refused, []);
@@ -469,19 +624,37 @@ fn a_group_reads_a_topic_in_one_way_at_a_time() {
     let mut shop = shop(&[None]);
     let taken = receipts(&shop.take(1).unwrap());
     assert_eq!(shop.request(commit(None, None, 0)), Err(GroupError::Works));
-    shop.ask(Verdicts { done: taken, ..Verdicts::default() }, None);
-    assert_eq!(shop.request(commit(None, None, 0)), Ok(GroupReply::Committed { offset: 0 }));
+    shop.ask(
+        Verdicts {
+            done: taken,
+            ..Verdicts::default()
+        },
+        None,
+    );
+    assert_eq!(
+        shop.request(commit(None, None, 0)),
+        Ok(GroupReply::Committed { offset: 0 })
+    );
 }
 
 #[test]
 fn a_group_that_holds_back_more_than_there_is_room_for_goes_on() {
-    let keys: Vec<_> = (0..450_000_u64).map(|offset| Some(offset / 90_000)).collect();
+    let keys: Vec<_> = (0..450_000_u64)
+        .map(|offset| Some(offset / 90_000))
+        .collect();
     let mut shop = shop(&keys);
     for _ in 0..3 {
         let taken = receipts(&shop.take(10).unwrap());
         assert!(!taken.is_empty());
-        shop.finished.extend(taken.iter().map(|receipt| receipt.offset));
-        let worked = shop.ask(Verdicts { done: taken, ..Verdicts::default() }, None);
+        shop.finished
+            .extend(taken.iter().map(|receipt| receipt.offset));
+        let worked = shop.ask(
+            Verdicts {
+                done: taken,
+                ..Verdicts::default()
+            },
+            None,
+        );
         assert_eq!(worked, Some(Ok(Worked::default())));
     }
 }
@@ -490,8 +663,21 @@ fn a_group_that_holds_back_more_than_there_is_room_for_goes_on() {
 fn who_gave_a_record_up_can_not_renew_it() {
     let mut shop = shop(&[None]);
     let taken = receipts(&shop.take(1).unwrap());
-    shop.ask(Verdicts { retry: taken.clone(), delay_ms: Some(60_000), ..Verdicts::default() }, None);
-    shop.ask(Verdicts { renew: taken, ..Verdicts::default() }, None);
+    shop.ask(
+        Verdicts {
+            retry: taken.clone(),
+            delay_ms: Some(60_000),
+            ..Verdicts::default()
+        },
+        None,
+    );
+    shop.ask(
+        Verdicts {
+            renew: taken,
+            ..Verdicts::default()
+        },
+        None,
+    );
     assert_eq!(shop.take(1).unwrap().waiting_for, Some(WaitingFor::Retries));
     shop.now += 60_000;
     assert_eq!(shop.take(1).unwrap().taken[0].1, 2);
@@ -504,7 +690,10 @@ fn who_only_waited_at_an_empty_topic_leaves_nothing_behind() {
     assert!(shop.groups.is_timed());
     // The look that still waits for a record ends.
     let peek = shop.waiting.take().unwrap();
-    shop.step(Input::Peeked { peek, found: Some(Found::default()) });
+    shop.step(Input::Peeked {
+        peek,
+        found: Some(Found::default()),
+    });
     shop.step(Input::Tick);
     assert!(!shop.groups.is_timed());
 }
@@ -513,10 +702,19 @@ fn who_only_waited_at_an_empty_topic_leaves_nothing_behind() {
 fn what_the_log_says_of_a_group_is_not_forgotten_before_it_is_taken_back() {
     let mut shop = shop(&[]);
     assert_eq!(shop.take(1).unwrap().taken, []);
-    let place = TopicPartition { topic: TOPIC, partition: 0 };
+    let place = TopicPartition {
+        topic: TOPIC,
+        partition: 0,
+    };
     // Compaction left nothing of the first records, which are finished with that.
     let peek = shop.waiting.take().unwrap();
-    shop.step(Input::Peeked { peek, found: Some(Found { next: 5, ..Found::default() }) });
+    shop.step(Input::Peeked {
+        peek,
+        found: Some(Found {
+            next: 5,
+            ..Found::default()
+        }),
+    });
     shop.step(Input::Tick);
     shop.request(commit(None, None, 9)).unwrap();
     shop.restart();
@@ -528,7 +726,11 @@ fn a_group_that_was_given_the_usual_settings_is_there_until_it_is_deleted() {
     let mut shop = shop(&[]);
     let is_there = |shop: &mut Shop| {
         shop.step(Input::Tick);
-        shop.request(GroupRequest::Describe { group: group(), details: false }).is_ok()
+        shop.request(GroupRequest::Describe {
+            group: group(),
+            details: false,
+        })
+        .is_ok()
     };
     while shop.start == 0 {
         shop.configure(SettingsChange::default());
@@ -536,7 +738,8 @@ fn a_group_that_was_given_the_usual_settings_is_there_until_it_is_deleted() {
     }
     shop.restart();
     assert!(is_there(&mut shop), "the snapshot has it");
-    shop.request(GroupRequest::Delete { group: group() }).unwrap();
+    shop.request(GroupRequest::Delete { group: group() })
+        .unwrap();
     shop.restart();
     assert!(!is_there(&mut shop));
 }
@@ -545,8 +748,17 @@ fn a_group_that_was_given_the_usual_settings_is_there_until_it_is_deleted() {
 fn a_worker_keeps_the_time_that_it_was_told_when_the_group_gets_less() {
     let mut shop = shop(&[None]);
     let renew = receipts(&shop.take(1).unwrap());
-    shop.configure(SettingsChange { ack_wait_ms: Some(1_000), ..SettingsChange::default() });
-    shop.ask(Verdicts { renew, ..Verdicts::default() }, None);
+    shop.configure(SettingsChange {
+        ack_wait_ms: Some(1_000),
+        ..SettingsChange::default()
+    });
+    shop.ask(
+        Verdicts {
+            renew,
+            ..Verdicts::default()
+        },
+        None,
+    );
     shop.now += 10_000;
     assert_eq!(shop.take(1).unwrap().waiting_for, Some(WaitingFor::Workers));
 }
@@ -554,7 +766,19 @@ fn a_worker_keeps_the_time_that_it_was_told_when_the_group_gets_less() {
 #[test]
 fn the_failure_of_a_last_try_may_be_told_twice() {
     let mut shop = shop(&[None]);
-    shop.configure(SettingsChange { max_attempts: Some(1), ..SettingsChange::default() });
+    shop.configure(SettingsChange {
+        max_attempts: Some(1),
+        ..SettingsChange::default()
+    });
     let retry = receipts(&shop.take(1).unwrap()).repeat(2);
-    assert_eq!(shop.ask(Verdicts { retry, ..Verdicts::default() }, None), Some(Ok(Worked::default())));
+    assert_eq!(
+        shop.ask(
+            Verdicts {
+                retry,
+                ..Verdicts::default()
+            },
+            None
+        ),
+        Some(Ok(Worked::default()))
+    );
 }

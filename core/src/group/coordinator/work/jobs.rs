@@ -23,8 +23,14 @@ impl Groups {
             return Err(GroupError::NotFound);
         }
         Ok(match operation {
-            JobOperation::List { state, after, limit } => self.list_jobs(now, of, state, after, limit),
-            JobOperation::Retry(jobs) => GroupReply::Retried { count: self.retry_jobs(now, of, jobs) },
+            JobOperation::List {
+                state,
+                after,
+                limit,
+            } => self.list_jobs(now, of, state, after, limit),
+            JobOperation::Retry(jobs) => GroupReply::Retried {
+                count: self.retry_jobs(now, of, jobs),
+            },
         })
     }
 
@@ -37,18 +43,30 @@ impl Groups {
         limit: usize,
     ) -> GroupReply {
         let first = after.map_or(0, |job| job.partition);
-        let queues = self.work.topics.get(of).into_iter().flat_map(|topic| topic.queues.range(first..));
+        let queues = self
+            .work
+            .topics
+            .get(of)
+            .into_iter()
+            .flat_map(|topic| topic.queues.range(first..));
         let mut all = queues.flat_map(|(partition, queue)| {
-            let after = after.filter(|job| job.partition == *partition).map(|job| job.offset);
+            let after = after
+                .filter(|job| job.partition == *partition)
+                .map(|job| job.offset);
             queue.jobs(now, *partition, after, state)
         });
         let jobs = all.by_ref().take(limit.min(WORK_JOBS_PAGE_MAX)).collect();
-        GroupReply::Jobs { jobs, more: all.next().is_some() }
+        GroupReply::Jobs {
+            jobs,
+            more: all.next().is_some(),
+        }
     }
 
     /// Returns how many of the jobs were waiting. Waiting workers receive them at the next tick.
     fn retry_jobs(&mut self, now: Mono, of: &Of, selected: Option<Vec<JobId>>) -> u64 {
-        let Some(topic) = self.work.topics.get_mut(of) else { return 0 };
+        let Some(topic) = self.work.topics.get_mut(of) else {
+            return 0;
+        };
         let selected: Option<BTreeSet<JobId>> = selected.map(BTreeSet::from_iter);
         let mut count = 0;
         for (partition, queue) in &mut topic.queues {
@@ -59,7 +77,10 @@ impl Groups {
                 }
                 None => queue.open_offsets(),
             };
-            count += offsets.into_iter().map(|offset| u64::from(queue.retry_now(now, offset))).sum::<u64>();
+            count += offsets
+                .into_iter()
+                .map(|offset| u64::from(queue.retry_now(now, offset)))
+                .sum::<u64>();
             self.work.changed.insert((of.clone(), *partition));
         }
         // With its records written now, the request counts as a change if the append fails.

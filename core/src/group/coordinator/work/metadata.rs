@@ -24,27 +24,43 @@ impl Work {
 
     /// Returns the topics for which a group has named this one as the dead-letter topic.
     pub(super) fn dead_letters_of(&self, (group, id): &Of) -> Vec<TopicName> {
-        let Some(entry) = self.entry(*id) else { return vec![] };
+        let Some(entry) = self.entry(*id) else {
+            return vec![];
+        };
         let settings = self.of_group(group).map(|(_, topic)| &topic.settings);
-        let sources = settings.filter(|settings| settings.dead_letter_topic.as_ref() == Some(&entry.name));
-        sources.filter_map(|settings| settings.topic_name.clone()).collect()
+        let sources =
+            settings.filter(|settings| settings.dead_letter_topic.as_ref() == Some(&entry.name));
+        sources
+            .filter_map(|settings| settings.topic_name.clone())
+            .collect()
     }
 }
 
 /// Returns what a recreated topic inherits, unless that is only the defaults. All its records are new, so `from_end` is not kept.
 fn inheritance(settings: &Settings) -> Option<Settings> {
-    let defaults = Settings { topic_name: Some(settings.topic_name.clone()?), ..Settings::default() };
-    Some(Settings { from_end: false, ..settings.clone() }).filter(|settings| *settings != defaults)
+    let defaults = Settings {
+        topic_name: Some(settings.topic_name.clone()?),
+        ..Settings::default()
+    };
+    Some(Settings {
+        from_end: false,
+        ..settings.clone()
+    })
+    .filter(|settings| *settings != defaults)
 }
 
 impl Groups {
     /// Gives each partition a queue. The request or the metadata may be the first to know of a new one.
     pub(super) fn add_queues(&mut self, of: &Of, partitions: u32) {
-        let known = self.work.entry(of.1).and_then(|entry| u32::try_from(entry.partitions.len()).ok());
+        let known = self
+            .work
+            .entry(of.1)
+            .and_then(|entry| u32::try_from(entry.partitions.len()).ok());
         let reader = Reader::Group(of.0.clone());
         let topic = self.work.topics.entry(of.clone()).or_default();
         for no in 0..partitions.max(known.unwrap_or_default()) {
-            let behind = || Queue::behind(self.positions.find(&reader, of.1, no).map(|at| at.offset));
+            let behind =
+                || Queue::behind(self.positions.find(&reader, of.1, no).map(|at| at.offset));
             topic.queues.entry(no).or_insert_with(behind);
         }
     }
@@ -57,7 +73,10 @@ impl Groups {
             if let Some(entry) = image.topics.get(&of.1) {
                 let has_takers = !topic.takers.is_empty();
                 if topic.configured && topic.settings.topic_name.is_none() {
-                    let named = Settings { topic_name: Some(entry.name.clone()), ..topic.settings.clone() };
+                    let named = Settings {
+                        topic_name: Some(entry.name.clone()),
+                        ..topic.settings.clone()
+                    };
                     self.store_settings(&of, named);
                 }
                 if has_takers {
@@ -65,13 +84,21 @@ impl Groups {
                 }
             } else if let Some(settings) = inheritance(&topic.settings) {
                 // The name came from an earlier image, so the topic is deleted, and not merely unknown yet.
-                let Some((id, _)) = settings.topic_name.as_ref().and_then(|name| image.topic_by_name(name))
+                let Some((id, _)) = settings
+                    .topic_name
+                    .as_ref()
+                    .and_then(|name| image.topic_by_name(name))
                 else {
                     orphans.push((image.tombstones.get(&of.1).copied(), of));
                     continue;
                 };
                 let heir = (of.0.clone(), id);
-                if !self.work.topics.get(&heir).is_some_and(|topic| topic.configured) {
+                if !self
+                    .work
+                    .topics
+                    .get(&heir)
+                    .is_some_and(|topic| topic.configured)
+                {
                     self.store_settings(&heir, settings);
                 }
                 dropped.insert(of);
@@ -86,14 +113,26 @@ impl Groups {
     }
 
     fn store_settings(&mut self, of: &Of, settings: Settings) {
-        self.next.records.push(records::of_settings((&of.0, of.1), Some(&settings)));
-        self.work.topics.entry(of.clone()).or_default().configure(settings);
+        self.next
+            .records
+            .push(records::of_settings((&of.0, of.1), Some(&settings)));
+        self.work
+            .topics
+            .entry(of.clone())
+            .or_default()
+            .configure(settings);
     }
 
     /// Forgets the work on deleted topics, except for settings that a recreated topic would inherit.
     pub(in crate::group::coordinator) fn drop_work(&mut self, deleted: &BTreeSet<TopicId>) {
-        self.next.records.extend(self.work.forget(|_, topic, _| deleted.contains(&topic)));
-        let topics = self.work.topics.iter().filter(|((_, id), _)| deleted.contains(id));
+        self.next
+            .records
+            .extend(self.work.forget(|_, topic, _| deleted.contains(&topic)));
+        let topics = self
+            .work
+            .topics
+            .iter()
+            .filter(|((_, id), _)| deleted.contains(id));
         let dropped = topics.filter(|(_, topic)| inheritance(&topic.settings).is_none());
         let dropped: BTreeSet<Of> = dropped.map(|(of, _)| of.clone()).collect();
         self.forget_work(|group, topic| dropped.contains(&(group.clone(), topic)));

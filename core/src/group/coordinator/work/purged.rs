@@ -15,7 +15,9 @@ impl Groups {
     ) -> GroupReply {
         for (of, topic) in self.work.topics.iter_mut().filter(|(of, _)| of.1 == id) {
             for &(partition, start) in log_starts {
-                let Some(queue) = topic.queues.get_mut(&partition) else { continue };
+                let Some(queue) = topic.queues.get_mut(&partition) else {
+                    continue;
+                };
                 if i64::try_from(start).is_ok_and(|start| start - 1 > queue.committed()) {
                     queue.lose_before(start);
                     self.work.changed.insert((of.clone(), partition));

@@ -12,29 +12,40 @@ use crate::ids::{GroupId, TopicId};
 impl Groups {
     /// Returns the progress of every reader, in the topics that have a name.
     pub fn export(&self, now: Mono, name_of: impl Fn(TopicId) -> Option<String>) -> Vec<Progress> {
-        let exported = self.positions.iter().filter_map(|(Position(reader, topic, partition), finished)| {
-            let (partition, committed) = (*partition, finished.offset);
-            let mut progress =
-                Progress { topic: name_of(*topic)?, partition, committed, ..Progress::default() };
-            // Leader epochs start again in a restored cluster.
-            progress.metadata.clone_from(&finished.annotation.metadata);
-            match reader {
-                Reader::Group(group) => {
-                    if let Some(queue) = self.queue(group, *topic, partition) {
-                        queue.export(now, &mut progress);
+        let exported =
+            self.positions
+                .iter()
+                .filter_map(|(Position(reader, topic, partition), finished)| {
+                    let (partition, committed) = (*partition, finished.offset);
+                    let mut progress = Progress {
+                        topic: name_of(*topic)?,
+                        partition,
+                        committed,
+                        ..Progress::default()
+                    };
+                    // Leader epochs start again in a restored cluster.
+                    progress.metadata.clone_from(&finished.annotation.metadata);
+                    match reader {
+                        Reader::Group(group) => {
+                            if let Some(queue) = self.queue(group, *topic, partition) {
+                                queue.export(now, &mut progress);
+                            }
+                            progress.group_id = Some(group.clone());
+                        }
+                        Reader::Consumer(consumer) => progress.consumer_id = Some(consumer.clone()),
+                        Reader::Anonymous => {}
                     }
-                    progress.group_id = Some(group.clone());
-                }
-                Reader::Consumer(consumer) => progress.consumer_id = Some(consumer.clone()),
-                Reader::Anonymous => {}
-            }
-            Some(progress)
-        });
+                    Some(progress)
+                });
         exported.chain(self.redrives.export(&name_of)).collect()
     }
 
     fn queue(&self, group: &GroupId, topic: TopicId, partition: u32) -> Option<&Queue> {
-        self.work.topics.get(&(group.clone(), topic))?.queues.get(&partition)
+        self.work
+            .topics
+            .get(&(group.clone(), topic))?
+            .queues
+            .get(&partition)
     }
 
     /// Moves a reader forward to where a backup has it, never back: importing twice changes nothing.
@@ -48,7 +59,10 @@ impl Groups {
             return Ok(self.import_redriven(group, (topic, saved.partition), redriven));
         }
         let (reader, partition) = (saved.reader(), saved.partition);
-        let committed = self.positions.find(&reader, topic, partition).map(|finished| finished.offset);
+        let committed = self
+            .positions
+            .find(&reader, topic, partition)
+            .map(|finished| finished.offset);
         let advances = committed.is_none_or(|committed| committed < saved.committed);
         if let Reader::Group(group) = &reader {
             let has_jobs = !saved.acknowledged.is_empty() || !saved.retries.is_empty();
@@ -65,7 +79,10 @@ impl Groups {
             if adds_jobs {
                 let of = (group.clone(), topic);
                 let queues = &mut self.work.topics.entry(of.clone()).or_default().queues;
-                queues.entry(partition).or_insert_with(|| Queue::behind(committed)).import(now, saved);
+                queues
+                    .entry(partition)
+                    .or_insert_with(|| Queue::behind(committed))
+                    .import(now, saved);
                 self.work.changed.insert((of, partition));
                 // A queue's record includes its committed offset.
                 self.note_queues(now);
@@ -74,9 +91,19 @@ impl Groups {
         }
         if advances {
             let by = saved.consumer_id.clone();
-            let annotation = Annotation { metadata: saved.metadata.clone(), leader_epoch: None };
-            let finished = Finished { by, annotation, ..Finished::at(saved.committed) };
-            self.next.records.push(self.positions.set(Position(reader, topic, partition), finished));
+            let annotation = Annotation {
+                metadata: saved.metadata.clone(),
+                leader_epoch: None,
+            };
+            let finished = Finished {
+                by,
+                annotation,
+                ..Finished::at(saved.committed)
+            };
+            self.next.records.push(
+                self.positions
+                    .set(Position(reader, topic, partition), finished),
+            );
         }
         Ok(GroupReply::Done)
     }
@@ -113,19 +140,34 @@ mod tests {
     /// Imports each in turn, and returns what a coordinator that replays the log exports, and the log's length.
     fn imported(all: &[Progress]) -> (Vec<Progress>, usize) {
         let (mut groups, mut replayed) = (Groups::new(), Groups::new());
-        all.iter().for_each(|saved| drop(groups.import(0, TOPIC, saved).unwrap()));
-        groups.next.records.iter().for_each(|(key, value)| replayed.replay(key, value.as_deref(), 0));
-        (replayed.export(0, |_| Some("t".to_owned())), groups.next.records.len())
+        all.iter()
+            .for_each(|saved| drop(groups.import(0, TOPIC, saved).unwrap()));
+        groups
+            .next
+            .records
+            .iter()
+            .for_each(|(key, value)| replayed.replay(key, value.as_deref(), 0));
+        (
+            replayed.export(0, |_| Some("t".to_owned())),
+            groups.next.records.len(),
+        )
     }
 
     #[test]
     fn imported_progress_is_logged_once_and_exported_as_it_was() {
         let consumer = Some(ConsumerId::try_from("c").unwrap());
-        let single = Progress { group_id: None, consumer_id: consumer, ..queue(7, &[], &[]) };
+        let single = Progress {
+            group_id: None,
+            consumer_id: consumer,
+            ..queue(7, &[], &[])
+        };
         for saved in [
             queue(4, &[(6, 9), (10, 100)], &[5, 9]),
             queue(-1, &[], &[0]),
-            Progress { metadata: "m".to_owned(), ..queue(-1, &[], &[]) },
+            Progress {
+                metadata: "m".to_owned(),
+                ..queue(-1, &[], &[])
+            },
             single,
         ] {
             assert_eq!(imported(&[saved.clone(), saved.clone()]), (vec![saved], 1));
@@ -134,8 +176,15 @@ mod tests {
 
     #[test]
     fn an_import_never_takes_progress_back() {
-        assert_eq!(imported(&[queue(50, &[], &[]), queue(4, &[(6, 9)], &[5])]).0, [queue(50, &[], &[])]);
-        let merged = imported(&[queue(0, &[(2, 3), (20, 30)], &[1, 7]), queue(4, &[(6, 7)], &[5])]).0;
+        assert_eq!(
+            imported(&[queue(50, &[], &[]), queue(4, &[(6, 9)], &[5])]).0,
+            [queue(50, &[], &[])]
+        );
+        let merged = imported(&[
+            queue(0, &[(2, 3), (20, 30)], &[1, 7]),
+            queue(4, &[(6, 7)], &[5]),
+        ])
+        .0;
         assert_eq!(merged, [queue(4, &[(6, 7), (20, 30)], &[7])]);
     }
 }

@@ -73,7 +73,9 @@ impl Topic {
             Some(capacity) => {
                 let taken = self.take_in_turn(now, most.min(capacity), state, deliveries);
                 // Partitions compete for the limit. One that follows empty partitions must not also get their turns.
-                self.turn = taken.last().map_or(self.turn, |(receipt, _)| receipt.partition);
+                self.turn = taken
+                    .last()
+                    .map_or(self.turn, |(receipt, _)| receipt.partition);
                 taken
             }
         }
@@ -87,25 +89,50 @@ impl Topic {
         (grown, full): (bool, bool),
         deliveries: &mut u64,
     ) -> Vec<(Receipt, u32)> {
-        let horizons = self.queues.values().map(|queue| queue.horizon_ms(grown, full));
-        let horizon_ms = horizons.min().filter(|_| self.queues.len() > 1).unwrap_or(Some(u64::MAX));
-        let mut terms = Terms { now, ack_wait_ms: self.settings.ack_wait_ms, deliveries, horizon_ms };
+        let horizons = self
+            .queues
+            .values()
+            .map(|queue| queue.horizon_ms(grown, full));
+        let horizon_ms = horizons
+            .min()
+            .filter(|_| self.queues.len() > 1)
+            .unwrap_or(Some(u64::MAX));
+        let mut terms = Terms {
+            now,
+            ack_wait_ms: self.settings.ack_wait_ms,
+            deliveries,
+            horizon_ms,
+        };
         let mut taken = Vec::new();
         self.turn = self.turn.wrapping_add(1);
         let from = self.turn % u32::try_from(self.queues.len().max(1)).unwrap_or(u32::MAX);
         let (behind, first) = (self.queues.range(from..), self.queues.range(..from));
         let order: Vec<u32> = behind.chain(first).map(|(no, _)| *no).collect();
         for partition in order {
-            let Some(queue) = self.queues.get_mut(&partition) else { continue };
+            let Some(queue) = self.queues.get_mut(&partition) else {
+                continue;
+            };
             let receipt = |one: Handed| {
-                (Receipt { partition, offset: one.offset, delivery: one.delivery }, one.attempt)
+                (
+                    Receipt {
+                        partition,
+                        offset: one.offset,
+                        delivery: one.delivery,
+                    },
+                    one.attempt,
+                )
             };
             if taken.is_empty()
                 && let Some(one) = queue.take_alone(&mut terms)
             {
                 return vec![receipt(one)];
             }
-            taken.extend(queue.take(most - taken.len(), &mut terms).into_iter().map(receipt));
+            taken.extend(
+                queue
+                    .take(most - taken.len(), &mut terms)
+                    .into_iter()
+                    .map(receipt),
+            );
             if taken.len() >= most {
                 break;
             }
@@ -138,7 +165,10 @@ impl Topic {
         if self.takers.iter().all(|taker| now < taker.until) {
             return;
         }
-        let unsure = self.queues.values().any(|queue| queue.is_peeking && !queue.at_end);
+        let unsure = self
+            .queues
+            .values()
+            .any(|queue| queue.is_peeking && !queue.at_end);
         let grace = if unsure { FIRST_PEEK_MS } else { 0 };
         let (waiting_for, ack_wait_ms) = (Some(self.waiting_for()), self.settings.ack_wait_ms);
         let paused = self.settings.paused;
@@ -148,7 +178,13 @@ impl Topic {
                 let refused = std::mem::take(&mut taker.refused);
                 served.push((
                     taker.ticket,
-                    Worked { taken: vec![], refused, waiting_for, ack_wait_ms, paused },
+                    Worked {
+                        taken: vec![],
+                        refused,
+                        waiting_for,
+                        ack_wait_ms,
+                        paused,
+                    },
                 ));
             }
             stays
@@ -167,7 +203,10 @@ impl Topic {
             };
             queue.is_peeking = true;
             peeks.push(Peek {
-                place: TopicPartition { topic: *id, partition: *partition },
+                place: TopicPartition {
+                    topic: *id,
+                    partition: *partition,
+                },
                 from,
                 wait_ms: if queue.at_end { WORK_WAIT_MS_MAX } else { 0 },
                 group: group.clone(),
@@ -185,7 +224,10 @@ impl Topic {
         let queues = self.queues.iter_mut().filter(|_| !self.takers.is_empty());
         let peeks = queues.filter_map(|(partition, queue)| {
             Some(Peek {
-                place: TopicPartition { topic: *id, partition: *partition },
+                place: TopicPartition {
+                    topic: *id,
+                    partition: *partition,
+                },
                 from: queue.next_probe(now)?,
                 wait_ms: 0,
                 group: group.clone(),
@@ -201,7 +243,9 @@ impl Topic {
     /// Changes the settings, also for records that were found and not yet handed out.
     pub(super) fn configure(&mut self, new: Settings) {
         let old = &self.settings;
-        if (&new.filter, new.ordered, new.dead_letters) != (&old.filter, old.ordered, old.dead_letters) {
+        if (&new.filter, new.ordered, new.dead_letters)
+            != (&old.filter, old.ordered, old.dead_letters)
+        {
             self.scan = 0;
         }
         self.settings = new;
@@ -212,7 +256,10 @@ impl Topic {
     pub(super) fn is_forgotten(&self) -> bool {
         self.takers.is_empty()
             && !self.configured
-            && self.queues.values().all(|queue| !queue.is_logged() && !queue.is_peeking)
+            && self
+                .queues
+                .values()
+                .all(|queue| !queue.is_logged() && !queue.is_peeking)
     }
 
     pub(super) fn is_in_use(&self) -> bool {

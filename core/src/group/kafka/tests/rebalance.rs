@@ -11,7 +11,10 @@ fn join(member: &ConsumerId, is_new: bool, protocols: &[&str]) -> Join {
         profile: profile(member.clone(), protocols[0]),
         is_new,
         kind: "connect".to_owned(),
-        protocols: protocols.iter().map(|name| ((*name).to_owned(), input.clone())).collect(),
+        protocols: protocols
+            .iter()
+            .map(|name| ((*name).to_owned(), input.clone()))
+            .collect(),
         session_ms: SESSION_MS,
         rebalance_ms: REBALANCE_MS,
     }
@@ -19,8 +22,15 @@ fn join(member: &ConsumerId, is_new: bool, protocols: &[&str]) -> Join {
 
 /// Gives each member a share that names it and the generation.
 fn shares(generation: &Generation) -> Vec<(ConsumerId, Share)> {
-    let share = |id| Share { bytes: share(id, generation.number), partitions: [(topic(1), 0)].into() };
-    generation.members.iter().map(|(id, _)| (id.clone(), share(id))).collect()
+    let share = |id| Share {
+        bytes: share(id, generation.number),
+        partitions: [(topic(1), 0)].into(),
+    };
+    generation
+        .members
+        .iter()
+        .map(|(id, _)| (id.clone(), share(id)))
+        .collect()
 }
 
 fn share(member: &ConsumerId, generation: i32) -> Opaque {
@@ -28,7 +38,11 @@ fn share(member: &ConsumerId, generation: i32) -> Opaque {
 }
 
 impl World {
-    fn join(&mut self, member: &ConsumerId, is_new: bool) -> Result<Option<Generation>, GroupError> {
+    fn join(
+        &mut self,
+        member: &ConsumerId,
+        is_new: bool,
+    ) -> Result<Option<Generation>, GroupError> {
         self.joined(Operation::Join(join(member, is_new, &["p"])))
     }
 
@@ -39,11 +53,21 @@ impl World {
         })
     }
 
-    fn sync(&mut self, member: &ConsumerId, generation: &Generation) -> Result<Option<Opaque>, GroupError> {
-        Ok(match self.send(Operation::Sync(member.clone(), generation.number, shares(generation)))? {
-            Outcome::Synced(_, _, share) => Some(share),
-            _ => None,
-        })
+    fn sync(
+        &mut self,
+        member: &ConsumerId,
+        generation: &Generation,
+    ) -> Result<Option<Opaque>, GroupError> {
+        Ok(
+            match self.send(Operation::Sync(
+                member.clone(),
+                generation.number,
+                shares(generation),
+            ))? {
+                Outcome::Synced(_, _, share) => Some(share),
+                _ => None,
+            },
+        )
     }
 
     /// Returns a stable group of two, whose leader is the first, and its generation.
@@ -58,7 +82,8 @@ impl World {
     }
 
     fn heartbeat(&mut self, member: &ConsumerId, generation: i32) -> Result<(), GroupError> {
-        self.send(Operation::Heartbeat(member.clone(), generation)).map(drop)
+        self.send(Operation::Heartbeat(member.clone(), generation))
+            .map(drop)
     }
 }
 
@@ -66,25 +91,54 @@ impl World {
 fn the_leader_gets_every_input_and_each_member_its_share_and_commits_are_fenced() {
     let (a, b, at) = (id("a"), id("b"), (topic(1), 0));
     let (mut world, old) = World::of_two(&a, &b);
-    assert_eq!(world.join(&a, false), Ok(None), "the leader's join starts a rebalance");
+    assert_eq!(
+        world.join(&a, false),
+        Ok(None),
+        "the leader's join starts a rebalance"
+    );
     assert_eq!(world.heartbeat(&b, old), Err(GroupError::Rebalancing));
-    assert_eq!(world.commit(Some(&b), old, at), Ok(()), "members commit before they join again");
+    assert_eq!(
+        world.commit(Some(&b), old, at),
+        Ok(()),
+        "members commit before they join again"
+    );
     let follower = world.join(&b, false).unwrap().unwrap();
-    let leader = world.joined(Operation::AwaitJoin(a.clone())).unwrap().unwrap();
-    assert_eq!(leader.members, [(a.clone(), Opaque("a".into())), (b.clone(), Opaque("b".into()))]);
-    assert_eq!((follower.number, &follower.leader, follower.members.len()), (old + 1, &a, 0));
+    let leader = world
+        .joined(Operation::AwaitJoin(a.clone()))
+        .unwrap()
+        .unwrap();
+    assert_eq!(
+        leader.members,
+        [
+            (a.clone(), Opaque("a".into())),
+            (b.clone(), Opaque("b".into()))
+        ]
+    );
+    assert_eq!(
+        (follower.number, &follower.leader, follower.members.len()),
+        (old + 1, &a, 0)
+    );
     assert_eq!(world.sync(&b, &follower), Ok(None));
-    assert_eq!(world.commit(Some(&b), old + 1, at), Err(GroupError::Rebalancing));
+    assert_eq!(
+        world.commit(Some(&b), old + 1, at),
+        Err(GroupError::Rebalancing)
+    );
     assert_eq!(world.sync(&a, &leader), Ok(Some(share(&a, old + 1))));
     world.fail_over();
     assert_eq!(world.sync(&b, &follower), Ok(Some(share(&b, old + 1))));
-    assert_eq!(world.join(&b, false).unwrap().unwrap().number, old + 1, "a repeated join changes nothing");
+    assert_eq!(
+        world.join(&b, false).unwrap().unwrap().number,
+        old + 1,
+        "a repeated join changes nothing"
+    );
     assert_eq!(world.commit(Some(&b), old, at), Err(GroupError::Fenced));
     assert_eq!(world.commit(None, -1, at), Err(GroupError::UnknownMember));
     assert_eq!(world.commit(Some(&b), old + 1, at), Ok(()));
     assert!(
-        world.groups.places()[&group()]
-            .contains_key(&crate::ids::TopicPartition { topic: at.0, partition: 0 })
+        world.groups.places()[&group()].contains_key(&crate::ids::TopicPartition {
+            topic: at.0,
+            partition: 0
+        })
     );
 }
 
@@ -93,9 +147,15 @@ fn a_slow_member_gets_its_share_although_the_leader_has_joined_again() {
     let (a, b) = (id("a"), id("b"));
     let (mut world, generation) = World::of_two(&a, &b);
     assert_eq!(world.join(&a, false), Ok(None));
-    let joined = world.joined(Operation::AwaitJoin(b.clone())).unwrap().unwrap();
+    let joined = world
+        .joined(Operation::AwaitJoin(b.clone()))
+        .unwrap()
+        .unwrap();
     assert_eq!(world.sync(&b, &joined), Ok(Some(share(&b, generation))));
-    assert_eq!(world.heartbeat(&b, generation), Err(GroupError::Rebalancing));
+    assert_eq!(
+        world.heartbeat(&b, generation),
+        Err(GroupError::Rebalancing)
+    );
 }
 
 #[test]
@@ -105,7 +165,10 @@ fn a_rebalance_does_not_wait_longer_than_its_timeout_for_a_join_or_for_the_assig
     assert_eq!(world.join(&a, false), Ok(None));
     let wait = |world: &mut World| world.joined(Operation::AwaitJoin(a.clone()));
     world.now += SESSION_MS - 1;
-    assert_eq!((world.heartbeat(&b, old), wait(&mut world)), (Err(GroupError::Rebalancing), Ok(None)));
+    assert_eq!(
+        (world.heartbeat(&b, old), wait(&mut world)),
+        (Err(GroupError::Rebalancing), Ok(None))
+    );
     world.now = REBALANCE_MS;
     assert_eq!(wait(&mut world).unwrap().unwrap().members.len(), 1);
     assert_eq!(world.join(&b, false), Err(GroupError::UnknownMember));
@@ -124,12 +187,21 @@ fn after_a_change_of_coordinator_commits_renew_a_session_only_after_a_heartbeat(
     assert_eq!(world.heartbeat(&active, generation), Ok(()));
 
     world.now += SESSION_MS - 1;
-    assert_eq!(world.commit(Some(&abandoned), generation, partition), Ok(()));
+    assert_eq!(
+        world.commit(Some(&abandoned), generation, partition),
+        Ok(())
+    );
     assert_eq!(world.commit(Some(&active), generation, partition), Ok(()));
     world.now += 1;
 
-    assert_eq!(world.heartbeat(&abandoned, generation), Err(GroupError::UnknownMember));
-    assert_eq!(world.heartbeat(&active, generation), Err(GroupError::Rebalancing));
+    assert_eq!(
+        world.heartbeat(&abandoned, generation),
+        Err(GroupError::UnknownMember)
+    );
+    assert_eq!(
+        world.heartbeat(&active, generation),
+        Err(GroupError::Rebalancing)
+    );
 }
 
 #[test]
@@ -141,29 +213,69 @@ fn a_static_member_is_replaced_without_a_rebalance_and_its_old_process_is_fenced
     assert_eq!((joined.number, joined.is_assigned), (generation, true));
     assert_eq!(world.sync(&new, &joined), Ok(Some(share(&old, generation))));
     assert_eq!(world.heartbeat(&other, generation), Ok(()));
-    assert_eq!(world.heartbeat(&old, generation), Err(GroupError::TakenOver));
+    assert_eq!(
+        world.heartbeat(&old, generation),
+        Err(GroupError::TakenOver)
+    );
     assert_eq!(world.join(&old, false), Err(GroupError::TakenOver));
-    assert_eq!(world.commit(Some(&old), generation, (topic(1), 0)), Err(GroupError::TakenOver));
-    assert_eq!(world.send(Operation::Leave(old)), Err(GroupError::TakenOver));
+    assert_eq!(
+        world.commit(Some(&old), generation, (topic(1), 0)),
+        Err(GroupError::TakenOver)
+    );
+    assert_eq!(
+        world.send(Operation::Leave(old)),
+        Err(GroupError::TakenOver)
+    );
     assert_eq!(world.send(Operation::Leave(id("pod"))), Ok(Outcome::Done));
-    assert_eq!(world.heartbeat(&other, generation), Err(GroupError::Rebalancing));
+    assert_eq!(
+        world.heartbeat(&other, generation),
+        Err(GroupError::Rebalancing)
+    );
 }
 
 #[test]
 fn members_need_a_common_assignor_and_exclude_other_consumers() {
     let (mut world, a, b) = (World::new(), id("a"), id("b"));
     let first = join(&a, true, &["new", "old"]);
-    assert_eq!(world.joined(Operation::Join(first.clone())).unwrap().unwrap().protocol, "new");
+    assert_eq!(
+        world
+            .joined(Operation::Join(first.clone()))
+            .unwrap()
+            .unwrap()
+            .protocol,
+        "new"
+    );
     let huge = vec![("old".to_owned(), Opaque(vec![0; 1 << 20].into()))];
     for (refused, error) in [
         (join(&b, true, &["third"]), GroupError::InconsistentProtocol),
-        (Join { kind: CONSUMER.to_owned(), ..join(&b, true, &["old"]) }, GroupError::InconsistentProtocol),
-        (Join { protocols: huge, ..join(&b, true, &["old"]) }, GroupError::Full),
+        (
+            Join {
+                kind: CONSUMER.to_owned(),
+                ..join(&b, true, &["old"])
+            },
+            GroupError::InconsistentProtocol,
+        ),
+        (
+            Join {
+                protocols: huge,
+                ..join(&b, true, &["old"])
+            },
+            GroupError::Full,
+        ),
     ] {
         assert_eq!(world.send(Operation::Join(refused)), Err(error));
     }
-    world.send(Operation::Join(join(&b, true, &["old"]))).unwrap();
-    assert_eq!(world.joined(Operation::Join(first)).unwrap().unwrap().protocol, "old");
+    world
+        .send(Operation::Join(join(&b, true, &["old"])))
+        .unwrap();
+    assert_eq!(
+        world
+            .joined(Operation::Join(first))
+            .unwrap()
+            .unwrap()
+            .protocol,
+        "old"
+    );
     let http = GroupRequest::Join {
         reader: Reader::Group(group()),
         consumer: Some(id("http")),
@@ -177,8 +289,14 @@ fn members_need_a_common_assignor_and_exclude_other_consumers() {
         profile: None,
     };
     assert_eq!(world.ask(http.clone()), Err(GroupError::ClientAssigned));
-    assert_eq!(world.ask(GroupRequest::Delete { group: group() }), Err(GroupError::NotEmpty));
-    let reset = GroupRequest::Reset { group: group(), positions: vec![(topic(2), 0, 1)] };
+    assert_eq!(
+        world.ask(GroupRequest::Delete { group: group() }),
+        Err(GroupError::NotEmpty)
+    );
+    let reset = GroupRequest::Reset {
+        group: group(),
+        positions: vec![(topic(2), 0, 1)],
+    };
     assert_eq!(world.ask(reset), Err(GroupError::NotEmpty));
     world.now += SESSION_MS;
     assert!(world.ask(http).is_ok());
@@ -199,15 +317,23 @@ enum Client {
 /// Sends a client's next request. Checks that a share is the one that the leader wrote for it in its generation.
 fn act(world: &mut World, client: &mut Client, serial: usize) {
     let joined = |id: ConsumerId, result: Result<Option<Generation>, GroupError>| {
-        result.map(|it| it.map_or(Client::Waiting(id.clone()), |it| Client::Syncing(id.clone(), it)))
+        result.map(|it| {
+            it.map_or(Client::Waiting(id.clone()), |it| {
+                Client::Syncing(id.clone(), it)
+            })
+        })
     };
     let (id, result) = match client.clone() {
         Client::New => (id(&format!("m{serial}")), None),
         Client::Joining(id) => (id.clone(), Some(joined(id.clone(), world.join(&id, false)))),
-        Client::Waiting(id) => (id.clone(), Some(joined(id.clone(), world.joined(Operation::AwaitJoin(id))))),
-        Client::Working(id, number) => {
-            (id.clone(), Some(world.heartbeat(&id, number).map(|()| client.clone())))
-        }
+        Client::Waiting(id) => (
+            id.clone(),
+            Some(joined(id.clone(), world.joined(Operation::AwaitJoin(id)))),
+        ),
+        Client::Working(id, number) => (
+            id.clone(),
+            Some(world.heartbeat(&id, number).map(|()| client.clone())),
+        ),
         Client::Syncing(id, generation) => {
             let synced = world.sync(&id, &generation).map(|given| match given {
                 None => client.clone(),

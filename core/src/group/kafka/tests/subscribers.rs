@@ -20,16 +20,26 @@ impl Client {
             epoch: 0,
             rebalance_ms: Some(REBALANCE_MS),
             subscription: Subscription::default(),
-            topics: topics.iter().map(|(number, count)| (topic(*number), *count)).collect(),
+            topics: topics
+                .iter()
+                .map(|(number, count)| (topic(*number), *count))
+                .collect(),
             owned: Some(Partitions::new()),
         };
-        Self { heartbeat, assigned: Partitions::new(), reads: Partitions::new() }
+        Self {
+            heartbeat,
+            assigned: Partitions::new(),
+            reads: Partitions::new(),
+        }
     }
 
     fn beat(&mut self, world: &mut World) -> Result<(), GroupError> {
         let outcome = world.send(Operation::ConsumerHeartbeat(self.heartbeat.clone()));
         self.heartbeat.owned = outcome.is_err().then(|| self.reads.clone());
-        if let Outcome::Assigned { epoch, partitions, .. } = outcome? {
+        if let Outcome::Assigned {
+            epoch, partitions, ..
+        } = outcome?
+        {
             (self.heartbeat.epoch, self.assigned) = (epoch, partitions.unwrap_or_default());
         }
         Ok(())
@@ -76,14 +86,23 @@ fn a_member_that_keeps_a_revoked_partition_is_removed_after_its_rebalance_timeou
         a.beat(&mut world).unwrap();
         assert!(b.assigned.is_empty());
         assert_eq!(
-            (a.commit(&mut world, (topic(1), 0)), a.commit(&mut world, (topic(1), 1))),
+            (
+                a.commit(&mut world, (topic(1), 0)),
+                a.commit(&mut world, (topic(1), 1))
+            ),
             (Ok(()), Ok(()))
         );
-        assert_eq!(b.commit(&mut world, (topic(1), 1)), Err(GroupError::StaleEpoch));
+        assert_eq!(
+            b.commit(&mut world, (topic(1), 1)),
+            Err(GroupError::StaleEpoch)
+        );
         world.now += REBALANCE_MS / 4;
     }
     assert_eq!(a.beat(&mut world), Err(GroupError::UnknownMember));
-    assert_eq!(a.commit(&mut world, (topic(1), 0)), Err(GroupError::UnknownMember));
+    assert_eq!(
+        a.commit(&mut world, (topic(1), 0)),
+        Err(GroupError::UnknownMember)
+    );
     assert_eq!(settle(&mut world, &mut [b]), [2]);
 }
 
@@ -115,7 +134,10 @@ fn a_member_without_topics_keeps_its_subscription_until_its_session_ends() {
     client.beat(&mut world).unwrap();
     world.fail_over();
     let stored = world.send(Operation::Subscription(id("a")));
-    assert_eq!(stored, Ok(Outcome::Subscription(client.heartbeat.subscription.clone())));
+    assert_eq!(
+        stored,
+        Ok(Outcome::Subscription(client.heartbeat.subscription.clone()))
+    );
     assert!(world.describe().summary.unwrap().has_subscribers);
     world.now += SESSION_MS;
     assert_eq!(world.describe(), GroupDescription::default());

@@ -13,7 +13,9 @@ use serde_json::{Value, json};
 /// Returns a world with a backup of six partitions, each of which has received another record since.
 async fn world() -> (World, String, u64) {
     let world = World::start().await;
-    world.create(json!({"name": "orders", "partitions": 6})).await;
+    world
+        .create(json!({"name": "orders", "partitions": 6}))
+        .await;
     world.publish("orders", 6, "first").await;
     let (id, bytes) = world.back_up().await;
     world.publish("orders", 6, "second").await;
@@ -29,13 +31,19 @@ async fn a_killed_backup_is_resumed_even_after_pruning() {
         let runs = world.objects("runs").await;
         ensure!(runs.len() == 1);
         let checkpoint = String::from_utf8(world.get(&runs[0]).await)?;
-        ensure!(checkpoint.matches("\"object\"").count() == 6 + 4, "{checkpoint}");
+        ensure!(
+            checkpoint.matches("\"object\"").count() == 6 + 4,
+            "{checkpoint}"
+        );
         Ok(())
     })
     .await;
     backup.kill().await.unwrap();
     assert_eq!(world.ids().await, [first]);
-    assert_eq!(world.run("backups prune URL --keep 1ms").await, json!({"backups": [], "objects": 0}));
+    assert_eq!(
+        world.run("backups prune URL --keep 1ms").await,
+        json!({"backups": [], "objects": 0})
+    );
     assert_eq!(world.back_up().await.1, bytes / 6 * 2);
     world.assert_restores("orders", 6).await;
 }
@@ -44,13 +52,24 @@ async fn a_killed_backup_is_resumed_even_after_pruning() {
 async fn an_outage_fails_the_backup_and_leaves_the_previous_one_unless_it_ends_in_time() {
     let (world, first, _) = world().await;
     let gate = Gate::start(&world.server, 2, Then::Fail).await;
-    let error =
-        failed(&output(&mut world.command(gate.address, "backup URL --retry-for 1s --keep 1ms")).await, 1);
-    assert!(gate.is_reached() && error.contains("can't write s3://backups/prod/"), "{error}");
+    let error = failed(
+        &output(&mut world.command(gate.address, "backup URL --retry-for 1s --keep 1ms")).await,
+        1,
+    );
+    assert!(
+        gate.is_reached() && error.contains("can't write s3://backups/prod/"),
+        "{error}"
+    );
     assert!(!error.contains(SECRET_KEY));
     let verified = world.run("backups verify URL").await;
-    assert_eq!((verified.as_array().unwrap().len(), &verified[0]["id"]), (1, &json!(first)));
-    assert_eq!(world.run("restore URL --topic orders --as copy").await["topics"][0]["records"], 6);
+    assert_eq!(
+        (verified.as_array().unwrap().len(), &verified[0]["id"]),
+        (1, &json!(first))
+    );
+    assert_eq!(
+        world.run("restore URL --topic orders --as copy").await["topics"][0]["records"],
+        6
+    );
 
     let gate = Gate::start(&world.server, 1, Then::Fail).await;
     let backup = world.command(gate.address, "backup URL").spawn().unwrap();
@@ -76,17 +95,41 @@ async fn pruning_spares_a_running_backup_the_last_one_and_foreign_objects() {
     })
     .await;
     // Now only the slow backup needs the first one's chunks.
-    let full = world.run("backup URL --full").await["id"].as_str().unwrap().to_owned();
-    assert_eq!(world.run("backups prune URL --keep 1h").await, json!({"backups": [], "objects": 0}));
-    assert_eq!(world.run("backups prune URL --keep 1ms").await, json!({"backups": [first], "objects": 0}));
+    let full = world.run("backup URL --full").await["id"]
+        .as_str()
+        .unwrap()
+        .to_owned();
+    assert_eq!(
+        world.run("backups prune URL --keep 1h").await,
+        json!({"backups": [], "objects": 0})
+    );
+    assert_eq!(
+        world.run("backups prune URL --keep 1ms").await,
+        json!({"backups": [first], "objects": 0})
+    );
     gate.open();
     let slow = done(&slow.wait_with_output().await.unwrap())["id"].clone();
-    assert_eq!(world.run("backups verify URL").await.as_array().unwrap().len(), 2);
+    assert_eq!(
+        world
+            .run("backups verify URL")
+            .await
+            .as_array()
+            .unwrap()
+            .len(),
+        2
+    );
 
-    assert_eq!(world.run("backups prune URL --keep 1ms").await, json!({"backups": [slow], "objects": 12}));
+    assert_eq!(
+        world.run("backups prune URL --keep 1ms").await,
+        json!({"backups": [slow], "objects": 12})
+    );
     assert_eq!(world.objects("data").await.len(), 6 + 1);
     assert!(
-        failed(&world.attempt(&format!("backups delete URL {full}")).await, 2).contains("the only backup")
+        failed(
+            &world.attempt(&format!("backups delete URL {full}")).await,
+            2
+        )
+        .contains("the only backup")
     );
     world.assert_restores("orders", 6).await;
     // A backup of some topics does not replace one of all.
@@ -99,7 +142,11 @@ async fn missing_and_corrupt_objects_are_named_and_later_backups_do_without_them
     let (world, _, bytes) = world().await;
     world.back_up().await;
     let chunks = world.objects("data").await;
-    world.store.delete(&chunks[0].as_str().into()).await.unwrap();
+    world
+        .store
+        .delete(&chunks[0].as_str().into())
+        .await
+        .unwrap();
     for line in ["backups verify URL", "restore URL --topic orders --as copy"] {
         assert!(
             failed(&world.attempt(line).await, 1).contains(&format!("{} is missing", chunks[0])),
@@ -107,17 +154,25 @@ async fn missing_and_corrupt_objects_are_named_and_later_backups_do_without_them
         );
     }
     assert_eq!(
-        call(&world.cluster, "GET /admin/topics", Value::Null).await["topics"].as_array().unwrap().len(),
+        call(&world.cluster, "GET /admin/topics", Value::Null).await["topics"]
+            .as_array()
+            .unwrap()
+            .len(),
         1
     );
     let (id, uploaded) = world.back_up().await;
     assert_eq!(uploaded, bytes / 6);
-    world.run(&format!("backups verify URL --backup {id}")).await;
+    world
+        .run(&format!("backups verify URL --backup {id}"))
+        .await;
 
     let mut content = world.get(&chunks[1]).await;
     content[500] ^= 1;
     world.put(&chunks[1], content).await;
-    for line in ["restore URL --dry-run", "restore URL --topic orders --as copy"] {
+    for line in [
+        "restore URL --dry-run",
+        "restore URL --topic orders --as copy",
+    ] {
         assert!(
             failed(&world.attempt(line).await, 1).contains(&format!("{} is corrupt", chunks[1])),
             "{line}"
@@ -127,14 +182,26 @@ async fn missing_and_corrupt_objects_are_named_and_later_backups_do_without_them
     world.assert_restores("orders", 6).await;
 
     let manifest = format!("prod/backups/{id}");
-    let changed = String::from_utf8(world.get(&manifest).await).unwrap().replace("orders", "orderz");
+    let changed = String::from_utf8(world.get(&manifest).await)
+        .unwrap()
+        .replace("orders", "orderz");
     world.put(&manifest, changed.into()).await;
     let objects = world.objects("").await;
-    assert!(failed(&world.attempt("backups prune URL --keep 1ms").await, 1).contains("backups delete"));
+    assert!(
+        failed(&world.attempt("backups prune URL --keep 1ms").await, 1).contains("backups delete")
+    );
     assert_eq!(world.objects("").await, objects);
     world.run(&format!("backups delete URL {id}")).await;
     world.run("backups prune URL --keep 1ms").await;
-    assert_eq!(world.run("backups verify URL").await.as_array().unwrap().len(), 1);
+    assert_eq!(
+        world
+            .run("backups verify URL")
+            .await
+            .as_array()
+            .unwrap()
+            .len(),
+        1
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -149,25 +216,54 @@ async fn credentials_come_from_a_profile_and_wrong_settings_are_reported() {
     .unwrap();
     let profile = async |name: &str| {
         let mut command = list("URL");
-        command.env_remove("AWS_ACCESS_KEY_ID").env_remove("AWS_SECRET_ACCESS_KEY");
+        command
+            .env_remove("AWS_ACCESS_KEY_ID")
+            .env_remove("AWS_SECRET_ACCESS_KEY");
         // Were the profile ignored, the client would ask for an instance's role: let it ask our own server.
-        command.env("AWS_METADATA_ENDPOINT", format!("http://{}", world.server.address));
-        output(command.env("AWS_SHARED_CREDENTIALS_FILE", &file).env("AWS_PROFILE", name)).await
+        command.env(
+            "AWS_METADATA_ENDPOINT",
+            format!("http://{}", world.server.address),
+        );
+        output(
+            command
+                .env("AWS_SHARED_CREDENTIALS_FILE", &file)
+                .env("AWS_PROFILE", name),
+        )
+        .await
     };
     assert_eq!(done(&profile("test").await), json!([]));
     assert!(failed(&profile("other").await, 2).contains("no keys for the profile other"));
-    assert!(failed(&output(list("URL").env("AWS_SECRET_ACCESS_KEY", "wrong")).await, 1).contains("403"));
+    assert!(
+        failed(
+            &output(list("URL").env("AWS_SECRET_ACCESS_KEY", "wrong")).await,
+            1
+        )
+        .contains("403")
+    );
     assert!(failed(&output(&mut list("s3://absent/prod")).await, 1).contains("NoSuchBucket"));
     assert!(failed(&world.attempt("restore URL").await, 2).contains("holds no backup"));
-    let endpoint = format!("URL --endpoint http://user:password@{}", world.server.address);
+    let endpoint = format!(
+        "URL --endpoint http://user:password@{}",
+        world.server.address
+    );
     assert!(!failed(&output(&mut list(&endpoint)).await, 2).contains("password"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_that_may_read_nothing_makes_no_backup() {
-    let world = World::with(Cluster::ready(Settings { brokers: 1, voters: vec![1], ..settings() })).await;
+    let world = World::with(Cluster::ready(Settings {
+        brokers: 1,
+        voters: vec![1],
+        ..settings()
+    }))
+    .await;
     let token = token_of(Subject::ServiceAccount("nobody/default".to_owned()));
-    let refused = output(world.command(world.server.address, "backup URL").env("PUBSUB_TOKEN", token)).await;
+    let refused = output(
+        world
+            .command(world.server.address, "backup URL")
+            .env("PUBSUB_TOKEN", token),
+    )
+    .await;
     assert!(failed(&refused, 4).contains("not allowed to read any topic"));
     assert_eq!(world.objects("").await, [""; 0]);
 }

@@ -13,7 +13,9 @@ const RECORD: u64 = 1_091;
 #[tokio::test(flavor = "multi_thread")]
 async fn only_new_records_are_uploaded_also_after_trimming_and_recreating() {
     let world = World::start().await;
-    world.create(json!({"name": "orders", "partitions": 2})).await;
+    world
+        .create(json!({"name": "orders", "partitions": 2}))
+        .await;
     for text in ["a", "b", "c"] {
         world.publish("orders", 2, text).await;
     }
@@ -23,24 +25,42 @@ async fn only_new_records_are_uploaded_also_after_trimming_and_recreating() {
     assert_eq!(world.back_up().await.1, RECORD);
     world.assert_restores("orders", 2).await;
 
-    call(&world.cluster, "PATCH /admin/topics/orders", json!({"retention_bytes": 2 * RECORD})).await;
+    call(
+        &world.cluster,
+        "PATCH /admin/topics/orders",
+        json!({"retention_bytes": 2 * RECORD}),
+    )
+    .await;
     eventually("old records are deleted", WAIT_MAX, async || {
         let described = call(&world.cluster, "GET /replicas/orders", Value::Null).await;
-        ensure!([0, 1].map(|at| described["partitions"][at]["log_start"].clone()) == [2, 1], "{described}");
+        ensure!(
+            [0, 1].map(|at| described["partitions"][at]["log_start"].clone()) == [2, 1],
+            "{described}"
+        );
         Ok(())
     })
     .await;
-    call(&world.cluster, "PATCH /admin/topics/orders", json!({"retention_bytes": null})).await;
+    call(
+        &world.cluster,
+        "PATCH /admin/topics/orders",
+        json!({"retention_bytes": null}),
+    )
+    .await;
     let restored = world.attempt("restore URL").await;
     done(&restored);
     let warnings = String::from_utf8_lossy(&restored.stderr);
-    assert!(warnings.contains("partition 0: the records before offset 2 were deleted"), "{warnings}");
+    assert!(
+        warnings.contains("partition 0: the records before offset 2 were deleted"),
+        "{warnings}"
+    );
     let saved = world.run("backup URL").await;
     assert_eq!([&saved["uploaded_bytes"], &saved["records"]], [0, 4]);
     world.assert_restores("orders", 2).await;
 
     call(&world.cluster, "DELETE /admin/topics/orders", Value::Null).await;
-    world.create(json!({"name": "orders", "partitions": 2})).await;
+    world
+        .create(json!({"name": "orders", "partitions": 2}))
+        .await;
     for text in ["v", "w", "x", "y", "z"] {
         world.publish("orders", 2, text).await;
     }
@@ -52,9 +72,16 @@ async fn only_new_records_are_uploaded_also_after_trimming_and_recreating() {
 async fn a_key_whose_tombstone_came_and_went_between_backups_stays_deleted() {
     let world = World::start().await;
     let kafka_settings = json!({"delete.retention.ms": "1", "max.compaction.lag.ms": "1"});
-    world.create(json!({"name": "prices", "compact": true, "kafka_settings": kafka_settings})).await;
+    world
+        .create(json!({"name": "prices", "compact": true, "kafka_settings": kafka_settings}))
+        .await;
     let publish = async |key: &str, value: Value| {
-        call(&world.cluster, "POST /topics/prices/publish", json!({"key": key, "value": value})).await;
+        call(
+            &world.cluster,
+            "POST /topics/prices/publish",
+            json!({"key": key, "value": value}),
+        )
+        .await;
     };
     publish("gone", json!(1)).await;
     publish("kept", json!(2)).await;
@@ -62,11 +89,15 @@ async fn a_key_whose_tombstone_came_and_went_between_backups_stays_deleted() {
     assert_eq!(world.back_up().await.1, 0);
     publish("gone", Value::Null).await;
     publish("last", json!(3)).await;
-    eventually("the key and its tombstone are removed", WAIT_MAX, async || {
-        let left = records(&world.cluster, "prices", 0).await;
-        ensure!(left.len() == 2, "{left:?}");
-        Ok(())
-    })
+    eventually(
+        "the key and its tombstone are removed",
+        WAIT_MAX,
+        async || {
+            let left = records(&world.cluster, "prices", 0).await;
+            ensure!(left.len() == 2, "{left:?}");
+            Ok(())
+        },
+    )
     .await;
     world.back_up().await;
     world.assert_restores("prices", 1).await;
@@ -76,13 +107,20 @@ async fn a_key_whose_tombstone_came_and_went_between_backups_stays_deleted() {
 async fn records_that_an_unclean_election_replaced_are_replaced_in_the_backup() {
     let world = World::with(Cluster::ready(Settings::default())).await;
     let cluster = &world.cluster;
-    world.create(json!({"name": "orders", "replication_factor": 2, "min_isr": 1, "owner_id": 2})).await;
+    world
+        .create(json!({"name": "orders", "replication_factor": 2, "min_isr": 1, "owner_id": 2}))
+        .await;
     let moves = json!({"moves": [{"partition": 0, "replicas": [2, 3]}]});
     call(cluster, "POST /admin/topics/orders/reassign", moves).await;
     let wait_for = async |leader: Option<u32>, isr: Value| {
         eventually("the partition has settled", WAIT_MAX, async || {
-            let described = request(cluster, 1, "GET /admin/topics/orders", &Value::Null).await.json();
-            ensure!(described["leader"] == json!(leader) && described["isr"] == isr, "{described}");
+            let described = request(cluster, 1, "GET /admin/topics/orders", &Value::Null)
+                .await
+                .json();
+            ensure!(
+                described["leader"] == json!(leader) && described["isr"] == isr,
+                "{described}"
+            );
             Ok(())
         })
         .await;
@@ -119,7 +157,12 @@ async fn more_records_and_delayed_records_than_fit_in_a_chunk_or_in_the_spool_co
     world.create(json!({"name": "large"})).await;
     let publish = async |query: String, index: u64| {
         let value = json!({"value": format!("{index}{}", "x".repeat(1_000_000))});
-        call(&world.cluster, &format!("POST /topics/large/publish{query}"), value).await;
+        call(
+            &world.cluster,
+            &format!("POST /topics/large/publish{query}"),
+            value,
+        )
+        .await;
     };
     for index in 0..10 {
         publish(String::new(), index).await;
@@ -129,13 +172,29 @@ async fn more_records_and_delayed_records_than_fit_in_a_chunk_or_in_the_spool_co
         publish(format!("?delay_ms={}", (100 - index) * 3_600_000), index).await;
     }
     world.back_up().await;
-    assert_eq!(world.objects("data").await.len(), 2 + 5, "records and delayed records, and no spool");
+    assert_eq!(
+        world.objects("data").await.len(),
+        2 + 5,
+        "records and delayed records, and no spool"
+    );
     world.run("restore URL --topic large --as copy").await;
-    let (mut original, copy) =
-        (delayed(&world.cluster, "large").await, delayed(&world.cluster, "copy").await);
+    let (mut original, copy) = (
+        delayed(&world.cluster, "large").await,
+        delayed(&world.cluster, "copy").await,
+    );
     original.reverse();
-    assert!(copy.len() == 28 && copy == original, "the delayed records differ");
-    let values =
-        async |topic| records(&world.cluster, topic, 0).await.into_iter().map(|it| it["value"].clone());
-    assert!(values("copy").await.eq(values("large").await), "the records differ");
+    assert!(
+        copy.len() == 28 && copy == original,
+        "the delayed records differ"
+    );
+    let values = async |topic| {
+        records(&world.cluster, topic, 0)
+            .await
+            .into_iter()
+            .map(|it| it["value"].clone())
+    };
+    assert!(
+        values("copy").await.eq(values("large").await),
+        "the records differ"
+    );
 }

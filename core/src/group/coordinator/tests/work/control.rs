@@ -16,9 +16,19 @@ impl Shop {
     fn jobs(&mut self, state: Option<JobState>, limit: usize) -> Vec<JobReport> {
         let mut all: Vec<JobReport> = Vec::new();
         loop {
-            let operation = JobOperation::List { state, after: all.last().map(|job| job.id), limit };
-            let reply = self.request(GroupRequest::Jobs { group: group(), topic: TOPIC, operation });
-            let Ok(GroupReply::Jobs { jobs, more }) = reply else { panic!("{reply:?}") };
+            let operation = JobOperation::List {
+                state,
+                after: all.last().map(|job| job.id),
+                limit,
+            };
+            let reply = self.request(GroupRequest::Jobs {
+                group: group(),
+                topic: TOPIC,
+                operation,
+            });
+            let Ok(GroupReply::Jobs { jobs, more }) = reply else {
+                panic!("{reply:?}")
+            };
             assert!(jobs.len() <= limit);
             all.extend(jobs);
             if !more {
@@ -28,17 +38,43 @@ impl Shop {
     }
 
     fn fail(&mut self, retry: Vec<Receipt>, reason: &str, delay_ms: Option<u64>) {
-        self.ask(Verdicts { retry, reason: Some(reason.to_owned()), delay_ms, ..Verdicts::default() }, None);
+        self.ask(
+            Verdicts {
+                retry,
+                reason: Some(reason.to_owned()),
+                delay_ms,
+                ..Verdicts::default()
+            },
+            None,
+        );
     }
 
     /// Takes without the checks that assume one partition.
     fn take_any(&mut self, records_max: u32) -> Vec<Receipt> {
-        receipts(&self.ask(Verdicts::default(), Some(Take { records_max, wait_ms: 0 })).unwrap().unwrap())
+        receipts(
+            &self
+                .ask(
+                    Verdicts::default(),
+                    Some(Take {
+                        records_max,
+                        wait_ms: 0,
+                    }),
+                )
+                .unwrap()
+                .unwrap(),
+        )
     }
 
     fn pause(&mut self, paused: bool) -> Result<GroupReply, GroupError> {
-        let change = SettingsChange { paused: Some(paused), ..SettingsChange::default() };
-        self.request(GroupRequest::Configure { group: group(), topic: TOPIC, change })
+        let change = SettingsChange {
+            paused: Some(paused),
+            ..SettingsChange::default()
+        };
+        self.request(GroupRequest::Configure {
+            group: group(),
+            topic: TOPIC,
+            change,
+        })
     }
 }
 
@@ -48,18 +84,36 @@ fn a_retried_job_keeps_its_error_and_its_key_through_restarts() {
     let taken = receipts(&shop.take(3).unwrap());
     shop.fail(taken, "smtp 421", Some(60_000));
     assert_eq!(
-        shop.retry_now(Some(vec![JobId::new(0, 0), JobId::new(0, 0), JobId::new(0, 1)])),
+        shop.retry_now(Some(vec![
+            JobId::new(0, 0),
+            JobId::new(0, 0),
+            JobId::new(0, 1)
+        ])),
         Ok(GroupReply::Retried { count: 1 })
     );
     shop.restart();
     assert_eq!(
-        shop.take(3).unwrap().taken.iter().map(|(at, attempt)| (at.offset, *attempt)).collect::<Vec<_>>(),
+        shop.take(3)
+            .unwrap()
+            .taken
+            .iter()
+            .map(|(at, attempt)| (at.offset, *attempt))
+            .collect::<Vec<_>>(),
         [(0, 2)]
     );
     shop.restart();
     let jobs = shop.jobs(None, 1);
-    let seen: Vec<_> = jobs.iter().map(|job| (job.id.offset, job.state, job.last_error.as_deref())).collect();
-    assert_eq!(seen, [(0, JobState::InFlight, Some("smtp 421")), (2, JobState::Waiting, Some("smtp 421"))]);
+    let seen: Vec<_> = jobs
+        .iter()
+        .map(|job| (job.id.offset, job.state, job.last_error.as_deref()))
+        .collect();
+    assert_eq!(
+        seen,
+        [
+            (0, JobState::InFlight, Some("smtp 421")),
+            (2, JobState::Waiting, Some("smtp 421"))
+        ]
+    );
     assert_eq!(shop.jobs(Some(JobState::Waiting), 5), jobs[1..]);
 }
 
@@ -68,15 +122,28 @@ fn the_errors_of_all_open_jobs_fit_the_log_and_survive_half_a_snapshot() {
     let mut shop = shop(&[None; WORK_OPEN_MAX]);
     let error = |offset: u64| format!("{offset:\u{1}>WORK_REASON_BYTES_MAX$}");
     let taken: Vec<Receipt> = (0..10).flat_map(|_| shop.take_any(1_000)).collect();
-    taken.iter().for_each(|receipt| shop.fail(vec![*receipt], &error(receipt.offset), Some(60_000)));
+    taken
+        .iter()
+        .for_each(|receipt| shop.fail(vec![*receipt], &error(receipt.offset), Some(60_000)));
     let snapshot = shop.groups.snapshot(shop.now);
-    assert!(snapshot.iter().all(|(_, value)| value.as_ref().unwrap().len() < RECORD_BYTES_MAX));
+    assert!(
+        snapshot
+            .iter()
+            .all(|(_, value)| value.as_ref().unwrap().len() < RECORD_BYTES_MAX)
+    );
     let now = shop.now;
-    shop.log.extend(snapshot[..snapshot.len() / 2].iter().map(|record| (record.clone(), now)));
+    shop.log.extend(
+        snapshot[..snapshot.len() / 2]
+            .iter()
+            .map(|record| (record.clone(), now)),
+    );
     shop.restart();
     let jobs = shop.jobs(None, 1_000);
     assert_eq!(jobs.len(), WORK_OPEN_MAX);
-    assert!(jobs.iter().all(|job| job.last_error == Some(error(job.id.offset))));
+    assert!(
+        jobs.iter()
+            .all(|job| job.last_error == Some(error(job.id.offset)))
+    );
 }
 
 #[test]
@@ -105,9 +172,21 @@ fn a_paused_group_finishes_its_jobs_and_gets_no_others() {
     let done = shop.take_any(1);
     shop.pause(true).unwrap();
     shop.restart();
-    assert_eq!(shop.ask(Verdicts { done, ..Verdicts::default() }, None), Some(Ok(Worked::default())));
+    assert_eq!(
+        shop.ask(
+            Verdicts {
+                done,
+                ..Verdicts::default()
+            },
+            None
+        ),
+        Some(Ok(Worked::default()))
+    );
     let none = shop.take(1).unwrap();
-    assert_eq!((none.taken.len(), none.waiting_for, none.paused), (0, Some(WaitingFor::Unknown), true));
+    assert_eq!(
+        (none.taken.len(), none.waiting_for, none.paused),
+        (0, Some(WaitingFor::Unknown), true)
+    );
     assert_eq!(shop.request(commit(None, None, 1)), Err(GroupError::Paused));
     shop.pause(false).unwrap();
     assert_eq!(shop.take_any(1)[0].offset, 1);
@@ -141,14 +220,29 @@ fn partitions_share_the_concurrency_limit_evenly() {
     shop.partitions = 10;
     // The first take starts the scans.
     let done = shop.take_any(1);
-    shop.ask(Verdicts { done, ..Verdicts::default() }, None);
-    shop.configure(SettingsChange { max_in_flight: Some(1), ..SettingsChange::default() });
+    shop.ask(
+        Verdicts {
+            done,
+            ..Verdicts::default()
+        },
+        None,
+    );
+    shop.configure(SettingsChange {
+        max_in_flight: Some(1),
+        ..SettingsChange::default()
+    });
     let mut served = [0; 2];
     for _ in 0..40 {
         let done = shop.take_any(5);
         assert_eq!((done.len(), shop.take_any(5).len()), (1, 0));
         served[usize::try_from(done[0].partition).unwrap()] += 1;
-        shop.ask(Verdicts { done, ..Verdicts::default() }, None);
+        shop.ask(
+            Verdicts {
+                done,
+                ..Verdicts::default()
+            },
+            None,
+        );
     }
     assert_eq!(served, [20, 20]);
 }
@@ -157,7 +251,10 @@ fn partitions_share_the_concurrency_limit_evenly() {
 fn the_concurrency_limit_holds_under_failures_and_every_job_ends() {
     for seed in 0..100 {
         let mut shop = Shop::new(seed, (0..30).map(|offset| Some(offset % 7)).collect(), &[]);
-        shop.configure(SettingsChange { max_in_flight: Some(3), ..SettingsChange::default() });
+        shop.configure(SettingsChange {
+            max_in_flight: Some(3),
+            ..SettingsChange::default()
+        });
         shop.calm = false;
         for _ in 0..100 {
             match shop.rng.below(8) {
@@ -167,7 +264,10 @@ fn the_concurrency_limit_holds_under_failures_and_every_job_ends() {
             }
             // The list is a request too, which an injected failure could refuse.
             shop.calm = true;
-            assert!(shop.jobs(Some(JobState::InFlight), 10).len() <= 3, "seed {seed}");
+            assert!(
+                shop.jobs(Some(JobState::InFlight), 10).len() <= 3,
+                "seed {seed}"
+            );
             shop.calm = false;
         }
         assert_eq!(shop.finish(), Ok(()), "seed {seed}");
