@@ -17,12 +17,13 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::Instant;
 
-/// How often stalled connections are looked for while readers wait.
+/// Interval between checks for stalled connections while readers are waiting for memory.
 const SWEEP_EVERY: Duration = Duration::from_millis(100);
-/// Dead letters and delayed records of topics with large records that are copied at a time. A copy takes several times their size.
+/// Maximum number of concurrent copies of dead letters and delayed records, for topics that allow
+/// large records. A copy needs several times the size of its records in memory.
 const LARGE_COPIES_MAX: usize = 4;
 
-/// The budget; cloning shares it.
+/// The memory budget. Clones share the same budget.
 #[derive(Clone)]
 pub(crate) struct Memory(Arc<Shared>);
 
@@ -49,7 +50,8 @@ struct State {
 pub(crate) struct RequestLease(Option<(Share, OwnedSemaphorePermit)>);
 
 impl Memory {
-    /// Creates an unused budget, which counts the connections that it closes.
+    /// Creates an unused budget. `closed_connections` counts the stalled connections that it
+    /// closes.
     pub(crate) fn new(closed_connections: Counter) -> Self {
         let requests = Share::ALL.map(|share| Arc::new(Semaphore::new(share.bytes())));
         Self(Arc::new(Shared {
@@ -106,7 +108,8 @@ impl Memory {
         found.map(|found| lease.0 = Some(found)).is_some()
     }
 
-    /// Waits until a background task may copy records of a topic; at once unless the topic allows large records.
+    /// Waits until a background task may copy records of a topic. Returns immediately unless the
+    /// topic allows large records.
     ///
     /// # Cancel safety
     /// Safe, but the place in the queue is lost.
@@ -117,9 +120,11 @@ impl Memory {
         Arc::clone(&self.0.large_copies).acquire_owned().await.ok()
     }
 
-    /// Reserves memory for one read of batches of up to `batch_bytes`, and returns it with the size limit of the response, at most
-    /// `wanted`. Returns `None` if there is none by `until`, or within [`READ_WAIT_MS`] if that is later. Another broker has no
-    /// `connection`.
+    /// Reserves memory for one read of batches of up to `batch_bytes`. Returns the lease and the
+    /// size limit of the response, which is at most `wanted`.
+    ///
+    /// Returns `None` if no memory is available by `until`, or within [`READ_WAIT_MS`] if that is
+    /// later. `connection` is `None` for a request from another broker.
     ///
     /// # Cancel safety
     /// Safe, but the place in the queue is lost.
@@ -151,7 +156,8 @@ impl Memory {
         Some((lease, bytes_max))
     }
 
-    /// Leases memory for a response that exists already; `None` if it must be dropped.
+    /// Leases memory for a response that is already built. Returns `None` if the response must be
+    /// dropped.
     pub(crate) fn hold(&self, connection: Option<&Connection>, bytes: usize) -> Option<Lease> {
         let mut state = self.state();
         let id = state.responses.hold(priority(connection), bytes);
@@ -200,12 +206,13 @@ impl Memory {
         }
     }
 
-    /// Applies a change that may free memory, and wakes the readers that get it.
+    /// Applies a change that may free memory, and wakes the readers that are granted memory as a
+    /// result.
     fn update(&self, change: impl FnOnce(&mut State, Mono)) {
         let (now, mut state) = (self.now(), self.state());
         change(&mut state, now);
         while let Some(id) = state.responses.admit(now) {
-            // A reader that has just given up releases the lease itself.
+            // A reader that has just stopped waiting releases the lease itself.
             let _ = state.waiters.remove(&id).map(|grant| grant.send(()));
         }
     }
@@ -231,7 +238,7 @@ fn priority(connection: Option<&Connection>) -> Priority {
     }
 }
 
-/// Returns the error for a response that got no memory.
+/// Returns the error for a response for which no memory is available.
 pub(crate) fn no_memory() -> ServiceError {
     let detail = "this broker's memory for responses is used up by other readers; retry later or use another broker";
     ServiceError::new(ErrorCode::Overloaded, detail).retry_after_ms(1_000)
@@ -249,7 +256,7 @@ struct Held {
 }
 
 impl Lease {
-    /// Sets the lease to the size of what was read.
+    /// Resizes the lease to the number of bytes actually read.
     pub(crate) fn resize(&self, bytes: usize) {
         if let Some(held) = &self.0 {
             held.memory
@@ -257,13 +264,15 @@ impl Lease {
         }
     }
 
-    /// Returns a response in pieces. The lease lasts until the last one is dropped, which its writer does after writing it.
+    /// Splits a response into pieces. The lease is held until the writer has written and dropped
+    /// the last piece.
     pub(crate) fn send(mut self, mut response: Vec<u8>) -> Pieces {
         if self.0.is_none() {
             return response.into();
         }
-        // A buffer that grew by doubling stays as it is: glibc reuses only blocks up to the size that it has seen freed, and would
-        // map new pages for every response. It must not outgrow what was reserved for a large record, though.
+        // Do not shrink a buffer that grew by doubling: glibc reuses only blocks up to the size
+        // that it has seen freed, and would map new pages for every response. However, the buffer
+        // must not exceed the memory reserved for a large record.
         let spare = response.capacity() - response.len();
         if spare > response.len().max(PIECE_BYTES) || response.capacity() > LARGE_BATCH_BYTES_MAX {
             response.shrink_to_fit();
@@ -318,21 +327,22 @@ impl AsRef<[u8]> for Leased {
     }
 }
 
-/// A response on its way to a client. Taking a piece counts as progress, so a writer takes one when it has written the last.
+/// A response that is being sent to a client. Taking a piece counts as progress, so a writer takes
+/// the next piece only after it has written the previous one.
 pub(crate) struct Pieces {
     rest: Bytes,
     lease: Option<Arc<Lease>>,
 }
 
 impl Pieces {
-    /// Returns the bytes that have not been taken.
+    /// Returns the number of bytes that have not been taken yet.
     pub(crate) fn remaining(&self) -> usize {
         self.rest.len()
     }
 }
 
 impl From<Vec<u8>> for Pieces {
-    /// Returns a response that is too small to need a lease.
+    /// Wraps a response that is too small to need a lease.
     fn from(response: Vec<u8>) -> Self {
         Self {
             rest: response.into(),
@@ -377,7 +387,8 @@ impl Backlog {
         }
     }
 
-    /// Notes how many bytes are unwritten. A link that writes any is not stalled, however long its backlog lasts.
+    /// Records how many bytes are unwritten. A link that makes any progress is not considered
+    /// stalled, however long its backlog lasts.
     pub(crate) fn set(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.bytes, bytes);
         if bytes <= PIECE_BYTES {

@@ -22,19 +22,20 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
-/// Groups that one broker shows, the ones furthest behind.
+/// Maximum number of lagging groups that one broker reports, highest lag first.
 const LAGS_SHOWN_MAX: usize = 50;
 
-/// Partitions with an open transaction that have series of their own.
+/// Maximum number of partitions with an open transaction that get their own metric series.
 const UNSTABLE_SHOWN_MAX: usize = 1_000;
 
-/// How long another broker may take to say how busy it is: people watch this.
+/// Timeout for another broker to report its load. It is short because users watch the load
+/// interactively.
 const WITHIN: Duration = Duration::from_millis(700);
 
-/// Groups whose leases one answer shows.
+/// Maximum number of groups whose leases are included in one response.
 const GROUPS_SHOWN_MAX: usize = 64;
 
-/// How long looking at groups may take while a scraper waits.
+/// Timeout for querying groups while a scraper waits.
 const GROUPS_WAIT: Duration = Duration::from_millis(500);
 
 /// A broker's load. Compute rates from the difference between two responses.
@@ -91,7 +92,8 @@ pub(super) fn own_load(service: &Service) -> Load {
     }
 }
 
-/// What only a caller who may monitor the cluster sees: it names every topic and group.
+/// Access to monitoring data. The data names every topic and group, so it is only for callers who
+/// may monitor the cluster.
 pub(crate) struct Monitor<'a>(&'a Service);
 
 impl Service {
@@ -103,7 +105,8 @@ impl Service {
         cx.may_monitor().map(|()| Monitor(self))
     }
 
-    /// Returns the topic, partition and bytes of the replicas here that the caller may see.
+    /// Returns the topic, partition and size in bytes of each local replica that the caller may
+    /// see.
     ///
     /// # Errors
     /// 503 while this broker has no metadata.
@@ -140,12 +143,12 @@ impl Monitor<'_> {
         self.0.broker.inner.health.assessment.borrow().clone()
     }
 
-    /// Returns what gossip knows of each broker, one JSON object each; hints for people.
+    /// Returns the gossip state of each broker as a JSON object. It is informational only.
     pub(crate) fn gossip(&self) -> Vec<Value> {
         self.0.broker.inner.control.gossip.borrow().clone()
     }
 
-    /// Returns counters of gossip, replication and storage for people.
+    /// Returns gossip, replication and storage counters, for diagnostics.
     pub(crate) fn stats(&self) -> Value {
         let inner = &self.0.broker.inner;
         let views = inner.replicas.views();
@@ -204,7 +207,8 @@ impl Monitor<'_> {
         metrics.text()
     }
 
-    /// Returns when each group's hold of a topic ends, seconds since 1970, by `topic|group`; what is known in time.
+    /// Returns when each group's lease on a topic expires, in seconds since 1970, keyed by
+    /// `topic|group`. Groups that cannot be described before the timeout are omitted.
     pub(crate) async fn leases(&self) -> BTreeMap<String, f64> {
         let until = Instant::now() + GROUPS_WAIT;
         let (mut leases, now) = (
@@ -254,7 +258,8 @@ impl Monitor<'_> {
     }
 }
 
-/// Shows what was found last, without those groups that another broker coordinates by now.
+/// Sets the group metrics from the latest lag measurement. Omits groups that another broker now
+/// coordinates.
 fn show_lags(broker: &Broker) {
     let (metrics, coordinated) = (&broker.inner.metrics, broker.inner.groups.coordinated());
     metrics.group_lag.clear();
@@ -350,7 +355,7 @@ fn show_lags(broker: &Broker) {
     }
 }
 
-/// Sets the gauges that are read from state.
+/// Sets the gauges that are derived from the broker's current state.
 fn show_state(broker: &Broker) {
     let (metrics, status) = (&broker.inner.metrics, broker.status());
     metrics.controller_epoch.set(gauge(status.epoch.0));
@@ -399,7 +404,7 @@ fn show_replicas(broker: &Broker, image: &Image, views: &BTreeMap<TopicPartition
             continue;
         };
         let entry = image.partition(*at);
-        // An ISR at its minimum keeps a member that is gone, and writes wait for it.
+        // An ISR at its minimum size keeps a member that is down, and writes wait for that member.
         let in_sync = entry.map(|entry| (entry, image.count_alive(&entry.isr)));
         let is_healthy = in_sync.is_some_and(|(entry, in_sync)| in_sync >= entry.replicas.len());
         let led = in_sync.filter(|_| view.role == Role::Leader);
@@ -440,7 +445,8 @@ fn show_replicas(broker: &Broker, image: &Image, views: &BTreeMap<TopicPartition
     }
 }
 
-/// Shows the led partitions in which a transaction holds readers back, those that are furthest behind first.
+/// Sets the metrics of the partitions led by this broker in which an open transaction blocks
+/// readers, largest last stable offset lag first.
 fn show_unstable(broker: &Broker, image: &Image, views: &BTreeMap<TopicPartition, ReplicaView>) {
     let metrics = &broker.inner.metrics;
     let lag = |view: &ReplicaView| view.high_watermark - view.last_stable();

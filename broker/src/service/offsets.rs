@@ -1,4 +1,4 @@
-//! Where a reader begins: a word, an offset or a time, and the offset that this means now.
+//! Resolves a reader's start position (a keyword, an offset or a time) to an offset.
 
 use crate::cluster::time_search::first_since;
 use crate::service::Service;
@@ -18,17 +18,17 @@ use std::ops::Range;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long another broker may take to say what a start means.
+/// Timeout for another broker to resolve a start position.
 const WITHIN: Duration = Duration::from_millis(2_000);
-/// How long another broker may take to search by timestamps.
+/// Timeout for another broker to search by timestamp.
 const SEARCH_WITHIN: Duration = Duration::from_secs(20);
-/// Pause before replicas are asked again.
+/// Pause before the replicas are queried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// What a parameter that holds a start takes, for whoever gave something else.
+/// The error message for an invalid start position. It lists the accepted forms.
 const STARTS: &str = "use earliest, latest, an offset, timestamp:<ms> or an RFC 3339 time such as \
     2026-05-01T09:00:00Z";
 
-/// A partition as its leader has it. Only a caller who may read the partition gets one.
+/// The leader's view of a partition. Only a caller who may read the partition can obtain one.
 pub(crate) struct LeaderView {
     leader: BrokerId,
     ends: PartitionEnds,
@@ -40,16 +40,16 @@ impl LeaderView {
         self.ends
     }
 
-    /// Returns where a Kafka consumer's reads end.
+    /// Returns the offset at which a Kafka consumer's reads end.
     pub(crate) fn end(&self, isolation: Isolation) -> Offset {
         isolation.end(self.ends.high_watermark, self.last_stable)
     }
 }
 
-/// Reads a start.
+/// Parses a start position.
 ///
 /// # Errors
-/// What would be right.
+/// A message that describes the valid input.
 pub(crate) fn parse_start(text: &str) -> Result<Start, String> {
     match text {
         "earliest" | "beginning" => return Ok(Start::Earliest),
@@ -70,7 +70,7 @@ pub(crate) fn parse_start(text: &str) -> Result<Start, String> {
     if let Ok(offset) = text.parse() {
         return Ok(Start::Offset(offset));
     }
-    // In a query the plus of a time zone is a blank, unless it was written as %2B.
+    // In a query string, the `+` of a time zone is decoded as a space unless it was written as %2B.
     let blank = || {
         text.rsplit_once(' ')
             .and_then(|(time, zone)| format!("{time}+{zone}").parse().ok())
@@ -81,10 +81,10 @@ pub(crate) fn parse_start(text: &str) -> Result<Start, String> {
 }
 
 impl Service {
-    /// Returns the offset that a start means on this broker's own replica.
+    /// Resolves a start position to an offset on this broker's replica.
     ///
     /// # Errors
-    /// 503 if it has none that serves, 500 if it can't be read.
+    /// 503 if this broker has no online replica, 500 if the replica can't be read.
     pub(crate) async fn offset_here(
         &self,
         tp: TopicPartition,
@@ -106,10 +106,11 @@ impl Service {
         }
     }
 
-    /// Returns the offset that a start means, as the partition's leader says, or another replica if that is away.
+    /// Resolves a start position to an offset at the partition's leader, or at another replica if
+    /// the leader is unavailable.
     ///
     /// # Errors
-    /// 503 if none says, after a moment of trying; 404 if the topic is gone.
+    /// 503 if no replica responds after brief retries; 404 if the topic was deleted.
     pub(super) async fn find_offset(
         &self,
         topic: &Topic,
@@ -119,7 +120,7 @@ impl Service {
         self.resolve(topic, at, start, true).await
     }
 
-    /// As [`Service::find_offset`]; without `by_leader` it prefers this broker's replica.
+    /// Like [`Service::find_offset`], but prefers this broker's replica if `by_leader` is false.
     pub(crate) async fn resolve(
         &self,
         topic: &Topic,
@@ -190,15 +191,16 @@ impl Service {
         })
     }
 
-    /// Returns where this broker's replica of a partition begins, if it has one.
+    /// Returns the log start of this broker's replica of a partition, if it has one.
     pub(crate) fn log_start_here(&self, at: TopicPartition) -> Option<Offset> {
         self.broker.view(at).map(|view| view.borrow().log_start)
     }
 
-    /// Returns a partition's watermarks as its leader has them.
+    /// Returns a partition's watermarks as reported by its leader.
     ///
     /// # Errors
-    /// 401 or 403; 503 if the leader does not respond, or with `only_here` if it is another broker.
+    /// 401 or 403; 503 if the leader does not respond, or if `only_here` is set and the leader is
+    /// another broker.
     pub(crate) async fn leader_view(
         &self,
         cx: &Context,
@@ -315,9 +317,11 @@ impl Service {
         Ok(first.map_or(leader_epoch, |(epoch, _)| epoch))
     }
 
-    /// Returns the newest leader epoch that is not above the given one, and where its records end; `None` for a future epoch.
-    /// If all records are newer, it returns the given epoch and the log's start, as Kafka does: a client that gets no epoch resets
-    /// its offset, and may skip records.
+    /// Returns the newest leader epoch that is not above `epoch`, and the offset at which its
+    /// records end. Returns `None` for a future epoch.
+    ///
+    /// If all records are newer, returns `epoch` and the log start, as Kafka does, because a client
+    /// that gets no epoch resets its offset and may skip records.
     ///
     /// # Errors
     /// As [`Service::search_time`].

@@ -1,5 +1,6 @@
-//! Committed records of a partition, and a cache of those that were read but not yet delivered: readers often ask for less than a
-//! batch, and workers for one record at a time.
+//! Pages of a partition's committed records, and a cache of records that were read but not yet
+//! delivered. The cache exists because readers often request less than a batch, and workers request
+//! one record at a time.
 
 use bytes::Bytes;
 use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicPartition};
@@ -12,44 +13,45 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Size of the cache, bytes.
+/// Maximum size of the cache, in bytes.
 const CACHE_BYTES_MAX: usize = 32 << 20;
-/// What an entry takes besides its records, bytes.
+/// Memory overhead of a cache entry in addition to its records, in bytes.
 const CACHE_ENTRY_BYTES: usize = 512;
-/// A smaller batch is read again instead, bytes.
+/// Minimum size of a cached batch, in bytes. A smaller batch is read again instead.
 const CACHED_BATCH_BYTES_MIN: usize = 8 << 10;
-/// How long a page stays, and so how long a deleted record can still reach a reader that had begun its batch.
+/// How long a page stays cached. This also bounds how long a deleted record can still reach a
+/// reader that had started reading its batch.
 const CACHED_FOR: Duration = Duration::from_secs(30);
 
-/// Committed records of one partition, maybe none.
+/// Committed records of one partition. May be empty.
 #[derive(Clone, Debug)]
 pub(crate) struct Page {
-    /// The partition.
     pub(crate) partition: u32,
-    /// As asked for, or later if the reader has no records before that.
+    /// The requested offset, or a later one if there are no records for this reader before it.
     pub(crate) from: Offset,
-    /// Whole batches; the ends may have to be trimmed. An exact read returns them as stored, and their records cannot be iterated.
+    /// Whole batches; the first and last may have to be trimmed. An exact read returns them as
+    /// stored, in which case their records cannot be iterated.
     pub(crate) batches: Vec<Batch>,
-    /// The first offset that is kept.
+    /// The first retained offset.
     pub(crate) log_start: Offset,
-    /// Where this reader's records end. Every protocol but Kafka's calls it the high watermark.
+    /// The end of the records that this reader may read. Every protocol except Kafka's calls it the
+    /// high watermark.
     pub(crate) readable_end: Offset,
-    /// Transactions below it are decided.
+    /// All transactions below this offset are committed or aborted.
     pub(crate) last_stable: Offset,
-    /// Records below it are replicated.
+    /// All records below this offset are replicated.
     pub(crate) high_watermark: Offset,
     /// The aborted transactions among the batches, for a Kafka consumer of committed records.
     pub(crate) aborted: Vec<Aborted>,
     /// Next offset to be appended.
     pub(crate) log_end: Offset,
-    /// The leader's epoch.
     pub(crate) leader_epoch: LeaderEpoch,
-    /// Who served it.
+    /// The broker that served the page.
     pub(crate) replica: BrokerId,
 }
 
 impl Page {
-    /// Returns a page that a replica has described by this head.
+    /// Builds a page from the `head` and batches that a replica returned.
     pub(crate) fn of(
         partition: u32,
         replica: BrokerId,
@@ -113,7 +115,7 @@ impl Page {
             .filter(move |record| wanted.contains(&record.offset))
     }
 
-    /// Returns up to where the page reaches.
+    /// Returns the end offset of the page (exclusive).
     pub(crate) fn end(&self) -> Offset {
         self.batches
             .last()
@@ -121,7 +123,7 @@ impl Page {
             .min(self.readable_end)
     }
 
-    /// Returns the number of records, and about their bytes.
+    /// Returns the number of records and their approximate size in bytes.
     pub(crate) fn size(&self) -> (u64, usize) {
         self.batches.iter().fold((0, 0), |(records, bytes), batch| {
             let wanted = batch
@@ -164,15 +166,17 @@ impl Page {
     }
 }
 
-/// A page whose records are found by their offsets, without a walk through a batch of thousands for each.
+/// A page with an index by offset, so that finding a record does not scan a batch of thousands.
 pub(crate) struct Indexed {
-    /// What it says something about: a record of these that it lacks is not in the log any more.
+    /// The offsets that the page covers. A record in this range that the page lacks is no longer in
+    /// the log.
     pub(crate) reach: Range<Offset>,
-    /// After an unclean election, the same offsets hold other records.
+    /// The leader epoch at the time of the read. After an unclean election, the same offsets hold
+    /// other records.
     pub(crate) leader_epoch: LeaderEpoch,
     pub(crate) read_at: Instant,
     batches: Vec<Batch>,
-    /// Of each record the offset, the index of the batch, and the place in that.
+    /// For each record: its offset, the index of its batch, and its position in that batch.
     starts: Vec<(Offset, usize, RecordStart)>,
 }
 
@@ -206,7 +210,8 @@ impl Indexed {
         Some(self.batches[index].record_at(start))
     }
 
-    /// Returns an empty page filled with the batch that has its first record, if this page has it and is still valid.
+    /// Returns a copy of `empty` filled with the cached batch that contains its first record, if
+    /// this page has that batch and is still valid.
     pub(crate) fn continuing(&self, empty: &Page) -> Option<Page> {
         let is_valid =
             self.leader_epoch == empty.leader_epoch && self.reach.end <= empty.readable_end;
@@ -220,7 +225,7 @@ impl Indexed {
         })
     }
 
-    /// Returns the memory that it takes.
+    /// Returns the memory that the page uses, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         let batches: usize = self.batches.iter().map(|batch| batch.bytes().len()).sum();
         CACHE_ENTRY_BYTES
@@ -229,7 +234,8 @@ impl Indexed {
     }
 }
 
-/// The cache. Pages leave it when a reader reaches their end, or else in the order in which they came.
+/// The page cache. A page is evicted when a reader reaches its end, or otherwise in insertion
+/// order.
 #[derive(Default)]
 pub(crate) struct Pages(Mutex<Cache>);
 
@@ -238,7 +244,7 @@ type Key = (TopicPartition, Offset);
 
 #[derive(Default)]
 struct Cache {
-    /// Each with its number in `order`.
+    /// Each page with its key in `order`.
     pages: BTreeMap<Key, (u64, Arc<Indexed>)>,
     order: BTreeMap<u64, Key>,
     last: u64,
@@ -246,19 +252,19 @@ struct Cache {
 }
 
 impl Pages {
-    /// Returns a page that reaches over a record.
+    /// Returns a cached page that covers `offset`.
     pub(crate) fn find(&self, place: TopicPartition, offset: Offset) -> Option<Arc<Indexed>> {
         let mut cache = self.0.lock().expect("no holder of this lock panics");
         cache.trim();
         cache.find(place, offset)
     }
 
-    /// Remembers one.
+    /// Adds a page to the cache.
     pub(crate) fn keep(&self, place: TopicPartition, page: &Arc<Indexed>) {
         let mut cache = self.0.lock().expect("no holder of this lock panics");
         let key = (place, page.reach.start);
         cache.remove(key);
-        // Drops the page before it.
+        // Evicts the page that ends where this one starts.
         cache.find(place, page.reach.start);
         cache.last += 1;
         cache.bytes += page.bytes();
@@ -279,7 +285,7 @@ impl Pages {
         keys.into_iter().for_each(|key| cache.remove(key));
     }
 
-    /// Remembers the last batch of a page, unless reading it again costs next to nothing.
+    /// Caches the last batch of a page, unless it is cheap to read again.
     pub(crate) fn keep_last_batch(&self, place: TopicPartition, page: &Page) {
         let Some(last) = page.batches.last() else {
             return;

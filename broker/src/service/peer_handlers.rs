@@ -131,7 +131,7 @@ impl Service {
     }
 
     async fn serve_fetch(&self, fetch: Fetch) -> ServiceResult<Vec<u8>> {
-        // The link accounts for the response from the moment it is returned.
+        // The link accounts for the response's memory as soon as the response is returned.
         let (_lease, bytes_max) = match fetch.bytes_max {
             0 => Default::default(),
             wanted => {

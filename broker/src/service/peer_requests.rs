@@ -17,7 +17,7 @@ impl Service {
     /// Sends a request, and returns the head and the body of its response.
     ///
     /// # Errors
-    /// The other broker's error, or that it did not respond.
+    /// The other broker's error, or an error if it did not respond.
     ///
     /// # Cancel safety
     /// Dropping the future leaves the outcome of a write unknown.

@@ -1,4 +1,5 @@
-//! A poll: joining or renewing a group, and reading after the committed offsets.
+//! The poll operation: joins a group or renews the membership, and reads after the committed
+//! offsets.
 
 use crate::service::Service;
 use crate::service::context::Context;
@@ -17,16 +18,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often a standby asks whether a partition became free.
+/// How often a standby checks whether a partition has become free.
 pub(super) const STANDBY_PAUSE: Duration = Duration::from_millis(500);
 
-/// How long the group's coordinator may be away before a reader is told.
+/// How long the group's coordinator may be unavailable before the reader gets an error.
 pub(super) const COORDINATOR_WAIT: Duration = Duration::from_millis(1_000);
 
-/// How long a position that is only shown is waited for.
+/// Timeout for looking up a committed offset that is only reported to the reader, not needed for
+/// the read.
 const POSITION_WAIT: Duration = Duration::from_millis(250);
 
-/// Where a reader wants to start, instead of behind what it has finished.
+/// Explicit start offsets, which a reader uses instead of resuming after its committed offsets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct From {
     all: Option<Offset>,
@@ -34,7 +36,7 @@ pub(crate) struct From {
 }
 
 impl From {
-    /// Reads `12` (every partition) or `0:12,3:7`.
+    /// Parses `12` (every partition) or `0:12,3:7`.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         if let Ok(all) = text.parse() {
             return Some(Self {
@@ -69,7 +71,7 @@ pub(crate) struct PollOptions {
     pub(crate) prefer: Option<BrokerId>,
 }
 
-/// Returns what a reader has not read yet, as soon as there is something.
+/// Waits until there are records that the reader has not read yet, and returns them.
 pub(crate) async fn run(
     service: &Service,
     cx: &Context,
@@ -111,7 +113,7 @@ pub(crate) async fn run(
     Ok((topic, filled))
 }
 
-/// One poll on its way.
+/// A poll in progress.
 struct Poll<'a> {
     service: &'a Service,
     topic: &'a Topic,
@@ -129,7 +131,8 @@ impl Poll<'_> {
                 .cx
                 .may_consume(self.topic.name.as_str(), self.reading.group)?;
             let cursors = match self.cursors(deadline).await {
-                // Its reader goes on at another broker, as one that waits for records does.
+                // This broker is stopping. Return an empty response, as for a poll that is waiting
+                // for records, so that the reader continues at another broker.
                 Err(ServiceError(problem))
                     if problem.status == 503 && self.service.is_stopping() =>
                 {
@@ -168,7 +171,7 @@ impl Poll<'_> {
         }
     }
 
-    /// Returns where the reader stands, and takes or renews a group's membership on the way.
+    /// Returns the reader's current positions. For a group, also joins it or renews the membership.
     async fn cursors(&self, deadline: Instant) -> ServiceResult<Vec<Cursor>> {
         let join = self.wanted.who.join(self.topic, false, false, None);
         let retry_until = deadline.max(Instant::now() + COORDINATOR_WAIT);
@@ -177,10 +180,11 @@ impl Poll<'_> {
         let reply = if self.wanted.who.reader == Reader::Anonymous
             && self.service.has_lost_coordinators()
         {
-            // It has no committed offsets to look up.
+            // An anonymous reader has no committed offsets to look up.
             None
         } else if given {
-            // Its position is only shown: without a coordinator it can be read all the same.
+            // The reader gave an offset, so its committed offset is only reported. The read works
+            // without a coordinator.
             let until = Instant::now() + POSITION_WAIT;
             let ask = |join| {
                 self.service

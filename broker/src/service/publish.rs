@@ -1,4 +1,4 @@
-//! Appending a batch at its partition's leader, wherever that is.
+//! Appending a batch at its partition's leader, whether local or remote.
 
 use crate::cluster::replicas::OnlyIf;
 use crate::peer::link::LinkError;
@@ -20,26 +20,29 @@ use pubsub_core::wire::link::AppendRequest;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a publish waits for replicas to come back before it is refused.
+/// How long a publish waits for enough replicas to return before it is rejected.
 const REPLICAS_WAIT: Duration = Duration::from_millis(2_000);
 
-/// How long a publish waits for a leader with a full disk to be replaced. Clients do not retry that refusal.
+/// How long a publish waits for a leader with a full disk to be replaced. Clients do not retry that
+/// error.
 const FULL_LEADER_WAIT: Duration = Duration::from_secs(5);
 
-/// How long a forwarded publish waits for an image that says who leads. Whoever forwarded it tries again itself, and gives up
-/// on a leader that was replaced soon after.
+/// How long a forwarded publish waits for an image that names the leader. The forwarding broker
+/// retries on its own, and soon stops waiting for a leader that was replaced.
 const FORWARDED_WAIT: Duration = Duration::from_millis(150);
 
-/// Batches from this length on are compressed before they go to the leader, whose one task has all partitions to write.
+/// Batches of at least this size are compressed before they are sent to the leader, where a single
+/// task writes all partitions.
 const COMPRESSED_HERE_BYTES: usize = 64 << 10;
 
-/// Pause between two tries when no newer image comes.
+/// Pause between two attempts if no newer image arrives.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// How long a leader that was replaced may still answer what was sent to it.
+/// How long to wait for a replaced leader to respond to requests in flight.
 const REPLACED_GRACE: Duration = Duration::from_millis(250);
 
-/// How much longer it may take while it is alive: after a planned handover it responds for certain, however busy it is.
+/// Additional wait for a replaced leader that is still alive. After a planned handover it always
+/// responds, however busy it is.
 const HANDED_OVER_GRACE: Duration = Duration::from_secs(3);
 
 /// An append that waits for its acknowledgement.
@@ -51,13 +54,13 @@ pub(crate) struct Append<'a> {
     pub(crate) cx: &'a Context,
     pub(crate) topic: &'a Topic,
     pub(crate) acks: Acks,
-    /// Append only if the log ends here.
+    /// If set, append only if the log end equals this offset.
     pub(crate) expected_offset: Option<Offset>,
     pub(crate) deadline: Instant,
 }
 
 impl Service {
-    /// Appends a batch for the brokers themselves, and waits for all in-sync replicas.
+    /// Appends a batch on behalf of the broker itself, and waits for all in-sync replicas.
     ///
     /// # Errors
     /// As [`Append::run`].
@@ -83,8 +86,11 @@ impl Service {
 }
 
 impl Append<'_> {
-    /// Brings a batch to the partition's leader, wherever it is. What failed for certain is tried again until the
-    /// deadline, so that a failover is a delay and not an error; what may have succeeded is not.
+    /// Appends a batch at the partition's leader, whether local or remote.
+    ///
+    /// Definite transient failures are retried until the deadline, so that a failover causes a
+    /// delay rather than an error. An attempt that may have succeeded is retried only if the leader
+    /// can recognize the duplicate.
     pub(crate) async fn run(&self, partition: u32, batch: Batch) -> ServiceResult<Appended> {
         self.cx.may_publish(self.topic.name.as_str())?;
         let tp = self.topic.partition(partition)?;
@@ -127,7 +133,8 @@ impl Append<'_> {
             let Err(refused) = outcome else {
                 return outcome;
             };
-            // What one try may have stored, the refusal of a later one does not undo.
+            // If an earlier attempt may have stored the records, a later rejection does not make
+            // the failure definite.
             let code = refused.code();
             let unsure = refused.0.ambiguous == Some(true);
             let refused = if perhaps && !unsure {
@@ -188,7 +195,8 @@ impl Append<'_> {
         appended.map_err(|error| append_error(&error, tp.partition))
     }
 
-    /// Brings a batch to the leader, and gives up on one that is replaced meanwhile.
+    /// Forwards a batch to the leader, and stops waiting if that leader is replaced in the
+    /// meantime.
     async fn append_there(
         &self,
         leader: BrokerId,
@@ -196,7 +204,7 @@ impl Append<'_> {
         batch: &Batch,
     ) -> ServiceResult<Appended> {
         let left = self.deadline.saturating_duration_since(Instant::now());
-        // The leader gives up a little earlier, so that its own, more exact answer still arrives.
+        // The leader times out slightly earlier, so that its more precise error still arrives.
         let theirs = left.saturating_sub((left / 10).min(Duration::from_millis(100)));
         let timeout_ms = u32::try_from(theirs.as_millis()).unwrap_or(u32::MAX).max(1);
         let Self {
@@ -223,7 +231,7 @@ impl Append<'_> {
         }
     }
 
-    /// Returns once the image has another leader and the old one had a moment to answer.
+    /// Returns once the image names another leader and the old leader's grace period has passed.
     ///
     /// # Cancel safety
     /// Safe.
@@ -250,7 +258,8 @@ impl Append<'_> {
     }
 }
 
-/// Returns whether a leader recognizes a batch that is sent again this long after its first attempt.
+/// Returns whether the leader detects the batch as a duplicate if it is resent `after` the first
+/// attempt.
 fn is_repeatable(batch: &Batch, after: Duration) -> bool {
     let window = batch
         .receipts()
@@ -267,7 +276,8 @@ fn with_timestamp_type(topic: &Topic, batch: Batch) -> Batch {
     }
 }
 
-/// Says that a topic is no more: what a publish may have stored in it went with it.
+/// Returns the error for a topic that was deleted during a publish. Any records that the publish
+/// stored were deleted with it.
 fn gone(image: &Image, name: &TopicName) -> ServiceError {
     if image.topic_by_name(name).is_none() {
         return topic_not_found(name.as_str());
@@ -278,8 +288,8 @@ fn gone(image: &Image, name: &TopicName) -> ServiceError {
     ))
 }
 
-/// Makes one failure of those of several partitions. Where some partition has its records, or may have them, that is
-/// "perhaps" for the request as a whole, whatever the others say.
+/// Combines the failures of several partitions into one error. If any partition stored its records,
+/// or may have, the outcome of the whole request is ambiguous, regardless of the other failures.
 pub(crate) fn together(failed: Vec<ServiceError>, any: bool) -> Option<ServiceError> {
     let perhaps = |error: &ServiceError| error.0.ambiguous == Some(true);
     let others = any || failed.iter().skip(1).any(perhaps);
@@ -295,8 +305,8 @@ pub(crate) fn together(failed: Vec<ServiceError>, any: bool) -> Option<ServiceEr
     })
 }
 
-/// Makes a failure one of a request of which something else was, or may have been, published: of it "nothing was written" is
-/// not true, nor a status that says so.
+/// Marks an error as ambiguous because another part of the request was, or may have been,
+/// published. Neither its message nor its status may then claim that nothing was written.
 pub(crate) fn partly(error: ServiceError, why: &str) -> ServiceError {
     let unsure = error.0.ambiguous == Some(true);
     let rest = if unsure {
@@ -315,8 +325,8 @@ pub(crate) fn partly(error: ServiceError, why: &str) -> ServiceError {
     told
 }
 
-/// Whether a failure may pass by itself, and another try does no harm: it was definite, or the leader recognizes a
-/// repeat.
+/// Returns whether a failure may be transient and a retry is safe. A retry is safe if the failure
+/// was definite or the leader detects duplicates.
 fn worth_retrying(refused: &ServiceError, idempotent: bool) -> bool {
     let passing = matches!(
         refused.code(),
@@ -331,13 +341,17 @@ fn worth_retrying(refused: &ServiceError, idempotent: bool) -> bool {
     }
 }
 
-/// Single attempts, for clients that retry by themselves. They get the leader's own error.
+/// Single attempts, for clients that retry on their own. These clients get the leader's error
+/// unchanged.
 impl Service {
-    /// Appends to a partition that is led here. Returns once the records are in their place behind those before: what it returns
-    /// waits for the acknowledgement. With `forward`, it appends at the leader, wherever that is, and sends nothing before it is polled.
+    /// Appends to a partition that this broker leads. Returns once the records are queued behind
+    /// earlier appends; the returned future waits for the acknowledgement.
+    ///
+    /// With `forward`, appends at the leader, whether local or remote, and sends nothing until the
+    /// returned future is polled.
     ///
     /// # Errors
-    /// 401 or 403; 503 if this broker is cut off; 507 over the quota for stored bytes.
+    /// 401 or 403; 503 if this broker is cut off; 507 if the storage quota is exceeded.
     pub(crate) async fn begin_append(
         &self,
         cx: &Context,
@@ -392,7 +406,8 @@ impl Service {
         self.broker.image()?.partition(at)?.leader
     }
 
-    /// Stores a batch in the internal topic of delayed records, on behalf of one who may publish to `topic`.
+    /// Stores a batch in the internal topic of delayed records, on behalf of a caller who may
+    /// publish to `topic`.
     ///
     /// # Errors
     /// As [`Append::run`].

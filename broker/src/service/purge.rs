@@ -20,16 +20,19 @@ use tokio::time::Instant;
 const ACTION: &str = "topic.purge";
 /// Partitions of one topic that are purged concurrently.
 const PARTITIONS_AT_ONCE: usize = 64;
-/// How long a leader's response may take after its deadline, and a broker to drop its cache.
+/// Extra time for a leader's response after the deadline, and the timeout for a broker to drop its
+/// cache.
 const PEER_WAIT: Duration = Duration::from_secs(1);
 
 impl Service {
-    /// Deletes the records below an offset, or below the high watermark, in each of these partitions. Returns each one's new start
-    /// once it is durable on every live replica, and on every replica that could become leader.
+    /// In each of the given partitions, deletes the records below the given offset, or below the
+    /// high watermark if none is given. Returns each partition's new log start once it is durable
+    /// on every live replica and on every replica that could become leader.
     ///
     /// # Errors
-    /// 401, 403 or 404; `CONFLICT` for a topic that is only compacted; `UNSUPPORTED` during an upgrade. For a partition also
-    /// `OFFSET_OUT_OF_RANGE`, 503 if nothing was deleted, and 504 if records may have been. Repeating an offset is safe.
+    /// 401, 403 or 404; `CONFLICT` for a topic that is only compacted; `UNSUPPORTED` during an
+    /// upgrade. Per partition also `OFFSET_OUT_OF_RANGE`, 503 if nothing was deleted, and 504 if
+    /// records may have been deleted. Retrying with the same offset is safe.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the deletion.
@@ -97,7 +100,8 @@ impl Service {
         }
         let purged = Purged::new(name, &log_starts);
         if !log_starts.is_empty() {
-            // An error is ignored: the queues of a coordinator that does not respond notice the deletion when they next scan.
+            // Errors are ignored: if a coordinator does not respond, its queues notice the deletion
+            // on their next scan.
             let _ = self
                 .group(
                     GroupRequest::Purged {
@@ -118,7 +122,8 @@ impl Service {
         }
     }
 
-    /// Returns the partitions that a request means, each with the offset before which it deletes, unless it deletes everything.
+    /// Returns the partitions that a request selects, each with the offset before which records are
+    /// deleted, or `None` to delete all records.
     async fn purge_bounds(
         &self,
         topic: &Topic,
@@ -166,7 +171,7 @@ impl Service {
         deadline: Instant,
     ) -> ServiceResult<Vec<ServiceResult<Offset>>> {
         let (service, cx) = (self.clone(), cx.clone());
-        // A task, so that a client that disconnects cannot keep its deletion out of the audit log.
+        // Run in a separate task, so that the deletion is audited even if the client disconnects.
         let task = tokio::spawn(async move {
             let (service, topic) = (&service, &topic);
             let purges = futures::stream::iter(partitions).map(|(partition, before)| async move {
@@ -175,7 +180,8 @@ impl Service {
                     .await
             });
             let results: Vec<_> = purges.buffered(PARTITIONS_AT_ONCE).collect().await;
-            // One line for the partitions that were purged, and one for the others.
+            // Write one audit line for the partitions that were purged, and one for those that
+            // failed.
             if results.iter().any(Result::is_ok) {
                 cx.audit(ACTION, topic.name.as_str(), None);
             }
@@ -217,7 +223,7 @@ impl Service {
         .await
     }
 
-    /// Serves an authorized purge of a partition that is led here.
+    /// Serves an authorized purge of a partition that this broker leads.
     pub(super) async fn purge_here(
         &self,
         partition: TopicPartition,
@@ -233,7 +239,8 @@ impl Service {
             acked_end,
             ..
         } = led.ok_or_else(|| no_leader(partition))?;
-        // The high watermark of a replaced leader, and at first that of a new one, is below what was acknowledged.
+        // The high watermark of a replaced leader, and initially that of a new leader, can be below
+        // the acknowledged records.
         let timeout = deadline.saturating_duration_since(Instant::now());
         if !self
             .broker
@@ -276,7 +283,8 @@ impl Service {
         Ok(start)
     }
 
-    /// Waits until a partition's state fits. Returns `None` at the deadline, or once this broker does not lead it in that epoch.
+    /// Waits until the partition's state satisfies `fits`. Returns `None` at the deadline, or once
+    /// this broker no longer leads the partition in `epoch`.
     async fn await_as_leader(
         &self,
         partition: TopicPartition,
@@ -292,7 +300,8 @@ impl Service {
         Some(found.ok()?.ok()?.clone()).filter(leads)
     }
 
-    /// Keeps brokers without a replica, which do not learn where the log starts, from delivering deleted jobs from their caches.
+    /// Instructs brokers without a replica to drop their cached pages. They do not learn the new
+    /// log start, and would otherwise deliver deleted jobs.
     async fn drop_cached(&self, partition: TopicPartition) {
         let Some(image) = self.broker.image() else {
             return;

@@ -1,4 +1,4 @@
-//! Work queues: taking single records, and saying what became of them.
+//! Work queues: taking individual records as jobs, and acknowledging their outcome.
 
 mod jobs;
 pub(crate) mod open;
@@ -28,20 +28,20 @@ use tokio::time::Instant;
 
 const TIMEOUT_MS_DEFAULT: u64 = 15_000;
 
-/// How long the group's coordinator may be away before a worker is told.
+/// How long the group's coordinator may be unavailable before the worker gets an error.
 const COORDINATOR_WAIT: Duration = Duration::from_secs(4);
 
-/// Pause before a worker asks again whose records could not be read.
+/// Pause before a take is retried because its records could not be read.
 const UNREAD_PAUSE: Duration = Duration::from_millis(200);
 
-/// How often an authenticated worker that waits is authorized again, ms.
+/// Interval at which a waiting authenticated worker is authorized again, in milliseconds.
 const REAUTHORIZE_MS: u64 = 2_000;
 
 /// The result of a take.
 pub(crate) struct Delivery {
     pub(crate) topic: TopicName,
     pub(crate) jobs: Vec<Job>,
-    /// What the coordinator said besides.
+    /// The rest of the coordinator's response.
     pub(crate) worked: Worked,
     pub(crate) lease: Lease,
 }
@@ -117,7 +117,8 @@ pub(crate) async fn take(
         records_max: records_max.map_or(1, |most| u32::try_from(most).unwrap_or(u32::MAX)),
         deadline,
     };
-    // It goes on when the client has gone: what was taken for it by then must be given back.
+    // Run in a separate task that continues if the client disconnects, because jobs already
+    // reserved for the client must be released.
     let (answer, taken) = oneshot::channel();
     tokio::spawn(taking.run(verdicts, answer));
     taken.await.unwrap_or_else(|_| Err(unexpected_reply()))
@@ -174,7 +175,8 @@ pub(crate) async fn ack(
     })
 }
 
-/// A coordinator that fell silent may have kept what it was told of records: only saying it again is harmless.
+/// Marks a 503 as ambiguous. A coordinator that stopped responding may have applied the
+/// acknowledgements, so the only safe action is to send them again.
 fn unsure(error: ServiceError) -> ServiceError {
     if error.0.status == 503 {
         error.perhaps_done()
@@ -195,7 +197,8 @@ fn within(
     Ok(number)
 }
 
-/// Reads receipts of `done`, `retry`, `dead`, `renew` and `back`, with what belongs to them.
+/// Parses the receipts in `done`, `retry`, `dead`, `renew` and `back`, along with the reason and
+/// the delay.
 fn verdicts(
     all: [Vec<String>; 5],
     reason: Option<String>,
@@ -233,7 +236,7 @@ fn receipts(field: &str, texts: &[String]) -> ServiceResult<Vec<Receipt>> {
 }
 
 impl Service {
-    /// Tells the group's coordinator what became of records, and takes others.
+    /// Sends acknowledgements to the group's coordinator, and takes new jobs if `take` is set.
     async fn work(
         &self,
         topic: &Topic,
@@ -257,7 +260,7 @@ impl Service {
     }
 }
 
-/// A worker that waits for records.
+/// A take request that is waiting for jobs.
 struct Taking {
     service: Service,
     topic: Topic,
@@ -273,7 +276,7 @@ impl Taking {
         let said = verdicts.count() > 0;
         let (worked, given, lease) = match self.wait(verdicts, &answer).await {
             Ok(found) => found,
-            // Who went away needs no answer.
+            // A client that has disconnected needs no response.
             Err(error) => return drop(answer.send(Err(if said { unsure(error) } else { error }))),
         };
         let receipts = worked
@@ -300,7 +303,8 @@ impl Taking {
         }
     }
 
-    /// Asks the coordinator until there is something, or time is up. Returns its response and the jobs.
+    /// Polls the coordinator until jobs are available or the deadline passes. Returns the
+    /// coordinator's response and the jobs.
     async fn wait(
         &self,
         mut verdicts: Verdicts,
@@ -371,7 +375,8 @@ impl Taking {
         }
     }
 
-    /// Tells the coordinator what happened to records on their way. If that fails, they come again when their time is up.
+    /// Informs the coordinator of reserved jobs that were not delivered. If that fails, the jobs
+    /// are redelivered after their timeout.
     async fn say(&self, verdicts: Verdicts) {
         if verdicts.count() > 0
             && let Err(error) = self

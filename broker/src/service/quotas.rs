@@ -1,7 +1,9 @@
-//! Admitting requests within tenants' quotas, for all protocols. The rules are in [`pubsub_core::quota`].
+//! Admitting requests within tenants' quotas, for all protocols. The rules are in
+//! [`pubsub_core::quota`].
 //!
-//! Stored bytes count against the tenant of the topic. Rates count against the caller's tenant, or the topic's if the caller has
-//! none. While there are no tenants, every call here returns after one look at the image.
+//! Stored bytes count against the topic's tenant. Rates count against the caller's tenant, or the
+//! topic's tenant if the caller has none. While there are no tenants, every call here returns after
+//! a single check of the image.
 
 mod usage;
 
@@ -19,9 +21,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Longest `Retry-After` of a read, ms: a group member that honours it must keep its session.
+/// Maximum `Retry-After` of a read, in milliseconds. A group member that honours it must not lose
+/// its session.
 const READ_RETRY_MS_MAX: u64 = pubsub_core::limits::GROUP_SESSION_MS / 3;
-/// A response holds at most this fraction of a second's read quota, so that its debt is short.
+/// A response is limited to the read quota per second divided by this number, so that it causes
+/// only a short wait.
 const RESPONSES_PER_SECOND: u64 = 4;
 
 /// The state of quotas on this broker.
@@ -31,11 +35,11 @@ pub(super) struct Quotas(Mutex<State>);
 #[derive(Default)]
 struct State {
     ledger: Ledger,
-    /// For each tenant, a token of which each of its connections holds a clone.
+    /// One token per tenant. Each of the tenant's connections holds a clone of it.
     connections: BTreeMap<String, Arc<()>>,
 }
 
-/// The state at one moment, with the image whose tenants it has.
+/// The quota state at one instant, with the image that defines its tenants.
 struct Accounts<'a> {
     ledger: &'a mut Ledger,
     connections: &'a mut BTreeMap<String, Arc<()>>,
@@ -71,7 +75,7 @@ impl Payer {
 }
 
 impl Accounts<'_> {
-    /// Returns the longest wait among the tenants that pay for these topics.
+    /// Returns the longest wait among the tenants that are charged for these topics.
     fn longest_wait<'t>(
         &mut self,
         payer: &Payer,
@@ -98,7 +102,8 @@ impl Accounts<'_> {
     }
 
     fn check_storage(&self, cx: &Context, topic: &str) -> Result<(), Exceeded> {
-        // Delayed records that are due, dead letters and markers were admitted earlier, and must not get stuck.
+        // The system is exempt: due delayed records, dead letters and markers were admitted
+        // earlier, and must not get stuck.
         let tenant = self
             .image
             .tenant_of(topic)
@@ -141,14 +146,14 @@ impl Service {
             .is_some_and(|image| !image.tenants.is_empty())
     }
 
-    /// Runs `act` on the accounts of the newest image; `None` until there is one.
+    /// Runs `act` on the accounts of the newest image. Returns `None` if there is no image yet.
     fn with_accounts<T>(&self, act: impl FnOnce(&mut Accounts<'_>) -> T) -> Option<T> {
         let mut state = self.quotas.0.lock().unwrap_or_else(PoisonError::into_inner);
         let State {
             ledger,
             connections,
         } = &mut *state;
-        // Read under the lock, so that neither goes backwards.
+        // Read the image and the clock under the lock, so that neither goes backwards.
         let image = self.broker.image()?;
         let now =
             u64::try_from(self.broker.inner.started.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -171,10 +176,12 @@ impl Service {
         self.with_accounts(|accounts| act(accounts, &payer))
     }
 
-    /// Admits a whole publish and counts its bytes. With 0 bytes, it screens a request before its body is read.
+    /// Admits a whole publish and counts its bytes. Call it with 0 bytes to screen a request before
+    /// reading its body.
     ///
     /// # Errors
-    /// 507 over the quota for stored bytes, 429 over the publish rate, 401 or 403. Nothing is counted.
+    /// 507 if the storage quota is exceeded, 429 if the publish rate is exceeded, 401 or 403. No
+    /// bytes are counted on error.
     pub(crate) fn admit_publish(
         &self,
         cx: &Context,
@@ -182,7 +189,7 @@ impl Service {
         bytes: usize,
     ) -> ServiceResult<()> {
         if self.has_tenants() {
-            // Or anybody could use up a tenant's rate.
+            // Authorize first, or any caller could use up a tenant's rate.
             cx.may_publish(topic)?;
         }
         let admitted = self.with_payer(cx, |accounts, payer| {
@@ -198,10 +205,10 @@ impl Service {
         admitted.unwrap_or(Ok(()))
     }
 
-    /// Admits a write whose caller is slowed down instead of refused when it is over its rate.
+    /// Admits a write whose caller is throttled rather than rejected when it exceeds its rate.
     ///
     /// # Errors
-    /// 507 over the quota for stored bytes.
+    /// 507 if the storage quota is exceeded.
     pub(super) fn admit_storage(&self, cx: &Context, topic: &Topic) -> ServiceResult<()> {
         let admitted = self.with_payer(cx, |accounts, _| {
             accounts
@@ -211,7 +218,7 @@ impl Service {
         admitted.unwrap_or(Ok(()))
     }
 
-    /// Returns the quota that keeps dead letters out of a topic, if one does.
+    /// Returns the exceeded quota that blocks writing dead letters to a topic, if any.
     pub(crate) fn dead_letter_limit(&self, topic: &str) -> Option<Exceeded> {
         self.with_accounts(|accounts| {
             accounts
@@ -230,7 +237,8 @@ impl Service {
         }
     }
 
-    /// Returns why a caller that has used these topics must wait, if it must, and counts it as throttled.
+    /// Returns the exceeded rate quota, if a caller that has used these topics must wait. Counts
+    /// the request as throttled in that case.
     pub(crate) fn throttle<'t>(
         &self,
         cx: &Context,
@@ -244,7 +252,8 @@ impl Service {
         })?
     }
 
-    /// Waits until `until`, or until a quota is no longer exceeded because it was raised, or this broker stops.
+    /// Waits until `until`. Returns early if the quota is raised so that it is no longer exceeded,
+    /// or if this broker stops.
     ///
     /// # Cancel safety
     /// Safe.
@@ -268,11 +277,11 @@ impl Service {
         }
     }
 
-    /// Admits an authorized read, after waiting for the read rate if that takes no longer than `until`. Returns about how many
-    /// bytes its response should have at most.
+    /// Admits an authorized read. If the read rate is exceeded, waits first, provided that the wait
+    /// ends by `until`. Returns the approximate size limit of the response, in bytes.
     ///
     /// # Errors
-    /// 429 if it would take longer.
+    /// 429 if the wait would last beyond `until`.
     ///
     /// # Cancel safety
     /// Safe.
@@ -312,10 +321,10 @@ impl Service {
             .unwrap_or(usize::MAX))
     }
 
-    /// Counts the caller's connection against its tenant from now until it closes.
+    /// Counts the caller's connection against its tenant until the connection closes.
     ///
     /// # Errors
-    /// 429 if it is not counted yet, and the tenant has all the connections that it may have.
+    /// 429 if the connection is not counted yet and the tenant has reached its connection limit.
     pub(crate) fn admit_connection(&self, cx: &Context) -> ServiceResult<()> {
         let admitted = self.with_payer(cx, |accounts, payer| {
             let (Payer::Tenant(name), Some(connection)) = (payer, &cx.connection) else {

@@ -1,4 +1,4 @@
-//! The plan of a rebalance, with the sizes of partitions that it needs.
+//! Computes a rebalance plan, and collects the partition sizes that it needs.
 
 use crate::service::Service;
 use crate::service::context::Context;
@@ -13,12 +13,14 @@ use std::cmp::Reverse;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// How long a broker may take to report its sizes.
+/// Timeout for a broker to report its replica sizes.
 const SIZES_TIMEOUT: Duration = Duration::from_secs(2);
-/// Replicas whose sizes one broker reports, largest first. It keeps the response within a frame.
+/// Maximum number of replicas whose sizes one broker reports, largest first. It keeps the response
+/// within a frame.
 const SIZES_MAX: usize = 20_000;
 
-/// Plans that are computed for requests at the same time. Each can take seconds, and continues if its client has gone.
+/// Limits how many plans are computed concurrently for requests. Each can take seconds, and
+/// continues even if its client disconnects.
 static PLANS: Semaphore = Semaphore::const_new(1);
 
 impl Service {

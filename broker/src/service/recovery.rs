@@ -14,7 +14,7 @@ impl Service {
     /// Returns the metadata and replicas that this broker still has.
     ///
     /// # Errors
-    /// 401 or 403; 409 if it has none, or is not the broker that was meant.
+    /// 401 or 403; 409 if this broker has no metadata or is not `broker_id`.
     pub(crate) fn remains(&self, cx: &Context, broker_id: BrokerId) -> ServiceResult<Remains> {
         self.authorize_recovery(cx, broker_id)?;
         let Some(image) = self.broker.last_image() else {
@@ -46,10 +46,11 @@ impl Service {
         })
     }
 
-    /// Makes this broker the only voter, and returns the first image in which it is.
+    /// Makes this broker the only voter, and returns the position of the first image with that
+    /// change.
     ///
     /// # Errors
-    /// 401 or 403; 409 if that is not needed, or it is not the broker that was meant.
+    /// 401 or 403; 409 if recovery is not needed or this broker is not `broker`.
     pub(crate) async fn recover(
         &self,
         cx: &Context,
@@ -77,7 +78,8 @@ impl Service {
         ))
     }
 
-    /// Another broker than the one that was meant may respond at the same address.
+    /// Also checks the broker id, because a different broker than the intended one may respond at
+    /// the same address.
     fn authorize_recovery(&self, cx: &Context, broker: BrokerId) -> ServiceResult<()> {
         cx.may_administer()?;
         if broker == self.id {

@@ -26,10 +26,12 @@ const NOT_A_DEAD_LETTER: &str = "there is no dead letter of this group and topic
 /// The offsets that a caller has selected, by partition.
 type Selection = BTreeMap<u32, BTreeSet<Offset>>;
 
-/// Redrives dead letters for a bounded time, and returns where to continue if some are left.
+/// Redrives dead letters for a bounded time. If some are left, the result includes the position at
+/// which to continue.
 ///
 /// # Errors
-/// 401, 403 or 404; `CONFLICT` for a compacted topic; `UNSUPPORTED` during an upgrade; those of a publish. Repeating is safe.
+/// 401, 403 or 404; `CONFLICT` for a compacted topic; `UNSUPPORTED` during an upgrade; any error of
+/// a publish. Retrying is safe.
 ///
 /// # Cancel safety
 /// Dropping the future does not stop the redrive.
@@ -40,7 +42,8 @@ pub(crate) async fn redrive(
     request: RedriveRequest,
 ) -> ServiceResult<Redriven> {
     let (service, cx) = (service.clone(), cx.clone());
-    // A task, so that a client that disconnects leaves no open intent and is not missing from the audit log.
+    // Run in a separate task, so that a client disconnect neither leaves an intent open nor skips
+    // the audit line.
     let task = tokio::spawn(async move {
         let result = run(&service, &cx, &group, &request).await;
         cx.audit("group.redrive", group.as_str(), result.as_ref().err());
@@ -92,7 +95,8 @@ async fn run(
         Some(position) if position.ends.is_empty() => return Err(cursor::invalid("body")),
         Some(position) => position,
         None => {
-            // A job that fails again must not be redriven by the same command, which might never end.
+            // Fix the end offsets now. Otherwise the same command would redrive jobs that fail
+            // again, and might never finish.
             let ends: Vec<Offset> = bounds.iter().map(|bounds| bounds.end).collect();
             totals.skipped = beyond(selection.as_ref(), &ends);
             Position {
@@ -163,7 +167,7 @@ fn beyond(selection: Option<&Selection>, ends: &[Offset]) -> Vec<SkippedDeadLett
     skipped
 }
 
-/// Returns the error for marks that would exceed their limit.
+/// Returns the error for a redrive that would exceed the limit on ranges of redriven offsets.
 pub(super) fn too_many_ranges() -> ServiceError {
     let detail = format!(
         "the redriven dead letters of a queue can form at most {REDRIVE_RANGES_MAX} separate ranges: redrive all \
@@ -172,12 +176,13 @@ pub(super) fn too_many_ranges() -> ServiceError {
     ServiceError::new(ErrorCode::Conflict, detail)
 }
 
-/// One request of a redrive.
+/// The state of one redrive request.
 struct Redrive<'a> {
     source: Source<'a>,
     /// The offsets that each partition retains.
     bounds: Vec<Range<Offset>>,
-    /// As of the start of the request. The coordinator knows what others have redriven since.
+    /// The offsets marked as redriven at the start of the request. The coordinator knows which ones
+    /// other requests have redriven since.
     marks: BTreeMap<u32, Marks>,
     selection: Option<Selection>,
     position: Position,
@@ -194,7 +199,8 @@ impl Redrive<'_> {
             .copied()
         {
             let partition = self.position.partition;
-            // The position never rests in a marked range, of whose dead letters only the total is known.
+            // The position must never stop inside a marked range, because only the total number of
+            // dead letters in a range is known.
             self.position.offset = self.next_offset(partition, self.position.offset..end);
             if self.position.offset >= end {
                 (self.position.partition, self.position.offset) = (partition + 1, 0);
@@ -210,7 +216,8 @@ impl Redrive<'_> {
             {
                 Ok(next) => self.position.offset = next,
                 Err(error) if self.totals.redriven == 0 && !budget.is_used() => return Err(error),
-                // The counts must reach the caller. Its next request meets the error again, if that lasts.
+                // Return the counts so far to the caller. If the error persists, the next request
+                // reports it.
                 Err(_) => {
                     self.totals.next = Some(self.position.to_string());
                     break;
@@ -220,14 +227,16 @@ impl Redrive<'_> {
         Ok(self.totals)
     }
 
-    /// Counts dead letters that were found redriven, except as many as this redrive has counted before it reached them.
+    /// Counts dead letters that turn out to be already redriven, minus those that this redrive
+    /// counted in advance.
     fn count_passed(&mut self, found: u64) {
         let counted = found.min(self.position.counted_ahead);
         self.position.counted_ahead -= counted;
         self.totals.already_redriven += found - counted;
     }
 
-    /// Returns whether this redrive has yet to pass a dead letter.
+    /// Returns whether a dead letter is still ahead of this redrive's position and within its
+    /// selection.
     fn is_ahead(&self, partition: u32, offset: Offset) -> bool {
         let is_selected =
             |all: &Selection| all.get(&partition).is_some_and(|it| it.contains(&offset));
@@ -240,7 +249,8 @@ impl Redrive<'_> {
             && self.selection.as_ref().is_none_or(is_selected)
     }
 
-    /// Returns the first of these offsets that must be read, or their end. Counts the redriven dead letters that it passes.
+    /// Returns the first offset in `offsets` that must be read, or `offsets.end`. Counts the
+    /// already redriven dead letters that it skips.
     fn next_offset(&mut self, partition: u32, offsets: Range<Offset>) -> Offset {
         if let Some(selection) = &self.selection {
             let next = selection
@@ -346,7 +356,8 @@ impl Redrive<'_> {
         Ok(next)
     }
 
-    /// Has a plan's dead letters published and marked, after completing any intent that is open.
+    /// Completes any open intent, then publishes the plan's dead letters and marks them as
+    /// redriven.
     async fn execute(&mut self, plan: Plan, letters: &[Letter]) -> ServiceResult<()> {
         let Source {
             service, cx, topic, ..
@@ -355,7 +366,8 @@ impl Redrive<'_> {
             let bytes = plan.candidates.iter().map(|one| one.bytes).sum();
             service.admit_publish(cx, topic.name.as_str(), bytes)?;
         }
-        // The request that closes an intent counts its dead letters, so concurrent redrives add up to their number.
+        // The request that closes an intent counts its dead letters, so the counts of concurrent
+        // redrives add up to the correct total.
         let deadline = coordinator_deadline();
         loop {
             cx.may_publish(topic.name.as_str())?;

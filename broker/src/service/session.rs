@@ -1,4 +1,4 @@
-//! What a caller may do, as it is told.
+//! Describes a caller's identity and permissions to that caller.
 
 use crate::auth::Principal;
 use crate::service::context::Context;

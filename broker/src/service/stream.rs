@@ -1,4 +1,5 @@
-//! The loop of one stream: renew, commit, read, one piece at a time, as fast as the client takes them.
+//! The loop of one stream. It renews the membership, commits and reads, one chunk at a time, as
+//! fast as the client consumes them.
 
 mod member;
 
@@ -23,42 +24,46 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often a client is told how far it is.
+/// Interval between control events, which report the client's offsets to it.
 const CONTROL_EVERY: Duration = Duration::from_millis(5_000);
-/// The same when records wait for a later event to count as finished.
+/// The shorter interval that applies while delivered records need a later event to count as
+/// acknowledged.
 const CONTROL_SOON: Duration = Duration::from_millis(1_000);
 const SESSION: Duration = Duration::from_millis(GROUP_SESSION_MS);
-/// How often a membership is renewed, and partitions that were added are noticed.
+/// Interval at which the membership is renewed and new partitions are detected.
 const RENEW_EVERY: Duration = Duration::from_millis(GROUP_SESSION_MS / 3);
-/// How long the first join may take: a coordinator that was lost is replaced within it.
+/// Timeout for the first join. It is long enough for a failed coordinator to be replaced.
 const OPEN_WAIT: Duration = Duration::from_millis(PUBLISH_TIMEOUT_MS_DEFAULT);
-/// Pause before partitions that nobody serves, or whose start nobody says, are tried again.
+/// Pause before retrying partitions that are unavailable, or whose start offset could not be
+/// resolved.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// What is to be followed.
+/// The parameters of a stream.
 pub(crate) struct StreamOptions {
     pub(crate) who: Identity,
-    /// The only partition; without it those that the reader may read.
+    /// Restricts the stream to this partition. If `None`, it covers all partitions that the reader
+    /// may read.
     pub(crate) only: Option<u32>,
     pub(crate) start: Start,
     pub(crate) commits: Commits,
-    /// The last event that the client has.
+    /// The id of the last event that the client received.
     pub(crate) resumed: Option<EventId>,
-    /// Records of one piece, and about so many bytes.
+    /// Maximum number of records and approximate maximum bytes in one chunk.
     pub(crate) limits: (u32, usize),
 }
 
-/// What a stream's client is sent next.
+/// The next event to send to a stream's client.
 pub(crate) enum Event {
     /// A member's partitions have changed.
     Rebalance(Rebalanced),
-    /// It is time to report its offsets.
+    /// It is time to report the client's offsets.
     Control,
-    /// Pages, maybe without records. The caller notes in [`Follower::stream`] which records it sends.
+    /// Pages, possibly without records. The caller tracks the records that it sends in
+    /// [`Follower::stream`].
     Records(Filled),
 }
 
-/// One stream.
+/// The state of one stream.
 pub(crate) struct Follower {
     service: Service,
     pub(crate) topic: Topic,
@@ -68,14 +73,14 @@ pub(crate) struct Follower {
     pub(crate) high_watermarks: BTreeMap<u32, Offset>,
     renew_at: Instant,
     session_ends: Instant,
-    /// When the last piece was written.
+    /// When the last chunk was written.
     pub(crate) written_at: Instant,
-    /// When the client was told last how far it is.
+    /// When the last control event was sent.
     told_at: Instant,
 }
 
 impl Follower {
-    /// Joins, and finds out where to begin. Returns the partitions that it gained.
+    /// Joins, and resolves the start offsets. Returns the stream and the partitions that it gained.
     ///
     /// # Errors
     /// 401 or 403; 422 for an offset far past the end; 409, 404 or 503: see [`Self::ask`].
@@ -94,7 +99,8 @@ impl Follower {
                 topic: topic.id,
                 partition,
             };
-            // Asked for only where it may be so.
+            // Look up the log end only if the offset is large enough that it could be far past the
+            // end.
             if is_beyond(offset, 0) {
                 let end = service.end_of(&topic, tp).await?;
                 if is_beyond(offset, end) {
@@ -109,7 +115,8 @@ impl Follower {
             .map(|id| id.places_in(topic.id, topic.partitions()))
             .unwrap_or_default();
         resumed.retain(|partition, _| wanted.only.is_none_or(|only| only == *partition));
-        // Who reads all partitions has had an event id of each that there was.
+        // A reader of all partitions has received an event id that covers every partition that
+        // existed at the time.
         let alone = !matches!(wanted.who.reader, Reader::Group(_)) && wanted.only.is_none();
         let known = resumed
             .last_key_value()
@@ -149,10 +156,10 @@ impl Follower {
             .charge(&self.cx, self.topic.name.as_str(), Rate::Read, bytes);
     }
 
-    /// Returns the next event; `None` when the broker stops.
+    /// Returns the next event, or `None` when the broker stops.
     ///
     /// # Errors
-    /// Why the stream ends.
+    /// Any error ends the stream.
     pub(crate) async fn next(&mut self) -> ServiceResult<Option<Event>> {
         if self.service.is_stopping() {
             return Ok(None);
@@ -174,7 +181,7 @@ impl Follower {
             self.told_at = Instant::now();
             return Ok(Some(Event::Control));
         }
-        // A record is on its way while those before it are committed.
+        // Read the next records while the previous ones are being committed.
         let (pages, kept) = tokio::join!(self.read(), self.commit());
         self.note(kept?);
         let filled = pages?;
@@ -241,14 +248,15 @@ impl Follower {
             .for_each(|(partition, offset)| self.stream.committed(partition, offset));
     }
 
-    /// Takes or renews the membership, on the topic as it is now.
+    /// Joins or renews the membership, using the topic's current metadata.
     async fn join(&mut self) -> ServiceResult<Rebalanced> {
         let asked = Instant::now();
         let image = self.service.image().await?;
         self.topic = Topic::of(&image, self.topic.id)
             .ok_or_else(|| topic_not_found(self.topic.name.as_str()))?;
         let held = self.stream.held();
-        // One that comes late asks too: only the coordinator knows whether the membership ended.
+        // Send the request even if the session seems to have expired. Only the coordinator knows
+        // whether the membership ended.
         let until = self.session_ends.max(asked + COORDINATOR_WAIT);
         let (member_epoch, mut standings) = self.ask(held, until).await?;
         standings.retain(|standing| {
@@ -266,7 +274,8 @@ impl Follower {
         Ok(self.stream.joined(member_epoch, &standings))
     }
 
-    /// Finds out where to begin in partitions of which nothing was finished. What nobody says now is asked again later.
+    /// Resolves the start offsets of partitions that have no committed offset. Lookups that fail
+    /// are retried later.
     async fn begin(&mut self) {
         let (service, topic, stream) = (&self.service, &self.topic, &self.stream);
         let found = join_all(stream.unplaced().into_iter().map(async |partition| {
@@ -277,7 +286,8 @@ impl Follower {
             };
             let found = match start {
                 Start::Earliest => Ok(0),
-                // Behind the end, a position would make its reader miss what comes.
+                // Clamp to the log end. An offset committed past the end would make the reader miss
+                // future records.
                 Start::Offset(offset) if self.wanted.commits != Commits::Never => service
                     .end_of(
                         topic,
@@ -305,7 +315,8 @@ impl Follower {
         }
     }
 
-    /// Reads what there is, or waits for it until there is something else to do.
+    /// Reads the available records, or waits for some until the next renewal, control event or
+    /// retry is due.
     async fn read(&self) -> ServiceResult<Filled> {
         let mut until = self.renew_at.min(self.tell_at());
         if !self.stream.unplaced().is_empty() {
@@ -354,7 +365,8 @@ impl Follower {
     }
 }
 
-/// Whether a stream goes on in spite of an error: a partition gets another leader, a broker comes back, memory is freed.
+/// Returns whether an error is transient, so that the stream continues: a partition gets a new
+/// leader, a broker returns, or memory is freed.
 fn passes(error: &ServiceError) -> bool {
     [
         ErrorCode::Unavailable,

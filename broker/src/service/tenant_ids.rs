@@ -30,7 +30,8 @@ impl Context {
             .map_or(id, |tenant| tagged_publish(&tenant, id))
     }
 
-    /// Checks that a member of a tenant cancels only what its tenant has published, unless it manages the topic.
+    /// Checks that a member of a tenant cancels only its own tenant's publishes, unless it manages
+    /// the topic.
     pub(super) fn may_cancel(&self, topic: &str, id: Uuid) -> ServiceResult<()> {
         if self
             .principal
@@ -46,10 +47,11 @@ impl Context {
         Err(ServiceError::new(ErrorCode::Forbidden, detail))
     }
 
-    /// Sends a join or a commit with `ask`. Without a group, it is about the offsets of the caller's tenant.
+    /// Sends a join or a commit through `ask`. A request without a group is scoped to the offsets
+    /// of the caller's tenant.
     ///
     /// # Errors
-    /// 422 for a reserved consumer id, and those of `ask`.
+    /// 422 for a reserved consumer id, and any error of `ask`.
     pub(super) async fn with_own_offsets<F: Future<Output = ServiceResult<GroupReply>>>(
         &self,
         mut request: GroupRequest,
@@ -81,7 +83,8 @@ impl Context {
         Ok(reply)
     }
 
-    /// Returns the id under which the caller's tenant keeps a reader's offsets; `None` for a group, or without a tenant.
+    /// Returns the consumer id under which a reader's offsets are stored for the caller's tenant.
+    /// Returns `None` for a group, or if the caller has no tenant.
     fn own_consumer(&self, reader: &Reader) -> ServiceResult<Option<ConsumerId>> {
         if tenant_of_reader(reader).is_some() {
             let detail = format!(
@@ -106,10 +109,10 @@ impl Context {
             .is_none_or(|tenant| self.principal.is_member(tenant) || self.principal.monitors())
     }
 
-    /// Returns offsets as the caller may import them: a member imports only for its own tenant.
+    /// Scopes offsets for import by the caller. A member imports only for its own tenant.
     ///
     /// # Errors
-    /// 403 for those of another tenant, unless the caller manages all topics.
+    /// 403 for the offsets of another tenant, unless the caller manages all topics.
     pub(super) fn own_progress(&self, mut progress: Progress) -> ServiceResult<Progress> {
         let reader = progress.reader();
         if self.principal.holds(Action::Manage, What::AllTopics) {

@@ -1,4 +1,4 @@
-//! Describing tenants, and what their members may not do to their own topics.
+//! Describing tenants, and restricting what members may do to their tenant's topics.
 
 use crate::service::Service;
 use crate::service::context::Context;
@@ -25,10 +25,10 @@ impl Service {
             .collect())
     }
 
-    /// Returns one tenant to its members, and to callers that may monitor.
+    /// Returns one tenant. The caller must be a member or have the permission to monitor.
     ///
     /// # Errors
-    /// 401; 403, whether or not it exists; 404; 503.
+    /// 401; 403, whether or not the tenant exists; 404; 503.
     pub(crate) async fn tenant(
         &self,
         cx: &Context,
@@ -49,14 +49,15 @@ impl Service {
 
     fn describe_tenant(&self, cx: &Context, name: &str, tenant: &Tenant) -> TenantDescription {
         let mut tenant = tenant.clone();
-        // As with grants, only administrators learn who has access.
+        // As with grants, only administrators may see who has access.
         if !cx.principal.holds(Action::Manage, What::Cluster) {
             tenant.members = Members::default();
         }
         TenantDescription::new(name.to_owned(), tenant, self.tenant_usage(name))
     }
 
-    /// Refuses a team that chooses brokers for its own topic. It could crowd one broker, keep replicas moving, or hold up a drain.
+    /// Rejects a change in which a tenant's member chooses the brokers for the tenant's topic. Such
+    /// changes could overload one broker, keep replicas moving, or block a drain.
     pub(super) fn may_place(&self, cx: &Context, change: &Change) -> ServiceResult<()> {
         let Change::Topic {
             name,

@@ -1,4 +1,4 @@
-//! From a topic's name to its entry, on a broker whose image may be a moment behind.
+//! Looking up topics by name, on a broker whose image may lag slightly.
 
 mod auto_create;
 
@@ -19,19 +19,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a request waits for an image that is on its way.
+/// How long a request waits for an image to arrive.
 const IMAGE_WAIT: Duration = Duration::from_millis(1_000);
-/// How long it takes at most to make the topic of dead letters, if all is well.
+/// Upper bound on the time to create a dead-letter topic in a healthy cluster.
 const DEAD_LETTERS_WAIT: Duration = Duration::from_secs(5);
 
-/// A topic as the newest image has it.
+/// A topic's metadata from the newest image.
 #[derive(Clone, Debug)]
 pub(crate) struct Topic {
-    /// Its name.
     pub(crate) name: TopicName,
-    /// Its identity.
     pub(crate) id: TopicId,
-    /// Its entry.
     pub(crate) entry: Arc<TopicEntry>,
 }
 
@@ -46,7 +43,7 @@ impl Topic {
         })
     }
 
-    /// Returns a topic of an image.
+    /// Finds a topic in an image by its id.
     pub(crate) fn of(image: &Image, id: TopicId) -> Option<Self> {
         let entry = Arc::clone(image.topics.get(&id)?);
         Some(Self {
@@ -61,12 +58,12 @@ impl Topic {
         u32::try_from(self.entry.partitions.len()).expect("bounded by limits")
     }
 
-    /// Returns how its records are divided among partitions now.
+    /// Returns how records are currently distributed among the partitions.
     pub(crate) fn layout(&self) -> Layout {
         Layout::new(self.entry.config.partitioner, self.partitions())
     }
 
-    /// Returns one of its partitions.
+    /// Returns one of the topic's partitions.
     ///
     /// # Errors
     /// 404 if there is no such partition.
@@ -84,7 +81,8 @@ impl Topic {
         ))
     }
 
-    /// Returns the partition that the request names at `place`, or the only one.
+    /// Returns the partition `named`, or the topic's only partition if none is named. `place` is
+    /// the parameter's location in the request, for the error.
     ///
     /// # Errors
     /// 404 if there is no such partition; 422 if there are several and none is named.
@@ -106,7 +104,7 @@ impl Topic {
 }
 
 impl Service {
-    /// Returns the newest image; waits a moment for the first one.
+    /// Returns the newest image. Waits briefly if there is none yet.
     ///
     /// # Errors
     /// 503 while this broker belongs to no cluster.
@@ -118,7 +116,7 @@ impl Service {
         found.ok_or_else(not_joined)
     }
 
-    /// Waits for an image that fits; `None` when none came in time.
+    /// Waits for an image that satisfies `fits`. Returns `None` on timeout.
     pub(crate) async fn image_where(
         &self,
         until: Instant,
@@ -132,17 +130,19 @@ impl Service {
         }
     }
 
-    /// Returns a topic by name. A name that this broker does not know is looked for at the controller before a 404.
+    /// Returns a topic by name. If this broker does not know the name, it checks with the
+    /// controller before returning a 404.
     ///
     /// # Errors
-    /// 404 if there is none; 503 if that can't be confirmed now.
+    /// 404 if the topic does not exist; 503 if that can't be confirmed now.
     pub(crate) async fn topic(&self, cx: &Context, name: &str) -> ServiceResult<Topic> {
         if let Routing::Forwarded(Some(id)) = cx.routing {
             let knows = |image: &Image| {
                 image.topics.contains_key(&id) || image.tombstones.contains_key(&id)
             };
             let known = Box::pin(self.image_where(Instant::now() + IMAGE_WAIT, knows)).await;
-            // Grants were checked for the name, and any client can claim to forward.
+            // The id must match the name: grants were checked for the name, and any client can
+            // claim that its request was forwarded.
             let topic = known
                 .and_then(|image| Topic::of(&image, id))
                 .filter(|topic| topic.name.as_str() == name);
@@ -178,7 +178,8 @@ impl Service {
         Ok(topic)
     }
 
-    /// If a name is that of an existing topic's dead letters, waits for their topic: it is made a moment after the first record died.
+    /// If `name` is the dead-letter topic of an existing topic, waits until it exists. It is
+    /// created shortly after the first record is dead-lettered.
     pub(crate) async fn await_dead_letters(&self, name: &str, until: Instant) {
         let Some(of) = name.strip_suffix(DEAD_LETTERS) else {
             return;
@@ -217,10 +218,11 @@ impl Service {
         })
     }
 
-    /// Waits for the internal topic of delayed records, and returns it with an image that has it.
+    /// Waits for the internal topic of delayed records, and returns it with the position of an
+    /// image that contains it.
     ///
     /// # Errors
-    /// 503 if the cluster has not created it in time.
+    /// 503 if the cluster has not created the topic in time.
     pub(crate) async fn delay_topic(&self, until: Instant) -> ServiceResult<(Topic, At)> {
         let image = self
             .image_where(until, |image| {
@@ -250,8 +252,8 @@ impl Service {
     }
 }
 
-/// Lookups in this broker's own image, for clients that refresh their metadata and retry. They check the grant first, so that
-/// nobody learns which other topics exist.
+/// Lookups in this broker's own image, for clients that refresh their metadata and retry. They
+/// check the grant first, so that a caller cannot discover which other topics exist.
 impl Service {
     pub(crate) fn topic_to_read(&self, cx: &Context, name: &str) -> ServiceResult<Topic> {
         cx.may_consume(name, None)
@@ -272,7 +274,8 @@ impl Service {
             .and_then(|()| self.known_topic(name))
     }
 
-    /// Ids cannot be guessed, so it is no secret whether one exists. The error of a refusal must not be shown: it has the name.
+    /// Ids cannot be guessed, so it is safe to reveal whether one exists. An authorization error
+    /// must not be shown to the caller, because it contains the topic's name.
     pub(crate) fn topic_to_describe_by_id(
         &self,
         cx: &Context,
@@ -302,7 +305,8 @@ pub(crate) struct TopicPermissions {
     pub(crate) manage: bool,
 }
 
-/// For reports to the caller. They replace no operation's own check, and log no refusal.
+/// Permission queries whose results are reported to the caller. They do not replace an operation's
+/// own check, and do not log denials.
 impl Context {
     pub(crate) fn topic_permissions(&self, name: &str) -> TopicPermissions {
         let holds = |action| self.principal.holds(action, What::Topic(name));

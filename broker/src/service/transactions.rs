@@ -1,4 +1,5 @@
-//! Transactions of Kafka producers. These operations make one attempt, because producers retry by themselves.
+//! Transactions of Kafka producers. These operations make a single attempt, because producers retry
+//! on their own.
 
 mod admin;
 mod incomplete;
@@ -22,44 +23,47 @@ use pubsub_core::record::transaction::{ProducerEpoch, TransactionNumber};
 use std::collections::BTreeMap;
 use std::sync::Once;
 
-/// Why transactions are refused below [`TRANSACTIONS_LEVEL`].
+/// The error message for transactions below [`TRANSACTIONS_LEVEL`].
 pub(crate) const NOT_ENABLED: &str = "transactions are not available yet: all brokers must be running, and ten minutes must \
     have passed since the last broker was upgraded";
 
-/// A producer, as its request names it.
+/// A transactional producer, as identified by its request.
 #[derive(Clone, Copy)]
 pub(crate) struct Transactor<'a> {
     pub(crate) id: &'a str,
     pub(crate) producer: ProducerEpoch,
-    /// Whether the request belongs to version 2 of the protocol, where a write adds itself to the transaction and the end raises
-    /// the epoch.
+    /// Whether the request uses version 2 of the protocol, in which a write implicitly adds its
+    /// partition to the transaction, and ending a transaction bumps the epoch.
     pub(crate) is_version_2: bool,
-    /// Whether the request may go on to another broker. Only clients that reach one address get that: a broker that wakes from a
-    /// pause would forward a request that the client has long repeated elsewhere, and it would act on the next transaction.
+    /// Whether the request may be forwarded to another broker. This is enabled only for clients
+    /// that connect through a single address. A broker that resumes after a pause could forward a
+    /// request that the client has long since retried elsewhere, and that request would affect the
+    /// next transaction.
     pub(crate) forward: bool,
 }
 
-/// Partitions that a producer may write to. A batch needs the number, if there is one, to open its transaction there.
+/// Partitions that a producer may write to. Where a transaction number is present, a batch needs it
+/// to open its transaction in that partition.
 pub(crate) type Verified = BTreeMap<TopicPartition, Option<TransactionNumber>>;
 
-/// The transactional id and producer id that a coordinator last confirmed for a connection as belonging together.
+/// The pair of transactional id and producer id that a coordinator last confirmed for a connection.
 #[derive(Default)]
 pub(crate) struct Confirmed(Option<(TransactionalId, u64)>);
 
 impl Service {
-    /// Returns whether the cluster stores transactions.
+    /// Returns whether the cluster's feature level supports transactions.
     pub(crate) fn has_transactions(&self) -> bool {
         self.reaches(TRANSACTIONS_LEVEL)
     }
 
-    /// As [`Service::has_transactions`], and waits a moment in a new cluster.
+    /// Like [`Service::has_transactions`], but waits briefly in a new cluster.
     pub(crate) async fn await_transactions(&self) -> bool {
         static LOGGED: Once = Once::new();
         let is_enabled = self
             .await_level(TRANSACTIONS_LEVEL, coordinator_deadline())
             .await;
         if !is_enabled {
-            // Clients retry without showing the cause.
+            // Log the cause, because clients retry without showing it.
             LOGGED.call_once(|| {
                 tracing::warn!(needs_feature_level = TRANSACTIONS_LEVEL, "{NOT_ENABLED}")
             });
@@ -84,7 +88,8 @@ impl Service {
         next_producer(self.request(authorized_id(cx, id)?, init, forward).await?)
     }
 
-    /// Adds all of these partitions to the transaction, or none. Returns for each whether the caller may publish to it.
+    /// Adds all of these partitions to the transaction, or none. Returns for each partition whether
+    /// the caller may publish to it.
     pub(crate) async fn add_partitions(
         &self,
         cx: &Context,
@@ -120,11 +125,14 @@ impl Service {
         Ok(())
     }
 
-    /// Checks with the coordinator that batches for these partitions belong to an open transaction. Where it is already open in a
-    /// partition that is led here, the log decides. A forwarded batch may go to a later leader, so it is always checked.
+    /// Verifies with the coordinator that batches for these partitions belong to an open
+    /// transaction. If the transaction is already open in a partition that this broker leads, the
+    /// log is checked instead. A forwarded batch may reach a later leader, so it is always verified
+    /// with the coordinator.
     ///
-    /// The log knows no transactional ids. Where there are tenants, it therefore decides only for a producer that is `confirmed`,
-    /// and not for one that names another's producer id.
+    /// The log does not store transactional ids. In a cluster with tenants, the log is therefore
+    /// trusted only for a `confirmed` producer, so that a producer cannot use another producer's
+    /// id.
     pub(crate) async fn verify_partitions(
         &self,
         cx: &Context,
@@ -240,7 +248,8 @@ impl Service {
         Ok(self.transact(id, operation, forward).await?)
     }
 
-    /// During an upgrade this fails as if the coordinator were away, so that clients retry until it is over.
+    /// During an upgrade this fails as if the coordinator were unavailable, so that clients retry
+    /// until the upgrade is complete.
     async fn transact(
         &self,
         id: TransactionalId,
@@ -263,7 +272,7 @@ impl Service {
             Ok(GroupReply::Transaction { outcome }) => Ok(outcome),
             Ok(_) => Err(GroupError::Unavailable),
             Err(error) => {
-                // Most responses have no place for a message.
+                // Log the cause, because most responses have no field for an error message.
                 if let GroupError::Transaction {
                     cause: TransactionError::TooManyIds | TransactionError::TooLarge,
                 } = error
@@ -281,7 +290,7 @@ pub(crate) fn random_producer_id() -> u64 {
     rand::random::<u64>() >> 1
 }
 
-/// Returns a transactional id that the caller may write with.
+/// Parses a transactional id, and checks that the caller may write with it.
 fn authorized_id(cx: &Context, id: &str) -> Result<TransactionalId, Refused> {
     cx.may_transact(id)
         .map_err(forbidden_as(Refused::ForbiddenTransaction))?;

@@ -1,4 +1,5 @@
-//! Members of groups that assign the work themselves. They need only the group's grant: each fetch checks the topic's.
+//! Members of groups that compute their own assignment. They need only the grant for the group,
+//! because each fetch checks the grant for the topic.
 
 use super::{Member, Refused};
 use crate::service::Service;
@@ -8,14 +9,17 @@ use pubsub_core::group::kafka::{Generation, Join, Opaque, Operation, Outcome, Sh
 use pubsub_core::ids::ConsumerId;
 use std::time::Duration;
 
-/// The pauses between a waiting member's requests to its coordinator, which double from the first to the second.
+/// The initial and maximum pause between a waiting member's requests to its coordinator. The pause
+/// doubles after each request.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(400));
 
-/// What a leader gives a member: its id, the bytes, and the partitions in them if they are a consumer's.
+/// The group leader's assignment for one member: the member id, the opaque assignment bytes, and
+/// the partitions that they encode if the member is a consumer.
 pub(crate) type Given = (String, Opaque, Vec<(String, Vec<i32>)>);
 
 impl Service {
-    /// Joins, and waits until every other member has joined or the rebalance has timed out.
+    /// Joins the group, and waits until every other member has joined or the rebalance has timed
+    /// out.
     pub(crate) async fn join_to_assign(
         &self,
         cx: &Context,
@@ -40,7 +44,8 @@ impl Service {
         given: Vec<Given>,
     ) -> Result<(String, String, Opaque), Refused> {
         let (_, id) = member.authorized(cx)?;
-        // Otherwise a leader could have the lag of any topic reported for its group.
+        // Keep only readable topics. Otherwise a group leader could have the lag of any topic
+        // reported for its group.
         let readable = |(name, indices): (String, Vec<i32>)| {
             let topic = self.topic_to_read(cx, &name).ok();
             let places = indices
@@ -67,7 +72,8 @@ impl Service {
         }
     }
 
-    /// Every repetition checks the grant again. The rebalance timeout bounds the wait.
+    /// Sends `first`, then repeats `again` while the outcome is pending. Every request checks the
+    /// grant again. The rebalance timeout bounds the wait.
     async fn await_outcome(
         &self,
         cx: &Context,

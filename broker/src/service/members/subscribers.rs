@@ -10,11 +10,12 @@ use pubsub_core::ids::TopicId;
 use regex::{Regex, RegexBuilder};
 use std::collections::BTreeMap;
 
-/// The size of a compiled regular expression. It bounds the time to match a name.
+/// Maximum size of a compiled regular expression. It bounds the time to match a name.
 const PATTERN_BYTES_MAX: usize = 256 << 10;
 
 impl Service {
-    /// Sends a heartbeat. Of its subscription, `changed` says whether the names and the pattern are given.
+    /// Sends a heartbeat. `changed` indicates whether the heartbeat includes the subscription's
+    /// topic names and its pattern, respectively.
     pub(crate) async fn consumer_heartbeat(
         &self,
         cx: &Context,
@@ -51,7 +52,8 @@ impl Service {
             .await
     }
 
-    /// A named topic requires its grant. A pattern matches only topics that the member may read.
+    /// Resolves a subscription to topics. A topic listed by name requires a grant. A pattern
+    /// matches only topics that the member may read.
     fn resolve_subscription(
         &self,
         cx: &Context,
@@ -83,7 +85,8 @@ pub(crate) fn whole_names(pattern: &str) -> Result<Regex, regex::Error> {
             .size_limit(PATTERN_BYTES_MAX)
             .build()
     };
-    // Alone first, so that its parentheses cannot close the group around it.
+    // Compile the pattern alone first, so that unbalanced parentheses cannot close the group around
+    // it.
     compile(pattern).and_then(|_| compile(&format!("^(?:{pattern})$")))
 }
 

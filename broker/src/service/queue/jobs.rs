@@ -1,4 +1,4 @@
-//! Reading the records that a coordinator has handed to a worker.
+//! Reading the records that a coordinator has reserved for a worker.
 
 use super::Taking;
 use crate::service::fetch::{Cursor, Reading, WAIT_MAX};
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// What a job adds to a response beside its record's parts, bytes.
+/// Overhead of a job in a response, in addition to its record's contents, in bytes.
 const ENVELOPE_BYTES: usize = 128;
 
 /// One delivery of one record.
@@ -32,20 +32,24 @@ impl Job {
     }
 }
 
-/// Records that are read for one, in case others of the group want the next ones, and about so many bytes.
+/// Read-ahead in records, in case other workers of the group take the following ones.
 const AHEAD_RECORDS: u32 = 200;
 
-/// See [`AHEAD_RECORDS`].
+/// Approximate read-ahead in bytes. See [`AHEAD_RECORDS`].
 const AHEAD_BYTES: usize = 128 << 10;
 
-/// A worker that takes this many records of a partition is worth a read of its own, and nothing is read ahead.
+/// If the records that a worker takes from a partition span at least this many offsets, they get a
+/// read of their own, without read-ahead.
 const AHEAD_SPAN_MAX: u32 = 8;
 
 /// A redelivered record is read again if its page is older than this: it may have been deleted since.
 const REDELIVERED_PAGE_AGE_MAX: Duration = Duration::from_secs(2);
 
-/// Reads records. Returns them, and what is to be said of the others: gone, or to be
-/// handed out again, if they can't be read now or don't fit the answer; and the lease of the response.
+/// Reads the records of the taken jobs. Returns the jobs, the verdicts for the remaining records,
+/// and the lease of the response.
+///
+/// A remaining record is reported as `gone` if it no longer exists, or as `back` (to be
+/// redelivered) if it can't be read now or doesn't fit in the response.
 pub(super) async fn read(taking: &Taking, taken: &[(Receipt, u32)]) -> (Vec<Job>, Verdicts, Lease) {
     let mut reserved = None;
     if !taken.is_empty() {
@@ -106,7 +110,7 @@ pub(super) async fn read(taking: &Taking, taken: &[(Receipt, u32)]) -> (Vec<Job>
                 }
             }
             if wanted.len() == before {
-                // This replica does not have it yet.
+                // This replica does not have the record yet.
                 break;
             }
         }
@@ -125,8 +129,8 @@ pub(super) async fn read(taking: &Taking, taken: &[(Receipt, u32)]) -> (Vec<Job>
     (jobs, others, lease)
 }
 
-/// Returns a page that begins with a record, or has it: from memory if there is one. One that is read reaches further than to what
-/// is wanted now.
+/// Returns a page that covers the record `first`, from the cache if possible. A page that has to be
+/// read may extend beyond the requested records.
 async fn page(
     taking: &Taking,
     (first, attempt): (Receipt, u32),

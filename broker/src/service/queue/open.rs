@@ -1,4 +1,4 @@
-//! Listing a group's open jobs, and retrying them now.
+//! Listing a group's open jobs, and retrying them immediately.
 
 use crate::service::Service;
 use crate::service::context::Context;
@@ -18,7 +18,8 @@ pub(crate) struct Selection {
     pub(crate) limit: usize,
 }
 
-/// Returns one page of open jobs. Their errors can quote records, so `monitor` is not enough.
+/// Returns one page of open jobs. Their error messages can quote records, so the `monitor`
+/// permission is not enough.
 pub(crate) async fn list(
     service: &Service,
     cx: &Context,

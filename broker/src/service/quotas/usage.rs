@@ -1,4 +1,5 @@
-//! What tenants use: measuring it here, exchanging it with other brokers, and showing it.
+//! Tenant usage: measuring it locally, exchanging it with other brokers, and exporting it as
+//! metrics.
 
 use super::holders;
 use crate::cluster::delayed::delay_topic_name;
@@ -14,13 +15,14 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// How long another broker may take to report.
+/// Timeout for another broker to report its usage.
 const REPORT_WAIT: Duration = Duration::from_millis(EXCHANGE_MS);
-/// How long the schedulers of delayed records may take to count them.
+/// Timeout for the schedulers to report the size of their delayed records.
 const DELAYED_WAIT: Duration = Duration::from_millis(EXCHANGE_MS / 2);
 
 impl Service {
-    /// Returns what a tenant uses in the whole cluster, as of about a second ago; nothing for an unknown name. It checks no grants.
+    /// Returns a tenant's cluster-wide usage as of about a second ago, or zero usage for an unknown
+    /// name. Does not check grants.
     pub(crate) fn tenant_usage(&self, name: &str) -> Usage {
         let mut usage = self
             .with_accounts(|accounts| accounts.ledger.usage(name))
@@ -33,13 +35,13 @@ impl Service {
         usage
     }
 
-    /// Returns what tenants use on this broker.
+    /// Returns the tenants' usage on this broker.
     pub(in crate::service) fn usage_report(&self) -> Report {
         self.with_accounts(|accounts| accounts.ledger.report(accounts.now))
             .unwrap_or_default()
     }
 
-    /// Measures what tenants use here, and fetches the reports of the other brokers.
+    /// Measures the tenants' usage on this broker, and fetches the reports of the other brokers.
     ///
     /// # Cancel safety
     /// Safe.
@@ -59,7 +61,7 @@ impl Service {
             };
             accounts.ledger.measure(accounts.now, held);
         });
-        // A tenant exists only at a feature level at which every broker knows this request.
+        // Tenants exist only at a feature level at which every broker supports this request.
         let others = image
             .brokers
             .keys()
@@ -78,11 +80,12 @@ impl Service {
         self.with_accounts(|accounts| accounts.ledger.sum_reports(accounts.now));
     }
 
-    /// Returns the bytes of each tenant's replicas here, and of its delayed records that are scheduled here with their replicas.
+    /// Returns each tenant's stored bytes: its replicas on this broker, plus the delayed records
+    /// that this broker schedules, multiplied by their replica count.
     async fn stored_by_tenant<'a>(&self, image: &'a Image) -> BTreeMap<&'a str, u64> {
         let mut topics = BTreeMap::<TopicId, u64>::new();
         for (at, bytes) in self.broker.inner.store.sizes() {
-            // A replica that is being moved must not take its tenant over the quota.
+            // A replica that is being moved must not push its tenant over the quota.
             let entry = image.partition(at);
             if entry.is_some_and(|entry| {
                 entry.replicas.contains(&self.id) && !entry.adding.contains(&self.id)
@@ -139,7 +142,8 @@ impl Service {
                     continue;
                 };
                 metrics.tenant_quota.get_or_create(&label).set(gauge(limit));
-                // The controller refuses partitions, and the audit log has those refusals.
+                // The controller enforces the partition quota, and those rejections are in the
+                // audit log.
                 if quota != Quota::Partitions {
                     let count =
                         self.with_accounts(|accounts| accounts.ledger.throttled(name, quota));

@@ -1,4 +1,4 @@
-//! Where a listing or a redrive continues: the value of `next` and `after`.
+//! The pagination cursor of a listing or a redrive: the value of `next` and `after`.
 
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::topics::Topic;
@@ -14,9 +14,10 @@ pub(super) struct Position {
     pub(super) topic: TopicId,
     pub(super) partition: u32,
     pub(super) offset: Offset,
-    /// Where the partitions ended when the redrive began; empty for a listing.
+    /// The end offset of each partition when the redrive began; empty for a listing.
     pub(super) ends: Vec<Offset>,
-    /// How many dead letters after this position the redrive has counted as redriven. They were in intents that it closed.
+    /// The number of dead letters after this position that the redrive has already counted as
+    /// redriven, because they were in intents that it closed.
     #[serde(default)]
     pub(super) counted_ahead: u64,
 }
@@ -32,7 +33,7 @@ impl Position {
         }
     }
 
-    /// Reads the parameter `after`, which is at `place` in the request.
+    /// Parses the parameter `after`. `place` is its location in the request, for the error.
     ///
     /// # Errors
     /// 422 unless it is a position in this topic.

@@ -11,10 +11,11 @@ use pubsub_core::ids::{GroupId, Offset, TopicName};
 use pubsub_core::limits::REDRIVE_BATCH_BYTES;
 use std::collections::BTreeMap;
 
-/// The fewest records that one read examines, because a shared topic may hold few of this queue's.
+/// Minimum number of records that one read examines, because a shared topic may hold few dead
+/// letters of this queue.
 const READ_RECORDS_MIN: usize = 200;
 
-/// Which dead letters a caller wants.
+/// The parameters of a dead-letter listing.
 pub(crate) struct ListRequest {
     pub(crate) topic: String,
     pub(crate) include_redriven: bool,
@@ -28,7 +29,7 @@ pub(crate) struct Listing {
     pub(crate) dead_letter_topic: String,
     pub(crate) entries: Vec<Entry>,
     pub(crate) next: Option<String>,
-    /// Covers the entries.
+    /// The memory lease for `entries`.
     pub(crate) lease: Lease,
     bytes: usize,
 }
@@ -42,7 +43,7 @@ pub(crate) struct Entry {
 /// Returns one page of a queue's dead letters.
 ///
 /// # Errors
-/// 401, 403 or 404, and those of a read.
+/// 401, 403 or 404, or any error of a read.
 pub(crate) async fn list(
     service: &Service,
     cx: &Context,
@@ -75,7 +76,7 @@ pub(crate) async fn list(
         dead_letters,
     };
     let bounds = source.bounds(&[]).await?;
-    // Nothing can have been redriven before that level.
+    // Nothing can have been redriven below that feature level.
     let marks = if service.reaches(REDRIVE_LEVEL) {
         source.marks(vec![]).await?
     } else {
@@ -110,7 +111,8 @@ pub(crate) async fn list(
             .await
         {
             Ok(page) => page,
-            // A read quota ends the page; failing it would fail every repeat at the same point.
+            // An exceeded read quota ends the page early. If the request failed instead, every
+            // retry would fail at the same point.
             Err(error) if budget.is_used() && error.0.status == 429 => {
                 listing.next = Some(position.to_string());
                 break;

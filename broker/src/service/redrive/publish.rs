@@ -1,4 +1,4 @@
-//! Completing an intent, whichever request has opened it.
+//! Completing a redrive intent, regardless of which request opened it.
 
 use super::source::{PARTITIONS_AT_ONCE, Source};
 use crate::service::context::SYSTEM;
@@ -12,15 +12,16 @@ use pubsub_core::wire::error::ErrorCode;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How long one append may take, which includes waiting for a new leader.
+/// Timeout for one append, including the wait for a new leader.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(6);
 
 impl Source<'_> {
-    /// Appends an intent's batches and closes it. `known` are dead letters of its partition that need not be read again. Returns
-    /// the offsets of the redriven dead letters, or none if another request closed the intent first.
+    /// Appends an intent's batches and closes the intent. `known` holds dead letters of its
+    /// partition that need not be read again. Returns the offsets of the redriven dead letters, or
+    /// an empty list if another request closed the intent first.
     ///
     /// # Errors
-    /// The intent may still be open, and is then completed by the next redrive.
+    /// After an error the intent may still be open. The next redrive then completes it.
     pub(super) async fn complete(
         &self,
         intent: &Intent,
@@ -81,7 +82,8 @@ impl Source<'_> {
         partition: u32,
         offsets: &BTreeSet<Offset>,
     ) -> ServiceResult<Vec<Letter>> {
-        // The caller's page may have used up its read quota, which would refuse this read in every attempt.
+        // Read as the system. The caller's page may have used up its read quota, which would reject
+        // this read on every attempt.
         let system = Source {
             cx: &SYSTEM,
             ..self.clone()
@@ -100,7 +102,8 @@ impl Source<'_> {
         Ok(letters)
     }
 
-    /// Appends as the system, because the producer id must not depend on the caller's tenant. The caller is authorized.
+    /// Appends as the system, because the producer id must not depend on the caller's tenant. The
+    /// caller has already been authorized.
     async fn append(&self, partition: u32, batches: Vec<Batch>) -> ServiceResult<()> {
         for batch in batches {
             match self
@@ -109,7 +112,8 @@ impl Source<'_> {
                 .await
             {
                 Ok(_) => {}
-                // A later batch is appended only after this one is committed.
+                // A later batch was already appended, which happens only after this one is
+                // committed.
                 Err(error) if error.code() == ErrorCode::ProducerFenced => {}
                 // Another request has appended this batch with fewer records, and it may not be committed.
                 Err(error) if error.code() == ErrorCode::OutOfOrder => {
@@ -126,7 +130,8 @@ impl Source<'_> {
 
 type BatchesByPartition = BTreeMap<u32, Vec<Batch>>;
 
-/// Builds an intent's batches from the dead letters that still exist, and returns the offsets of those.
+/// Builds an intent's batches from the dead letters that still exist, and also returns their
+/// offsets.
 fn batches(
     intent: &Intent,
     letters: BTreeMap<Offset, &Letter>,

@@ -19,12 +19,12 @@ use std::ops::Range;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Partitions that one request works on concurrently.
+/// Maximum number of partitions that one request works on concurrently.
 pub(super) const PARTITIONS_AT_ONCE: usize = 32;
-/// After this time a request reads no further page, so that it ends well before its client's timeout.
+/// A request reads no more pages after this time, so that it ends well before the client's timeout.
 const REQUEST_TIME: Duration = Duration::from_secs(3);
 
-/// A queue's topic, and where its dead letters go.
+/// A queue's topic and its dead-letter topic.
 pub(super) struct Located {
     pub(super) topic: Topic,
     pub(super) dead_letter_name: String,
@@ -76,11 +76,11 @@ pub(super) struct Source<'a> {
     pub(super) dead_letters: Topic,
 }
 
-/// What one read has found.
+/// The result of one read of the dead-letter topic.
 pub(super) struct LetterPage {
-    /// In ascending order.
+    /// In ascending offset order.
     pub(super) letters: Vec<Letter>,
-    /// Everything before this offset was examined.
+    /// All records before this offset were examined.
     pub(super) next: Offset,
     pub(super) lease: Lease,
     /// The number of records that were examined, and the size of their batches.
@@ -88,7 +88,7 @@ pub(super) struct LetterPage {
     bytes: usize,
 }
 
-/// How much one request has read.
+/// Tracks how much one request has read, to bound its work.
 pub(super) struct Budget {
     until: Instant,
     pages: usize,
@@ -113,7 +113,8 @@ impl Budget {
         self.pages > 0
     }
 
-    /// Returns whether the request must respond now. It always reads one page, so that its caller makes progress.
+    /// Returns whether the request must respond now. A request always reads at least one page, so
+    /// that its caller makes progress.
     pub(super) fn is_spent(&self) -> bool {
         self.is_used() && (self.records >= REDRIVE_REQUEST_RECORDS || Instant::now() >= self.until)
     }
@@ -127,7 +128,8 @@ impl Source<'_> {
         }
     }
 
-    /// Returns, for each partition of the dead-letter topic, an offset below which all acknowledged records are.
+    /// Returns, for each partition of the dead-letter topic, an offset that is above all
+    /// acknowledged records.
     pub(super) async fn acknowledged_ends(&self) -> ServiceResult<Vec<Offset>> {
         let mut views = Vec::new();
         for partition in 0..self.dead_letters.partitions() {
@@ -196,7 +198,8 @@ impl Source<'_> {
         }
     }
 
-    /// Returns what is redriven, by partition. The coordinator drops the marks below `log_starts`.
+    /// Returns the offsets marked as redriven, by partition. The coordinator drops the marks below
+    /// `log_starts`.
     pub(super) async fn marks(
         &self,
         log_starts: Vec<Offset>,
@@ -209,10 +212,11 @@ impl Source<'_> {
         }
     }
 
-    /// Examines up to `records_max` records from the start of `offsets`, and returns the queue's dead letters at wanted offsets.
+    /// Examines up to `records_max` records from the start of `offsets`, and returns the queue's
+    /// dead letters whose offsets `wants` accepts.
     ///
     /// # Errors
-    /// Those of a read, and 503 if the replica does not have the first offset yet.
+    /// Any error of a read, and 503 if the replica does not have the first offset yet.
     pub(super) async fn read(
         &self,
         partition: u32,
@@ -230,7 +234,8 @@ impl Source<'_> {
         let cursor = Cursor::new(self.partition(partition), offsets.start);
         let (mut page, mut bytes_max, mut lease) =
             reading.leased_page(cursor, Instant::now()).await?;
-        // A redrive marks what it passes, and a replica that is removed during a read can look empty once.
+        // Confirm an empty result with a second read. A redrive marks the offsets that it passes,
+        // and a replica that is removed during a read can appear empty once.
         if page.batches.is_empty() {
             (page, bytes_max, lease) = reading.leased_page(cursor, Instant::now()).await?;
         }
@@ -269,7 +274,8 @@ impl Source<'_> {
         Ok(found)
     }
 
-    /// Reads the stored batches of a page's dead letters, for what only Kafka clients see of them.
+    /// Reads the stored batches of a page's dead letters, to add the details that only Kafka
+    /// clients see.
     pub(super) async fn add_kafka_forms(
         &self,
         partition: u32,
@@ -324,7 +330,7 @@ fn unread(partition: u32) -> ServiceError {
     ))
 }
 
-/// Returns the error for a redrive that others have kept waiting.
+/// Returns the error for a redrive that timed out waiting for concurrent redrives.
 pub(super) fn busy() -> ServiceError {
     unavailable("other redrives of this queue are running; try again")
 }

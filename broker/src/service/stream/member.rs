@@ -1,4 +1,5 @@
-//! What a stream says to the coordinator: it joins, renews and commits as consumers that poll do.
+//! A stream's requests to the coordinator. A stream joins, renews and commits in the same way as a
+//! polling consumer.
 
 use super::Follower;
 use crate::service::coordinator::unexpected_reply;
@@ -11,15 +12,15 @@ use pubsub_core::wire::error::ErrorCode;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Pause before a join whose outcome is not known is asked for again.
+/// Pause before retrying a join whose outcome is unknown.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 
 impl Follower {
-    /// Takes or renews a membership, or only looks positions up where there is none to take; returns the epoch and what may
-    /// be read. Tries until `until`.
+    /// Joins or renews a membership, or only looks up the committed offsets if the reader has no
+    /// group. Returns the member epoch and the partitions that may be read. Retries until `until`.
     ///
     /// # Errors
-    /// 409 if the membership ended; 503 if no coordinator answered in time.
+    /// 409 if the membership ended; 503 if no coordinator responded in time.
     pub(super) async fn ask(
         &self,
         held: Option<Held>,
@@ -45,7 +46,7 @@ impl Follower {
                 .with_own_offsets(join.clone(), |join| self.service.group(join, until))
                 .await
             {
-                // Who joins twice is in once.
+                // Joining is idempotent, so it is safe to retry.
                 Err(error)
                     if error.code() == ErrorCode::OutcomeUnknown && Instant::now() < until =>
                 {
@@ -66,7 +67,8 @@ impl Follower {
         };
         let standing = |(partition, committed)| {
             let by_other = by_others.contains(&partition);
-            // A coordinator of the version before does not name them all.
+            // A coordinator of the previous version does not list all such partitions in
+            // `positioned`.
             let is_set = committed >= 0 || by_other || positioned.contains(&partition);
             Readable {
                 partition,
@@ -78,7 +80,8 @@ impl Follower {
         Ok((member_epoch, partitions.into_iter().map(standing).collect()))
     }
 
-    /// Commits what is finished, and returns what is kept. What could not be committed now stays due.
+    /// Commits the offsets that are due, and returns those that were stored. An offset whose commit
+    /// fails stays due.
     ///
     /// # Errors
     /// 409 if the membership ended.
@@ -96,7 +99,8 @@ impl Follower {
                 partition,
                 offset,
                 member_epoch,
-                // What a client commits itself is behind the start, which must not undo it.
+                // The client's own commits come after the start offset, so committing the start
+                // must not undo them.
                 again: self.wanted.commits == Commits::Manual,
                 instance: self.wanted.who.instance.clone(),
                 annotation: None,

@@ -1,4 +1,4 @@
-//! Creating the topics that a Kafka client asks about.
+//! Automatically creating the topics for which a Kafka client requests metadata.
 
 use crate::service::Service;
 use crate::service::admin::creation;
@@ -8,15 +8,15 @@ use pubsub_core::wire::admin::CreateTopicRequest;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Most topics that one request creates. Clients ask again for the rest.
+/// Maximum number of topics that one request creates. Clients retry for the rest.
 const TOPICS_MAX: usize = 100;
-/// How long the request waits for them.
+/// How long the request waits for the topics to be created.
 const WAIT: Duration = Duration::from_secs(3);
 
 impl Service {
     /// Creates topics with default settings. Each is authorized and audited as any other creation.
     pub(crate) async fn auto_create_topics(&self, cx: &Context, mut names: Vec<TopicName>) {
-        // Names that are refused every time must not use up the limit.
+        // Put unauthorized names last. They are rejected every time, and must not use up the limit.
         names.sort_by_cached_key(|name| !cx.topic_permissions(name.as_str()).manage);
         let request = |name: &TopicName| CreateTopicRequest {
             name: name.to_string(),
@@ -26,7 +26,7 @@ impl Service {
         let changes: Vec<_> = requests
             .flat_map(|request| creation(request, None, false, "body"))
             .collect();
-        // The audit log has each outcome. The client sees that a topic is still missing, and asks again.
+        // The outcomes are in the audit log. If a topic is still missing, the client retries.
         let _ = self.change_all(cx, &changes, Instant::now() + WAIT).await;
     }
 }

@@ -1,4 +1,4 @@
-//! Transactions as operators see and abort them.
+//! Listing, describing and aborting transactions, for operators.
 
 use crate::cluster::groups::members::ask_with;
 use crate::service::Service;
@@ -12,14 +12,15 @@ use pubsub_core::group::{GroupError, GroupReply, GroupRequest};
 use pubsub_core::record::transaction::ProducerEpoch;
 use pubsub_core::wire::error::ErrorCode;
 
-/// For the audit log.
+/// The action name in the audit log.
 pub(super) const ABORT: &str = "transaction.abort";
 
 impl Service {
-    /// Lists the transactional ids that the caller may describe: those that this broker coordinates, or with `all` every one.
+    /// Lists the transactional ids that the caller may describe. Covers the whole cluster if `all`
+    /// is set, and otherwise only the ids that this broker coordinates.
     ///
     /// # Errors
-    /// 401; 503 while a coordinator is away.
+    /// 401; 503 while a coordinator is unavailable.
     pub(crate) async fn list_transactions(
         &self,
         cx: &Context,
@@ -34,10 +35,11 @@ impl Service {
         Ok(listed)
     }
 
-    /// Returns the state of a transactional id, if it exists, without the topics and groups that the caller may not see.
+    /// Returns the state of a transactional id, if it exists, without the topics and groups that
+    /// the caller may not see.
     ///
     /// # Errors
-    /// 401 or 403; 503 while its coordinator is away.
+    /// 401 or 403; 503 while its coordinator is unavailable.
     pub(crate) async fn describe_transaction(
         &self,
         cx: &Context,
@@ -47,10 +49,12 @@ impl Service {
         self.described(cx, id, Operation::Describe).await
     }
 
-    /// Aborts the open transaction of a transactional id, as a timeout does. Returns the new state, if the id exists.
+    /// Aborts the open transaction of a transactional id, as a timeout does. Returns the new state,
+    /// if the id exists.
     ///
     /// # Errors
-    /// As [`Service::describe_transaction`]; 409 unless its last transaction is aborted afterwards.
+    /// As [`Service::describe_transaction`]; 409 if the id's last transaction does not end up
+    /// aborted.
     pub(crate) async fn abort_transaction(
         &self,
         cx: &Context,
@@ -82,7 +86,7 @@ impl Service {
         task.await.map_err(|_| group_error(&GroupError::Unknown))?
     }
 
-    /// As [`Service::list_transactions`], for any caller.
+    /// Like [`Service::list_transactions`], but without authorization.
     pub(super) async fn transactions(
         &self,
         all: bool,

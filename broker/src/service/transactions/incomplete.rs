@@ -1,5 +1,6 @@
-//! Finding the transactions that hold readers back. One hangs if a partition has it open although no coordinator knows it, as
-//! after an unclean election that lost its marker. No timeout ends such a transaction.
+//! Finding the transactions that block readers. A transaction is hanging if it is open in a
+//! partition but unknown to every coordinator, for example after an unclean election that lost its
+//! marker. No timeout ends a hanging transaction.
 
 use super::admin::ABORT;
 use crate::service::Service;
@@ -15,17 +16,18 @@ use pubsub_core::wire::transactions::{HangingTransaction, TransactionDetail, Tra
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How long a leader may take to list its open transactions.
+/// Timeout for a leader to list its open transactions.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A transaction that is open in a partition, with its first offset there.
 type Open = (TopicPartition, ProducerEpoch, Offset);
 
 impl Service {
-    /// Lists the incomplete and the hanging transactions that the caller may see; with a topic, only those that write to it.
+    /// Lists the incomplete and the hanging transactions that the caller may see. If `topic` is
+    /// given, lists only those that write to it.
     ///
     /// # Errors
-    /// 401, 403 or 404; 503 while a coordinator is away.
+    /// 401, 403 or 404; 503 while a coordinator is unavailable.
     pub(crate) async fn incomplete_transactions(
         &self,
         cx: &Context,
@@ -66,7 +68,7 @@ impl Service {
         Ok(list)
     }
 
-    /// As [`Service::abort_transaction`], but with topic names.
+    /// Like [`Service::abort_transaction`], but the result includes topic names.
     ///
     /// # Errors
     /// Also `CONFLICT` for an unknown id.
@@ -136,7 +138,7 @@ impl Service {
         .collect()
     }
 
-    /// Returns what hangs at these leaders, and those of them that did not respond.
+    /// Returns the hanging transactions at these leaders, and the leaders that did not respond.
     async fn hanging(
         &self,
         leaders: &BTreeSet<BrokerId>,
@@ -155,7 +157,8 @@ impl Service {
         if open.is_empty() {
             return Ok((open, unreachable));
         }
-        // The others ended between the first look and the coordinators' responses.
+        // Query the leaders again, to exclude transactions that ended between the first query and
+        // the coordinators' responses.
         let (still_open, more) = self.oldest_open(leaders).await;
         let unreachable: BTreeSet<_> = unreachable.into_iter().chain(more).collect();
         Ok((&open & &still_open, unreachable.into_iter().collect()))

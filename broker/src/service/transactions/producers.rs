@@ -14,14 +14,15 @@ use pubsub_core::record::transaction::{Marker, ProducerEpoch};
 use pubsub_core::wire::error::ErrorCode;
 use std::time::Duration;
 
-/// How long a partition's leader may take.
+/// Timeout for a request to a partition's leader.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Service {
-    /// Returns the Kafka producers that this broker's replica remembers, or with `forward` the leader's.
+    /// Returns the Kafka producers known to this broker's replica, or to the leader if `forward` is
+    /// set.
     ///
     /// # Errors
-    /// 401, 403 or 404; `NOT_LEADER` without such a replica.
+    /// 401, 403 or 404; `NOT_LEADER` if there is no such replica.
     pub(crate) async fn active_producers(
         &self,
         cx: &Context,
@@ -57,7 +58,7 @@ impl Service {
     async fn producers_at_leader(&self, at: TopicPartition) -> ServiceResult<Vec<ActiveProducer>> {
         match self.leader(at) {
             Some(leader) if leader == self.id => self.producers_here(at).await,
-            // An older broker cannot be asked.
+            // An older broker does not support this request.
             Some(leader) if self.has_transactions() => {
                 self.query_peer(leader, &Request::ListProducers(at), TIMEOUT)
                     .await
@@ -66,11 +67,13 @@ impl Service {
         }
     }
 
-    /// Aborts a producer's transaction that holds up a partition. One that a coordinator knows is aborted in all its partitions:
-    /// a marker in this one alone would let the rest commit.
+    /// Aborts a producer's transaction that blocks a partition. If a coordinator knows the
+    /// transaction, it is aborted in all its partitions, because a marker in this partition alone
+    /// would let the rest commit.
     ///
     /// # Errors
-    /// 401, 403 or 404; `CONFLICT` if the transaction is being committed; `PRODUCER_FENCED` if it has another epoch.
+    /// 401, 403 or 404; `CONFLICT` if the transaction is being committed; `PRODUCER_FENCED` if it
+    /// has another epoch.
     pub(crate) async fn abort_in_partition(
         &self,
         cx: &Context,
@@ -89,7 +92,7 @@ impl Service {
             .find(|(_, it)| it.producer.id == producer.id);
         match known.map(|(id, it)| (id, it.state, it.producer == producer)) {
             Some((id, State::Ongoing, true)) if !cx.lists_transaction(id.as_str()) => {
-                // The usual refusal would name the id.
+                // The usual authorization error would reveal the transactional id.
                 let detail = "aborting this transaction needs `manage` on its transactional id";
                 cx.audit_if_forbidden(ABORT, id.as_str(), async {
                     Err(ServiceError::new(ErrorCode::Forbidden, detail))
@@ -104,7 +107,8 @@ impl Service {
                 "the transaction is being committed",
             )),
             Some((_, State::PrepareAbort, _)) => Ok(()),
-            // It hangs only if it was open before and after the coordinators disowned it.
+            // The transaction is hanging only if it was open both before and after the coordinators
+            // were found not to know it.
             _ if open.is_some() && open == self.open_transaction(at, producer).await? => {
                 self.abort_hanging(cx, topic, partition, producer).await
             }
