@@ -1,4 +1,4 @@
-//! `pubsub quota`: the limits of tenants, and their usage.
+//! `pubsub quota`: sets the quotas of tenants and shows their usage.
 
 use crate::connection::Connection;
 use crate::exit::Failure;
@@ -66,7 +66,7 @@ pub(crate) struct Limits {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Limit(Option<u64>);
 
-/// Writes an amount with its unit.
+/// Formats an amount with its unit.
 type Unit = fn(u64) -> String;
 
 fn count(text: &str) -> Result<Limit, &'static str> {
@@ -181,7 +181,7 @@ fn shown(all: &[TenantDescription]) -> String {
     rows.to_string()
 }
 
-/// Writes a size in the largest binary unit that it reaches, rounded down to a tenth.
+/// Formats a size in the largest binary unit that it reaches, rounded down to a tenth.
 fn readable(bytes: u64) -> String {
     let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
     let Some((bits, unit)) = units.into_iter().find(|(bits, _)| bytes >> bits > 0) else {

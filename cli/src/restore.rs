@@ -1,4 +1,4 @@
-//! `pubsub restore`: brings what `pubsub backup` saved into another cluster.
+//! `pubsub restore`: restores a backup from `pubsub backup` into another cluster.
 
 mod fill;
 mod import;
@@ -93,7 +93,7 @@ fn topic_name(text: &str) -> Result<String, String> {
     }
 }
 
-/// What became of one topic.
+/// The result of restoring one topic.
 #[derive(Debug, Serialize)]
 struct RestoredTopic {
     topic: String,
@@ -101,7 +101,7 @@ struct RestoredTopic {
     records: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     delayed_records: Option<u64>,
-    /// Partitions whose records have smaller offsets than they had, and by how much.
+    /// The partitions whose offsets are lower than in the backup, and by how much.
     moved: Vec<MovedPartition>,
 }
 
@@ -119,13 +119,15 @@ struct Restored {
     tenants: usize,
 }
 
-/// A topic that is ready for its records.
+/// A topic that is ready to receive its records.
 #[derive(Clone, Copy)]
 struct Target<'a> {
     topic: &'a SavedTopic,
-    /// Its records cannot be imported and are published again: offsets start at 0 and timestamps are new.
+    /// Whether the records are published again because they cannot be imported. Offsets then start
+    /// at 0 and timestamps are new.
     republished: bool,
-    /// It exists and has an owner, such as the operator, whose settings stay.
+    /// Whether the topic already exists and has an owner, such as the operator. The owner's
+    /// settings are kept.
     owned: bool,
 }
 
@@ -137,7 +139,7 @@ struct Restore<'a> {
     client: Client,
 }
 
-/// Restores what is not there yet.
+/// Restores the parts of the backup that the cluster does not have yet.
 pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
     if args.rename.is_some() && args.topics.len() != 1 {
         return Err(Failure::usage("--as needs exactly one --topic"));
@@ -224,7 +226,8 @@ impl<'a> Restore<'a> {
             && Failures::can_continue(&self.client).await
     }
 
-    /// Returns what was restored completely; `None` if the cluster stopped responding.
+    /// Restores everything, and returns a summary of the parts that completed. Returns `None` if
+    /// the cluster stopped responding.
     async fn all(&self, failures: &mut Failures) -> Option<Restored> {
         let mut targets = self.prepare(failures).await?;
         self.fill(&targets, failures).await?;
@@ -257,7 +260,8 @@ impl<'a> Restore<'a> {
             failures.extend(failed);
             self.can_continue().await.then_some(())?;
         }
-        // Last, so that no application can publish into a topic that is not restored yet, and no quota refuses its records.
+        // Tenants and grants are restored last, so that no application can publish to a topic that
+        // is not restored yet, and no quota rejects the restored records.
         let (admin, mut restored) = (
             self.client.admin(),
             Restored {
@@ -284,7 +288,7 @@ impl<'a> Restore<'a> {
         Some(restored)
     }
 
-    /// Finds out how each topic can be restored, and creates it.
+    /// Determines how each topic can be restored, and creates the topic.
     async fn prepare(&self, failures: &mut Failures) -> Option<Vec<Target<'a>>> {
         let (backup, admin) = (Backup::new(&self.client), self.client.admin());
         let (mut targets, mut too_old) = (Vec::new(), false);
@@ -308,7 +312,7 @@ impl<'a> Restore<'a> {
                     too_old = true;
                     Ok(true)
                 }
-                // A full tenant's topic may already have all its records.
+                // Even if the tenant is over its quota, the topic may already have all its records.
                 Err(error) if is_over_quota(&error) => Ok(false),
                 Err(error) => match error.code() {
                     Some(ErrorCode::TopicNotFound | ErrorCode::UnexpectedEnd) => Ok(false),
@@ -400,7 +404,7 @@ impl<'a> Restore<'a> {
         responds.then_some(())
     }
 
-    /// Restores what depends on a topic's records.
+    /// Restores the state that depends on a topic's records.
     async fn finish(
         &self,
         Target {
@@ -423,7 +427,8 @@ impl<'a> Restore<'a> {
                     if self.manifest.version == FORMAT_PLAIN {
                         state::commit_offsets(&admin, topic, group, republished).await?;
                     }
-                    // After the offsets: a group without any that starts at the end would skip the records.
+                    // Configure the group after restoring its offsets. A group that has no offsets
+                    // and starts at the end of the log would skip the records.
                     for settings in group.work.iter().filter(|work| work.topic == topic.name) {
                         admin.configure_group(name, settings).await?;
                     }
@@ -437,7 +442,8 @@ impl<'a> Restore<'a> {
                     Err(error) => return Err(error.into()),
                 }
             }
-            // After the records: those that are overdue are published at once.
+            // Import delayed records after the regular ones, because overdue records are published
+            // immediately.
             state::import_delayed(&backup, origin, topic).await?;
             if owned {
                 Ok(())
@@ -452,7 +458,8 @@ impl<'a> Restore<'a> {
     }
 }
 
-/// Creates a topic without the bounds that would refuse or delete some of its records at once. Returns whether it has an owner.
+/// Creates a topic without the limits that would reject or immediately delete some of its records.
+/// Returns whether the topic has an owner.
 async fn create(admin: &Admin, topic: &SavedTopic, rf: Option<u32>) -> Result<bool, Failure> {
     match admin.topic(&topic.name).await {
         Ok(found) if found.partitions.len() == topic.logs.len() => {
@@ -473,7 +480,7 @@ async fn create(admin: &Admin, topic: &SavedTopic, rf: Option<u32>) -> Result<bo
         name: topic.name.clone(),
         partitions: Some(topic.partitions),
         replication_factor: Some(rf.unwrap_or(topic.config.replication_factor)),
-        // That of other copies may be more than there are.
+        // The saved `min_isr` may exceed the replication factor that `--rf` sets.
         min_isr: rf.is_none().then_some(topic.config.min_isr),
         ..CreateTopicRequest::default()
     };
@@ -491,7 +498,7 @@ async fn create(admin: &Admin, topic: &SavedTopic, rf: Option<u32>) -> Result<bo
     }
 }
 
-/// Gives a topic the settings that it was created without.
+/// Applies the settings that were omitted when the topic was created.
 async fn bound(admin: &Admin, topic: &SavedTopic) -> Result<(), Failure> {
     let change = TopicSettings {
         replication_factor: None,

@@ -1,16 +1,18 @@
-//! Being asked to stop, and telling so even where nobody reads it any more.
+//! Handles stop signals, and prints to standard error without failing if it is closed.
 
 use std::io::Write;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Waits for Ctrl-C, SIGTERM or the end of the terminal; returns which it was.
+/// Waits for Ctrl-C, SIGTERM or a terminal hangup, and returns which one occurred.
 ///
 /// # Cancel safety
-/// Signals that come while nobody waits are lost, but no longer end the process once this has been looked at.
+/// Once this future has been polled, these signals no longer terminate the process. A signal that
+/// arrives while no task is waiting is lost.
 pub(crate) async fn stop_signal() -> &'static str {
     let mut terminate =
         signal(SignalKind::terminate()).expect("signal handlers can be installed at the start");
-    // A handler would undo `nohup`, which has the signal ignored so that the program outlives its terminal.
+    // `nohup` ignores SIGHUP so that the program outlives its terminal. Installing a handler would
+    // undo that.
     let mut hang_up = (!ignores_hang_up()).then(|| {
         signal(SignalKind::hangup()).expect("signal handlers can be installed at the start")
     });
@@ -21,13 +23,13 @@ pub(crate) async fn stop_signal() -> &'static str {
     }
 }
 
-/// Waits until standard input is closed. A parent process closes it however it exits.
+/// Waits until standard input is closed, which happens however the parent process exits.
 pub(crate) async fn stdin_closed() {
     // An input that can't be read counts as closed.
     let _ = tokio::io::copy(&mut tokio::io::stdin(), &mut tokio::io::sink()).await;
 }
 
-/// Returns whether this process ignores SIGHUP; without `/proc` that is not known, and taken for no.
+/// Returns whether this process ignores SIGHUP. Returns `false` if `/proc` is not available.
 fn ignores_hang_up() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
@@ -45,7 +47,8 @@ pub(crate) fn say(line: &str) {
 
 /// Prints a terminal control sequence unchanged, and then a line in which control characters are escaped.
 pub(crate) fn say_after(control: &'static str, line: &str) {
-    // The terminal may be closed, and what runs has to go on, or to stop in good order, all the same.
+    // Ignore errors: even if the terminal is closed, the command must continue or shut down
+    // cleanly.
     let _ = writeln!(
         std::io::stderr(),
         "{control}{}",

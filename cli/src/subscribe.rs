@@ -1,4 +1,4 @@
-//! `pubsub subscribe`: prints records as they come, and commits what was printed.
+//! `pubsub subscribe`: prints records as they arrive, and commits their offsets.
 
 pub(crate) mod format;
 mod forms;
@@ -23,16 +23,18 @@ use session::Session;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long one request goes from broker to broker.
+/// How long one request is retried across the brokers.
 const RETRY_DEADLINE: Duration = Duration::from_secs(5);
-/// Pause after such a round.
+/// The pause after a request has failed for `RETRY_DEADLINE`.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How long a first broker is waited for: longer than an election and a session time-out together.
+/// How long to wait at startup for a broker to respond. It exceeds an election plus a session
+/// timeout.
 const START_WAIT: Duration = Duration::from_secs(30);
-/// Longest wait for a record where reading is to end: only a partition that was emptied has none before its end.
+/// The maximum poll wait with `--until-end`. A poll before the end offset only has to wait if the
+/// partition was emptied.
 const LAST_WAIT: Duration = Duration::from_millis(500);
 
-/// What follows its help.
+/// The text after the command's help.
 pub(crate) const EXAMPLES: &str = "\
 Examples:
   pubsub subscribe orders                                  every record, then new ones as they arrive
@@ -133,7 +135,7 @@ impl SubscribeArgs {
     }
 }
 
-/// Prints records until the wanted number, the wanted end, or Ctrl-C.
+/// Prints records until the requested count or end is reached, or until Ctrl-C.
 pub(crate) async fn run(args: SubscribeArgs) -> Result<(), Failure> {
     if args.key.is_some() && args.commits() {
         return Err(Failure::usage(
@@ -146,11 +148,12 @@ pub(crate) async fn run(args: SubscribeArgs) -> Result<(), Failure> {
         return Ok(());
     }
     let client = args.connection.lasting_client(RETRY_DEADLINE).await?;
-    // Without handlers a signal would end the process before the last records are committed.
+    // Without handlers, a signal would terminate the process before the last records are committed.
     let stopped = stop_signal();
     tokio::pin!(stopped);
     let consumer = tokio::select! {
-        // In this order: the handlers are there once they were looked at, and joining may take one look.
+        // Poll the signal future first: that installs the handlers, and joining may complete on its
+        // first poll.
         biased;
         _ = &mut stopped => return Err(Failure::interrupted("interrupted before anything could be read")),
         consumer = join(&client, config_of(&args)) => consumer?,
@@ -162,7 +165,7 @@ pub(crate) async fn run(args: SubscribeArgs) -> Result<(), Failure> {
         _ = &mut stopped => session.interrupted(),
     };
     tokio::select! {
-        // Listened for before anything is sent.
+        // Listen for signals before any request is sent.
         biased;
         _ = stop_signal() => {
             Err(Failure::interrupted("interrupted; the last records may not have been committed"))
@@ -171,7 +174,7 @@ pub(crate) async fn run(args: SubscribeArgs) -> Result<(), Failure> {
     }
 }
 
-/// Reads a time with a unit, or a number of milliseconds.
+/// Parses a duration with a unit, or a number of milliseconds.
 fn poll_timeout(text: &str) -> Result<u64, String> {
     let timeout = text.parse().ok().or_else(|| amount::milliseconds(text));
     timeout
@@ -202,7 +205,8 @@ fn config_of(args: &SubscribeArgs) -> ConsumerConfig {
     }
 }
 
-/// Subscribes. A first broker is waited for, but not for ever: the address may be wrong.
+/// Subscribes to the topic. Waits only a limited time for a broker to respond, because the address
+/// may be wrong.
 async fn join(client: &Client, config: ConsumerConfig) -> Result<Consumer, Failure> {
     let started = Instant::now();
     loop {

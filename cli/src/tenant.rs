@@ -1,4 +1,4 @@
-//! `pubsub tenant`: the teams that share a cluster.
+//! `pubsub tenant`: manages tenants, the teams that share a cluster.
 
 use crate::connection::Connection;
 use crate::exit::Failure;
@@ -115,7 +115,8 @@ async fn set(args: SetArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns a tenant's definition, unless its owner would undo a change.
+/// Returns a tenant's definition for editing. Fails if the tenant has an owner, which would undo
+/// the change.
 pub(crate) fn changeable(
     TenantDescription { name, tenant, .. }: TenantDescription,
 ) -> Result<Tenant, Failure> {

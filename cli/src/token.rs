@@ -1,4 +1,5 @@
-//! `pubsub token`: tickets for people and pages, tokens for programs.
+//! `pubsub token`: issues short-lived tickets for users and the web console, and long-lived tokens
+//! for applications.
 
 use crate::exit::Failure;
 use crate::output::OutputArgs;

@@ -225,7 +225,7 @@ pub(crate) struct AlterArgs {
     connection: Connection,
 }
 
-/// A limit that can be taken away.
+/// A limit; `None` removes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Limit(Option<u64>);
 
@@ -260,7 +260,7 @@ fn size_or_none(text: &str) -> Result<Limit, String> {
     }
 }
 
-/// How a topic is to be compressed, if at all.
+/// A topic's compression; `None` disables it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Compressed(Option<Compression>);
 

@@ -12,7 +12,7 @@ use pubsub_core::wire::transactions::{
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// More partitions of one topic are only counted in the table.
+/// If a transaction has more partitions of one topic than this, the table shows only their count.
 const PARTITIONS_NAMED_MAX: usize = 4;
 
 const ABORT_EXAMPLES: &str = "\

@@ -18,16 +18,16 @@ use shift::{Shift, Target};
 use std::ffi::OsString;
 use std::time::Duration;
 
-/// How long one request goes from broker to broker.
+/// How long one request is retried across the brokers.
 const RETRY_DEADLINE: Duration = Duration::from_secs(10);
-/// Most commands that run at a time.
+/// The maximum number of commands that run concurrently.
 const WORKERS_MAX: i64 = 1_000;
 
-/// With the command last: what follows --exec belongs to it.
+/// The usage line shows the command last, because all arguments after `--exec` belong to it.
 pub(crate) const USAGE: &str = "pubsub work [OPTIONS] --group <NAME> <TOPIC> --exec <COMMAND>...
        pubsub work [OPTIONS] --group <NAME> <TOPIC> --post <URL>";
 
-/// What follows its help.
+/// The text after the command's help.
 pub(crate) const EXAMPLES: &str = "\
 Examples:
   pubsub work orders --group mailers --exec ./send-mail.sh
@@ -108,10 +108,10 @@ pub(crate) struct WorkArgs {
     connection: Connection,
 }
 
-/// Reads a time such as 30s or 1h30m.
+/// Parses a duration such as 30s or 1h30m.
 ///
 /// # Errors
-/// What could be written instead.
+/// Returns a message that shows the accepted format.
 pub(crate) fn time(text: &str) -> Result<Duration, String> {
     amount::milliseconds(text)
         .map(Duration::from_millis)
@@ -138,12 +138,13 @@ fn delay(text: &str) -> Result<Duration, String> {
     })
 }
 
-/// Works until the wanted number, until nothing is left, or until Ctrl-C.
+/// Processes records until the requested count is reached, until the queue is empty, or until
+/// Ctrl-C.
 pub(crate) async fn run(args: WorkArgs) -> Result<(), Failure> {
     let (target, time_limit) = target(&args)?;
     let config = WorkConfig {
         at_once: args.workers.into(),
-        // The command is stopped by then.
+        // Long enough for a command that exceeds its time limit to be stopped.
         work_max: time_limit.saturating_add(command::STOP_TIMEOUT * 2),
         calls_max: args.max,
         until_empty: args.until_empty,
@@ -156,7 +157,7 @@ pub(crate) async fn run(args: WorkArgs) -> Result<(), Failure> {
     Shift::new(&args, target).work(&worker).await
 }
 
-/// Returns what processes the records, and its time limit for one record.
+/// Returns the command or endpoint that processes the records, and its time limit for one record.
 fn target(args: &WorkArgs) -> Result<(Target, Duration), Failure> {
     let time_limit = args.time_limit.unwrap_or(post::TIME_LIMIT);
     if let Some(endpoint) = Endpoint::new(&args.post, time_limit).map_err(Failure::usage)? {

@@ -1,6 +1,7 @@
-//! What the program says of itself: the help of every command, as it is recorded in tests/golden/help.
+//! Compares the help of every command with the golden files in tests/golden/help.
 //!
-//! `UPDATE_GOLDEN=1 cargo test -p pubsub-cli --test help` records it anew; read the difference.
+//! `UPDATE_GOLDEN=1 cargo test -p pubsub-cli --test help` regenerates them. Review the diff
+//! afterwards.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
@@ -9,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 fn pubsub(arguments: &[String]) -> Output {
-    // The help is laid out for the width that is told here, whatever the terminal.
+    // Set a fixed width, so that the layout does not depend on the terminal.
     let mut command = Command::new(env!("CARGO_BIN_EXE_pubsub"));
     command
         .args(arguments)
@@ -26,21 +27,21 @@ fn help(path: &[String], flag: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Returns the commands that a help lists.
+/// Returns the subcommands that a help text lists.
 fn subcommands(help: &str) -> Vec<String> {
     let section = help.split("\nCommands:\n").nth(1).unwrap_or_default();
     let listed = section
         .lines()
         .take_while(|line| !line.is_empty())
         .filter_map(|line| line.strip_prefix("  "));
-    // What is indented further is the rest of a description.
+    // Lines with more indentation continue a description.
     let names = listed
         .filter(|line| !line.starts_with(' '))
         .filter_map(|line| line.split_whitespace().next().map(str::to_owned));
     names.filter(|name| name != "help").collect()
 }
 
-/// Returns the words of every command, the program itself first.
+/// Returns the path of every command, starting with the empty path for the program itself.
 fn commands() -> Vec<Vec<String>> {
     let mut found = vec![Vec::new()];
     let mut at = 0;
@@ -139,7 +140,8 @@ fn every_example_is_understood() {
                 .next()
                 .unwrap();
             let words: Vec<String> = command.split_whitespace().map(str::to_owned).collect();
-            // Of a command that is understood but not run, only its help is asked for. What follows --exec is not its own.
+            // Add --help so that the example is parsed but not run. The arguments after --exec
+            // belong to another program.
             let end = words
                 .iter()
                 .position(|word| word == "--exec")
@@ -164,7 +166,7 @@ fn a_mistake_is_exit_code_2_and_no_broker_is_exit_code_3() {
     ] {
         assert_eq!(pubsub(&words(line)).status.code(), Some(2), "{line}");
     }
-    // It has a port and does not listen.
+    // Reserve a port without listening on it.
     let holder = tokio::net::TcpSocket::new_v4().unwrap();
     holder.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let port = holder.local_addr().unwrap().port();

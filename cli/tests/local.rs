@@ -1,4 +1,4 @@
-//! `pubsub local`, and files that are published and read back through it.
+//! Tests of `pubsub local`, and of publishing files to it and reading them back.
 #![allow(clippy::unwrap_used)]
 
 use base64::Engine;
@@ -16,9 +16,9 @@ use tokio::net::TcpSocket;
 /// `pubsub local` with one broker.
 struct Cluster {
     process: Child,
-    /// Open until the end: without a reader the program would end by itself.
+    /// Kept open, because the program would exit if its output had no reader.
     _output: Lines<BufReader<ChildStdout>>,
-    /// What it told its user to try.
+    /// The startup message, which suggests commands to try.
     greeting: Vec<String>,
     url: String,
     dir: TempDir,
@@ -77,7 +77,7 @@ impl Cluster {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
-        // A program that refuses at once does not read its input.
+        // If the program fails immediately, it does not read its input.
         let _ = child.stdin.take().unwrap().write_all(input);
         child.wait_with_output().unwrap()
     }
@@ -135,7 +135,8 @@ impl Drop for Cluster {
     }
 }
 
-/// Binds without listening: Linux gives the port to nobody who asks for any, but lets a broker that names it listen.
+/// Binds without listening. Linux then does not assign the port to a socket that binds port 0, but
+/// a broker that specifies the port can listen on it.
 fn reserved_port() -> TcpSocket {
     let socket = TcpSocket::new_v4().unwrap();
     socket.set_reuseaddr(true).unwrap();
@@ -153,7 +154,7 @@ fn clusters_that_start_together_all_run_and_no_two_name_the_same_port_for_kafka(
     let clusters = starting.map(|thread| thread.join()).map(Result::unwrap);
     let said = clusters.iter().flat_map(|cluster| &cluster.greeting);
     let offers: Vec<&String> = said.filter(|line| line.contains("Kafka")).collect();
-    // None, if another program has the port.
+    // There is no such line if another program uses the Kafka port.
     assert!(offers.len() <= 1, "{offers:?}");
 }
 
@@ -276,7 +277,7 @@ fn a_file_that_fails_at_a_line_says_how_to_go_on_from_there() {
     ];
     cluster.done(&rest, b"");
     assert_eq!(cluster.values("t", 4), ["a", "b", "ü", "d"]);
-    // Refused by the broker, in the middle of a batch.
+    // The broker rejects a record in the middle of a batch.
     let refused = cluster.run(&["publish", "t", "--json"], b"1\n\n2\n1e999\n3\n");
     let said = text(&refused.stderr);
     assert!(
@@ -330,7 +331,8 @@ fn whole_files_are_single_records() {
         ],
         b"",
     );
-    // Each record is one line: bytes with line breaks are written as base64, such texts as JSON.
+    // Each record is one line. A value with line breaks is written as base64 if it is binary, and
+    // as JSON if it is text.
     let bytes = base64::engine::general_purpose::STANDARD.encode(bytes);
     let expected = format!("[1.10,{{\"a\": \" b \"}}]\n{bytes}\n\"a\\nb\\n\"\n");
     assert!(printed == expected.as_bytes(), "{} bytes", printed.len());
@@ -344,7 +346,7 @@ fn topics_are_made_anew_from_what_was_printed() {
     cluster.topic("orders", "4");
     let printed = cluster.done(&["topic", "list", "-o", "json"], b"");
     cluster.done(&["topic", "delete", "orders", "--yes"], b"");
-    // As a shell of Windows writes it.
+    // UTF-16 with a byte-order mark, as a Windows shell writes it.
     let printed: Vec<u8> = format!("\u{feff}{}", text(&printed))
         .encode_utf16()
         .flat_map(u16::to_le_bytes)

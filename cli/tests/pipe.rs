@@ -1,4 +1,4 @@
-//! The program in a pipe, against a small broker in memory.
+//! Tests of the program in a shell pipeline, against a small in-memory broker.
 #![allow(clippy::unwrap_used)]
 
 use axum::body::Body;
@@ -25,13 +25,13 @@ use tokio::sync::Notify;
 struct Broker {
     log: Arc<Mutex<Vec<Value>>>,
     committed: Arc<Mutex<Vec<i64>>>,
-    /// Whether the group has another member by now.
+    /// Whether commits are fenced because another member has joined the group.
     fences: Arc<AtomicBool>,
-    /// Whether that one has the same name.
+    /// Whether that other member has the same consumer id.
     taken_over: Arc<AtomicBool>,
-    /// Whether commits get no answer.
+    /// Whether commits get no response.
     silent: Arc<AtomicBool>,
-    /// Told of each such commit.
+    /// Notified of each commit that gets no response.
     commits: Arc<Notify>,
     /// How many members have left.
     left: Arc<AtomicUsize>,
@@ -80,7 +80,7 @@ async fn poll(
     }))
 }
 
-/// Says where the topic ends.
+/// Reports the topic's end offset.
 async fn records(State(broker): State<Broker>) -> Json<Value> {
     let end = broker.log.lock().unwrap().len();
     Json(json!({
@@ -168,7 +168,7 @@ async fn pubsub(brokers: &str, arguments: &[&str], input: String) -> Output {
         .stderr(Stdio::piped());
     let run = move || {
         let mut child = command.spawn().unwrap();
-        // A program that refuses at once does not read its input.
+        // If the program fails immediately, it does not read its input.
         let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
         child.wait_with_output().unwrap()
     };
@@ -270,7 +270,7 @@ async fn failures_have_their_exit_code_and_say_what_to_do() {
     );
 }
 
-/// Returns a socket whose port is its own and refuses connections until it listens, and its address.
+/// Returns a bound socket and its URL. The port refuses connections until the socket listens.
 fn refusing() -> (TcpSocket, String) {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
@@ -278,8 +278,8 @@ fn refusing() -> (TcpSocket, String) {
     (socket, url)
 }
 
-/// Publishes a line while nobody answers at `url`, until standard error has a line that tells so. Returns that line, the rest of
-/// standard error, and the program.
+/// Publishes a line while no broker responds at `url`, and waits until the program reports that on
+/// standard error. Returns that message, the rest of standard error, and the child process.
 async fn wait_for_broker(
     url: &str,
 ) -> (
@@ -330,7 +330,7 @@ async fn a_broker_that_is_not_there_is_told_of_once_and_so_is_its_return() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broker_that_does_not_answer_is_told_of_but_not_to_the_quiet() {
-    // Connections are taken, and nothing more.
+    // The listener accepts connections but never responds.
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let (told, ..) = wait_for_broker(&url).await;
@@ -352,7 +352,7 @@ async fn what_cannot_be_written_is_a_failure() {
         &["completions", "bash"],
     ] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_pubsub"));
-        // Every write to it fails as on a full disk.
+        // Every write to /dev/full fails as it would on a full disk.
         let full = OpenOptions::new().write(true).open("/dev/full").unwrap();
         command
             .args(arguments)
@@ -381,7 +381,8 @@ fn refusal(status: StatusCode, code: &str) -> Response {
     (status, Json(body)).into_response()
 }
 
-/// Publishes a line to each of two partitions. The first is refused once the second is there, which is answered as told.
+/// Publishes a line to each of two partitions. The first request is rejected once the second has
+/// arrived. The second gets the response from `answer`.
 async fn publish_to_two(answer: fn() -> Response) -> Output {
     let (first, second) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
     let (count, asked) = (Arc::new(AtomicUsize::new(0)), Arc::clone(&first));
@@ -435,9 +436,10 @@ fn interrupt(child: &Child, signal: Signal) {
     kill_process(id, signal).unwrap();
 }
 
-/// Has the program print the three records that there are, interrupts it, and returns its exit code.
+/// Waits until the program has printed the topic's three records, interrupts it, and returns its
+/// exit code.
 async fn interrupted(url: &str, signal: Signal, arguments: &[&str]) -> Option<i32> {
-    // Under `nohup` the tests ignore one of the signals, and what they start would too.
+    // Under `nohup`, the tests ignore SIGHUP, and child processes would inherit that.
     let mut command = Command::new("env");
     command.args([
         "--default-signal=HUP",
@@ -450,7 +452,7 @@ async fn interrupted(url: &str, signal: Signal, arguments: &[&str]) -> Option<i3
     command.stdout(Stdio::piped()).stderr(Stdio::null());
     let run = move || {
         let mut child = command.spawn().unwrap();
-        // Open until the end: without a reader it would end by itself.
+        // Kept open, because the program would exit if its output had no reader.
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
         assert_eq!(
             lines
@@ -659,7 +661,7 @@ async fn printed_records_whose_commit_was_refused_are_a_failure() {
 
 /// Runs `pubsub ARGUMENTS | head -n 3` and returns what `head` printed, and the exit code of `pubsub`.
 async fn first_three(url: &str, arguments: &str) -> (String, Option<i32>) {
-    // Whoever waits for more than there is would wait for ever.
+    // Without the timeout, a command that waits for more records would hang forever.
     let script = format!(
         "timeout 60 '{}' {arguments} | head -n 3",
         env!("CARGO_BIN_EXE_pubsub")
@@ -701,7 +703,7 @@ async fn a_reader_of_events_that_has_enough_is_noticed_without_another_event() {
     assert_eq!((printed.lines().count(), code), (3, Some(0)), "{printed}");
 }
 
-/// Describes a topic of one partition.
+/// Returns the description of a topic with one partition.
 fn topic(replicas: &[u32], adding: &[u32]) -> Value {
     json!({
         "topic": "t", "name": "t", "id": "00000000-0000-0000-0000-000000000001", "owner": 1, "leader": 1, "followers": [],
@@ -747,7 +749,8 @@ async fn a_move_that_somebody_else_takes_back_is_a_failure() {
     }
 }
 
-/// Serves the records from `begin` to 2500 of the replica at broker `id`; each holds its offset, but for the one at `forged`.
+/// Serves the records from `begin` to 2500 as the replica on broker `id`. Each record's value is
+/// its offset, except for the record at `forged`.
 async fn replica(id: u32, begin: usize, forged: Option<usize>) -> String {
     let records = async move |Query(query): Query<HashMap<String, String>>| {
         let from = query["from"].parse::<usize>().unwrap().max(begin);

@@ -24,7 +24,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         eprintln!("{number} is at offset {}", delivery.placed.offset);
     }
 
-    // A batch whose answer is lost is sent again, and stored once all the same.
+    // If the response is lost, the batch is sent again but stored only once.
     let batches = client.batch_producer(&topic, ProducerConfig::default());
     let mut tickets = Vec::new();
     for number in 0..1_000 {

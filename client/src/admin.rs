@@ -1,4 +1,4 @@
-//! Looking at a cluster and managing it: topics, brokers, groups.
+//! The admin API, which inspects and manages a cluster's topics, brokers and groups.
 
 use crate::events::EventStream;
 use crate::transport::{CallError, Effect, Request, Transport, segment};
@@ -20,17 +20,19 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Makes a broker answer a read from its own replica, instead of passing it on.
+/// Makes a broker serve a read from its own replica instead of forwarding it.
 const LOCAL_HEADER: &str = "x-pubsub-local";
-/// How much sooner than this client gives an answer up a broker is to say what became of a change.
+/// The broker's timeout for a change is this much shorter than the client's, so that the broker can
+/// report the outcome in time.
 const ANSWER_SLACK: Duration = Duration::from_secs(1);
 
-/// What a change of a topic expects of the topic's owner: the `uid` in the JSON that whoever manages it left there.
+/// Ownership conditions for a topic change. An owner is identified by the `uid` in the JSON that
+/// the managing program stored with the topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Guard {
-    /// Refuse a topic whose owner has another `uid` than this.
+    /// Reject the change if the topic's owner has a different `uid`.
     pub owner_uid: Option<String>,
-    /// Let the owner in the request replace another one.
+    /// Replace the current owner with the owner in the request.
     pub take_ownership: bool,
 }
 
@@ -42,11 +44,12 @@ impl Guard {
     }
 }
 
-/// The admin calls. Any broker takes them; it passes on what only the controller can do.
+/// The admin API. Any broker accepts these calls, and forwards them to the controller if necessary.
 ///
-/// Every call ends with [`CallError`] when it fails, and may be dropped at any time: whether a change that was sent is
-/// made is then not known. All changes can be repeated without harm, but for deletions: what was made anew meanwhile under
-/// the same name would be deleted too. One whose answer is lost is not sent again.
+/// Every call returns a [`CallError`] on failure. A call may be dropped at any time, but it is then
+/// unknown whether its change was applied. All changes except deletions are safe to repeat.
+/// Repeating a deletion could delete an object that was recreated under the same name, so a
+/// deletion whose response is lost is not retried.
 #[derive(Clone, Debug)]
 pub struct Admin {
     pub(crate) transport: Transport,
@@ -57,7 +60,8 @@ impl Admin {
         Self { transport }
     }
 
-    /// Begins the request for a change, which waits for the controller and for the commit.
+    /// Builds the request for a change. The broker waits for the controller and for the commit
+    /// before it responds.
     pub(crate) fn change(&self, method: Method, path: impl Into<String>) -> Request {
         let patience = self.transport.config().answer_timeout;
         let timeout = patience
@@ -70,10 +74,11 @@ impl Admin {
         )
     }
 
-    /// Creates a topic; a topic with the same settings may be there already ([`TopicCreated::created`]).
+    /// Creates a topic. Also succeeds if the topic already exists with the same settings (see
+    /// [`TopicCreated::created`]).
     ///
     /// # Errors
-    /// `TOPIC_EXISTS` for one with other settings, and whatever [`CallError`] tells.
+    /// `TOPIC_EXISTS` if the topic exists with different settings; otherwise see [`CallError`].
     pub async fn create_topic(
         &self,
         request: &CreateTopicRequest,
@@ -81,11 +86,12 @@ impl Admin {
         self.create_topic_as(request, &Guard::default()).await
     }
 
-    /// As [`Admin::create_topic`], minding the owner of a topic that is there already. Without
-    /// [`Guard::take_ownership`] the owner in the request becomes the owner of a new topic only.
+    /// Like [`Admin::create_topic`], but checks the owner of an existing topic. Without
+    /// [`Guard::take_ownership`], the owner in the request applies only to a new topic.
     ///
     /// # Errors
-    /// `TOPIC_OWNED` if that is another one, `TOPIC_EXISTS` for other settings, and whatever [`CallError`] tells.
+    /// `TOPIC_OWNED` if the topic has a different owner, `TOPIC_EXISTS` if it has different
+    /// settings; otherwise see [`CallError`].
     pub async fn create_topic_as(
         &self,
         request: &CreateTopicRequest,
@@ -95,10 +101,10 @@ impl Admin {
             .await
     }
 
-    /// As [`Admin::create_topic_as`], with a partitioner or Kafka settings.
+    /// Like [`Admin::create_topic_as`], with a partitioner or Kafka settings.
     ///
     /// # Errors
-    /// As [`Admin::create_topic_as`].
+    /// See [`Admin::create_topic_as`].
     pub async fn create_topic_with_options(
         &self,
         request: &CreateTopicRequest,
@@ -113,7 +119,7 @@ impl Admin {
             .await
     }
 
-    /// Returns all grants by name, without what only [`Admin::grant_specs`] can express.
+    /// Returns all grants by name, omitting the parts that only [`Admin::grant_specs`] can express.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -126,7 +132,7 @@ impl Admin {
             .collect())
     }
 
-    /// Makes a grant, or replaces the one of that name.
+    /// Creates a grant, or replaces the grant with that name.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -137,7 +143,7 @@ impl Admin {
             .await
     }
 
-    /// Tells brokers the keys with which Kubernetes signs the tokens of service accounts.
+    /// Sets the keys that brokers use to verify Kubernetes service account tokens.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -148,10 +154,10 @@ impl Admin {
         self.transport.json::<Value>(request).await.map(drop)
     }
 
-    /// Takes a grant away.
+    /// Deletes a grant.
     ///
     /// # Errors
-    /// `GRANT_NOT_FOUND`, and whatever [`CallError`] tells.
+    /// `GRANT_NOT_FOUND` if the grant does not exist; otherwise see [`CallError`].
     pub async fn delete_grant(&self, name: &str) -> Result<(), CallError> {
         let path = format!("/admin/grants/{}", segment(name));
         self.transport
@@ -160,10 +166,11 @@ impl Admin {
             .map(drop)
     }
 
-    /// Creates topics, each as [`Admin::create_topic_as`] does, committed together.
+    /// Creates several topics in one commit. Each is handled as in [`Admin::create_topic_as`].
     ///
     /// # Errors
-    /// See [`CallError`], about the request as a whole; what became of each topic is in the answer.
+    /// Returns a [`CallError`] if the request as a whole fails. The result for each topic is in the
+    /// response.
     pub async fn create_topics(
         &self,
         request: &CreateTopicsRequest,
@@ -177,10 +184,10 @@ impl Admin {
             .await
     }
 
-    /// As [`Admin::create_topics`], with partitioners or Kafka settings.
+    /// Like [`Admin::create_topics`], with partitioners or Kafka settings.
     ///
     /// # Errors
-    /// As [`Admin::create_topics`].
+    /// See [`Admin::create_topics`].
     pub async fn create_topics_with_options(
         &self,
         topics: &[WithOptions<CreateTopicRequest>],
@@ -194,7 +201,7 @@ impl Admin {
             .await
     }
 
-    /// Returns all topics in order of name; internal ones only if asked for.
+    /// Returns all topics, sorted by name. Internal topics are included only if `internal` is set.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -225,10 +232,10 @@ impl Admin {
         self.alter_topic_as(name, change, &Guard::default()).await
     }
 
-    /// As [`Admin::alter_topic`], minding the topic's owner.
+    /// Like [`Admin::alter_topic`], but checks the topic's owner.
     ///
     /// # Errors
-    /// `TOPIC_OWNED` if that is another one, and whatever [`CallError`] tells.
+    /// `TOPIC_OWNED` if the topic has a different owner; otherwise see [`CallError`].
     pub async fn alter_topic_as(
         &self,
         name: &str,
@@ -241,10 +248,10 @@ impl Admin {
             .topic)
     }
 
-    /// As [`Admin::alter_topic_as`], and also returns the brokers' warnings about the change.
+    /// Like [`Admin::alter_topic_as`], but also returns the brokers' warnings about the change.
     ///
     /// # Errors
-    /// As [`Admin::alter_topic_as`].
+    /// See [`Admin::alter_topic_as`].
     pub async fn alter_topic_with_warnings(
         &self,
         name: &str,
@@ -255,10 +262,11 @@ impl Admin {
             .await
     }
 
-    /// As [`Admin::alter_topic_with_warnings`], and also changes the partitioner or Kafka settings.
+    /// Like [`Admin::alter_topic_with_warnings`], but also changes the partitioner or Kafka
+    /// settings.
     ///
     /// # Errors
-    /// As [`Admin::alter_topic_as`].
+    /// See [`Admin::alter_topic_as`].
     pub async fn alter_topic_with_options(
         &self,
         name: &str,
@@ -272,7 +280,8 @@ impl Admin {
             .await
     }
 
-    /// Moves partitions of a topic to other brokers. It is over once their `adding` and `removing` are empty.
+    /// Starts moving partitions of a topic to other brokers. The reassignment is complete once the
+    /// partitions' `adding` and `removing` lists are empty.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -287,7 +296,7 @@ impl Admin {
             .await
     }
 
-    /// Takes back every move of a topic that is under way.
+    /// Cancels all of a topic's reassignments that are in progress.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -296,10 +305,12 @@ impl Admin {
         self.transport.json(self.change(Method::DELETE, path)).await
     }
 
-    /// Deletes a topic and its records; with `if_empty` only one without records.
+    /// Deletes a topic and its records. With `if_empty`, deletes the topic only if it has no
+    /// records.
     ///
     /// # Errors
-    /// `TOPIC_NOT_EMPTY` with `if_empty`, and whatever [`CallError`] tells.
+    /// `TOPIC_NOT_EMPTY` if `if_empty` is set and the topic has records; otherwise see
+    /// [`CallError`].
     pub async fn delete_topic(
         &self,
         name: &str,
@@ -308,10 +319,12 @@ impl Admin {
         self.delete_topic_as(name, if_empty, None).await
     }
 
-    /// As [`Admin::delete_topic`], unless the topic's owner has another `uid` than the one given.
+    /// Like [`Admin::delete_topic`], but fails if the `uid` of the topic's owner differs from
+    /// `owner_uid`.
     ///
     /// # Errors
-    /// `TOPIC_OWNED` if so, `TOPIC_NOT_EMPTY` with `if_empty`, and whatever [`CallError`] tells.
+    /// `TOPIC_OWNED` if the owner differs, `TOPIC_NOT_EMPTY` if `if_empty` is set and the topic has
+    /// records; otherwise see [`CallError`].
     pub async fn delete_topic_as(
         &self,
         name: &str,
@@ -326,7 +339,8 @@ impl Admin {
         self.transport.json(request).await
     }
 
-    /// Returns who holds a topic, and how far each partition's log reaches where the answering broker knows.
+    /// Returns a topic's replicas, and each partition's log offsets if the responding broker knows
+    /// them.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -344,8 +358,8 @@ impl Admin {
         self.transport.json(Request::get("/admin/brokers")).await
     }
 
-    /// Returns up to `limit` events behind the one with the id `after` (of the same broker), or the newest ones, as the
-    /// answering broker saw them.
+    /// Returns up to `limit` events from the responding broker's event log: those after the event
+    /// with the id `after` (an id from the same broker), or else the newest ones.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -358,22 +372,25 @@ impl Admin {
             .await
     }
 
-    /// Returns a stream of events behind the one with the id `after`, or from now on. Nothing is sent yet.
+    /// Returns a stream of the events after the event with the id `after`, or of new events only.
+    /// No request is sent yet.
     pub fn follow_events(&self, after: Option<String>) -> EventStream {
         EventStream::new(self.transport.fork(), after)
     }
 
-    /// Empties a broker. It is over once its state is [`BrokerStanding::Drained`](pubsub_core::wire::admin::BrokerStanding).
+    /// Starts draining a broker. The drain is complete once the broker's state is
+    /// [`BrokerStanding::Drained`](pubsub_core::wire::admin::BrokerStanding).
     ///
     /// # Errors
-    /// `CONFLICT` if a topic's replicas would not fit on the other brokers, and whatever [`CallError`] tells.
+    /// `CONFLICT` if a topic's replicas would not fit on the other brokers; otherwise see
+    /// [`CallError`].
     pub async fn drain(&self, broker: BrokerId) -> Result<BrokerDescription, CallError> {
         self.transport
             .json(self.change(Method::POST, format!("/admin/brokers/{broker}/drain")))
             .await
     }
 
-    /// Lets a broker that was being emptied take part again.
+    /// Cancels a drain and returns the broker to service.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -399,7 +416,7 @@ impl Admin {
     /// Older name of [`Admin::recover`].
     ///
     /// # Errors
-    /// As [`Admin::recover`].
+    /// See [`Admin::recover`].
     pub async fn found_anew(
         &self,
         broker: BrokerId,
@@ -413,11 +430,12 @@ impl Admin {
         self.transport.json(request).await
     }
 
-    /// Gives one partition of a topic, or all, another leader: `broker`, or the preferred replica where it is in sync.
-    /// With `unclean`, partitions without a leader go to a live replica that may lack acknowledged records: those are lost.
+    /// Elects a leader for one partition of a topic, or for all of them. The new leader is
+    /// `broker`, or else the preferred replica if it is in sync. With `unclean`, a leaderless
+    /// partition gets a live replica that may lack acknowledged records. Those records are lost.
     ///
     /// # Errors
-    /// `CONFLICT` if no such replica is alive, and whatever [`CallError`] tells.
+    /// `CONFLICT` if no such replica is alive; otherwise see [`CallError`].
     pub async fn elect(
         &self,
         name: &str,
@@ -436,7 +454,7 @@ impl Admin {
         self.transport.json(request).await
     }
 
-    /// Returns who controls the cluster, as the answering broker sees it.
+    /// Returns the cluster's controller, according to the responding broker.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -444,7 +462,7 @@ impl Admin {
         self.transport.json(Request::get("/admin/leader")).await
     }
 
-    /// Returns which cluster it is, and its topics in short.
+    /// Returns the cluster's identity and a summary of its topics.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -460,7 +478,7 @@ impl Admin {
         self.transport.json(Request::get("/groups")).await
     }
 
-    /// Returns one group: members, positions, lag.
+    /// Returns a group's members, committed offsets and lag.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -470,7 +488,7 @@ impl Admin {
             .await
     }
 
-    /// As [`Admin::group`], with all settings and counts of the group's work queues.
+    /// Like [`Admin::group`], with all settings and counts of the group's work queues.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -480,7 +498,7 @@ impl Admin {
             .await
     }
 
-    /// As [`Admin::set_group`], with all settings.
+    /// Like [`Admin::set_group`], but supports all settings.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -495,7 +513,7 @@ impl Admin {
             .await
     }
 
-    /// Deletes a group without members, and its positions.
+    /// Deletes a group that has no members, including its committed offsets.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -504,7 +522,7 @@ impl Admin {
         self.transport.json(request.effect(Effect::Once)).await
     }
 
-    /// Changes how a group takes single records of a topic; there need not be such a group before.
+    /// Changes a group's work queue settings for a topic. The group does not have to exist yet.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -519,10 +537,10 @@ impl Admin {
             .await
     }
 
-    /// Has a group that nobody reads for begin somewhere else.
+    /// Resets the offsets of an inactive group.
     ///
     /// # Errors
-    /// `GROUP_NOT_EMPTY` while a member reads one of the topics, and whatever [`CallError`] tells.
+    /// `GROUP_NOT_EMPTY` while a member consumes one of the topics; otherwise see [`CallError`].
     pub async fn reset_group(
         &self,
         id: &str,
@@ -534,30 +552,32 @@ impl Admin {
             .await
     }
 
-    /// Sets how far a group has come that nobody reads for; there need not be such a group before.
+    /// Sets a committed offset of an inactive group. The group does not have to exist yet.
     ///
     /// # Errors
-    /// `MEMBER_FENCED` while a member reads the topic, and whatever [`CallError`] tells.
+    /// `MEMBER_FENCED` while a member consumes the topic; otherwise see [`CallError`].
     pub async fn set_position(&self, position: &CommitRequest) -> Result<Committed, CallError> {
         self.transport
             .json(Request::new(Method::POST, "/commit").json(position))
             .await
     }
 
-    /// Commits an offset for a group: the standard name of [`Admin::set_position`].
+    /// Commits an offset for a group. This is the standard name of [`Admin::set_position`].
     ///
     /// # Errors
-    /// As [`Admin::set_position`].
+    /// See [`Admin::set_position`].
     pub async fn commit_offset(&self, commit: &CommitRequest) -> Result<Committed, CallError> {
         self.set_position(commit).await
     }
 
-    /// Returns records of a partition from the replica of the broker at `broker` itself, oldest first.
+    /// Returns a partition's records, oldest first, from the local replica of the broker at the
+    /// address `broker`.
     ///
-    /// [`Polled::replica_id`] says whether it was that replica indeed.
+    /// Check [`Polled::replica_id`] to confirm that this replica served the read.
     ///
     /// # Errors
-    /// See [`CallError`]; a broker that does not hold the partition, or whose copy is damaged, refuses.
+    /// See [`CallError`]. A broker rejects the request if it has no replica of the partition, or if
+    /// its replica is corrupt.
     pub async fn local_records(
         &self,
         broker: &str,
@@ -579,7 +599,7 @@ impl Admin {
             .query("max_records", POLL_RECORDS_MAX)
             .query("local", true)
             .header(LOCAL_HEADER, HeaderValue::from_static("true"))
-            // A request that was passed on already is not passed on again.
+            // Brokers do not forward a request that is marked as already forwarded.
             .header(FORWARDED_HEADER, HeaderValue::from_static("pubsub-client"));
         only.json(request).await
     }

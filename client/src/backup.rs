@@ -13,33 +13,34 @@ use reqwest::Method;
 use std::ops::Range;
 use std::time::Duration;
 
-/// Timeout of one attempt: longer than a broker waits for the leader.
+/// The timeout of one attempt. It is longer than a broker waits for the leader.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Committed batches of a partition, as they are stored.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct ExportPage {
-    /// Oldest first. Offsets that retention or compaction removed are missing.
+    /// The batches, oldest first. Offsets that retention or compaction removed are missing.
     pub batches: Vec<Batch>,
-    /// Where the next page starts.
+    /// The offset at which the next page starts.
     pub next: Offset,
     /// The first offset that the partition retains.
     pub log_start: Offset,
-    /// Records below it are committed.
+    /// The high watermark. Records below it are committed.
     pub high_watermark: Offset,
     /// The offset that the next record gets.
     pub log_end: Offset,
 }
 
-/// The calls of a backup and a restore. Each may be dropped at any time, and repeated without storing anything twice.
+/// The backup and restore API. Each call may be dropped at any time, and can be repeated without
+/// storing anything twice.
 #[derive(Clone, Debug)]
 pub struct Backup {
     transport: Transport,
 }
 
 impl Backup {
-    /// Creates the calls for a client's cluster.
+    /// Creates the backup API for a client's cluster.
     pub fn new(client: &crate::Client) -> Self {
         Self {
             transport: client.transport().fork(),
@@ -83,11 +84,13 @@ impl Backup {
         })
     }
 
-    /// Extends a log that ends at `span.start` to `span.end`, with these batches at their own offsets. Without batches, a
-    /// partition that has no records then starts at `span.end`.
+    /// Appends batches at their original offsets, extending a log that ends at `span.start` to
+    /// `span.end`. If `batches` is empty and the partition has no records, the partition then
+    /// starts at `span.end`.
     ///
     /// # Errors
-    /// `UNEXPECTED_END` if the log ends elsewhere, possibly because an earlier attempt succeeded; see [`CallError`].
+    /// `UNEXPECTED_END` if the log ends elsewhere, possibly because an earlier attempt succeeded;
+    /// otherwise see [`CallError`].
     pub async fn import(
         &self,
         topic: &str,
@@ -119,10 +122,10 @@ impl Backup {
             .await
     }
 
-    /// Moves a group or consumer forward to exported progress.
+    /// Advances a group or consumer to its exported progress.
     ///
     /// # Errors
-    /// `GROUP_NOT_EMPTY` while the group consumes the topic; see [`CallError`].
+    /// `GROUP_NOT_EMPTY` while the group consumes the topic; otherwise see [`CallError`].
     pub async fn import_progress(&self, topic: &str, progress: &Progress) -> Result<(), CallError> {
         self.transport
             .send(post(topic, "/progress").json(progress))

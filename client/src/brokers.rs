@@ -1,39 +1,42 @@
-//! Which broker to ask: a short list with one that is stuck to until it fails. Pure: time is an argument.
+//! Selects the broker for the next request. A client keeps using one broker until that broker
+//! fails. The module is pure: time is an argument.
 
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Most brokers that are remembered, learned ones included: an answer that named thousands would not be believed.
+/// The maximum number of known brokers, including discovered ones. A response that lists thousands
+/// of brokers is not plausible.
 pub const BROKERS_MAX: usize = 64;
-/// A broker that failed is passed over for this long at first, twice as long with each further failure.
+/// How long a broker is skipped after its first failure. The time doubles with each further
+/// failure.
 const PENALTY_FIRST: Duration = Duration::from_millis(250);
-/// A broker that failed often is still tried this often: it may have come back.
+/// The maximum time for which a failing broker is skipped, because it may have recovered.
 const PENALTY_CAP: Duration = Duration::from_secs(5);
 
-/// Why an address of a broker was refused.
+/// Why a broker address was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidBroker {
-    /// Not of the form `http://host:port`.
+    /// The address does not have the form `http://host:port`.
     #[error("{given:?} is not a valid broker address: use http://host:port")]
     Url {
-        /// As given.
+        /// The invalid address, truncated to 80 characters.
         given: String,
     },
-    /// No address at all.
+    /// No address was given.
     #[error("no broker was given: specify at least one address, such as http://127.0.0.1:8081")]
     None,
 }
 
-/// The base URL of a broker, without a slash at the end.
+/// Returns the base URL of a broker, without a trailing slash.
 ///
 /// # Errors
-/// [`InvalidBroker::Url`] when the text is no `http://` or `https://` URL with a host.
+/// [`InvalidBroker::Url`] if the text is not an `http://` or `https://` URL with a host.
 pub fn base_url(given: &str) -> Result<String, InvalidBroker> {
     let refused = || InvalidBroker::Url {
         given: given.chars().take(80).collect(),
     };
     let trimmed = given.trim();
-    // A bare host:port is what people type; it can only mean plain HTTP.
+    // Users often type a bare host:port, which means plain HTTP.
     let full = if trimmed.contains("://") {
         trimmed.to_owned()
     } else {
@@ -49,10 +52,10 @@ pub fn base_url(given: &str) -> Result<String, InvalidBroker> {
     Ok(url.as_str().trim_end_matches('/').to_owned())
 }
 
-/// Splits `A,B C` at commas and blanks and checks every address.
+/// Splits a list such as `A,B C` at commas and whitespace, and validates every address.
 ///
 /// # Errors
-/// See [`base_url`]; [`InvalidBroker::None`] when nothing is left.
+/// See [`base_url`]. Returns [`InvalidBroker::None`] if the list is empty.
 pub fn parse_list(text: &str) -> Result<Vec<String>, InvalidBroker> {
     let parts = text
         .split([',', ' ', '\n', '\t'])
@@ -72,7 +75,7 @@ struct Entry {
     usable_from: Option<Instant>,
 }
 
-/// The brokers that a client knows, and the one that it sticks to.
+/// The brokers that a client knows, and the one that it currently uses.
 #[derive(Clone, Debug)]
 pub struct BrokerBook {
     entries: Vec<Entry>,
@@ -80,10 +83,10 @@ pub struct BrokerBook {
 }
 
 impl BrokerBook {
-    /// Makes a book of checked addresses ([`base_url`]), in the order of preference.
+    /// Creates the list from validated addresses (see [`base_url`]), in order of preference.
     ///
     /// # Errors
-    /// [`InvalidBroker::None`] when the list is empty.
+    /// [`InvalidBroker::None`] if the list is empty.
     pub fn new(urls: impl IntoIterator<Item = String>) -> Result<Self, InvalidBroker> {
         let mut book = Self {
             entries: Vec::new(),
@@ -97,7 +100,7 @@ impl BrokerBook {
         }
     }
 
-    /// Adds addresses that are not known yet, behind the others, up to [`BROKERS_MAX`].
+    /// Appends the addresses that are not known yet, up to a total of [`BROKERS_MAX`].
     pub fn learn(&mut self, urls: impl IntoIterator<Item = String>) {
         for url in urls {
             let known = self.entries.iter().any(|entry| entry.url == url);
@@ -111,7 +114,8 @@ impl BrokerBook {
         }
     }
 
-    /// Replaces the addresses with a list that is not empty, and keeps the state of those that stay.
+    /// Replaces the addresses with `urls`, which must not be empty. Addresses that remain keep
+    /// their state.
     pub(crate) fn replace(&mut self, urls: Vec<String>) {
         let current = self.entries[self.current].url.clone();
         self.entries.retain(|entry| urls.contains(&entry.url));
@@ -125,7 +129,8 @@ impl BrokerBook {
         self.entries.len()
     }
 
-    /// Returns whether no broker is known; never true of a book that was made.
+    /// Returns whether no broker is known. This is never true, because the constructor rejects an
+    /// empty list.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
@@ -135,8 +140,8 @@ impl BrokerBook {
         self.entries.iter().map(|entry| entry.url.clone()).collect()
     }
 
-    /// Returns the broker to ask now: the one that answered last, else the next that has not just failed, else the
-    /// one whose failure is forgotten first.
+    /// Returns the broker for the next request: the current broker, or else the next one that has
+    /// not failed recently. If all have, returns the broker whose penalty expires first.
     pub fn pick(&mut self, now: Instant) -> &str {
         let count = self.entries.len();
         let usable = |entry: &Entry| entry.usable_from.is_none_or(|from| from <= now);
@@ -151,7 +156,7 @@ impl BrokerBook {
         &self.entries[self.current].url
     }
 
-    /// Notes that a broker answered.
+    /// Records that a broker responded, and clears its penalty.
     pub fn succeeded(&mut self, url: &str) {
         if let Some(entry) = self.entries.iter_mut().find(|entry| entry.url == url) {
             entry.failures = 0;
@@ -159,7 +164,8 @@ impl BrokerBook {
         }
     }
 
-    /// Notes that a broker could not be reached or can't serve now, so that the next pick is another one.
+    /// Records that a broker is unreachable or unavailable, so that the next pick is a different
+    /// broker.
     pub fn failed(&mut self, url: &str, now: Instant) {
         let Some(entry) = self.entries.iter_mut().find(|entry| entry.url == url) else {
             return;
@@ -170,7 +176,7 @@ impl BrokerBook {
         entry.failures = entry.failures.saturating_add(1);
     }
 
-    /// Sticks to the given broker from now on, if it is known.
+    /// Makes the given broker the current one, if it is known.
     pub fn prefer(&mut self, url: &str) {
         if let Some(at) = self.entries.iter().position(|entry| entry.url == url) {
             self.current = at;

@@ -1,8 +1,9 @@
-//! Consuming: subscribe, long-poll, commit, and go on with another broker when one fails.
+//! The consumer, which subscribes, long-polls, commits, and fails over to another broker when one
+//! fails.
 //!
-//! A [`Consumer`] keeps its own place in every partition and always asks for records from there, so that whichever
-//! broker answers, records come in order of offset and none comes twice in one session. What is kept beyond a session is
-//! only what was committed.
+//! A [`Consumer`] tracks its own position in every partition and always requests records from
+//! there. Whichever broker responds, records therefore arrive in offset order, and no record is
+//! returned twice in one session. Only committed offsets outlive a session.
 
 mod batch;
 mod config;
@@ -30,40 +31,47 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How much longer than the long-poll itself an answer is waited for.
+/// The response timeout exceeds the long-poll's wait by this much.
 const ANSWER_SLACK: Duration = Duration::from_secs(3);
-/// A group's member asks this often which partitions it may read by now: one that left or came is followed within a second.
+/// How often a group member checks its assignment, so that it reacts within a second when another
+/// member joins or leaves.
 const SHARE_EVERY: Duration = Duration::from_millis(500);
-/// A reader without a group asks this often whether partitions were added, or the topic was made again.
+/// How often a consumer without a group checks whether partitions were added or the topic was
+/// recreated.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// What answers may hold that wait for the caller, together. One record always fits into each.
+/// The maximum total size of the responses that are buffered for the caller. Each response can
+/// always hold at least one record.
 const WAITING_BYTES_MAX: usize = 64 << 20;
-/// Brokers that lag behind may not know a topic or an offset yet: so many refusals are taken for that.
+/// The minimum number of rejections before a poll fails. A lagging broker may not know a topic or
+/// an offset yet.
 const REFUSALS_MIN: usize = 3;
 
-/// Reads one topic. Made by [`crate::Client::consumer`].
+/// Reads one topic. Created by [`crate::Client::consumer`].
 pub struct Consumer {
     transport: Transport,
     config: ConsumerConfig,
     reader: Reader,
     places: Places,
-    /// Where the group went on although a start was configured.
+    /// The offsets at which the group resumed although a start position was configured.
     resumed: BTreeMap<u32, Offset>,
     assigned: Vec<u32>,
     in_flight: InFlight,
-    /// When the caller was last given something.
+    /// When `poll` last returned to the caller.
     returned_at: Instant,
-    /// Partitions whose poll failed while the caller was busy, and which have not answered since.
+    /// Partitions whose poll failed while the caller was busy, and which have had no successful
+    /// poll since.
     missed: BTreeSet<u32>,
-    /// Renews the session while the caller works.
+    /// Renews the session while the caller processes records.
     heartbeat: Heartbeat,
-    /// Milliseconds since 1970 on this machine's clock.
+    /// When the consumer was created, in milliseconds since 1970 on this machine's clock.
     began_ms: i64,
-    /// Partitions that could not be taken up, as nobody knew where they begin. The configured start still counts there.
+    /// Partitions that are deferred because their start offset could not be determined. The
+    /// configured start still applies to them.
     put_off: Vec<u32>,
     subscribed_at: Instant,
     session: Duration,
-    /// Partitions are to be given up: the coordinator does not know yet that this has stopped reading them.
+    /// Whether partitions are being released. The coordinator does not know yet that this consumer
+    /// has stopped reading them.
     releasing: bool,
     refusals: usize,
 }
@@ -104,7 +112,7 @@ impl Consumer {
         Ok(consumer)
     }
 
-    /// Returns the partitions that this consumer may read now.
+    /// Returns the partitions that are currently assigned to this consumer.
     pub fn partitions(&self) -> &[u32] {
         &self.assigned
     }
@@ -114,16 +122,18 @@ impl Consumer {
         self.places.next(partition)
     }
 
-    /// Returns where the group went on, by partition, although [`ConsumerConfig::start`] names another place: that counts only
-    /// where a group has no position.
+    /// Returns the offsets, by partition, at which the group resumed although
+    /// [`ConsumerConfig::start`] specifies another position. That setting applies only to
+    /// partitions without a committed offset.
     pub fn resumed(&self) -> &BTreeMap<u32, Offset> {
         &self.resumed
     }
 
-    /// Asks where the partitions end that this consumer may read now: the offset behind the last record of each.
+    /// Fetches the end offset of each assigned partition, which is the offset after its last
+    /// record.
     ///
     /// # Errors
-    /// As [`Consumer::poll`]; nothing is changed.
+    /// See [`Consumer::poll`]. Nothing is changed.
     ///
     /// # Cancel safety
     /// Safe: nothing is changed.
@@ -137,24 +147,28 @@ impl Consumer {
         join_all(ends).await.into_iter().collect()
     }
 
-    /// Returns the brokers known now, those that answers named included.
+    /// Returns the currently known brokers, including those discovered from responses.
     pub fn brokers(&self) -> Vec<String> {
         self.transport.brokers()
     }
 
-    /// Waits for records of any partition, at most [`ConsumerConfig::wait`], and takes them as finished for
-    /// [`Consumer::commit`].
+    /// Waits up to [`ConsumerConfig::wait`] for records from any partition. The returned records
+    /// count as processed for the next [`Consumer::commit`].
     ///
-    /// A broker that fails is replaced by another one without a gap and without a repeated record. A membership that
-    /// ended is renewed; places of partitions that stay are kept. When partitions are to go to other members, an empty batch
-    /// is returned first: what was finished in them can be committed until the next call, which gives them up. Until then the
-    /// partitions stay this consumer's, for at most [`ConsumerConfig::work_max`].
+    /// If a broker fails, the consumer continues with another one, without gaps or duplicates. If
+    /// its membership has expired, it rejoins the group and keeps its positions in the partitions
+    /// that it retains.
+    ///
+    /// Before partitions move to other members, this method returns an empty batch. The caller can
+    /// commit the processed records of those partitions until the next call, which releases them.
+    /// Until then the consumer keeps the partitions, for at most [`ConsumerConfig::work_max`].
     ///
     /// # Errors
-    /// See [`ConsumeError`]. The place is kept: calling again goes on behind the last record that was returned.
+    /// See [`ConsumeError`]. The position is kept, so the next call continues after the last record
+    /// that was returned.
     ///
     /// # Cancel safety
-    /// Safe: answers that were on their way are returned by the next call.
+    /// Safe: responses that were in flight are returned by the next call.
     pub async fn poll(&mut self) -> Result<Batch, ConsumeError> {
         let batch = self.next_batch().await;
         self.returned_at = Instant::now();
@@ -190,7 +204,7 @@ impl Consumer {
             };
             let (partition, from, asked_at, result) = match outcome {
                 None => continue,
-                // Without a coordinator the partitions that are known can be read all the same.
+                // The known partitions can still be read while the coordinator is unavailable.
                 Some(Done::SubscriptionPolled(Err(_))) => continue,
                 Some(Done::SubscriptionPolled(Ok(subscribed))) => {
                     self.take_up(subscribed, false).await?;
@@ -204,7 +218,8 @@ impl Consumer {
                 }) => (partition, from, asked_at, result),
             };
             if self.places.next(partition) != from || !self.assigned.contains(&partition) {
-                // The partition went elsewhere, or was sought, while the answer was on its way.
+                // The partition was reassigned, or its position was changed by a seek, while the
+                // request was in flight.
                 continue;
             }
             match result {
@@ -213,12 +228,14 @@ impl Consumer {
                     self.refusals = 0;
                     self.missed.remove(&partition);
                     if polled.records.is_empty() && asked_at.elapsed() < self.wait() / 2 {
-                        // A broker that is stopping lets go of its readers.
+                        // A broker that is shutting down ends its long-polls early. Switch to
+                        // another one.
                         self.transport.pass_over(&answer.broker).await;
                     }
                     return Ok(self.take(partition, polled, &answer));
                 }
-                // Its time may have run out while the caller was busy, which says nothing of now. The next time it does.
+                // The request may have timed out while the caller was busy, so the error may be
+                // stale. Ignore it once, and report the next one.
                 Err(CallError::Unavailable { .. })
                     if asked_at < self.returned_at && self.missed.insert(partition) => {}
                 Err(error) => self.refused(error).await?,
@@ -226,15 +243,18 @@ impl Consumer {
         }
     }
 
-    /// Commits the last record that [`Consumer::poll`] returned, in every partition where that is not done yet.
+    /// Commits the last record that [`Consumer::poll`] returned, in every partition where it is not
+    /// committed yet.
     ///
     /// # Errors
-    /// [`ConsumeError::Fenced`] when a partition has another consumer by now: nothing was committed there, and what is not
-    /// committed is read again by that one, or by this one if the partition comes back. The other partitions are committed
-    /// all the same, as behind any other refusal. The first failure is returned.
+    /// [`ConsumeError::Fenced`] if a partition now belongs to another consumer. Nothing was
+    /// committed in that partition. Its uncommitted records are read again by the new owner, or by
+    /// this consumer if it gets the partition back. After this or any other rejection, the other
+    /// partitions are still committed. The first failure is returned.
     ///
     /// # Cancel safety
-    /// Dropping the future may leave some partitions committed; the next call does the others, and repeats at most one.
+    /// Dropping the future may leave only some partitions committed. The next call commits the
+    /// others, and repeats at most one commit.
     pub async fn commit(&mut self) -> Result<(), ConsumeError> {
         let mut outcome = Ok(());
         for (partition, offset) in self.places.due() {
@@ -251,25 +271,29 @@ impl Consumer {
         outcome
     }
 
-    /// Commits `offset` as the last finished record of a partition.
+    /// Commits `offset` as the last processed record of a partition.
     ///
     /// # Errors
-    /// As [`Consumer::commit`].
+    /// See [`Consumer::commit`].
     ///
     /// # Cancel safety
-    /// Dropping the future leaves it unknown whether the commit was made; making it again is harmless.
+    /// If the future is dropped, it is unknown whether the offset was committed. Repeating the
+    /// commit is harmless.
     pub async fn commit_to(&mut self, partition: u32, offset: Offset) -> Result<(), ConsumeError> {
         self.commit_at(partition, i64::try_from(offset).unwrap_or(i64::MAX))
             .await
     }
 
-    /// Commits where reading begins, where that must be the same for whoever takes over.
+    /// Commits the start position of the partitions in which a consumer that takes over must start
+    /// at the same position.
     async fn commit_starts(&mut self) -> Result<(), ConsumeError> {
         for (partition, offset) in self.places.unkept_starts() {
             match self.commit_at(partition, offset).await {
-                // The partition is another's by now, as the next renewal will tell.
+                // If fenced, the partition belongs to another consumer now, as the next renewal
+                // will show.
                 Ok(()) | Err(ConsumeError::Fenced { .. }) => {}
-                // It does not reach that far yet, which no position can say.
+                // The partition has not reached the start offset yet, and an offset beyond the end
+                // cannot be committed.
                 Err(ConsumeError::Call(error))
                     if error.code() == Some(ErrorCode::OffsetOutOfRange) =>
                 {
@@ -310,7 +334,8 @@ impl Consumer {
         }
     }
 
-    /// Reads on from `offset` in a partition; records before it may come again.
+    /// Continues reading a partition from `offset`. Records that were already returned may be
+    /// returned again.
     pub fn seek(&mut self, partition: u32, offset: Offset) {
         self.places.seek(partition, offset);
     }
@@ -320,7 +345,8 @@ impl Consumer {
         self.releasing || (shares && Instant::now() >= self.renewal_at())
     }
 
-    /// Returns when to ask for the partitions again. Those that can't be taken up cost the others time each time.
+    /// Returns when to request the assignment again. The interval is longer while partitions are
+    /// deferred, because each attempt to start them delays the other partitions.
     fn renewal_at(&self) -> Instant {
         let put_off = if self.put_off.is_empty() {
             Duration::ZERO
@@ -330,13 +356,14 @@ impl Consumer {
         self.subscribed_at + SHARE_EVERY.max(put_off)
     }
 
-    /// Leaves the group, so that others take its partitions over at once. What is not committed is read again by them.
+    /// Leaves the group, so that other members take over this consumer's partitions immediately.
+    /// They read the uncommitted records again.
     ///
     /// # Errors
-    /// As [`Consumer::commit`]; the membership then ends with its session.
+    /// See [`Consumer::commit`]. The membership then ends when its session expires.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves it unknown whether the group was left.
+    /// If the future is dropped, it is unknown whether the consumer has left the group.
     pub async fn leave(mut self) -> Result<(), ConsumeError> {
         self.heartbeat.stop();
         self.in_flight = InFlight::default();
@@ -350,7 +377,8 @@ impl Consumer {
         Ok(())
     }
 
-    /// Asks for a membership or for its renewal. One that ended is begun anew, holding nothing.
+    /// Joins the group or renews the membership. If the membership has expired, rejoins without any
+    /// partitions.
     async fn subscribed(&mut self) -> Result<Subscribed, ConsumeError> {
         loop {
             let owned = self.reader.member_epoch.map(|_| self.assigned.clone());
@@ -367,7 +395,8 @@ impl Consumer {
         }
     }
 
-    /// Returns what a failed request means. If another consumer has the name now, nothing is asked under it any more.
+    /// Converts the error of a failed request. If another consumer has taken over the consumer id,
+    /// stops all requests under that id.
     fn failure(&mut self, error: CallError) -> ConsumeError {
         let error = ConsumeError::from(error);
         if let ConsumeError::TakenOver = error {
@@ -378,7 +407,7 @@ impl Consumer {
     }
 
     fn forget_membership(&mut self) {
-        // They name the membership that ended, and would be refused.
+        // Requests in flight refer to the expired membership, and would be rejected.
         self.in_flight = InFlight::default();
         self.heartbeat.stop();
         self.reader.member_epoch = None;
@@ -392,13 +421,13 @@ impl Consumer {
         self.take_up(subscribed, first).await
     }
 
-    /// Takes note of what may be read now, and finds out where partitions begin that are new.
+    /// Applies an assignment, and determines the start offsets of newly assigned partitions.
     async fn take_up(&mut self, subscribed: Subscribed, first: bool) -> Result<(), ConsumeError> {
         let grouped = self.config.group.is_some();
         self.transport
             .learn(subscribed.brokers.iter().map(|broker| &broker.api_base));
         if self.places.is_other_topic(subscribed.topic_id) {
-            // What is on its way may be of the topic that is gone.
+            // Responses in flight may belong to the deleted topic.
             self.in_flight = InFlight::default();
             self.assigned.clear();
         }
@@ -410,7 +439,8 @@ impl Consumer {
             Duration::ZERO
         };
         if grouped {
-            // Also while it is found out where to begin, which may take longer than the session.
+            // Send heartbeats during the lookup of start offsets too, because it may take longer
+            // than the session timeout.
             self.heartbeat.keep(
                 &self.transport,
                 self.reader.subscription(None),
@@ -418,7 +448,8 @@ impl Consumer {
             );
         }
         let found = self.starts(&given, first).await;
-        // From here on nothing is waited for: a caller that goes away leaves everything as it was, or as it is to be.
+        // There is no await from here on, so a cancelled call leaves either the old state or the
+        // complete new state.
         self.put_off.clear();
         let mut failed = None;
         for (partition, at) in found {
@@ -451,13 +482,14 @@ impl Consumer {
         Ok(())
     }
 
-    /// Finds out where the partitions begin that are new.
+    /// Determines the start offsets of newly assigned partitions.
     async fn starts(
         &self,
         given: &[SubscribedPartition],
         first: bool,
     ) -> Vec<(SubscribedPartition, Result<Option<Offset>, CallError>)> {
-        // Later on there are others to be read, which one that nobody serves must not hold up.
+        // Retry only on the first subscription. Later, an unavailable partition must not block the
+        // others.
         let deadline = if first {
             self.transport.config().retry.deadline
         } else {
@@ -488,7 +520,7 @@ impl Consumer {
         }
     }
 
-    /// Starts a long-poll for every partition that has none on its way.
+    /// Starts a long-poll for every partition that has none in flight.
     fn ask(&mut self) {
         if self.config.group.is_none() {
             self.in_flight.poll_subscription(
@@ -525,7 +557,7 @@ impl Consumer {
         Batch::of(partition, polled, answer)
     }
 
-    /// Decides what a poll's failure means: `Ok` is to go on.
+    /// Handles a failed poll. Returns `Ok` if polling should continue.
     async fn refused(&mut self, error: CallError) -> Result<(), ConsumeError> {
         let CallError::Refused { broker, problem } = &error else {
             return Err(error.into());
@@ -534,7 +566,8 @@ impl Consumer {
             _ if problem.taken_over == Some(true) => Err(self.failure(error)),
             ErrorCode::MemberFenced | ErrorCode::GroupBusy if self.config.group.is_some() => {
                 self.forget_membership();
-                // A coordinator that is just taking over may fence and admit in turns.
+                // A coordinator that is still taking over may alternately fence and admit the
+                // member, so pause first.
                 tokio::time::sleep(self.transport.config().retry.first).await;
                 self.join(false).await
             }

@@ -1,4 +1,5 @@
-//! Progress while records are published, and the summary at the end: both on standard error.
+//! Prints progress while records are published, and a summary at the end. Both go to standard
+//! error.
 
 use crate::exit::Failure;
 use crate::signals::say;
@@ -21,11 +22,12 @@ struct Counts {
     redrawn: Instant,
     /// The first line that is not known to be published.
     next_line: u64,
-    /// Once a line failed: how many records behind it were acknowledged.
+    /// The number of later records that were acknowledged after a line failed. `None` if no line
+    /// has failed.
     behind: Option<u64>,
 }
 
-/// Counts and shows what happens to records.
+/// Counts acknowledgments and retries, and displays the progress.
 #[derive(Debug)]
 pub(super) struct Report {
     quiet: bool,
@@ -89,13 +91,13 @@ impl Report {
         }
     }
 
-    /// Notes the first line that was not published. Lines behind it may be acknowledged all the same.
+    /// Records the first line that was not published. Later lines may still be acknowledged.
     pub(super) fn stopped_at(&self, line: u64) {
         let mut counts = self.counts.borrow_mut();
         (counts.next_line, counts.behind) = (line, Some(0));
     }
 
-    /// Adds to a failure how much was published before it, and how to go on from there.
+    /// Adds a hint to a failure: how many records were published, and how to resume.
     pub(super) fn way_on(&self, failure: Failure) -> Failure {
         let counts = self.counts.borrow();
         let (acked, line) = (counts.acked, counts.next_line);

@@ -1,4 +1,5 @@
-//! One partition in the first format, published again to brokers that cannot import. Its offsets then start at 0.
+//! Restores one partition from a backup in the first format by publishing its records again, for
+//! brokers that cannot import. The offsets then start at 0.
 
 use crate::backup::{Origin, SavedLog, SavedTopic};
 use crate::exit::Failure;
@@ -10,18 +11,20 @@ use pubsub_core::record::{Batch, BatchBuilder, BatchError, Producer, Record};
 use pubsub_core::wire::error::ErrorCode;
 use uuid::Uuid;
 
-/// Bytes from which on a batch is sent: each costs a sync on every replica, however small it is.
+/// A batch is sent once it reaches this size. Every batch costs a sync on each replica, however
+/// small it is.
 const BATCH_BYTES: usize = 1 << 20;
-/// Records that one term of a producer numbers. Sequences have 32 bits, and the last batch may go past this.
+/// The number of records per producer epoch. Sequence numbers have 32 bits, and the last batch of
+/// an epoch may exceed this number.
 const TERM_RECORDS: u64 = 1 << 31;
 
-/// Offsets that one gap leaves out, so that a term of a producer holds it.
+/// The maximum number of offsets in one gap batch, so that the gap fits in one producer epoch.
 const GAP_MAX: u64 = 1 << 30;
 
-/// Tries to read a record that is there, but not committed.
+/// The maximum number of attempts to read a record that is stored but not yet committed.
 const READS_MAX: u32 = 30;
 
-/// Returns a position (−1: none) in the offsets of the restored partition.
+/// Translates a committed offset (−1: none) to the offsets of the restored partition.
 pub(super) fn moved(committed: i64, log: &SavedLog) -> i64 {
     let signed = |offset: Offset| i64::try_from(offset).unwrap_or(i64::MAX);
     committed
@@ -30,7 +33,7 @@ pub(super) fn moved(committed: i64, log: &SavedLog) -> i64 {
         .max(-1)
 }
 
-/// Fills one partition.
+/// Publishes the saved records of one partition.
 pub(super) struct Fill<'a> {
     origin: Origin<'a>,
     topic: &'a str,
@@ -39,7 +42,7 @@ pub(super) struct Fill<'a> {
     bar: &'a ProgressBar,
     producer: Uuid,
     batch: BatchBuilder,
-    /// Offset that the batch's first record gets.
+    /// The offset of the first record in `batch`.
     next: Offset,
 }
 
@@ -63,7 +66,7 @@ impl<'a> Fill<'a> {
         }
     }
 
-    /// Publishes what the partition lacks.
+    /// Publishes the records that the partition is missing.
     pub(super) async fn run(mut self) -> Result<(), Failure> {
         let count = self.log.end - self.log.start;
         let there = self.to.read(None).await?.log_end.min(count);
@@ -105,12 +108,13 @@ impl<'a> Fill<'a> {
         Err(Failure::local(text).hint("the backup is corrupt: use another one"))
     }
 
-    /// Returns the newest of the first `there` records that the partition holds already.
+    /// Returns the last of the first `there` records, which the partition already holds.
     async fn last_of(&self, there: Offset) -> Result<Option<Content>, Failure> {
         let Some(last) = there.checked_sub(1) else {
             return Ok(None);
         };
-        // What a run before sent last may not be committed yet; each read waits a second for it.
+        // The last batch of a previous run may not be committed yet. Each read waits one second for
+        // it.
         for _ in 0..READS_MAX {
             let page = self.to.read(Some(last)).await?;
             let mut records = page.batches.iter().flat_map(|batch| batch.records());
@@ -141,7 +145,8 @@ impl<'a> Fill<'a> {
         self.append(builder.build(0, LeaderEpoch(0), 0)).await
     }
 
-    /// Names a batch by its place, so that one whose answer was lost is not stored twice.
+    /// Derives the batch's epoch and sequence number from its offset, so that a batch is not stored
+    /// twice if the response is lost.
     fn place(&self) -> Producer {
         let first_sequence = u32::try_from(self.next % TERM_RECORDS).expect("below 2^31");
         let epoch = u16::try_from(self.next / TERM_RECORDS).unwrap_or(u16::MAX);
@@ -152,7 +157,7 @@ impl<'a> Fill<'a> {
         }
     }
 
-    /// Leaves a gap where compaction had taken the records before `place`.
+    /// Leaves a gap up to the offset `place`, where compaction had removed records.
     async fn leave_out(&mut self, place: Offset) -> Result<(), Failure> {
         if place == self.next + u64::from(self.batch.count()) {
             return Ok(());
@@ -180,7 +185,7 @@ impl<'a> Fill<'a> {
     }
 }
 
-/// What a record says, wherever it is.
+/// The key, headers and value of a record, without its offset.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Content {
     key: Option<Vec<u8>>,

@@ -14,28 +14,32 @@ use pubsub_core::wire::error::ErrorCode;
 use std::ops::Range;
 use std::time::Duration;
 
-/// Bytes from which a request is sent: each costs a sync on every replica, however small it is.
+/// A request is sent once it reaches this size. Every request costs a sync on each replica, however
+/// small it is.
 const REQUEST_BYTES: usize = 1 << 20;
-/// Consecutive attempts that may end where they started.
+/// The maximum number of consecutive attempts without progress.
 const ATTEMPTS_MAX: u32 = 5;
-/// How often, and how long, to wait for the last import of an earlier attempt to be committed.
+/// How many times to wait, for `COMMIT_WAIT` each, until the last import of an earlier attempt is
+/// committed.
 const COMMIT_WAITS_MAX: u32 = 300;
 const COMMIT_WAIT: Duration = Duration::from_millis(200);
 
-/// The import of one partition. Every request names the offset where the log must end, so nothing is stored twice.
+/// The import of one partition. Every request includes the expected log end, so nothing is stored
+/// twice.
 pub(super) struct Import<'a> {
     pub(super) origin: Origin<'a>,
     pub(super) topic: &'a str,
     pub(super) log: &'a SavedLog,
     pub(super) backup: Backup,
     pub(super) bar: &'a ProgressBar,
-    /// Offsets that the progress bar has counted.
+    /// The number of offsets that the progress bar has counted.
     pub(super) shown: u64,
 }
 
 /// Why an attempt ended early.
 enum Interruption {
-    /// A request may have been carried out: look where the log ends, and continue there.
+    /// A request may have been applied. The next attempt reads the log end and continues from
+    /// there.
     Uncertain(CallError),
     Failed(Failure),
 }
@@ -47,7 +51,7 @@ impl From<Failure> for Interruption {
 }
 
 impl Import<'_> {
-    /// Imports what the partition lacks.
+    /// Imports the records that the partition is missing.
     pub(super) async fn run(mut self) -> Result<(), Failure> {
         let (mut reached, mut attempts) = (0, 0);
         loop {
@@ -71,7 +75,7 @@ impl Import<'_> {
         }
     }
 
-    /// Returns the partition's offsets, once all of its log is committed.
+    /// Waits until the partition's whole log is committed, and returns its offsets.
     async fn committed(&self) -> Result<ExportPage, Failure> {
         let mut first_end = None;
         for _ in 0..COMMIT_WAITS_MAX {
@@ -79,7 +83,8 @@ impl Import<'_> {
                 .backup
                 .export(self.topic, self.log.partition, Offset::MAX)
                 .await?;
-            // After a finished restore, producers may keep the log end ahead for ever, as does a transaction's marker.
+            // After a completed restore, producers or a transaction marker may keep the log end
+            // ahead of the high watermark indefinitely.
             let enough = state
                 .log_end
                 .min(*first_end.get_or_insert(state.log_end))
@@ -97,7 +102,8 @@ impl Import<'_> {
         Err(Failure::local(text).hint("`pubsub cluster status` shows which brokers are missing"))
     }
 
-    /// Checks that the partition ends as an earlier attempt would have left it.
+    /// Checks that the partition's last record matches the backup, as it would after an earlier
+    /// attempt.
     async fn check_existing(&self, state: &ExportPage) -> Result<(), Failure> {
         let complete = state.log_end >= self.log.end;
         let expired = state.log_start == self.log.end && state.log_end == self.log.end;
@@ -124,8 +130,8 @@ impl Import<'_> {
         Err(self.other_records())
     }
 
-    /// Names saved records that the partition has deleted. It is no error, because retention may have deleted them after an
-    /// earlier run restored them.
+    /// Warns about saved records that the partition has deleted. This is not an error, because
+    /// retention may have deleted them after an earlier run restored them.
     fn warn_of_deleted(&self, state: &ExportPage) {
         let deleted_end = state.log_start.min(self.log.end);
         if deleted_end > self.log.start {
@@ -191,7 +197,8 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// Returns the part of a batch in a range. Only batches of the first format overlap, and those are plain.
+    /// Returns the part of a batch that is within `wanted`. Only batches of the first format can
+    /// cross the bounds, and those batches are plain.
     fn within(&self, batch: Batch, wanted: Range<Offset>) -> Result<Option<Batch>, Failure> {
         let kept = batch.base_offset().max(wanted.start)..batch.end_offset().min(wanted.end);
         if kept.is_empty() || kept == (batch.base_offset()..batch.end_offset()) {

@@ -16,12 +16,13 @@ use pubsub_core::wire::error::ErrorCode;
 use pubsub_core::wire::tenants::Tenant;
 use std::collections::BTreeMap;
 
-/// Readers whose progress is imported at the same time; they share commits.
+/// The number of consumers whose progress is imported concurrently. Concurrent imports share
+/// commits.
 const PROGRESS_AT_ONCE: usize = 32;
-/// Most bytes of delayed records in one request, unless it has only one batch.
+/// The maximum size of the delayed records in one request, unless the request has only one batch.
 const DELAYED_BYTES_MAX: usize = 1 << 20;
 
-/// Returns the failure for offsets that the brokers have refused.
+/// Returns the failure to report when the brokers reject offsets.
 fn skipped(error: CallError) -> Failure {
     match error.code() {
         Some(ErrorCode::Forbidden) => Failure::from(error)
@@ -30,7 +31,7 @@ fn skipped(error: CallError) -> Failure {
     }
 }
 
-/// Adds the error of one group, so that the topic's other groups continue.
+/// Records the error of one group, so that the restore can continue with the topic's other groups.
 pub(super) fn add_group_failure(
     failures: &mut Failures,
     topic: &str,
@@ -60,7 +61,7 @@ pub(super) async fn import_progress(
     let Some(file) = &topic.progress else {
         return Ok(());
     };
-    // Read first: a download would stall the imports that are under way.
+    // Read the whole file first, because a download would stall the imports in flight.
     let (mut lines, mut all) = (origin.lines(file)?, Vec::new());
     while let Some(progress) = lines.line::<Progress>().await? {
         all.push(progress);
@@ -98,7 +99,8 @@ pub(super) async fn import_progress(
     Ok(())
 }
 
-/// Commits a group's offsets from a backup in the first format, unless the group is further already.
+/// Commits a group's offsets from a backup in the first format, unless the group is already further
+/// ahead.
 pub(super) async fn commit_offsets(
     admin: &Admin,
     topic: &SavedTopic,
@@ -149,7 +151,8 @@ pub(super) async fn commit_offsets(
     Ok(())
 }
 
-/// Imports a topic's delayed records. Every run sends the same requests, which brokers recognize.
+/// Imports a topic's delayed records. Every run sends the same requests, so brokers recognize
+/// duplicates.
 pub(super) async fn import_delayed(
     backup: &Backup,
     origin: Origin<'_>,
@@ -185,7 +188,7 @@ pub(super) async fn import_delayed(
     Ok(())
 }
 
-/// Creates the grants that the cluster lacks, and returns how many of the backup's it then has.
+/// Creates the missing grants, and returns how many of the backup's grants the cluster then has.
 pub(super) async fn create_grants(
     admin: &Admin,
     origin: Origin<'_>,
@@ -222,8 +225,9 @@ pub(super) async fn create_grants(
     Ok(restored)
 }
 
-/// Creates the tenants that the cluster lacks, and returns how many of the backup's it then has. A tenant with an `unfinished`
-/// topic waits for the next run, which its quotas might otherwise refuse.
+/// Creates the missing tenants, and returns how many of the backup's tenants the cluster then has.
+/// A tenant with an `unfinished` topic is left for the next run, because its quotas might otherwise
+/// reject that run's records.
 pub(super) async fn create_tenants(
     admin: &Admin,
     origin: Origin<'_>,
@@ -240,7 +244,7 @@ pub(super) async fn create_tenants(
     let (mut lines, mut restored) = (origin.lines(file)?, 0);
     while let Some((name, mut tenant)) = lines.line::<(String, Tenant)>().await? {
         if let Some(other) = existing.get(&name) {
-            // An operator that has recreated the tenant names another owner.
+            // Ignore the owner, which differs if an operator has recreated the tenant.
             tenant.owner.clone_from(&other.owner);
             if *other == tenant {
                 restored += 1;

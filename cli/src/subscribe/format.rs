@@ -1,4 +1,4 @@
-//! The forms in which a record is printed.
+//! The output formats for records.
 
 use crate::output::escaped;
 use base64::Engine;
@@ -41,18 +41,19 @@ struct Exact<'a> {
     value_text: Option<&'a str>,
 }
 
-/// Prints records in one form.
+/// Prints records in one format.
 #[derive(Debug)]
 pub(crate) struct Printer {
     format: Format,
     zone: TimeZone,
     headed: bool,
-    /// Whether control characters would do more than stand there.
+    /// Whether the output is a terminal, which would interpret control characters.
     terminal: bool,
 }
 
 impl Printer {
-    /// Makes a printer for times of the system's zone. Without a format it is the one for where the output goes.
+    /// Creates a printer that uses the system's time zone. The default format depends on whether
+    /// the output is a terminal.
     pub(crate) fn new(format: Option<Format>) -> Self {
         let terminal = std::io::stdout().is_terminal();
         let default_format = if terminal {
@@ -69,7 +70,7 @@ impl Printer {
         }
     }
 
-    /// Prints one record and the end of its line.
+    /// Prints one record, followed by a newline.
     pub(crate) fn print(
         &mut self,
         out: &mut impl Write,
@@ -84,7 +85,7 @@ impl Printer {
                 out.write_all(b"\n")
             }
             Format::Json => {
-                // Of a text, only the characters matter.
+                // For a text value only the characters matter, not how JSON encodes them.
                 let is_changed =
                     value != record.value.get() && !kafka.is_some_and(|form| form.text);
                 let exact = Exact {
@@ -130,8 +131,9 @@ impl Printer {
         }
     }
 
-    /// Returns what was published: the text of a string, the bytes of bytes, else the JSON text. What would not stay on its
-    /// line is written as JSON or base64.
+    /// Returns the value as it was published: the text of a string, the raw bytes of a binary
+    /// value, or otherwise the JSON text. A value that cannot be printed safely on one line is
+    /// returned as JSON or base64.
     fn value_bytes(&self, record: &ReadRecord) -> Vec<u8> {
         let json = record.value.get();
         let text = json
@@ -169,7 +171,8 @@ impl Printer {
     }
 }
 
-/// Returns JSON on one line: outside of strings a line break only lays it out.
+/// Returns JSON on one line. Line breaks outside strings are only formatting, so they can be
+/// removed.
 pub(crate) fn one_line(json: &str) -> Cow<'_, str> {
     if !json.contains(char::is_control) {
         return Cow::Borrowed(json);

@@ -15,7 +15,7 @@ use pubsub_core::wire::error::ErrorCode;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// Bytes of stored batches that are kept for all partitions together.
+/// The maximum size of the cached batches, for all partitions together.
 const KEPT_BYTES_MAX: usize = 128 << 20;
 
 /// Finds the Kafka forms of one topic's records.
@@ -31,7 +31,7 @@ pub(super) struct Forms {
 #[derive(Default)]
 struct Page {
     span: Range<Offset>,
-    /// Only the Kafka batches.
+    /// The Kafka batches in `span`. Other batches are omitted.
     batches: Vec<Batch>,
     /// The forms of the next records.
     decoded: BTreeMap<Offset, KafkaForm>,
@@ -48,7 +48,8 @@ impl Forms {
         }
     }
 
-    /// Returns the form of a record that a Kafka client published. Like a poll, it waits for as long as no broker responds.
+    /// Returns the Kafka form of a record, if a Kafka client published it. Like a poll, it keeps
+    /// waiting while no broker responds.
     pub(super) async fn of(&mut self, record: &ReadRecord) -> Result<Option<KafkaForm>, Failure> {
         let ReadRecord {
             partition, offset, ..

@@ -1,10 +1,10 @@
-//! The newest records of several partitions together: found by reading as many of each.
+//! Finds the newest N records across several partitions, from the newest N of each partition.
 
 use pubsub_core::ids::{BrokerId, Offset};
 use pubsub_core::wire::client::ReadRecord;
 use std::collections::BTreeMap;
 
-/// Most records that are asked for: so many are held in memory.
+/// The maximum number of records that can be requested. They are all held in memory.
 pub(super) const COUNT_MAX: i64 = 10_000;
 
 /// A record, and the replica that it came from.
@@ -35,7 +35,7 @@ impl Newest {
         }
     }
 
-    /// Returns them, the oldest first.
+    /// Returns the records, oldest first.
     pub(super) fn into_records(self) -> Vec<Received> {
         self.records.into_values().collect()
     }

@@ -17,16 +17,18 @@ use std::pin::pin;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// While records stream, they are committed this often; each commit costs a round over the replicas.
+/// The commit interval while records are streaming. Each commit costs a replication round trip.
 const COMMIT_EVERY: Duration = Duration::from_millis(250);
-/// The wait for the reader of a pipe ends when it has read nothing for this long: it may be waiting for this process to exit.
+/// Stop waiting for the reader of a pipe once it has read nothing for this long. The reader may be
+/// waiting for this process to exit.
 const READER_TIMEOUT: Duration = Duration::from_secs(60);
-/// The same after a signal, and the time after which the wait is reported.
+/// How long to wait for the reader of a pipe after a signal. It is also the delay before a wait is
+/// reported.
 const READER_BRIEF_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest interval between checks of the pipe. No event reports that it is empty.
 const PIPE_CHECK_MAX: Duration = Duration::from_millis(50);
 
-/// What is read, printed and committed.
+/// The state of one run, which reads, prints and commits records.
 pub(super) struct Session<'a> {
     args: &'a SubscribeArgs,
     consumer: Consumer,
@@ -37,13 +39,13 @@ pub(super) struct Session<'a> {
     /// When a record was last delivered, or added to an empty pipe.
     progress_at: Instant,
     reader_is_gone: bool,
-    /// The partitions that were told of last.
+    /// The assigned partitions, as last reported to the user.
     partitions: Option<Vec<u32>>,
-    /// Where they ended when they were taken up, if that matters.
+    /// The end offset of each partition when it was assigned, if an option needs it.
     ends: BTreeMap<u32, Offset>,
-    /// Records that are held back until all partitions were read.
+    /// Records that are held back until all partitions have been read.
     newest: Option<Newest>,
-    /// What was delivered and not committed: partition and last offset.
+    /// The last delivered offset of each partition, if it is not committed yet.
     uncommitted: BTreeMap<u32, Offset>,
     committed_at: Instant,
     left: u64,
@@ -80,7 +82,8 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Prints and commits until enough records were printed, the end was reached, or nobody reads them any more.
+    /// Prints and commits until enough records were printed, the end is reached, or the output is
+    /// closed.
     pub(super) async fn run(&mut self) -> Result<(), Failure> {
         let (mut unread, mut failures) = (pin!(unread()), 0);
         while self.left > 0 {
@@ -97,7 +100,9 @@ impl<'a> Session<'a> {
             let batch = match polled {
                 Ok(batch) => batch,
                 Err(error) if passes(&error) => {
-                    // Each unavailable partition fails by itself, and the records of the others wait behind those failures.
+                    // Each unavailable partition returns its own error, and the records of other
+                    // partitions are queued behind these errors. So pause only after one failure
+                    // per partition.
                     failures += 1;
                     if failures >= self.consumer.partitions().len() {
                         failures = 0;
@@ -110,14 +115,15 @@ impl<'a> Session<'a> {
             let lag = batch.lag;
             self.tell(&batch);
             self.print(batch).await?;
-            // The next poll may give partitions up, and they can only be committed before that.
+            // The next poll may give up partitions, and their offsets can only be committed before
+            // that.
             self.await_reader().await;
             if self.is_unread() {
                 return Ok(());
             }
-            // The last commit is the caller's, who tells whether it was made.
+            // The caller makes the last commit and reports whether it succeeded.
             if self.left > 0 && (lag == 0 || self.committed_at.elapsed() >= COMMIT_EVERY) {
-                // What failed was told, and is made up for by the next one.
+                // A failure has already been reported, and the next commit covers these offsets.
                 let _ = self.commit().await;
             }
         }
@@ -153,7 +159,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Notes the records that have left standard output.
+    /// Marks the records that have been read from standard output as ready to commit.
     fn collect(&mut self) {
         let delivered = self.sink.take_delivered();
         if !delivered.is_empty() {
@@ -165,12 +171,12 @@ impl<'a> Session<'a> {
 
     async fn commit_if_due(&mut self) {
         if self.committed_at.elapsed() >= COMMIT_EVERY {
-            // A failure was reported, and the next commit makes up for it.
+            // A failure has already been reported, and the next commit covers these offsets.
             let _ = self.commit().await;
         }
     }
 
-    /// Takes note of the partitions that are read from now on, and says which they are.
+    /// Handles a new partition assignment and reports it to the user.
     async fn take_up(&mut self) -> Result<(), Failure> {
         let (topic, partitions) = (&self.args.topic, self.consumer.partitions().to_vec());
         if partitions.is_empty() {
@@ -213,14 +219,15 @@ impl<'a> Session<'a> {
         let mut ends = self.consumer.ends().await.map_err(failure_of)?;
         if let Some(offset) = offset {
             if !self.too_short(offset, &ends).is_empty() {
-                // The replica that was asked may lag behind.
+                // The replica that responded may be lagging.
                 tokio::time::sleep(PAUSE).await;
                 ends = self.consumer.ends().await.map_err(failure_of)?;
             }
             self.check_start(offset, &ends)?;
         }
         for (partition, end) in ends {
-            // The newest records of one key may be anywhere.
+            // With `--key`, do not seek: the newest records with that key may be anywhere in the
+            // log.
             if let Some(count) = self
                 .args
                 .last
@@ -234,7 +241,7 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// Returns the partitions that do not reach the offset at which reading is to begin.
+    /// Returns the partitions that have not reached the requested start offset.
     fn too_short(&self, offset: Offset, ends: &BTreeMap<u32, Offset>) -> Vec<u32> {
         let begins_there = |partition: &u32| self.consumer.position(*partition) == offset;
         let short = ends
@@ -265,7 +272,7 @@ impl<'a> Session<'a> {
         Err(Failure::usage(text).hint(hint))
     }
 
-    /// Whether everything was read that was there when the partitions were taken up.
+    /// Returns whether all records that existed when the partitions were assigned have been read.
     fn is_at_end(&self) -> bool {
         let partitions = self.consumer.partitions();
         let read = |partition: &u32| {
@@ -276,7 +283,7 @@ impl<'a> Session<'a> {
         !partitions.is_empty() && partitions.iter().all(read)
     }
 
-    /// Says what a poll was like, apart from its records.
+    /// Reports a poll's retries and, if requested, that it returned no records.
     fn tell(&self, batch: &Batch) {
         if batch.retries > 0 {
             self.warn(&format!(
@@ -327,7 +334,8 @@ impl<'a> Session<'a> {
         if records.is_empty() {
             return Ok(());
         }
-        // Before anything is added: a signal may end this wait.
+        // Look up the forms before adding anything to the sink, because a signal may cancel this
+        // wait.
         let mut forms = vec![None; records.len()];
         if let Some(finder) = &mut self.forms {
             for (form, (_, record)) in forms.iter_mut().zip(&records) {
@@ -367,7 +375,7 @@ impl<'a> Session<'a> {
         self.reader_is_gone || is_closed()
     }
 
-    /// Returns what it means that the user stopped it.
+    /// Returns the command's result after the user has interrupted it.
     pub(super) fn interrupted(&self) -> Result<(), Failure> {
         match self.args.max {
             Some(max) => {
@@ -386,9 +394,10 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Commits what was printed and leaves the group: the next consumer need not wait for this one's session to end.
+    /// Commits the printed records and leaves the group, so that the next consumer need not wait
+    /// for this consumer's session to expire.
     pub(super) async fn end(mut self) -> Result<(), Failure> {
-        // After a signal, the reader gets a moment to take the rest.
+        // After a signal, give the reader a moment to read the remaining output.
         let deadline = Instant::now() + READER_BRIEF_TIMEOUT;
         self.collect();
         while self.sink.pending() > 0 && !self.is_unread() && Instant::now() < deadline {
@@ -407,11 +416,11 @@ impl<'a> Session<'a> {
         committed.map_err(failure_of)
     }
 
-    /// Commits what was printed, and tells what fails.
+    /// Commits the printed records, and reports failures.
     ///
     /// # Errors
-    /// The first failure. Behind a refusal the other partitions are committed all the same; without a broker that answers each
-    /// would only take its time.
+    /// Returns the first failure. After a rejection, the other partitions are still committed. If
+    /// no broker responds, they are skipped, because each would only time out too.
     async fn commit(&mut self) -> Result<(), ConsumeError> {
         self.collect();
         if !self.args.commits() {
@@ -432,7 +441,7 @@ impl<'a> Session<'a> {
                     self.uncommitted.remove(&partition);
                     self.sink.forget(partition);
                 }
-                // Told in the end.
+                // Reported when the command exits.
                 Err(ConsumeError::TakenOver) => {}
                 Err(error) => self.warn(&format!("commit failed: {error}")),
             }
@@ -449,7 +458,8 @@ impl<'a> Session<'a> {
     }
 }
 
-/// Whether waiting may help. Joining a group twice is joining it once, so an answer that was lost is only a delay.
+/// Returns whether the error is temporary. Joining a group is idempotent, so a lost response only
+/// causes a delay.
 fn passes(error: &ConsumeError) -> bool {
     matches!(
         error,

@@ -1,5 +1,5 @@
-//! Standard output, and which records have left it. A record that is still in a pipe is lost if the reader exits, so it must
-//! not be committed yet.
+//! Writes records to standard output and tracks which of them were delivered. A record that is
+//! still in a pipe is lost if the reader exits, so it must not be committed yet.
 
 use pubsub_core::ids::Offset;
 use rustix::fs::{FileType, fstat};
@@ -25,7 +25,7 @@ struct Mark {
 pub(super) struct Sink {
     /// Whether a record counts as delivered only after it was read from the pipe.
     tracks_pipe: bool,
-    /// Bytes of all records that were added.
+    /// The total size of all added records, in bytes.
     added: u64,
     written: Arc<AtomicU64>,
     buffer: Vec<u8>,
@@ -64,7 +64,8 @@ impl Sink {
         Ok(())
     }
 
-    /// Writes what was added. It takes another thread, so that a full pipe blocks neither signals nor commits.
+    /// Writes the buffered records on another thread, so that a full pipe blocks neither signals
+    /// nor commits.
     pub(super) fn flush(&mut self) -> JoinHandle<std::io::Result<()>> {
         let (bytes, written) = (std::mem::take(&mut self.buffer), Arc::clone(&self.written));
         let step = if self.tracks_pipe {
@@ -86,7 +87,8 @@ impl Sink {
 
     /// Removes and returns the records that were delivered since the last call, in order.
     pub(super) fn take_delivered(&mut self) -> Vec<(u32, Offset)> {
-        // In this order, a concurrent write or another writer of the same pipe can only make the result too small.
+        // Load `written` before checking the pipe. Then a concurrent write, or another writer of
+        // the same pipe, can only make the result too small.
         let written = self.written.load(Ordering::SeqCst);
         let in_pipe = if self.tracks_pipe {
             ioctl_fionread(std::io::stdout()).unwrap_or(0)

@@ -1,4 +1,4 @@
-//! A place in a topic as people write it: a word, an offset, a time, or how long ago.
+//! Parses a position in a topic: a keyword, an offset, a time, or a duration before now.
 
 use crate::work::time_or_zero;
 use jiff::civil::{Date, DateTime};
@@ -8,10 +8,10 @@ use pubsub_client::consumer::Start;
 use pubsub_core::wire::moment::{Unit, time_meant};
 use std::time::SystemTime;
 
-/// Reads a place.
+/// Parses a position in a topic.
 ///
 /// # Errors
-/// What could be written instead.
+/// Returns a message that lists the accepted formats.
 pub(crate) fn place(text: &str) -> Result<Start, String> {
     match text {
         "earliest" | "beginning" => return Ok(Start::Earliest),
@@ -29,10 +29,10 @@ pub(crate) fn place(text: &str) -> Result<Start, String> {
     })
 }
 
-/// Reads a time, or `timestamp:` and milliseconds since 1970.
+/// Parses a time, or `timestamp:` followed by milliseconds since 1970.
 ///
 /// # Errors
-/// What could be written instead.
+/// Returns a message that lists the accepted formats.
 pub(crate) fn moment(text: &str) -> Result<SystemTime, String> {
     let read = match text.strip_prefix("timestamp:") {
         Some(number) => Timestamp::from_millisecond(milliseconds(number)?).ok(),
@@ -42,7 +42,7 @@ pub(crate) fn moment(text: &str) -> Result<SystemTime, String> {
     read.map(SystemTime::from).ok_or_else(|| advice.to_owned())
 }
 
-/// Returns the text that brokers read as this place.
+/// Formats a position in the syntax that brokers accept.
 pub(crate) fn text_of(place: Start) -> String {
     match place {
         Start::Earliest | Start::Committed => "earliest".to_owned(),
@@ -52,7 +52,7 @@ pub(crate) fn text_of(place: Start) -> String {
     }
 }
 
-/// Returns how an offset that no topic reaches was probably meant.
+/// Returns a hint if an implausibly large offset looks like a timestamp or a date.
 pub(crate) fn meant_as(offset: u64) -> Option<String> {
     if let Some((_, ms)) = time_meant(offset.into()) {
         return Some(format!(
@@ -66,7 +66,7 @@ pub(crate) fn meant_as(offset: u64) -> Option<String> {
         .then(|| format!("if you meant a date, use {date}"))
 }
 
-/// Returns a time in this machine's zone, as people read it.
+/// Formats a timestamp for display, in the system's time zone.
 pub(crate) fn shown(ms: i64) -> String {
     match Timestamp::from_millisecond(ms) {
         Ok(time) => time
@@ -90,16 +90,16 @@ fn milliseconds(text: &str) -> Result<i64, String> {
     }
 }
 
-/// Reads how long ago something was: a number and its unit.
+/// Parses a duration with a unit, and returns the time that long ago.
 fn ago(text: &str) -> Option<Timestamp> {
     let span = time_or_zero(text).ok()?;
     Timestamp::now().checked_sub(span).ok()
 }
 
-/// Reads a time; without a zone of its own it is one of `zone`.
+/// Parses a time. If the text has no time zone, `zone` applies.
 fn time(text: &str, zone: TimeZone) -> Option<Timestamp> {
     let zoned = || text.parse::<Zoned>().ok().map(|time| time.timestamp());
-    // What follows a local time in brackets would be passed over.
+    // Reject a bracketed suffix, which parsing as a local time would silently ignore.
     let local = || {
         text.parse::<DateTime>()
             .ok()

@@ -1,4 +1,4 @@
-//! `pubsub topic create-all`: many topics from a file.
+//! `pubsub topic create-all`: creates the topics that a file lists.
 
 mod declared;
 
@@ -48,7 +48,7 @@ pub(super) async fn run(args: CreateAllArgs) -> Result<(), Failure> {
             args.file.display()
         ))
     };
-    // A byte-order mark is obeyed: some systems write UTF-16.
+    // Honor a byte-order mark, because some systems write UTF-16.
     let (text, encoding, is_damaged) = UTF_8.decode(&bytes);
     if is_damaged {
         return Err(wrong(&format!("no {} text", encoding.name())));

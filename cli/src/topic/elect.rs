@@ -1,4 +1,4 @@
-//! `pubsub topic elect`: leaders by request.
+//! `pubsub topic elect`: elects partition leaders on request.
 
 use super::{RETRY_DEADLINE, checked, describe};
 use crate::connection::Connection;
@@ -30,7 +30,7 @@ pub(crate) struct ElectArgs {
     connection: Connection,
 }
 
-/// Asks for the leaders.
+/// Requests the election and prints the topic.
 pub(super) async fn run(args: ElectArgs) -> Result<(), Failure> {
     let client = args.connection.client(RETRY_DEADLINE).await?;
     let unclean = args.unclean && args.yes_lose_records;

@@ -1,4 +1,5 @@
-//! `pubsub topic move`, and waiting for moves of replicas with progress on standard error.
+//! `pubsub topic move`. Also waits for reassignments to complete, and prints their progress to
+//! standard error.
 
 use super::{RETRY_DEADLINE, checked, describe};
 use crate::connection::Connection;
@@ -13,7 +14,7 @@ use pubsub_core::wire::admin::{
 };
 use std::time::Duration;
 
-/// Between two looks at a move.
+/// The interval between checks of a reassignment's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Arguments of `pubsub topic move`.
@@ -44,7 +45,7 @@ pub(crate) struct MoveArgs {
     connection: Connection,
 }
 
-/// Moves a partition, or takes moves back.
+/// Reassigns a partition, or cancels the topic's reassignments.
 pub(super) async fn run(args: MoveArgs) -> Result<(), Failure> {
     let client = args.connection.client(RETRY_DEADLINE).await?;
     let name = checked(&args.name)?;
@@ -76,8 +77,8 @@ pub(super) async fn run(args: MoveArgs) -> Result<(), Failure> {
     expect(&topic, asked, &format!("brokers {}", list(&replicas)))
 }
 
-/// Fails if a partition is not where it was asked to be, now that nothing moves any more: somebody else can take a move back, or
-/// make another one of it.
+/// Fails if a partition does not have the requested replicas after all reassignments have ended.
+/// Another user may have canceled or replaced the reassignment.
 pub(super) fn expect(
     topic: &TopicDescription,
     asked: impl Fn(&PartitionDescription) -> bool,
@@ -99,7 +100,8 @@ fn moves(partition: &PartitionDescription) -> bool {
     !partition.adding.is_empty() || !partition.removing.is_empty()
 }
 
-/// Waits until no replica of a topic moves any more, and says how far it is whenever that changed.
+/// Waits until the topic has no reassignment in progress, and prints the progress whenever it
+/// changes.
 pub(super) async fn until_over(
     client: &Client,
     mut topic: TopicDescription,
@@ -150,7 +152,8 @@ fn progress(topic: &TopicDescription) -> String {
     )
 }
 
-/// Returns what moves of a partition: `+4 -2`, or a dash.
+/// Formats the replicas that are being added and removed, such as `+4 -2`, or a dash if there are
+/// none.
 pub(super) fn change(partition: &PartitionDescription) -> String {
     let signed = |sign: char, ids: &[BrokerId]| {
         ids.iter()

@@ -20,13 +20,14 @@ use tokio::process::{Child, ChildStderr};
 
 /// The default time limit of a command.
 pub(super) const TIME_LIMIT: Duration = Duration::from_secs(3_600);
-/// A command that was asked to stop is killed after this time.
+/// A command is killed if it is still running this long after SIGTERM.
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the last words of a command are waited for: others that it started may keep its standard error open.
+/// How long to wait for a command's remaining error output after it exits. Its child processes may
+/// keep its standard error open.
 const LAST_WORDS: Duration = Duration::from_millis(500);
-/// Exit code for a record that no further try would help.
+/// The exit code for a permanent failure, which is not retried.
 const PERMANENT_FAILURE: i32 = 100;
-/// Exit codes of shells for a command that they can't run, or don't find.
+/// The exit codes that shells use for a command that is not executable or not found.
 const NOT_RUN: [i32; 2] = [126, 127];
 
 /// Why a command is stopped.
@@ -36,7 +37,7 @@ enum Cut {
     Interrupted,
 }
 
-/// What is run for each record.
+/// The command that runs for each record.
 #[derive(Debug)]
 pub(super) struct Command {
     program: OsString,
@@ -45,10 +46,11 @@ pub(super) struct Command {
 }
 
 impl Command {
-    /// Makes sure that there is such a program, so that no record is taken in vain.
+    /// Checks that the program exists and is executable, so that no record is taken from the queue
+    /// in vain.
     ///
     /// # Errors
-    /// What is wrong, for people.
+    /// Returns a message for the user.
     pub(super) fn find(
         program: &OsStr,
         arguments: &[OsString],
@@ -86,7 +88,8 @@ impl Command {
         })
     }
 
-    /// Runs it for a record, until it ends, takes too long, or `stopped` completes.
+    /// Runs the command for a record until it exits, exceeds its time limit, or `stopped`
+    /// completes.
     pub(super) async fn run(
         &self,
         topic: &str,
@@ -160,17 +163,19 @@ impl Command {
             .env("PUBSUB_TIMESTAMP_MS", record.ts_ms.to_string())
             .env("PUBSUB_HEADERS", record.headers.get())
             .env("PUBSUB_ATTEMPT", attempt.to_string())
-            // A worker may itself be run by one.
+            // These may be inherited, because this worker may itself be the command of another
+            // worker.
             .env_remove("PUBSUB_KEY")
             .env_remove("PUBSUB_KEY_ENCODING")
             .env_remove("TRACEPARENT")
             .env_remove("TRACESTATE")
             .stdin(Stdio::piped())
             .stderr(Stdio::piped())
-            // Ctrl-C at a terminal is for the worker, which lets commands finish.
+            // A separate process group, so that Ctrl-C at a terminal reaches only the worker, which
+            // lets running commands finish.
             .process_group(0);
         match &record.key {
-            // No variable can hold the character 0.
+            // An environment variable cannot contain a NUL character.
             Some(key) if record.key_encoding.is_none() && key.contains('\0') => {
                 command
                     .env("PUBSUB_KEY", BASE64_STANDARD.encode(key))
@@ -191,7 +196,8 @@ impl Command {
         command.spawn()
     }
 
-    /// Gives a command its input and waits for its end. Returns also why it was stopped, and its last line.
+    /// Writes the command's input and waits for it to exit. Returns the exit status, the reason if
+    /// the command was stopped, and the last line of its standard error.
     async fn follow(
         &self,
         mut child: Child,
@@ -203,7 +209,7 @@ impl Command {
             .and_then(|id| i32::try_from(id).ok())
             .and_then(Pid::from_raw);
         let signal = |signal: Signal| {
-            // It may have ended just now.
+            // The process may have just exited.
             let _ = group.map(|group| kill_process_group(group, signal));
         };
         let (stdin, stderr) = (child.stdin.take(), child.stderr.take());
@@ -242,7 +248,7 @@ impl Command {
     }
 }
 
-/// The last line that says something, as much of it as is kept as a reason.
+/// The last non-blank line of output, truncated to the maximum length of a failure reason.
 #[derive(Debug, Default)]
 struct LastLine {
     whole: Vec<u8>,
@@ -250,7 +256,7 @@ struct LastLine {
 }
 
 impl LastLine {
-    /// Passes on what a command says on its standard error.
+    /// Copies a command's standard error to the worker's, and remembers the last line.
     async fn follow(&mut self, stderr: Option<ChildStderr>) {
         let Some(mut stderr) = stderr else { return };
         let mut buffer = vec![0; 8_192];

@@ -2,21 +2,21 @@
 
 use std::time::Duration;
 
-/// How an attempt ended, with the reason for people.
+/// How an attempt ended, with a human-readable reason.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     Done,
     Failed(String),
     FailedPermanently(String),
-    /// The worker was told to stop it.
+    /// The attempt was interrupted because the worker was asked to stop.
     Stopped,
-    /// It would fail in the same way for every record.
+    /// The attempt failed in a way that would affect every record.
     CannotRun(String),
     /// No connection to the endpoint could be opened, so nothing was sent.
     Unreachable(String),
 }
 
-/// What an endpoint's response adds to an [`Outcome`].
+/// Additional information from an endpoint's response that accompanies an [`Outcome`].
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Details {
     /// The start of the response body. It is stored with the reason but not logged, because it may quote the record.

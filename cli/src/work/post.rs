@@ -1,6 +1,6 @@
-//! `pubsub work --post`: one HTTP request for one record.
+//! `pubsub work --post`: sends one HTTP request per record.
 //!
-//! The URL may contain credentials in its user, path or query, so messages name only its origin.
+//! The URL may contain credentials in its user, path or query, so messages show only its origin.
 
 mod event;
 mod response;
@@ -47,7 +47,8 @@ pub(super) struct PostArgs {
     post_ca_file: Option<PathBuf>,
 }
 
-/// Where records are sent. It has its own HTTP client, which knows nothing of the brokers' token.
+/// The HTTP endpoint that records are sent to. It has its own HTTP client, which does not have the
+/// brokers' token.
 pub(super) struct Endpoint {
     url: Url,
     http: Client,
@@ -58,10 +59,10 @@ pub(super) struct Endpoint {
 }
 
 impl Endpoint {
-    /// Returns the endpoint that the options name, if any. Nothing is sent yet.
+    /// Returns the endpoint that the options specify, if any. Nothing is sent yet.
     ///
     /// # Errors
-    /// A message for an invalid URL, secret or certificate.
+    /// Returns a message if the URL, a secret or a certificate is invalid.
     pub(super) fn new(args: &PostArgs, time_limit: Duration) -> Result<Option<Self>, String> {
         let Some(url) = &args.post else {
             return Ok(None);
@@ -109,7 +110,8 @@ impl Endpoint {
             headers.extend(secrets.sign(&delivery_id, jiff::Timestamp::now().as_second(), &body));
         }
         let mut request = self.http.post(self.url.clone());
-        // Without it, an empty body has no length, which some servers reject.
+        // Otherwise a request with an empty body has no `Content-Length`, which some servers
+        // reject.
         request = request.header("content-length", body.len());
         for (name, value) in headers {
             request = request.header(name, value);
@@ -178,7 +180,8 @@ impl Endpoint {
         }
     }
 
-    /// Notes a failure of the endpoint and returns the pause. Basing it on time makes it independent of `--workers`.
+    /// Records a failure of the endpoint and returns how long to pause. The pause depends on the
+    /// elapsed time, so it is independent of `--workers`.
     fn pause_after_failure(&self) -> Duration {
         let since = self.failing_since.get().unwrap_or_else(Instant::now);
         self.failing_since.set(Some(since));
@@ -199,7 +202,8 @@ fn http_client(url: &Url, ca_file: Option<&Path>, time_limit: Duration) -> Resul
     builder
         .no_proxy()
         .redirect(reqwest::redirect::Policy::none())
-        // It must expire before the time limit, which would count as an attempt.
+        // The connect timeout must expire before the time limit, because exceeding the time limit
+        // counts as an attempt.
         .connect_timeout(CONNECT_TIMEOUT.min(time_limit / 2))
         .timeout(time_limit)
         .pool_idle_timeout(IDLE_TIMEOUT)
@@ -231,7 +235,7 @@ async fn start_of_body(mut response: Response) -> Vec<u8> {
             body.extend_from_slice(&chunk);
         }
     };
-    // What has arrived by then is enough.
+    // After a timeout, the part that has arrived is enough.
     let _ = tokio::time::timeout(BODY_TIMEOUT, read).await;
     body
 }

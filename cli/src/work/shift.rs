@@ -12,13 +12,13 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
-/// What processes each record.
+/// The command or endpoint that processes each record.
 pub(super) enum Target {
     Command(Command),
     Endpoint(Endpoint),
 }
 
-/// What the commands or requests that run at a time share.
+/// The state that concurrent commands or requests share.
 pub(super) struct Shift<'a> {
     args: &'a WorkArgs,
     target: Target,
@@ -27,11 +27,11 @@ pub(super) struct Shift<'a> {
     done: Cell<u64>,
     failed: Cell<u64>,
     failed_permanently: Cell<u64>,
-    /// Why no further command can be run.
+    /// The failure that prevents any further command from running.
     broken: RefCell<Option<Failure>>,
     broke: Notify,
     interrupted: Notify,
-    /// Whether running commands are to be stopped, too.
+    /// Whether running commands must be stopped too.
     stops: watch::Sender<bool>,
 }
 
@@ -57,7 +57,7 @@ impl<'a> Shift<'a> {
         }
     }
 
-    /// Returns the word for what is running, in the plural.
+    /// Returns "commands" or "requests", for use in messages.
     fn tasks(&self) -> &'static str {
         match self.target {
             Target::Command(_) => "commands",
@@ -65,7 +65,7 @@ impl<'a> Shift<'a> {
         }
     }
 
-    /// Works until there is a reason to end.
+    /// Processes records until a stop condition is met.
     pub(super) async fn work(self, worker: &Worker) -> Result<(), Failure> {
         let WorkArgs {
             topic,
@@ -106,7 +106,8 @@ impl<'a> Shift<'a> {
             ));
         }
         ended?;
-        // A reader that leaves after the last command has missed nothing.
+        // It is not an error if the output's reader exits after the last command, because it has
+        // missed nothing.
         if let Some(broken) = self
             .broken
             .take()
@@ -145,13 +146,14 @@ impl<'a> Shift<'a> {
     async fn process(&self, taken: &TakenRecord) -> (Outcome, Details) {
         let WorkArgs { topic, group, .. } = self.args;
         let stopped = async {
-            // The sender lives as long as this.
+            // This cannot fail, because the sender lives as long as `self`.
             let _ = self.stops.subscribe().wait_for(|stops| *stops).await;
         };
         match &self.target {
             Target::Command(command) => {
                 let outcome = command.run(topic, group, taken, stopped).await;
-                // Commands share this process's standard output. If that is broken, the failure is not the record's.
+                // Commands share this process's standard output. If it is broken, the record did
+                // not cause the failure.
                 let has_failed =
                     matches!(outcome, Outcome::Failed(_) | Outcome::FailedPermanently(_));
                 let fault = has_failed.then(output::fault).flatten();
@@ -234,7 +236,8 @@ impl<'a> Shift<'a> {
                     Failure::local(reason)
                         .hint("the record was returned to the queue, and the worker stopped"),
                 );
-                // The worker is to know of it before it asks for the next record, which may be the same one.
+                // Yield so that the worker sees the stop request before it takes the next record,
+                // which may be the same one.
                 tokio::task::yield_now().await;
                 Err(given_back)
             }

@@ -1,10 +1,11 @@
-//! The bytes that a command or an endpoint receives.
+//! Converts a record's value to the bytes that a command or an endpoint receives.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use pubsub_core::wire::client::ReadRecord;
 
-/// Returns the value as it was published: the text of a string, the bytes of bytes, else JSON.
+/// Returns the value as it was published: the text of a string, the raw bytes of a binary value, or
+/// otherwise the JSON text.
 pub(super) fn value(record: &ReadRecord) -> Vec<u8> {
     let json = record.value.get();
     let text = json

@@ -1,4 +1,5 @@
-//! Files that declare topics: YAML or JSON, in the words of the API, of this program's own output, or of Kubernetes.
+//! Parses YAML or JSON files that declare topics as API request bodies, as this program's own
+//! output, or as Kubernetes manifests.
 
 mod manifest;
 
@@ -14,17 +15,17 @@ use std::collections::BTreeSet;
 #[derive(Debug, Default)]
 pub(super) struct Declared {
     pub(super) topics: Vec<WithOptions<CreateTopicRequest>>,
-    /// What the file says beside that and only others can do.
+    /// The settings in the file that this command cannot apply.
     pub(super) left_out: BTreeSet<String>,
 }
 
-/// Reads all documents of a file.
+/// Parses all documents of a file.
 ///
 /// # Errors
-/// Says what is wrong, and at which line.
+/// Returns a message with the problem and its line number.
 pub(super) fn declared(text: &str) -> Result<Declared, String> {
     let mut declared = Declared::default();
-    // Documents of JSON may follow one another without a mark between them.
+    // JSON documents may follow each other without a separator.
     let json: Result<Vec<Value>, _> = serde_json::Deserializer::from_str(text)
         .into_iter()
         .collect();
@@ -40,7 +41,7 @@ pub(super) fn declared(text: &str) -> Result<Declared, String> {
         }
         Err(error) => error,
     };
-    // What looks like JSON and is no YAML either was meant to be JSON.
+    // If the text looks like JSON and is not valid YAML either, report the JSON error.
     let unread = |error: serde_yaml::Error| match text.trim_start().starts_with(['{', '[']) {
         true => no_json.to_string(),
         false => error.to_string(),
@@ -69,7 +70,7 @@ struct List<T> {
     _metadata: Option<IgnoredAny>,
 }
 
-/// The part of a printed topic that another one can have too.
+/// The fields of a printed topic description that are needed to create the same topic again.
 #[derive(Deserialize)]
 struct Printed {
     name: String,
@@ -78,8 +79,9 @@ struct Printed {
 }
 
 impl Declared {
-    /// Adds the topics of one document. It was looked at as a whole before, for its fields say which kind it is of; read from the
-    /// text as that kind, it has errors that name their line.
+    /// Adds the topics of one document. The fields of the already parsed `document` determine its
+    /// kind. The text is then deserialized again from `from` as that kind, so that errors include a
+    /// line number.
     fn add<'de, D: Deserializer<'de>>(
         &mut self,
         document: &Value,
@@ -91,7 +93,7 @@ impl Declared {
             .unwrap_or(document);
         let first = list.get(0).unwrap_or(document);
         if document.is_null() {
-            // Between two marks, or behind the last one.
+            // An empty document, between two separators or after the last one.
             IgnoredAny::deserialize(from)?;
         } else if let Some(kind) = first.get("kind") {
             if kind != "Topic" {
@@ -119,7 +121,7 @@ impl Declared {
     fn request(&mut self, printed: Printed) -> WithOptions<CreateTopicRequest> {
         let config = printed.config;
         if config.owner.is_some() {
-            // Whoever manages the topic at its former place does not manage this one.
+            // The owner of the original topic does not manage the new one.
             self.left_out.insert("owner".to_owned());
         }
         let partitions = Some(printed.partition_count);
@@ -134,7 +136,7 @@ impl Declared {
     }
 }
 
-/// Reads a document that is a list, holds one, or is a single topic.
+/// Deserializes a document that is a list of topics, contains such a list, or is a single topic.
 fn topics<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     document: &Value,
     from: D,

@@ -1,7 +1,8 @@
-//! A record as a CloudEvents 1.0 request, following the HTTP binding. A record that is already an event according to the Kafka
-//! binding remains that event.
+//! Converts a record to a CloudEvents 1.0 request, following the HTTP binding. A record that is
+//! already an event according to the Kafka binding is sent as that event.
 //!
-//! A record can choose only the names of `ce-*` headers, and every value is encoded or validated.
+//! The only header names that a record can choose are `ce-*` names, and every value is encoded or
+//! validated.
 
 use crate::work::value::value;
 use base64::Engine;
@@ -15,9 +16,11 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 
 const DEFAULT_TYPE: &str = "dev.pubsub.record";
-/// Few servers accept more, and many would close the connection instead of responding.
+/// The maximum total size of the headers. Few servers accept more, and many would close the
+/// connection instead of responding.
 const HEADER_BYTES_MAX: usize = 64 << 10;
-/// What the HTTP binding encodes in header values, in addition to non-ASCII bytes.
+/// The characters that the HTTP binding percent-encodes in header values, in addition to non-ASCII
+/// bytes.
 const ENCODED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
 
 /// The content of a request.
@@ -33,7 +36,7 @@ impl Event {
     /// Converts a record.
     ///
     /// # Errors
-    /// The reason, if the record's key and headers do not fit into HTTP headers.
+    /// Returns the failure reason if the record's key and headers do not fit into HTTP headers.
     pub(super) fn new(topic: &str, group: &str, taken: &TakenRecord) -> Result<Self, String> {
         let record = &taken.record;
         let delivery_id = delivery_id(topic, record);
@@ -133,7 +136,8 @@ fn is_event_format(media_type: &str) -> bool {
         .starts_with("application/cloudevents")
 }
 
-/// Completes the record's own attributes. A complete event gets no optional attributes, which would change it.
+/// Adds defaults for the attributes that the record lacks. A complete event gets no optional
+/// attributes, because they would change it.
 fn attributes(
     mut own: BTreeMap<String, String>,
     topic: &str,
@@ -192,7 +196,8 @@ fn event_content(record: &ReadRecord, declared_type: Option<String>) -> (String,
     let body = match value(record) {
         // In Kafka, an event without data is a record without a value.
         _ if record.value.get() == "null" => Vec::new(),
-        // Brokers return text and JSON strings alike. Unless it is a serialized document, this one needs its quotes.
+        // Brokers return text and JSON strings in the same way. With a JSON content type, a string
+        // keeps its quotes unless it is a serialized document.
         text if is_json && !is_document(&text) => record.value.get().as_bytes().to_vec(),
         bytes => bytes,
     };

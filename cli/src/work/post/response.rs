@@ -1,4 +1,5 @@
-//! What an endpoint's response means for the record and for the worker.
+//! Classifies an endpoint's response, which determines what happens to the record and whether the
+//! worker pauses.
 
 use pubsub_core::limits::WORK_REASON_BYTES_MAX;
 use reqwest::Url;
@@ -7,7 +8,7 @@ use std::time::{Duration, SystemTime};
 /// Without a lower bound, `Retry-After: 0` would use up all attempts at once.
 const RETRY_AFTER_MIN: Duration = Duration::from_secs(1);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
-/// A path segment of this length may be a token.
+/// A path segment of at least this length may be a token.
 const TOKEN_BYTES_MIN: usize = 12;
 
 /// The rows of the table in docs/guides/push.md.

@@ -19,10 +19,12 @@ const FILE_BYTES_MAX: u64 = 64 << 10;
 pub(super) struct Secrets(Vec<Hmac<Sha256>>);
 
 impl Secrets {
-    /// Reads the secrets from the file, or else from the environment. Returns `None` if neither is given.
+    /// Reads the secrets from the file, or else from the environment. Returns `None` if neither is
+    /// given.
     ///
     /// # Errors
-    /// A message that quotes neither a secret nor the file's name, which may be a secret passed by mistake.
+    /// Returns a message that quotes neither a secret nor the file's name, which may be a secret
+    /// passed by mistake.
     pub(super) fn load(file: Option<&Path>) -> Result<Option<Self>, String> {
         let (source, text) = match (file, std::env::var_os(VARIABLE)) {
             (Some(file), _) => {

@@ -1,4 +1,5 @@
-//! `Topic` manifests as the operator takes them (`operator/src/crd.rs`), for clusters without one.
+//! Parses the operator's `Topic` manifests (`operator/src/crd.rs`), for clusters that run without
+//! the operator.
 
 use pubsub_core::wire::admin::{self, CreateTopicRequest, TopicOptions, WithOptions};
 use pubsub_core::{amount, record};
@@ -6,7 +7,7 @@ use serde::de::{Error, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 use std::collections::BTreeSet;
 
-/// A manifest.
+/// A Kubernetes `Topic` manifest.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Manifest {
@@ -42,7 +43,7 @@ struct Spec {
     partitioner: Option<Partitioner>,
     #[serde(deserialize_with = "duration")]
     dedup_window: Option<u64>,
-    // What only an operator does.
+    // Only the operator implements these fields.
     encryption: Option<IgnoredAny>,
     adoption_policy: Option<IgnoredAny>,
     deletion_policy: Option<IgnoredAny>,
@@ -80,7 +81,8 @@ enum Partitioner {
 }
 
 impl Manifest {
-    /// Returns the request that makes the topic, and adds the fields to `left_out` that it has no place for.
+    /// Returns the request that creates the topic. Adds the fields that the request cannot express
+    /// to `left_out`.
     pub(super) fn request(
         self,
         left_out: &mut BTreeSet<String>,
