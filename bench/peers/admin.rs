@@ -11,11 +11,11 @@ use std::time::Duration;
 
 const TIMEOUT_MS: i32 = 10_000;
 const TOPIC_ALREADY_EXISTS: i16 = 36;
-/// The resource type of topics.
+/// The Kafka resource type of a topic, in configuration requests.
 const TOPIC: i8 = 2;
 const FLUSH_MESSAGES: &str = "flush.messages";
 
-/// The brokers of a partition, by index.
+/// The leader and replicas of a partition, as zero-based broker indexes.
 pub(crate) struct Placement {
     pub(crate) partition: u32,
     pub(crate) leader: usize,
@@ -25,7 +25,8 @@ pub(crate) struct Placement {
 /// Creates a topic unless it exists. With `sync`, Kafka syncs each append on every replica.
 ///
 /// # Errors
-/// Also while a broker is missing, because it would lead none of the partitions.
+/// Fails if a request fails. Also fails while a broker is missing, because that broker would lead
+/// none of the partitions.
 pub(crate) async fn create(
     address: &str,
     topic: &str,
@@ -77,11 +78,12 @@ pub(crate) async fn delete(address: &str, topic: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Sets whether a Kafka cluster syncs each append to its logs of transactions and offsets. These serve all topics, so they are
-/// set before each run.
+/// Sets whether a Kafka cluster syncs each append to its internal transaction and offset logs. All
+/// topics share these logs, so the setting is applied before each run.
 ///
 /// # Errors
-/// Also until the logs exist, and every broker has the setting.
+/// Fails if a request fails, and keeps failing until the logs exist and every broker has the
+/// setting.
 pub(crate) async fn sync_internal_logs(addresses: &[String], sync: bool) -> anyhow::Result<()> {
     let value = if sync { 1 } else { i64::MAX }.to_string();
     for (key_type, topic) in [(0, "__consumer_offsets"), (1, "__transaction_state")] {
@@ -90,14 +92,14 @@ pub(crate) async fn sync_internal_logs(addresses: &[String], sync: bool) -> anyh
             if flush_messages(&mut socket, topic).await?.as_ref() == Some(&value) {
                 continue;
             }
-            // The first search for a coordinator creates its log.
+            // The first FindCoordinator request creates the internal log.
             let mut body = Writer::bare();
             body.string("bench").i8(key_type);
             socket
                 .call(Api::FindCoordinator, 1, &body.into_bytes())
                 .await?;
             let mut body = Writer::bare();
-            // One topic, with one setting to set, and not only to validate.
+            // One topic and one SET operation, with `validate_only` off.
             body.i32(1)
                 .i8(TOPIC)
                 .string(topic)
@@ -115,7 +117,8 @@ pub(crate) async fn sync_internal_logs(addresses: &[String], sync: bool) -> anyh
     Ok(())
 }
 
-/// Returns a topic's `flush.messages` as one broker has it; `None` if it does not know the topic.
+/// Returns the value of a topic's `flush.messages` on one broker, or `None` if the broker does not
+/// know the topic.
 async fn flush_messages(socket: &mut Socket, topic: &str) -> anyhow::Result<Option<String>> {
     let mut body = Writer::bare();
     // One topic and one setting, without its synonyms.
@@ -163,10 +166,11 @@ fn brokers(from: &mut Reader<'_>) -> anyhow::Result<usize> {
     Ok(brokers.len())
 }
 
-/// Returns where the partitions of a topic are.
+/// Returns the leader and replicas of each partition of a topic.
 ///
 /// # Errors
-/// Also until every partition has its preferred leader and all replicas in sync.
+/// Fails if the request fails, and keeps failing until every partition has its preferred leader and
+/// all replicas are in sync.
 pub(crate) async fn placements(address: &str, topic: &str) -> anyhow::Result<Vec<Placement>> {
     let response = metadata(&mut Socket::open(address).await?, &[topic]).await?;
     let mut from = Reader::new(&response, false);
@@ -202,10 +206,10 @@ pub(crate) async fn placements(address: &str, topic: &str) -> anyhow::Result<Vec
     Ok(placements)
 }
 
-/// Creates the NATS stream unless it exists, and returns where it is.
+/// Creates the NATS stream unless it exists, and returns its placement.
 ///
 /// # Errors
-/// Also until the stream has a leader.
+/// Fails if the request fails, and keeps failing until the stream has a leader.
 pub(crate) async fn stream(address: &str) -> anyhow::Result<Placement> {
     let settings =
         json!({"name": SUBJECT, "subjects": [SUBJECT], "num_replicas": 3, "storage": "file"});

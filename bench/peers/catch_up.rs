@@ -11,9 +11,10 @@ use std::time::{Duration, Instant};
 
 /// Each reader reads the whole topic, with one connection to each of its brokers.
 const READERS: usize = 4;
-/// Connections to each broker that publish the backlog.
+/// The number of connections to each broker that publish the backlog.
 const PUBLISHERS: usize = 16;
-/// A follower may learn of the last commit a moment after the publisher.
+/// The maximum wait of a read. A follower may learn of the last commit slightly later than the
+/// publisher does.
 const WAIT_MS: i32 = 5_000;
 
 /// Returns the number of the value that belongs at an offset.
@@ -21,7 +22,8 @@ fn number(partition: u32, offset: u64) -> u64 {
     u64::from(partition) << 40 | offset
 }
 
-/// Publishes the backlog. Each partition has one batch in flight, so that every value gets the offset that it names.
+/// Publishes the backlog. Each partition has only one batch in flight, so that every value is
+/// stored at the offset encoded in it.
 pub(crate) async fn fill(target: &Target, backlog: Backlog, bytes: usize) -> anyhow::Result<()> {
     let values = Numbered::new(bytes);
     let publish = async |route: &Route, partitions: &[u32]| {
@@ -47,10 +49,10 @@ pub(crate) async fn fill(target: &Target, backlog: Backlog, bytes: usize) -> any
     Ok(())
 }
 
-/// Reads the backlog repeatedly for at least this time. Every pass is completed.
+/// Reads the backlog repeatedly for at least `time`. Every pass is completed.
 ///
 /// # Errors
-/// When a record is missing, repeated, out of order or changed.
+/// Fails if a record is missing, duplicated, out of order or changed.
 pub(crate) async fn run(
     target: &Target,
     backlog: Backlog,

@@ -43,7 +43,7 @@ pub(crate) struct Cursor {
     pub(crate) next_offset: u64,
 }
 
-/// How a read is made.
+/// Options for a read request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReadOptions {
     /// Whether to request record batches instead of JSON over HTTP.
@@ -52,7 +52,8 @@ pub(crate) struct ReadOptions {
 }
 
 impl Cursor {
-    /// Moves past a record, unless records are missing before it or it was received before.
+    /// Advances past the record at `offset`. Fails if records were skipped or this one is a
+    /// duplicate.
     fn advance(&mut self, offset: u64) -> anyhow::Result<()> {
         let Self {
             partition,
@@ -86,7 +87,7 @@ impl Client {
             Protocol::Http => {
                 let (sender, connection) =
                     http1::handshake(TokioIo::new(socket::connect(address).await?)).await?;
-                // It ends when the sender is dropped.
+                // The connection task exits when the sender is dropped.
                 tokio::spawn(connection);
                 Link::Http(Http {
                     sender,
@@ -136,7 +137,8 @@ impl Client {
         Ok(())
     }
 
-    /// Prepares to read the records that are published from now on. Only NATS needs that: it pushes them to a consumer.
+    /// Prepares to read the records that are published from now on. Only NATS needs this step,
+    /// because it pushes records to a consumer.
     pub(crate) async fn subscribe(&mut self) -> anyhow::Result<()> {
         if let Link::Nats(socket) = &mut self.link {
             let subject = format!("{}-records", socket.inbox()?);

@@ -1,8 +1,9 @@
-//! Pubsub, NATS JetStream and Kafka on one machine, under the same load in turns, so that noise falls on all alike.
+//! Compares Pubsub, NATS JetStream and Kafka on one machine. The systems take turns under the same
+//! load, so that noise affects all of them equally.
 //!
-//! Each load gets new clusters of Pubsub and NATS, and new topics on the one Kafka cluster, whose JVMs stay warm. Only one
-//! cluster is under load at a time. The load generator writes requests that were made before ([`super::wire`]), so that it
-//! takes little of the processors that it shares with the servers.
+//! Each load gets new Pubsub and NATS clusters, and new topics on a single Kafka cluster whose JVMs
+//! stay warm. Only one cluster is under load at a time. The load generator sends pre-encoded
+//! requests ([`super::wire`]), so that it uses little of the CPU that it shares with the servers.
 
 use super::figures::{Figures, Outcome};
 use super::load::{Load, Work};
@@ -58,10 +59,11 @@ pub(crate) struct Args {
 
 /// How long a load runs on a new topic before it is measured.
 const PRIMING: Duration = Duration::from_millis(500);
-/// Kafka is warm once this many runs of this length in a row have not exceeded its best earlier run by this factor.
+/// Kafka is considered warm once `STABLE_RUNS` consecutive runs of length `WARM_UP_RUN` have not
+/// exceeded its best earlier run by more than `STABLE_FACTOR`.
 const STABLE_RUNS: usize = 4;
 const WARM_UP_RUN: Duration = Duration::from_secs(2);
-/// Transactions are few, so the compiler takes longer to show any progress.
+/// The transaction rate is low, so the JIT compiler needs a longer run to show any progress.
 const TRANSACTIONS_WARM_UP_RUN: Duration = Duration::from_secs(6);
 const STABLE_FACTOR: f64 = 1.05;
 /// Topics that together hold more payload than this are replaced before the next round, which bounds the disk space.
@@ -72,17 +74,18 @@ const OVERRUN_MAX: Duration = Duration::from_secs(300);
 struct Benchmark<'a> {
     args: &'a Args,
     systems: Vec<System>,
-    /// Started for the first load that needs it.
+    /// The Kafka cluster, started for the first load that needs it.
     kafka: Option<Rc<Cluster>>,
-    /// Started likewise.
+    /// The Java producers, started for the first load that needs them.
     producers: Option<Producers>,
     table: Table,
 }
 
-/// Puts each load on each server in turns, and prints the tables.
+/// Runs each load against each system in turn, and prints the tables.
 ///
 /// # Errors
-/// When a server can't be started, refuses a request or returns wrong records. The results so far are still printed.
+/// Fails if a server can't be started, rejects a request or returns wrong records. The results so
+/// far are still printed.
 pub(crate) async fn compare(args: &Args) -> anyhow::Result<()> {
     let loads = loads(args)?;
     let mut benchmark = Benchmark {
@@ -393,7 +396,8 @@ impl Benchmark<'_> {
     }
 }
 
-/// Creates the topic for a load, with its backlog; `None` if the system does not get this load.
+/// Creates the topic for a load and publishes its backlog, if any. Returns `None` if the load does
+/// not apply to the system.
 async fn prepare(
     system: &System,
     cluster: &Rc<Cluster>,

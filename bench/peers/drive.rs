@@ -1,4 +1,5 @@
-//! One load on one server: connections that send again as soon as they are answered.
+//! Runs one load against one system. Each connection sends a new request as soon as it receives a
+//! response.
 
 use super::figures::{Outcome, Seen};
 use super::http::{Http1, Http2};
@@ -23,7 +24,7 @@ const BYTES: &str = "application/octet-stream";
 struct Publisher<'a> {
     target: &'a Target,
     shape: Shape,
-    /// Size of a value.
+    /// The size of a record's value.
     bytes: usize,
     number: u32,
     route: &'a Route,
@@ -60,7 +61,8 @@ impl Publisher<'_> {
             .collect()
     }
 
-    /// Returns the partitions of its broker. Connections start at different ones, as independent publishers would.
+    /// Returns the partitions of this connection's broker. Each connection starts at a different
+    /// partition, as independent publishers would.
     fn partitions(&self) -> Vec<u32> {
         let mut partitions = self.route.partitions.clone();
         partitions.rotate_left(self.number as usize * 7 % self.route.partitions.len());
@@ -155,10 +157,10 @@ fn keyed(values: &Numbered, first: u32, records: u32) -> Vec<u8> {
     [&b"{\"records\":["[..], &records.join(&b','), b"]}"].concat()
 }
 
-/// Publishes values of this size to a target for this time.
+/// Publishes values of size `bytes` to `target` for the duration `time`.
 ///
 /// # Errors
-/// When a request is refused.
+/// Fails if a request is rejected.
 pub(crate) async fn run(
     target: &Target,
     shape: Shape,
@@ -179,7 +181,7 @@ pub(crate) async fn run(
         .wire()?;
         wires.push((socket::connect(&route.address).await?, wire, in_flight));
     }
-    // Kafka's clients wait a little for company before they send; by default 5 ms.
+    // Kafka clients linger to batch more records before they send, by default for 5 ms.
     let lingers = matches!(
         (shape, target.protocol),
         (Shape::Single(_), Protocol::Kafka)

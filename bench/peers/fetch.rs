@@ -13,7 +13,8 @@ pub(crate) const VERSION: i16 = 4;
 /// The defaults of Kafka's consumer.
 const RESPONSE_BYTES_MAX: i32 = 50 << 20;
 const PARTITION_BYTES_MAX: i32 = 1 << 20;
-/// Positions in a record batch: the end of the length, the checksum, what it covers, and the first record.
+/// Byte positions in a record batch: the end of the length field, the checksum, the start of the
+/// checksummed data, and the first record.
 const LENGTH_END: usize = 12;
 const CHECKSUM: usize = 17;
 const ATTRIBUTES: usize = 21;
@@ -22,7 +23,7 @@ const RECORDS: usize = 61;
 /// Returns the body of a request for these partitions, each from an offset.
 pub(crate) fn request(topic: &str, from: &[(u32, u64)], wait_ms: i32) -> Bytes {
     let mut body = Writer::bare();
-    // A consumer that waits for one byte, without transactions, of one topic.
+    // A consumer request: wait for at least one byte, read uncommitted, one topic.
     body.i32(-1)
         .i32(wait_ms)
         .i32(1)
@@ -123,7 +124,7 @@ fn varint(rest: &mut &[u8]) -> anyhow::Result<i64> {
     bail!("a record is truncated")
 }
 
-/// Takes a length and that many bytes; null is returned as empty.
+/// Reads a varint length followed by that many bytes. Null is returned as an empty slice.
 fn sized<'a>(rest: &mut &'a [u8]) -> anyhow::Result<&'a [u8]> {
     let length = usize::try_from(varint(rest)?).unwrap_or(0);
     rest.split_off(..length).context("a record is truncated")

@@ -1,10 +1,10 @@
-//! What one run of a load measured.
+//! The measurements of one run of a load.
 
 use super::server::Usage;
 use std::fmt;
 use std::time::{Duration, Instant};
 
-/// What one connection observed.
+/// The measurements of one connection.
 #[derive(Default)]
 pub(crate) struct Seen {
     pub(crate) records: u64,
@@ -19,13 +19,14 @@ impl Seen {
     }
 }
 
-/// What all clients observed.
+/// The combined measurements of all clients.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Outcome {
     pub(crate) records: u64,
-    /// Records a second.
+    /// Records per second.
     pub(crate) rate: f64,
-    /// Latency of a request or a transaction, or from publish to consumption, ms.
+    /// The median latency in milliseconds: of a request, of a transaction, or from publish to
+    /// consumption.
     pub(crate) p50: f64,
     pub(crate) p99: f64,
 }
@@ -56,22 +57,23 @@ impl Outcome {
     }
 }
 
-/// What the clients observed, and what it cost the servers.
+/// The clients' measurements and the servers' resource usage.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Figures {
     pub(crate) outcome: Outcome,
-    /// Processor time of the busiest server, µs a record.
+    /// CPU time of the busiest server, in microseconds per record.
     pub(crate) busiest_us: f64,
-    /// Of all servers together.
+    /// CPU time of all servers together, in microseconds per record.
     pub(crate) all_us: f64,
     /// Bytes that a server wrote for each byte of the values, averaged over the servers.
     pub(crate) written: f64,
-    /// Memory of the largest server, MiB.
+    /// Memory use of the server that uses the most, in MiB.
     pub(crate) memory: f64,
 }
 
 impl Figures {
-    /// Takes the servers' usage before the load, at its end, and once they have stopped writing.
+    /// Computes the figures from the servers' resource usage before the load, at its end, and after
+    /// they have stopped writing.
     pub(crate) fn new(
         outcome: Outcome,
         value_bytes: usize,

@@ -3,7 +3,7 @@
 use super::wire::{Answer, Wire};
 use anyhow::{Context, ensure};
 
-/// HTTP/1.1, sending its requests in rotation.
+/// An HTTP/1.1 client that cycles through a fixed set of requests.
 pub(crate) struct Http1 {
     heads: Vec<String>,
     bodies: Vec<Vec<u8>>,
@@ -12,7 +12,7 @@ pub(crate) struct Http1 {
 }
 
 impl Http1 {
-    /// The bodies have one length, and each holds that many records.
+    /// All `bodies` must have the same length, and each must hold `records` records.
     pub(crate) fn new(paths: &[String], media: &str, bodies: Vec<Vec<u8>>, records: u32) -> Self {
         let length = bodies[0].len();
         let head = |path| {
@@ -81,16 +81,17 @@ const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 const ACK: u8 = 1;
 const HEAD_BYTES: usize = 9;
-/// `:status: 200`, as HPACK has it in its table.
+/// `:status: 200`, as an index into HPACK's static table.
 const STATUS_200: u8 = 0x88;
 
-/// HTTP/2, with a new stream for each request. Bodies are far smaller than any window.
+/// An HTTP/2 client that opens a new stream for each request. Bodies are far smaller than any
+/// flow-control window.
 pub(crate) struct Http2 {
     first: Vec<u8>,
     next: Vec<u8>,
     body: Vec<u8>,
     greeted: bool,
-    /// Frames that the server must be sent back.
+    /// Acknowledgement frames that are waiting to be sent to the server.
     owed: Vec<u8>,
 }
 
@@ -107,7 +108,8 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8], out: &mut Vec<u8>) {
 impl Http2 {
     pub(crate) fn new(path: &str, media: &str, body: &[u8]) -> Self {
         let length = body.len().to_string();
-        // Method and scheme are in HPACK's table. The others enter it with the first request, and are named by it from then on.
+        // Method and scheme are in HPACK's static table. The first request adds the other headers
+        // to the dynamic table, and later requests refer to them by index.
         let mut first = vec![0x83, 0x86];
         for (name, value) in [
             (0x44, path),
@@ -141,7 +143,7 @@ impl Wire for Http2 {
             self.greeted = true;
             out.extend_from_slice(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
             frame(SETTINGS, 0, 0, &[], out);
-            // Answers are small, and all of a measurement fit into this.
+            // Responses are small, so this window is large enough for a whole measurement.
             frame(WINDOW_UPDATE, 0, 0, &0x7000_0000_u32.to_be_bytes(), out);
             &self.first
         };

@@ -1,4 +1,4 @@
-//! Kafka's own performance tool, on whatever speaks its protocol.
+//! Runs Kafka's own performance tool against any server that implements the Kafka protocol.
 
 use super::figures::Outcome;
 use super::target::Target;
@@ -7,14 +7,15 @@ use std::path::Path;
 use std::process::Stdio;
 use tokio::process::Command;
 
-/// What is published each time, bytes: enough that Java's start does not count for much.
+/// The number of bytes published in each run. It is large enough to make the JVM's startup time
+/// insignificant.
 const BYTES: usize = 300_000_000;
 
-/// Has Kafka's producer publish records of that size, as fast as it can and with its defaults: `acks=all`, idempotent,
-/// not compressed.
+/// Runs Kafka's producer with records of `record_bytes` bytes, unthrottled and with its defaults:
+/// `acks=all`, idempotent, uncompressed.
 ///
 /// # Errors
-/// When the tool fails, or says something else than usual.
+/// Fails if the tool fails or its output can't be parsed.
 pub(crate) async fn run(
     target: &Target,
     jars: &Path,

@@ -1,4 +1,5 @@
-//! Kafka's producer: records that wait at the same time share a request, as in its own clients.
+//! A Kafka producer. As in Kafka's own clients, records that are waiting at the same time share a
+//! request.
 
 use super::wire::{Answer, Wire};
 use anyhow::{Context, ensure};
@@ -8,7 +9,7 @@ use pubsub_core::kafka::Api;
 use pubsub_core::kafka::codec::{Malformed, Reader, Writer};
 use std::io::Write;
 
-/// Requests of one producer that may wait for their answers, as Kafka's clients have it.
+/// The maximum number of requests in flight per producer, as in Kafka clients.
 const REQUESTS_MAX: u32 = 5;
 
 /// A producer that publishes to the partitions of one leader in rotation.
@@ -21,7 +22,7 @@ pub(crate) struct Kafka {
     waiting: u32,
 }
 
-/// What a producer's requests hold.
+/// The contents of a producer's requests.
 pub(crate) enum Records {
     /// One batch of this many records.
     Batch(Bytes, u32),
@@ -64,7 +65,7 @@ pub(crate) fn list<'a, T>(
     from.list(element)?.ok_or(Malformed)
 }
 
-/// Writes a signed number as Kafka's records have it: zigzag, seven bits a byte.
+/// Writes a signed integer in the format of Kafka records: zigzag-encoded, seven bits per byte.
 fn varint(number: i64, out: &mut Vec<u8>) {
     let mut rest = ((number << 1) ^ (number >> 63)).cast_unsigned();
     while rest >= 0x80 {
@@ -81,7 +82,7 @@ pub(crate) fn batch(values: &[Vec<u8>], compressed: bool) -> Bytes {
     let mut records = Vec::new();
     for (offset, value) in (0..).zip(values) {
         let mut record = vec![0];
-        // Timestamp and offset after the first one's; no key; the value; no headers.
+        // Timestamp delta, offset delta, null key, value, and no headers.
         for number in [
             0,
             offset,
@@ -129,7 +130,7 @@ pub(crate) fn batch(values: &[Vec<u8>], compressed: bool) -> Bytes {
 /// Appends a Produce request with a batch for each of these partitions.
 pub(crate) fn produce(topic: &str, batches: &[(u32, Bytes)], number: u32, out: &mut Vec<u8>) {
     let mut head = Writer::bare();
-    // No transaction, all in-sync replicas, 30 s, one topic.
+    // No transactional id, `acks=all`, a timeout of 30 s, one topic.
     head.nullable_string(None)
         .i16(-1)
         .i32(30_000)

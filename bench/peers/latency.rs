@@ -40,7 +40,8 @@ pub(crate) async fn run(
     let publish = async |first: u32, mut client: Client| {
         for number in (first..total).step_by(PUBLISHERS as usize) {
             let mut since = begun + Duration::from_secs(number.into()) / rate;
-            // A publisher that the system has delayed counts from its schedule. The timer's own delay does not count.
+            // If the system under test has delayed the publisher, latency is measured from the
+            // scheduled time. The timer's own delay is not counted.
             if Instant::now() < since {
                 tokio::time::sleep_until(since.into()).await;
                 since = Instant::now();

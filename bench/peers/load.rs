@@ -8,7 +8,7 @@ pub(crate) struct Load {
     /// Its name in the tables.
     pub(crate) name: String,
     pub(crate) work: Work,
-    /// Size of a record's value.
+    /// The size of a record's value.
     pub(crate) bytes: usize,
     /// The partition counts to measure. They share their rounds, so that they can be compared.
     pub(crate) partitions: &'static [u32],
@@ -22,7 +22,7 @@ pub(crate) struct Load {
 pub(crate) enum Work {
     /// Publish as fast as the system acknowledges.
     Publish(Shape),
-    /// Publish this many records a second, while a consumer waits for them.
+    /// Publish this many records per second, while a consumer waits for them.
     Latency(u32),
     /// Read records that were published before.
     CatchUp(Backlog),
@@ -35,13 +35,13 @@ pub(crate) enum Work {
 /// How records are published.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Shape {
-    /// This many publishers, each waiting for its record.
+    /// This many publishers, each of which waits for its record to be acknowledged.
     Single(u32),
-    /// One record a request, 64 of them in flight on each of four connections.
+    /// One record per request, with 64 requests in flight on each of four connections.
     Streams,
     /// Twenty batches of this many records in flight, compressed with LZ4 where the protocol supports that.
     Batches(u32),
-    /// The same with random bytes, uncompressed.
+    /// Like `Batches`, but with random bytes and no compression.
     Incompressible(u32),
     /// One publisher that spreads this many records over the partitions, and waits for all of them.
     Spread(u32),
@@ -234,7 +234,8 @@ impl Load {
         }
     }
 
-    /// Returns the protocol in which a system gets this load, or `None` if it is left out.
+    /// Returns the protocol to use for this load on a system, or `None` if the load does not apply
+    /// to that system.
     pub(crate) fn protocol(&self, kind: Kind, partitions: u32) -> Option<Protocol> {
         let basic = self.protocol == Protocol::Http && partitions == 1 && self.via == Via::Leader;
         let in_kafka = self.protocol == Protocol::Kafka;

@@ -33,7 +33,7 @@ async fn main() -> anyhow::Result<()> {
         signal(SignalKind::interrupt())?,
         signal(SignalKind::terminate())?,
     );
-    // Servers end with whoever holds them.
+    // On a signal, dropping the `compare` future stops the servers that it owns.
     tokio::select! {
         done = compare(&args) => done,
         _ = interrupt.recv() => bail!("interrupted"),

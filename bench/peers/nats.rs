@@ -1,4 +1,4 @@
-//! NATS JetStream: a message a record, acknowledged to an inbox.
+//! A NATS JetStream publisher. Each record is one message, and acknowledgements arrive at an inbox.
 
 use super::wire::{Answer, Wire};
 use anyhow::{Context, bail};
@@ -9,7 +9,7 @@ pub(crate) struct Nats {
     owed: Vec<u8>,
 }
 
-/// The subject that is stored.
+/// The subject that the stream stores.
 pub(crate) const SUBJECT: &str = "orders";
 
 impl Nats {
@@ -22,7 +22,7 @@ impl Nats {
     }
 }
 
-/// Returns the greeting of a client that takes what comes to `inbox.*`.
+/// Returns the handshake of a client that subscribes to `inbox.*`.
 pub(crate) fn hello(inbox: &str) -> String {
     format!(
         "CONNECT {{\"verbose\":false,\"pedantic\":false,\"headers\":true,\"no_responders\":true}}\r\nSUB {inbox}.* 1\r\n"
@@ -95,7 +95,8 @@ impl Wire for Nats {
     }
 }
 
-/// Each connection's own: no other one is at this address in memory.
+/// Returns an inbox name that is unique to the connection, because it is derived from the memory
+/// address of the connection's buffer.
 fn inbox(nats: &Nats) -> String {
     format!("_INBOX.{:x}", nats.value.as_ptr().addr())
 }

@@ -1,4 +1,5 @@
-//! Servers on loopback, three of each kind: started with data of their own, measured through /proc, and ended when dropped.
+//! Three-server clusters on loopback. Each cluster has its own data directory, is measured through
+//! `/proc`, and is killed when dropped.
 
 use anyhow::{Context, bail, ensure};
 use std::fs;
@@ -8,17 +9,17 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
-/// What is measured.
+/// The kind of system under test.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Kind {
-    /// As `pubsub local` starts it.
+    /// Pubsub, as started by `pubsub local`.
     Pubsub,
-    /// JetStream, which acknowledges from memory unless told to sync.
+    /// NATS JetStream, which acknowledges from memory unless it is configured to sync.
     Nats {
         /// Whether each message is synced before it is acknowledged.
         sync: bool,
     },
-    /// Acknowledged by all in-sync replicas, by default from memory.
+    /// Kafka. All in-sync replicas acknowledge each append, by default from memory.
     Kafka {
         /// Whether each append is synced. This is a topic setting, so one cluster serves both cases.
         sync: bool,
@@ -32,19 +33,20 @@ pub(crate) struct System {
     pub(crate) kind: Kind,
     /// The executable, or the directory of Kafka's jars.
     pub(crate) program: PathBuf,
-    /// The first of the hundred ports that it may use.
+    /// The first of the 100 ports that the system may use.
     pub(crate) port_base: u16,
 }
 
 /// Three running servers.
 pub(crate) struct Cluster {
     system: System,
-    // Before the directory that they write to.
+    // Declared before `data`, so that the servers are dropped before the directory that they write
+    // to.
     children: Vec<Child>,
     data: TempDir,
 }
 
-/// What one server has used since it started.
+/// The resource usage of one server since it started.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Usage {
     pub(crate) processor_us: u64,
@@ -57,11 +59,12 @@ const START: Duration = Duration::from_secs(90);
 const ATTEMPT: Duration = Duration::from_secs(15);
 const EXIT: Duration = Duration::from_secs(10);
 const BETWEEN: Duration = Duration::from_millis(50);
-/// A cluster is idle once it has written nothing for this long, or after this many such periods.
+/// A cluster is considered idle once it has written nothing for `QUIET`, or at the latest after
+/// `QUIET_PERIODS_MAX` such periods.
 const QUIET: Duration = Duration::from_millis(150);
 const QUIET_PERIODS_MAX: u32 = 40;
 
-/// How far above its other port a broker of ours speaks Kafka's protocol.
+/// The offset from a Pubsub broker's HTTP port to its Kafka port.
 const KAFKA_PORTS: u16 = 60;
 
 fn spawn(command: &mut Command, log: &Path) -> anyhow::Result<Child> {
@@ -76,10 +79,10 @@ fn spawn(command: &mut Command, log: &Path) -> anyhow::Result<Child> {
         .with_context(|| format!("start {:?}", command.as_std().get_program()))
 }
 
-/// Repeats an attempt until it succeeds.
+/// Retries `attempt` until it succeeds.
 ///
 /// # Errors
-/// The last attempt's, after [`START`].
+/// Returns the error of the last attempt once [`START`] has elapsed.
 pub(crate) async fn until<T>(
     mut attempt: impl AsyncFnMut() -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
@@ -107,12 +110,12 @@ impl Cluster {
     /// Starts three servers, without waiting until they are ready.
     ///
     /// # Errors
-    /// When a program cannot be run, or a port is in use.
+    /// Fails if a program cannot be run or a port is in use.
     pub(crate) fn start(system: &System) -> anyhow::Result<Self> {
         eprintln!("starting {}", system.name);
         let (program, ports) = (&system.program, system.ports());
         for port in ports {
-            // Otherwise the load would go to whatever listens there.
+            // Otherwise the load would go to another program that listens on this port.
             std::net::TcpListener::bind(("127.0.0.1", port)).with_context(|| {
                 format!("port {port} is not free; choose others with --port-base")
             })?;
@@ -135,7 +138,7 @@ impl Cluster {
         format!("127.0.0.1:{}", self.system.ports()[index])
     }
 
-    /// Returns its address for the Kafka protocol.
+    /// Returns the Kafka protocol address of the server with this index.
     pub(crate) fn kafka_address(&self, index: usize) -> String {
         let above = if matches!(self.system.kind, Kind::Pubsub) {
             KAFKA_PORTS
@@ -164,10 +167,10 @@ impl Cluster {
         entries.any(|entry| entry.file_name().to_string_lossy().starts_with(&prefix))
     }
 
-    /// Reads what each server has used until now.
+    /// Reads the current resource usage of each server.
     ///
     /// # Errors
-    /// When one of them has exited.
+    /// Fails if a server has exited.
     pub(crate) fn usage(&self) -> anyhow::Result<Vec<Usage>> {
         let mut pids: Vec<u32> = self.children.iter().filter_map(Child::id).collect();
         if let (Kind::Pubsub, &[parent]) = (self.system.kind, &pids[..]) {
@@ -216,13 +219,13 @@ impl Cluster {
 }
 
 impl Drop for Cluster {
-    /// Ends what the servers started too, and waits for their ports to be free.
+    /// Kills the servers and their child processes, and waits until their ports are free.
     fn drop(&mut self) {
         let started = self.children.iter().filter_map(Child::id);
         let pids: Vec<u32> = started
             .flat_map(|pid| [vec![pid], children(pid)].concat())
             .collect();
-        // Who has ended already can't be killed.
+        // `kill` fails for a process that has already exited, which is harmless.
         let _ = Program::new("kill")
             .arg("-9")
             .args(pids.iter().map(u32::to_string))
@@ -253,7 +256,7 @@ fn field(text: &str, name: &str) -> anyhow::Result<u64> {
         .parse()?)
 }
 
-/// Linux counts processor time for programs in hundredths of a second.
+/// Parses a process's CPU time from its `stat` file. Linux reports it in hundredths of a second.
 fn processor_us(stat: &str) -> anyhow::Result<u64> {
     let after_name = stat.rsplit_once(") ").context("no name")?.1;
     let ticks = after_name
@@ -304,7 +307,7 @@ fn children(parent: u32) -> Vec<u32> {
     lists.split_whitespace().flat_map(str::parse).collect()
 }
 
-/// Returns the broker on that port among the children of a process.
+/// Returns the process id of the child of `parent` that is the broker on `port`.
 fn listener(parent: u32, port: u16) -> anyhow::Result<u32> {
     let wanted = format!("BROKER_HTTP_PORT={port}");
     for pid in children(parent) {
@@ -341,7 +344,8 @@ fn nats(program: &Path, data: &Path, ports: [u16; 3], sync: bool) -> anyhow::Res
     Ok(children)
 }
 
-/// The two delays are shortened so that a deleted topic frees its disk space at once.
+/// Starts three Kafka brokers. Two delay settings are shortened so that a deleted topic frees its
+/// disk space immediately.
 fn kafka(jars: &Path, data: &Path, ports: [u16; 3]) -> anyhow::Result<Vec<Child>> {
     let voters = [0, 1, 2]
         .map(|index| format!("{}@127.0.0.1:{}", index + 1, ports[index] + 10))

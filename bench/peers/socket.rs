@@ -7,7 +7,7 @@ use pubsub_core::kafka::Api;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// More than any response that the benchmark requests.
+/// Larger than any response that the benchmark requests.
 const INPUT_BYTES_MAX: usize = 64 << 20;
 
 /// A connection for the Kafka or the NATS protocol.
@@ -16,7 +16,7 @@ pub(crate) struct Socket {
     input: BytesMut,
 }
 
-/// Opens a TCP connection that sends without delay.
+/// Opens a TCP connection with `TCP_NODELAY`.
 pub(crate) async fn connect(address: &str) -> anyhow::Result<TcpStream> {
     let stream = TcpStream::connect(address)
         .await
@@ -98,7 +98,7 @@ impl Socket {
     /// Sends a JetStream request and returns its reply.
     ///
     /// # Errors
-    /// Also when the reply reports an error.
+    /// Fails if the request fails or the reply reports an error.
     pub(crate) async fn request(
         &mut self,
         subject: &str,

@@ -3,7 +3,7 @@
 use super::figures::Figures;
 use std::fmt;
 
-/// The names of the build that is measured, and of the one that it is compared with.
+/// The names of the build under test and of the baseline build.
 pub(crate) const OURS: &str = "Pubsub";
 pub(crate) const BEFORE: &str = "Pubsub before";
 
@@ -147,7 +147,7 @@ impl Table {
                 .collect();
             let [rate, p50, p99, cpu, written] = [RATE, P50, P99, |it| it.all_us, |it| it.written]
                 .map(|column| ours.ratio(before, column));
-            // Readers cause next to no writes, so their ratio would be noise.
+            // Read loads cause almost no writes, so their write ratio would be noise.
             let written = if before.median(|it| it.written) < 0.01 {
                 ""
             } else {

@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Numbers the topics, because Kafka's cluster outlives them.
+/// A counter for unique topic names, because the Kafka cluster outlives its topics.
 static TOPICS: AtomicU32 = AtomicU32::new(0);
 
-/// Where a load goes.
+/// The topic and cluster that a load runs against.
 pub(crate) struct Target {
     pub(crate) system: System,
     pub(crate) cluster: Rc<Cluster>,
@@ -93,7 +93,8 @@ impl Target {
         Client::open(self.protocol, &route.address, &self.topic).await
     }
 
-    /// Frees the topic's disk space. The clusters of other systems than Kafka are stopped with their last target.
+    /// Frees the topic's disk space. For systems other than Kafka, the cluster is stopped when its
+    /// last target is dropped.
     pub(crate) async fn remove(self) -> anyhow::Result<()> {
         if !matches!(self.system.kind, Kind::Kafka { .. }) {
             return Ok(());

@@ -1,4 +1,5 @@
-//! Transactions, through Kafka's Java client. One JVM serves every system and round, so that its code is as warm for each.
+//! Transaction loads, which use Kafka's Java client. One JVM serves every system and round, so that
+//! the client is equally warm for all of them.
 
 use super::figures::Outcome;
 use super::target::Target;
@@ -54,10 +55,11 @@ impl Producers {
         })
     }
 
-    /// Has each producer commit one transaction after another. Only the records of committed transactions count.
+    /// Runs `producers` producers, each committing one transaction after another. Only the records
+    /// of committed transactions are counted.
     ///
     /// # Errors
-    /// When a transaction fails.
+    /// Fails if a transaction fails.
     pub(crate) async fn run(
         &mut self,
         target: &Target,

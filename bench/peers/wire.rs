@@ -1,21 +1,24 @@
-//! What each protocol's connection is to the load: requests out, answers in.
+//! The interface between the load generator and each protocol: encoding requests and parsing
+//! responses.
 
-/// One connection's protocol. Requests are made before the measurement, as far as they can be.
+/// The protocol state of one connection. As far as possible, requests are encoded before the
+/// measurement starts.
 pub(crate) trait Wire {
-    /// Appends a request with records of up to `idle` publishers, under that number; returns how many records it has.
+    /// Appends to `out` a request with the id `number` and at most `idle` records. Returns the
+    /// number of records in the request.
     fn request(&mut self, number: u32, idle: u32, out: &mut Vec<u8>) -> u32;
 
-    /// Takes the first answer off `input`; `None` until it is whole.
+    /// Parses the first response in `input`. Returns `None` if the response is incomplete.
     ///
     /// # Errors
-    /// When it is a refusal, or no answer.
+    /// Fails if the response is an error or is malformed.
     fn answer(&mut self, input: &[u8]) -> anyhow::Result<Option<Answer>>;
 }
 
-/// A piece of input.
+/// A response or other message from the server.
 pub(crate) struct Answer {
-    /// Its length.
+    /// The length of the message in the input.
     pub(crate) bytes: usize,
-    /// Which request it answers, if any.
+    /// The number of the request that this message responds to, if any.
     pub(crate) number: Option<u32>,
 }

@@ -63,7 +63,7 @@ impl Connection {
         Ok((status, body.collect().await?.to_bytes()))
     }
 
-    /// Sends a request and returns its answer's body as it comes in.
+    /// Sends a request and returns the response's status and streaming body.
     pub(crate) async fn begin(
         &self,
         method: &str,

@@ -1,9 +1,9 @@
-//! Counting what happened.
+//! Request, record and latency statistics.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// What one or more workers saw.
+/// The measurements of one or more workers.
 #[derive(Debug, Default)]
 pub(crate) struct Figures {
     pub(crate) requests: u64,
@@ -11,7 +11,7 @@ pub(crate) struct Figures {
     bytes: u64,
     failures: BTreeMap<u16, u64>,
     micros: Vec<u32>,
-    /// Records of each worker that ended before this one was merged.
+    /// The record count of each worker that was merged into these figures.
     each: Vec<u64>,
 }
 
@@ -28,13 +28,13 @@ impl Figures {
         *self.failures.entry(status).or_default() += 1;
     }
 
-    /// Counts records that came without a request of their own.
+    /// Counts records that arrived on a stream, without a request of their own.
     pub(crate) fn arrived(&mut self, records: u64, bytes: usize) {
         self.records += records;
         self.bytes += bytes as u64;
     }
 
-    /// Takes over the figures of one worker.
+    /// Adds the figures of one worker.
     pub(crate) fn merge(&mut self, other: Self) {
         self.each.push(other.records);
         self.requests += other.requests;

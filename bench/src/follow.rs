@@ -1,4 +1,4 @@
-//! Clients that follow a topic from its present end, and count what reaches them.
+//! Clients that follow a topic from its current end, and count the records that they receive.
 
 use super::connection::Connection;
 use super::figures::Figures;
@@ -8,7 +8,7 @@ use http_body_util::BodyExt;
 use std::time::Instant;
 use tokio::time::{Instant as Deadline, timeout_at};
 
-/// What each record of a stream begins with.
+/// The prefix of each record in an event stream.
 const RECORD: &[u8] = b"event: record";
 
 /// Keeps one stream of server-sent events open.
@@ -38,7 +38,7 @@ pub(crate) async fn stream(
         };
         rest.extend_from_slice(data);
         figures.arrived(count(&rest), data.len());
-        // A beginning of the next record may lie at the end.
+        // Keep the end of the buffer, which may hold the start of the next record's prefix.
         rest.drain(..rest.len().saturating_sub(RECORD.len() - 1));
     }
     Ok(figures)
@@ -50,7 +50,7 @@ fn count(text: &[u8]) -> u64 {
         .sum()
 }
 
-/// Asks again and again for what comes next, waiting at the broker.
+/// Long-polls repeatedly for new records.
 pub(crate) async fn wait(
     connection: Connection,
     topic: String,

@@ -1,6 +1,8 @@
-//! Closed-loop load: a number of connections, each sending its next request when the last one is answered.
+//! Closed-loop load: a number of connections, each of which sends its next request when it receives
+//! the previous response.
 //!
-//! Figures of one run say little on a shared machine: compare runs made alternately in the same minutes, and report medians.
+//! A single run is unreliable on a shared machine. Compare runs that alternate within a few
+//! minutes, and report medians.
 
 mod connection;
 mod figures;
@@ -78,7 +80,7 @@ enum Mode {
     Take,
 }
 
-/// What every request looks like.
+/// The template for every request.
 struct Plan {
     path: String,
     method: &'static str,
@@ -90,7 +92,7 @@ struct Plan {
 /// Runs one measurement and prints one line of JSON.
 ///
 /// # Errors
-/// When no broker answers, the topic does not exist, or nothing succeeded.
+/// Fails if no broker responds, the topic does not exist, or no request succeeded.
 pub async fn run(args: Args) -> anyhow::Result<()> {
     ensure!(
         args.seconds <= 300 && args.clients <= 1_024,
@@ -126,7 +128,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Opens all connections and sets workers to them, who end by themselves.
+/// Opens all connections and spawns workers on them. The workers exit at the deadline.
 async fn employ(
     args: &Args,
     address: &str,

@@ -1,4 +1,5 @@
-//! The program `pubsub-bench`: closed-loop load on a running cluster, with the figures that matter.
+//! The `pubsub-bench` program, which puts closed-loop load on a running cluster and reports
+//! throughput and latency.
 
 use clap::Parser;
 

@@ -1,4 +1,4 @@
-//! Workers that take records, and say with the next take that they are done.
+//! Work queue workers that take records and acknowledge them with the next take request.
 
 use super::connection::Connection;
 use super::figures::Figures;
@@ -8,7 +8,7 @@ use tokio::time::Instant as Deadline;
 
 const RECEIPT: &str = "{\"receipt\":\"";
 
-/// Takes up to so many records at a time.
+/// Takes up to `most` records per request until the deadline.
 pub(crate) async fn work(
     connection: Connection,
     topic: String,
@@ -51,7 +51,8 @@ pub(crate) async fn work(
     Ok(figures)
 }
 
-/// Finds the receipts of an answer. Values of the load hold none.
+/// Extracts the receipts from a response by text search. The load's values never contain the search
+/// pattern.
 fn receipts(answer: &[u8]) -> Vec<String> {
     let text = String::from_utf8_lossy(answer);
     text.split(RECEIPT)

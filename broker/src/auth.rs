@@ -24,13 +24,14 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// What tokens begin with that `pubsub token new` makes.
+/// The prefix of tokens created by `pubsub token new`.
 const TOKEN_PREFIX: &str = "pst_";
-/// Tokens and subjects that are remembered; with more, all are forgotten.
+/// The maximum number of entries in the token cache and in the rights cache. A full cache is
+/// cleared.
 const REMEMBERED_MAX: usize = 10_000;
-/// Most different refusals that are logged within [`TOLD_EVERY`].
+/// The maximum number of distinct denials that are logged within [`TOLD_EVERY`].
 const LOGGED_MAX: usize = 1_000;
-/// How often one refusal is logged.
+/// The minimum interval between log lines for the same denial.
 const TOLD_EVERY: Duration = Duration::from_secs(60);
 
 /// Whether requests must say who sends them.
@@ -47,20 +48,21 @@ pub enum AccessMode {
     Auto,
 }
 
-/// Settings of the check.
+/// Authentication and authorization settings.
 #[derive(Clone, Debug, Default)]
 pub struct AccessConfig {
-    /// Whether requests must say who sends them.
+    /// Whether requests must be authenticated.
     pub mode: AccessMode,
-    /// Who may do everything: `namespace/name`, `user:issuer:name` or `group:issuer:name`, each possibly ending in `*`.
+    /// The principals that have all permissions: `namespace/name`, `user:issuer:name` or
+    /// `group:issuer:name`. Each may end in `*`.
     pub administrators: Vec<String>,
-    /// Which service account tokens are accepted; none without it.
+    /// Which service account tokens are accepted. With `None`, all are rejected.
     pub accounts: Option<AccountPolicy>,
     /// The OIDC issuers whose tokens are accepted.
     pub issuers: Issuers,
 }
 
-/// How a request came to this broker.
+/// The source address of a request, and whether its connection is encrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Via {
     pub(crate) from: IpAddr,
@@ -71,11 +73,12 @@ pub(crate) struct Via {
 #[derive(Clone)]
 pub(crate) struct Credential {
     identity: Identity,
-    /// When it expires, in ms since 1970.
+    /// The expiry time, in milliseconds since the Unix epoch.
     ends: i64,
-    /// The fingerprint of the key that signed a service account's or user's token. It is valid only while that key is listed.
+    /// The fingerprint of the key that signed a service account's or user's token. The token is
+    /// valid only while that key is listed.
     key: Option<Arc<str>>,
-    /// What tells whether a service account's token is revoked.
+    /// The data needed to check whether a service account's token is revoked.
     account: Option<Arc<AccountToken>>,
 }
 
@@ -107,7 +110,7 @@ impl From<jwt::Verified> for Credential {
     }
 }
 
-/// What a caller may do, and the grants and tenants that say so.
+/// A caller's cached rights, with the grants and tenants that they were computed from.
 struct Found {
     grants: Arc<GrantSpecs>,
     tenants: Arc<Tenants>,
@@ -118,9 +121,10 @@ struct Shared {
     config: AccessConfig,
     secret: Option<Arc<PeerSecret>>,
     images: watch::Receiver<Option<Arc<Image>>>,
-    /// Returns whether the image is recent enough to refuse by: it has admitted this process.
+    /// Returns whether the image has admitted this process, and so is recent enough to justify a
+    /// denial.
     is_admitted: Box<dyn Fn() -> bool + Send + Sync>,
-    /// Whom accepted tokens belong to, and until when. Refused tokens are never kept.
+    /// The credentials of accepted tokens, keyed by token. Rejected tokens are never cached.
     subjects: RwLock<HashMap<String, Credential>>,
     rights: RwLock<HashMap<Identity, Found>>,
     /// The image's service account keys, parsed.
@@ -128,20 +132,21 @@ struct Shared {
     told: RwLock<HashMap<String, Instant>>,
 }
 
-/// Tells who asks; cloning is cheap.
+/// Authenticates requests. Cloning is cheap.
 #[derive(Clone)]
 pub(crate) struct Access(Arc<Shared>);
 
-/// Who sent a request.
+/// The sender of a request.
 #[derive(Clone)]
 pub(crate) enum Principal {
     /// The brokers themselves.
     System,
     /// Any client, while authentication is off.
     Anybody,
-    /// It is not known yet whether to ask.
+    /// It is not yet known whether authentication is required.
     Undecided,
-    /// Somebody, or why nobody knows.
+    /// A client whose token was checked. Holds its credential, or the reason why authentication
+    /// failed.
     Somebody {
         access: Access,
         known: Result<Credential, Denied>,
@@ -181,17 +186,18 @@ impl Access {
         }))
     }
 
-    /// Returns whether a refusal would be final. Until then, grants and keys may be missing here that the cluster has.
+    /// Returns whether a denial would be final. Until then, this broker may lack grants and keys
+    /// that the cluster has.
     pub(crate) fn is_ready(&self) -> bool {
         !self.requires_token() || (self.0.is_admitted)()
     }
 
-    /// Returns whether requests without a token are refused.
+    /// Returns whether requests without a token are rejected.
     pub(crate) fn requires_token(&self) -> bool {
         !matches!(self.mode(), Some(AccessMode::Off | AccessMode::Warn))
     }
 
-    /// Returns whether requests must say who sends them; `None` while that is not known.
+    /// Returns the effective access mode, or `None` while it is not yet known.
     fn mode(&self) -> Option<AccessMode> {
         match self.0.config.mode {
             AccessMode::Auto => {
@@ -215,7 +221,7 @@ impl Access {
         self.0.config.mode == AccessMode::Warn
     }
 
-    /// Returns who sent a request with that token.
+    /// Authenticates a request by its token and returns the principal.
     pub(crate) fn who(&self, token: Option<&str>, via: Option<Via>) -> Principal {
         let missing = "the request has no token: send the header `Authorization: Bearer TOKEN`";
         self.principal(via, || {
@@ -223,7 +229,7 @@ impl Access {
         })
     }
 
-    /// Returns who logged in with an ID token that an issuer made for the console.
+    /// Authenticates an ID token that an issuer created for the console, and returns the principal.
     pub(crate) async fn who_logged_in(
         &self,
         issuer: &str,
@@ -259,7 +265,7 @@ impl Access {
         }
     }
 
-    /// Keeps the OIDC issuers' keys current until it is cancelled.
+    /// Refreshes the OIDC issuers' keys until `cancel` is triggered.
     pub(crate) async fn refresh_keys(self, cancel: CancellationToken) -> anyhow::Result<()> {
         cancel
             .run_until_cancelled(self.0.config.issuers.refresh())
@@ -267,7 +273,8 @@ impl Access {
         Ok(())
     }
 
-    /// Returns the principal that the mode calls for; `verify` runs only while tokens are checked.
+    /// Returns the principal for the current access mode. `verify` is called only in modes that
+    /// check tokens.
     fn principal(
         &self,
         via: Option<Via>,
@@ -308,7 +315,7 @@ impl Access {
                 .iter()
                 .map(|byte| format!("{byte:02x}"))
                 .collect();
-            // Its grant says when it ends.
+            // The token's grant determines when it expires.
             let found = Credential::lasting(Identity::Token(sha256));
             if !self.rights(&found.identity).is_known() {
                 return Ok(found);
@@ -337,7 +344,7 @@ impl Access {
             key,
             account,
         };
-        // The broker that made the ticket may know a key that this one has yet to learn.
+        // The broker that issued the ticket may know a key that this broker has not learned yet.
         let is_ready = self.is_ready();
         if let (Some(key), Err(denied)) = (&found.key, self.check_origin(&found)) {
             let issuer = self.issuer_of(&found.identity);
@@ -372,7 +379,7 @@ impl Access {
         })
     }
 
-    /// Returns what the operator has supplied about service accounts.
+    /// Returns the service account data that the operator has supplied.
     fn accounts(&self) -> Option<Arc<Accounts>> {
         let supplied = self.0.images.borrow().as_ref()?.account_keys.clone()?;
         if let Some(parsed) = self
@@ -446,7 +453,8 @@ impl Access {
         }
     }
 
-    /// Returns what `decide` makes of a subject's rights. A refusal is [`Denied::Undecided`] while this broker starts.
+    /// Applies `decide` to a subject's rights. While this broker is starting, a denial becomes
+    /// [`Denied::Undecided`].
     fn decide<T>(
         &self,
         subject: &Identity,
@@ -462,7 +470,8 @@ impl Access {
             }
             rights => decide(rights),
         };
-        // The second decision follows the check, because the image that admits this broker may arrive between the two.
+        // Decide again after the readiness check, because the image that admits this broker may
+        // have arrived since the first decision.
         decide().or_else(|_| {
             if self.is_ready() {
                 decide()
@@ -472,7 +481,8 @@ impl Access {
         })
     }
 
-    /// Returns the end of a refusal for a tenant's member, whose likeliest mistake is a name without the prefix.
+    /// Returns a hint to append to the denial message for a tenant's member, whose most likely
+    /// mistake is a name without the tenant's prefix.
     fn prefix_hint(&self, rights: &Rights) -> String {
         let hint = rights.tenants().next().and_then(|name| {
             let prefix = self.0.images.borrow().as_ref()?.tenants.get(&**name)?.prefix.clone();
@@ -501,8 +511,9 @@ impl Access {
             &self.0.config.administrators,
             now_ms,
         ));
-        // Anybody can invent tokens, which must not displace the valid ones. Other callers are remembered even without
-        // rights, because a list asks once for each topic.
+        // Any client can invent tokens, and those must not evict valid ones from the cache. Other
+        // callers are cached even without rights, because a list request checks the rights once per
+        // topic.
         if rights.is_known() || !matches!(subject, Identity::Token(_)) {
             remember(
                 &self.0.rights,
@@ -517,7 +528,7 @@ impl Access {
         rights
     }
 
-    /// Logs a refusal, each once a minute.
+    /// Logs a denial. The same denial is logged at most once a minute.
     fn tell(&self, denied: &Denied, via: Option<Via>) {
         let (Denied::Unknown(text) | Denied::Forbidden(text)) = denied else {
             return;

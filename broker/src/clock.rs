@@ -3,22 +3,26 @@
 use rustix::time::{ClockId, clock_gettime};
 use std::sync::{LazyLock, Mutex, PoisonError};
 
-/// A step of the wall clock up to this size is followed at once, ms.
+/// A wall clock step of up to this many milliseconds is accepted immediately.
 const STEP_MS_MAX: u64 = 2_000;
-/// A larger step is followed once it has lasted this long, ms.
+/// A larger step is accepted once it has lasted this many milliseconds.
 const STEP_LASTS_MS: i64 = 300_000;
-/// For this long after the machine has booted, every step is followed at once: that is when its clock is set, ms.
+/// For this many milliseconds after the machine has booted, every step is accepted immediately,
+/// because that is when its clock is set.
 const BOOTING_MS: i64 = 600_000;
-/// While the trusted time is further than this from where it should be since the start, nothing is deleted by age, ms.
+/// Nothing is deleted by age while the trusted time is more than this many milliseconds away from
+/// the start time plus the elapsed time.
 const JUMP_MS_MAX: u64 = 3_600_000;
 
-/// A clock that goes on while the machine sleeps, as the wall clock does: otherwise that would have jumped after each night.
+/// A monotonic clock that keeps running while the machine is suspended, as the wall clock does.
+/// Otherwise every suspend would look like a jump of the wall clock.
 #[cfg(any(target_os = "linux", target_os = "android"))]
 const STEADY: ClockId = ClockId::Boottime;
 #[cfg(not(any(target_os = "linux", target_os = "android")))]
 const STEADY: ClockId = ClockId::Monotonic;
 
-/// Makes this process's wall clock wrong by so many ms, to test what a wrong clock does. Not for use; it is warned of.
+/// Shifts this process's wall clock by this many milliseconds, to test the effects of a wrong
+/// clock. For tests only: setting it logs a warning.
 const WALL_OFFSET_VARIABLE: &str = "PUBSUB_TEST_WALL_OFFSET_MS";
 
 static WALL_OFFSET_MS: LazyLock<i64> = LazyLock::new(|| {
@@ -35,7 +39,8 @@ static WALL_OFFSET_MS: LazyLock<i64> = LazyLock::new(|| {
     offset
 });
 
-/// Returns milliseconds since 1970 by the wall clock, for comparing with other machines' times.
+/// Returns the wall clock time in milliseconds since the Unix epoch, for comparison with other
+/// machines' times.
 pub(crate) fn wall_ms() -> i64 {
     let since = std::time::SystemTime::now()
         .duration_since(std::time::UNIX_EPOCH)
@@ -55,7 +60,8 @@ fn steady_ms() -> i64 {
 static CLOCK: LazyLock<Mutex<Clock>> =
     LazyLock::new(|| Mutex::new(Clock::new(wall_ms(), steady_ms())));
 
-/// Returns the time that records are stamped with, ms since 1970. A wall clock that is briefly wrong does not affect it.
+/// Returns the time for record timestamps, in milliseconds since the Unix epoch. A wall clock that
+/// is briefly wrong does not affect it.
 pub(crate) fn trusted_ms() -> i64 {
     CLOCK
         .lock()
@@ -63,7 +69,8 @@ pub(crate) fn trusted_ms() -> i64 {
         .read(wall_ms(), steady_ms())
 }
 
-/// As [`trusted_ms`], for deleting by age; `None` while the wall clock disagrees, and after a lasting jump of more than an hour.
+/// Like [`trusted_ms`], but for deletion by age. Returns `None` while the wall clock disagrees with
+/// the trusted time, and after a lasting jump of more than an hour.
 pub(crate) fn deletion_ms() -> Option<i64> {
     let mut clock = CLOCK.lock().unwrap_or_else(PoisonError::into_inner);
     Some(clock.read(wall_ms(), steady_ms())).filter(|_| clock.may_delete())
@@ -73,7 +80,8 @@ pub(crate) fn deletion_ms() -> Option<i64> {
 struct Clock {
     offset_at_start: i64,
     offset: i64,
-    /// Another offset that the wall clock shows, and since when by the steady clock.
+    /// A step that is not accepted yet: the offset that the wall clock now shows, and the steady
+    /// time at which it first did.
     step: Option<(i64, i64)>,
 }
 
@@ -141,7 +149,8 @@ mod tests {
         Clock::new(START, HOUR)
     }
 
-    /// Returns the error of the trusted time when some time has passed and the wall clock has an error.
+    /// Returns the error of the trusted time after `passed` milliseconds, if the wall clock is off
+    /// by `error`.
     fn error_of(clock: &mut Clock, passed: i64, error: i64) -> i64 {
         clock.read(START + passed + error, HOUR + passed) - START - passed
     }
@@ -205,7 +214,7 @@ mod tests {
         );
     }
 
-    /// The machine's own count of the time since its start has the time that it slept.
+    /// The boot-time clock includes the time that the machine was suspended.
     #[cfg(target_os = "linux")]
     #[test]
     fn the_steady_clock_counts_sleep() {

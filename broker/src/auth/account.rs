@@ -1,4 +1,4 @@
-//! Tokens of Kubernetes service accounts, checked with what the operator supplies.
+//! Verifies Kubernetes service account tokens with the data that the operator supplies.
 
 use super::jwt::{self, KeySet, Refused, Unverified, Verified};
 use pubsub_core::access::accounts::{AccountKeys, AccountPolicy, AccountToken};
@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use std::sync::Arc;
 
-/// Returns the service account that a token claims to be of, as `namespace/name`.
+/// Returns the service account that a token claims to belong to, as `namespace/name`.
 fn account_of(token: &Unverified<'_>) -> Result<String, String> {
     let account = token.claims["sub"]
         .as_str()
@@ -21,7 +21,8 @@ fn account_of(token: &Unverified<'_>) -> Result<String, String> {
     Ok(format!("{namespace}/{name}"))
 }
 
-/// Returns the settings by which a token is checked, or why no key could make it acceptable.
+/// Returns the policy for verifying a token, or the reason why the token is rejected regardless of
+/// its signature.
 pub(super) fn policy_for<'a>(
     token: &Unverified<'_>,
     policy: Option<&'a AccountPolicy>,
@@ -30,7 +31,7 @@ pub(super) fn policy_for<'a>(
     account_of(token).and_then(|_| policy.ok_or_else(|| why.to_owned()))
 }
 
-/// What the operator has supplied, ready for use.
+/// The parsed service account data that the operator has supplied.
 pub(super) struct Accounts {
     json: Arc<Value>,
     supplied: AccountKeys,
@@ -39,7 +40,8 @@ pub(super) struct Accounts {
 
 impl Accounts {
     pub(super) fn parse(json: Arc<Value>) -> Self {
-        // Only an older controller accepts what does not parse. No token is valid then.
+        // Only an older controller accepts data that does not parse. In that case no token is
+        // valid.
         let supplied = AccountKeys::deserialize(&*json).unwrap_or_default();
         Self {
             keys: KeySet::parse(&supplied.keys),
@@ -60,7 +62,8 @@ impl Accounts {
         self.supplied.revokes(account, token)
     }
 
-    /// Checks everything about a token but its revocation, or says why it is not accepted.
+    /// Verifies everything about a token except revocation. The error is the reason for the
+    /// rejection.
     pub(super) fn verify(
         &self,
         token: &Unverified<'_>,
@@ -77,7 +80,8 @@ impl Accounts {
                 }
             })?;
         let (claims, own) = (&token.claims, &token.claims["kubernetes.io"]);
-        // Kubernetes may give a token a year and want it renewed after an hour.
+        // Kubernetes may issue a token that is valid for a year but should be renewed after an
+        // hour.
         let ends_ms = [&claims["exp"], &own["warnafter"]]
             .into_iter()
             .filter_map(jwt::end_ms)

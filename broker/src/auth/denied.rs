@@ -1,15 +1,15 @@
-//! Why a caller is refused.
+//! Authentication and authorization errors.
 
-/// Why somebody is not let in.
+/// The reason why a request is denied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Denied {
-    /// Nobody knows who asks.
+    /// The caller could not be authenticated.
     #[error("{0}")]
     Unknown(String),
-    /// Who asks may not do it.
+    /// The caller lacks permission for the operation.
     #[error("{0}")]
     Forbidden(String),
-    /// This broker lacks what it needs to decide. The caller should retry.
+    /// This broker does not yet have the data that it needs to decide. The caller should retry.
     #[error(
         "this broker cannot check tokens yet: either the broker has not joined its cluster, or the Pubsub \
          operator has not yet supplied the keys that verify Kubernetes service account tokens; retry"

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 /// How far the clocks of an issuer and a broker may differ, in seconds.
 const LEEWAY_SECONDS: u8 = 30;
-/// Most keys of one issuer. A token without a key id is tried with each.
+/// The maximum number of keys per issuer. A token without a key id is checked against each key.
 pub(super) const KEYS_MAX: usize = 100;
 pub(super) const EXPIRED: &str = "the token has expired";
 
@@ -26,9 +26,9 @@ pub(super) const EXPIRED: &str = "the token has expired";
 #[derive(Debug)]
 pub(super) struct Verified {
     pub(super) identity: Identity,
-    /// When it is no longer accepted, in ms since 1970.
+    /// The time from which the token is no longer accepted, in milliseconds since the Unix epoch.
     pub(super) ends_ms: i64,
-    /// The fingerprint of its key.
+    /// The fingerprint of the signing key.
     pub(super) key: Arc<str>,
 }
 
@@ -40,7 +40,8 @@ pub(super) struct Unverified<'a> {
 }
 
 impl<'a> Unverified<'a> {
-    /// Decodes a token, or says why it is none.
+    /// Decodes a token without verifying it. Returns an error message if `text` is not a JSON web
+    /// token.
     pub(super) fn read(text: &'a str) -> Result<Self, String> {
         let why = "the token is neither a Pubsub token nor a signed JSON web token of a service account or an OIDC \
             issuer: check for quotes or extra text around it";
@@ -61,13 +62,14 @@ impl<'a> Unverified<'a> {
     }
 }
 
-/// Returns the time in a claim, in ms since 1970.
+/// Returns the time in a claim, in milliseconds since the Unix epoch.
 pub(super) fn time_ms(claim: &Value) -> Option<i64> {
     // The cast saturates.
     claim.as_f64().map(|seconds| (seconds * 1_000.0) as i64)
 }
 
-/// Returns when a token that expires at the time in a claim is no longer accepted, in ms since 1970.
+/// Returns the expiry time in a claim plus the leeway for clock skew, in milliseconds since the
+/// Unix epoch.
 pub(super) fn end_ms(claim: &Value) -> Option<i64> {
     time_ms(claim).map(|ms| ms.saturating_add(i64::from(LEEWAY_SECONDS) * 1_000))
 }
@@ -75,17 +77,17 @@ pub(super) fn end_ms(claim: &Value) -> Option<i64> {
 /// Why a token was not accepted.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Refused {
-    /// No key has the token's key id, or it has none and no key signed it.
+    /// No key has the token's key id, or the token has no key id and no key verifies its signature.
     UnknownKey,
-    /// The key with the token's key id did not sign it.
+    /// The key with the token's key id does not verify the signature.
     Signature,
-    /// It is signed, but one of its claims is not acceptable.
+    /// The signature is valid, but a claim is not acceptable.
     Claim(String),
 }
 
 struct Key {
     id: Option<String>,
-    /// The only algorithm that it is for, if it names one.
+    /// The only algorithm that the key may be used with, if the key specifies one.
     algorithm: Option<Value>,
     fingerprint: Arc<str>,
     public: DecodingKey,
@@ -99,7 +101,8 @@ impl Key {
         {
             return None;
         }
-        // Only the numbers identify a key, whatever else is listed with it.
+        // The fingerprint covers only the key material, so that changes to other fields do not
+        // affect it.
         let numbers = ["n", "e", "x", "y"]
             .map(|name| key[name].as_str().unwrap_or_default())
             .join(".");

@@ -1,4 +1,5 @@
-//! Tokens of OIDC issuers. Each broker fetches the issuers' keys itself, and keeps the last ones while an issuer is down.
+//! Verifies tokens of OIDC issuers. Each broker fetches the issuers' keys itself, and keeps the
+//! last known keys while an issuer is down.
 
 mod config;
 mod published;
@@ -16,15 +17,16 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
-/// Shortest pause between two fetches. Anybody can cause one with an invented key id.
+/// The minimum interval between two fetches. Any client can trigger a fetch with an invented key
+/// id.
 const PAUSE_MIN: Duration = Duration::from_secs(3);
-/// Longest pause after a fetch, which is how long a removed key stays valid.
+/// The maximum interval between two fetches, which bounds how long a removed key stays valid.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// Longest pause after a fetch that failed.
+/// The maximum interval before a failed fetch is retried.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// How long a request waits for a fetch.
 const FETCH_WAIT: Duration = Duration::from_secs(8);
-/// Unknown keys that are remembered for each issuer; with more, all are forgotten.
+/// The maximum number of unknown key ids tracked per issuer. The map is cleared when it is full.
 const UNKNOWN_KEYS_MAX: usize = 1_000;
 
 /// An issuer with which the console can log in.
@@ -36,7 +38,7 @@ pub(crate) struct LoginProvider {
     pub(crate) scopes: Vec<String>,
     pub(crate) authorization_endpoint: String,
     pub(crate) token_endpoint: String,
-    /// Trusts the issuer's CA, follows no redirect, and has a timeout.
+    /// An HTTP client that trusts the issuer's CA, follows no redirects, and has a timeout.
     pub(crate) http: reqwest::Client,
 }
 
@@ -90,7 +92,8 @@ impl Issuers {
     }
 }
 
-/// What is known of an issuer. Fetches are numbered from 1.
+/// An issuer's current endpoints and keys, and the numbers of the last started, finished and
+/// successful fetches. Fetches are numbered from 1.
 #[derive(Default)]
 struct Known {
     published: Arc<Published>,
@@ -106,7 +109,7 @@ pub(super) struct Issuer {
     http: reqwest::Client,
     file: PathBuf,
     known: watch::Sender<Known>,
-    /// Asks for a fetch.
+    /// Notified to request a fetch.
     wanted: Notify,
     /// The ids of unknown keys, each with the number of fetches that had started when it was first seen.
     unknown: Mutex<HashMap<String, u64>>,
@@ -192,7 +195,7 @@ impl Issuer {
     /// Like [`Issuer::pending_after`], for the fingerprint in a session's ticket.
     pub(super) fn pending(&self, fingerprint: &str) -> Option<Denied> {
         let known = self.known.borrow();
-        // If the key has just arrived, the caller only needs to try again.
+        // If the key has just arrived, the caller only needs to retry.
         let succeeded = if known.keys.has(fingerprint) {
             0
         } else {
@@ -202,8 +205,10 @@ impl Issuer {
         self.pending_after(succeeded, fingerprint)
     }
 
-    /// Asks for a fetch because the keys of fetch `succeeded` lack one. Returns a refusal that clients retry, unless that fetch
-    /// started after the key was first seen: Kafka clients give up after a failed login, and the key may be new.
+    /// Requests a fetch because `key` is missing from the result of fetch number `succeeded`.
+    /// Returns a retryable denial, unless that fetch started after the key was first seen. The
+    /// denial must be retryable because the key may be new, and Kafka clients give up after a
+    /// failed login.
     fn pending_after(&self, succeeded: u64, key: &str) -> Option<Denied> {
         let started = self.known.borrow().started;
         let mut unknown = self.unknown.lock().unwrap_or_else(PoisonError::into_inner);
@@ -279,7 +284,7 @@ impl Issuer {
             };
             logged = failure;
             tokio::time::sleep(PAUSE_MIN).await;
-            // Either way it is time to fetch.
+            // Fetch again on either a request or the timeout.
             let _ = tokio::time::timeout(pause - PAUSE_MIN, self.wanted.notified()).await;
         }
     }

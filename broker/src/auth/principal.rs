@@ -1,4 +1,4 @@
-//! What a principal may do now, and the text of a refusal.
+//! Authorization checks for a principal, and the messages of denials.
 
 use super::{Credential, Denied, Principal, Via};
 use pubsub_client::ticket::Claims;
@@ -6,11 +6,13 @@ use pubsub_core::access::{Action, Identity, Permission, Rights, What, quoted};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Longest ticket for a session. Browsers drop a cookie of more than 4,096 bytes, which may include its attributes.
+/// The maximum length of a session ticket. Browsers drop a cookie of more than 4,096 bytes, which
+/// may include its attributes.
 const SESSION_TICKET_BYTES_MAX: usize = 3_900;
 
 impl Principal {
-    /// Returns who it is and what that one may do; `None` where nobody is asked.
+    /// Returns the caller's identity and rights, or `None` if this principal's token is not
+    /// checked.
     pub(crate) fn rights(&self) -> Option<Result<(Identity, Arc<Rights>), Denied>> {
         let Self::Somebody { access, known, .. } = self else {
             return None;
@@ -33,7 +35,8 @@ impl Principal {
         }
     }
 
-    /// Returns the caller as it is stored with a setting: a user keeps only the groups that give it rights now.
+    /// Returns the identity to store with a setting. A user keeps only the groups that currently
+    /// give it rights.
     pub(crate) fn to_store(&self) -> Option<Identity> {
         let Self::Somebody {
             access,
@@ -46,7 +49,7 @@ impl Principal {
         Some(access.rights(identity).without_unused_groups(identity))
     }
 
-    /// Returns the rights of a caller whose token is valid, also while refusals are only logged.
+    /// Returns the rights of a caller whose token is valid, even in `warn` mode.
     fn held(&self) -> Option<Arc<Rights>> {
         let Self::Somebody { access, known, .. } = self else {
             return None;
@@ -65,17 +68,19 @@ impl Principal {
             .is_some_and(|rights| rights.tenants().any(|name| **name == *tenant))
     }
 
-    /// Returns whether it is an administrator or the brokers themselves. With authentication off, no client is.
+    /// Returns whether the principal is an administrator or the system. With authentication off, no
+    /// client is an administrator.
     pub(crate) fn is_administrator(&self) -> bool {
         matches!(self, Self::System) || self.held().is_some_and(|rights| rights.is_administrator())
     }
 
-    /// Returns whether its token should be checked again after [`Principal::key_fetched`].
+    /// Returns whether the token should be verified again after [`Principal::key_fetched`].
     pub(crate) fn awaits_key(&self) -> bool {
         matches!(self, Self::Somebody { access, known: Err(Denied::KeyPending(_)), .. } if !access.only_warns())
     }
 
-    /// Waits, for a few seconds at most, until the issuer of its token has been asked for its keys.
+    /// Waits, for a few seconds at most, until the keys of the token's issuer have been fetched
+    /// again.
     pub(crate) async fn key_fetched(&self) {
         if let Self::Somebody {
             access,
@@ -97,7 +102,8 @@ impl Principal {
         }
     }
 
-    /// Returns for how long the token that was shown is good, ms; 0 where that has no end.
+    /// Returns the remaining lifetime of the caller's token in milliseconds, or 0 if it does not
+    /// expire.
     pub(crate) fn left_ms(&self) -> i64 {
         match self {
             Self::Somebody {
@@ -108,7 +114,7 @@ impl Principal {
         }
     }
 
-    /// Returns whether nobody could listen to the request.
+    /// Returns whether the request arrived over an encrypted connection.
     pub(crate) fn is_encrypted(&self) -> bool {
         matches!(
             self,
@@ -122,10 +128,11 @@ impl Principal {
         )
     }
 
-    /// Checks whether something may be done now. What grants say counts from the moment that this broker knows it.
+    /// Checks that the principal may perform `action` on `what`. A change to the grants takes
+    /// effect as soon as this broker learns of it.
     ///
     /// # Errors
-    /// See [`Denied`]; while only a warning is wanted, none.
+    /// See [`Denied`]. Never fails in `warn` mode.
     pub(crate) fn may(&self, action: Action, what: What<'_>) -> Result<(), Denied> {
         self.check(|subject, rights| match rights.allow(action, what) {
             Some(_) => Ok(()),
@@ -136,10 +143,11 @@ impl Principal {
         })
     }
 
-    /// Checks whether something may be described with its offsets and lag, which `monitor` and `read` allow.
+    /// Checks that the principal may describe `what`, including its offsets and lag. Both `monitor`
+    /// and `read` allow this.
     ///
     /// # Errors
-    /// As [`Principal::may`].
+    /// See [`Principal::may`].
     pub(crate) fn may_monitor(&self, what: What<'_>) -> Result<(), Denied> {
         self.check(|subject, rights| match rights.monitors(what) {
             true => Ok(()),
@@ -150,18 +158,18 @@ impl Principal {
         })
     }
 
-    /// Checks whether anybody is known to ask.
+    /// Checks that the caller is authenticated.
     ///
     /// # Errors
-    /// As [`Principal::may`].
+    /// See [`Principal::may`].
     pub(crate) fn is_known(&self) -> Result<(), Denied> {
         self.check(|_, _| Ok(()))
     }
 
-    /// Checks whether a topic may be known of.
+    /// Checks that the principal may see that a topic exists.
     ///
     /// # Errors
-    /// As [`Principal::may`].
+    /// See [`Principal::may`].
     pub(crate) fn may_see(&self, topic: &str) -> Result<(), Denied> {
         self.check(|subject, rights| match rights.sees(topic) {
             true => Ok(()),
@@ -222,27 +230,28 @@ impl Principal {
         })
     }
 
-    /// Returns whether a topic is to be in lists.
+    /// Returns whether a topic is included in lists for this principal.
     pub(crate) fn sees(&self, topic: &str) -> bool {
         self.lists(|rights| rights.sees(topic))
     }
 
-    /// Returns whether a group is to be in lists.
+    /// Returns whether a group is included in lists for this principal.
     pub(crate) fn monitors_group(&self, group: &str) -> bool {
         self.lists(|rights| rights.monitors(What::Group(group)))
     }
 
-    /// Returns whether a group's state is to be in exports, for which `monitor` is not enough.
+    /// Returns whether a group's state is included in exports for this principal. The `monitor`
+    /// permission is not enough for that.
     pub(crate) fn may_see_group(&self, group: &str) -> bool {
         self.holds(Action::Read, What::Group(group))
     }
 
-    /// Returns whether it may see health, metrics and events.
+    /// Returns whether the principal may see health, metrics and events.
     pub(crate) fn monitors(&self) -> bool {
         self.lists(|rights| rights.monitors(What::AllTopics))
     }
 
-    /// Returns whether there is a name under which it may create a topic.
+    /// Returns whether the principal may create a topic under at least one name.
     pub(crate) fn manages_some_topic(&self) -> bool {
         self.lists(Rights::manages_some_topic)
     }
@@ -252,7 +261,8 @@ impl Principal {
         self.lists(|rights| rights.allow(action, what).is_some())
     }
 
-    /// Unlike [`Principal::check`] this logs nothing: leaving an entry out of a list is no refusal.
+    /// Evaluates `shown` on the principal's rights. Unlike [`Principal::check`], this logs nothing,
+    /// because omitting an entry from a list is not a denial.
     fn lists(&self, shown: impl Fn(&Rights) -> bool) -> bool {
         match self {
             Self::Somebody { access, known, .. } => {
@@ -266,11 +276,12 @@ impl Principal {
         }
     }
 
-    /// Returns a ticket for a session cookie; `None` without a secret or a caller. It ends with the token that was shown, so that
-    /// nobody who finds a ticket can renew it for ever.
+    /// Returns a ticket for a session cookie, or `None` without a cluster secret or an
+    /// authenticated caller. The ticket expires no later than the caller's token, so that a stolen
+    /// ticket cannot be renewed forever.
     ///
     /// # Errors
-    /// The user's groups do not fit into a cookie, even without those that no grant names.
+    /// Fails if the user's groups do not fit into a cookie, even without those that no grant names.
     pub(crate) fn session_ticket(&self, life: Duration) -> Result<Option<String>, Denied> {
         let Self::Somebody {
             access,
@@ -300,7 +311,7 @@ impl Principal {
         })
     }
 
-    /// Says which grant would allow something.
+    /// Describes the grant that would give `identity` this permission.
     pub(crate) fn missing_grant(
         identity: &Identity,
         permission: Permission,

@@ -33,7 +33,7 @@ pub struct Broker {
     pub(crate) inner: Arc<Inner>,
 }
 
-/// What a start found on its volume; of use while the broker can't join its cluster.
+/// The state found on the volume at startup. It is used while the broker can't join its cluster.
 pub(crate) struct Found {
     pub(crate) image: Option<Arc<Image>>,
     pub(crate) ends: BTreeMap<TopicPartition, Offset>,
@@ -52,24 +52,23 @@ impl Found {
     }
 }
 
-/// How many records of a topic a group has not finished.
+/// The lag of a group in a topic: the number of records that the group has not yet processed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Lag {
     /// Partition of the internal topic whose leader coordinates the group.
     pub(crate) coordinated_in: u32,
-    /// The group.
     pub(crate) group: GroupId,
-    /// The topic.
     pub(crate) topic: TopicName,
-    /// How many.
+    /// The lag, in records.
     pub(crate) records: u64,
     /// Whether every partition could be counted. Otherwise `records` is too low.
     pub(crate) complete: bool,
     /// Whether the group is paused in the topic.
     pub(crate) paused: bool,
-    /// Of them, and of former ones, what workers took one by one; `None` if the group reads in order.
+    /// For a work queue, the counts of open jobs and of earlier outcomes. `None` if the group reads
+    /// in order.
     pub(crate) open: Option<OpenRecords>,
-    /// Age of the oldest record that workers have not finished, if it is known.
+    /// The age of the oldest record that workers have not acknowledged, if it is known.
     pub(crate) oldest_seconds: Option<u64>,
 }
 
@@ -80,31 +79,32 @@ pub(crate) struct Inner {
     pub(crate) groups: GroupsHandle,
     pub(crate) health: HealthHandle,
     pub(crate) ends: Ends,
-    /// What was found last.
+    /// The most recently computed lags.
     pub(crate) lags: Mutex<Vec<Lag>>,
-    /// How many delayed records wait here.
+    /// The number of delayed records that are pending on this broker.
     pub(crate) delayed: Delayed,
     pub(crate) store: Store,
     pub(crate) events: EventLog,
     pub(crate) endpoints: Endpoints,
-    /// To the leaders of other partitions, for records.
+    /// Links for forwarding appends to the leaders of other partitions.
     pub(crate) links: Links,
-    /// To other replicas, for the records that consumers read: small requests must not wait behind them.
+    /// Links to other replicas for consumers' reads. They are separate so that small requests do
+    /// not wait behind records.
     pub(crate) reads: Links,
-    /// To all brokers, for everything else that is asked of them.
+    /// Links to all brokers for all other requests.
     pub(crate) questions: Links,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) stopping: CancellationToken,
-    /// What lay on the volume at the start.
+    /// The state found on the volume at startup.
     pub(crate) found: Found,
     pub(crate) started: Instant,
-    /// The feature level that was asked for here.
+    /// The highest feature level that this broker has requested.
     pub(crate) needs_level: AtomicU16,
     /// `None` once all replicas here have been in sync since the start, or have stopped making progress.
     pub(crate) catch_up: Mutex<Option<CatchUp>>,
 }
 
-/// How long it may take to prove that this broker leads.
+/// The timeout for confirming that this broker still leads a partition.
 const PROOF: Duration = Duration::from_secs(1);
 
 impl Broker {
@@ -118,12 +118,13 @@ impl Broker {
         self.inner.control.images.borrow().clone()
     }
 
-    /// Returns the newest image that this broker has, be it committed or not.
+    /// Returns the newest image that this broker has, whether or not it is committed.
     pub(crate) fn last_image(&self) -> Option<Arc<Image>> {
         self.image().or_else(|| self.inner.found.image.clone())
     }
 
-    /// Returns where this broker's copy of a partition ends, whether or not it may serve it.
+    /// Returns the log end of this broker's replica of a partition, even if the broker may not
+    /// serve it.
     pub(crate) fn last_end(&self, partition: TopicPartition) -> Option<Offset> {
         let held = self.view(partition).map(|view| view.borrow().log_end);
         held.or_else(|| self.inner.found.ends.get(&partition).copied())
@@ -134,10 +135,10 @@ impl Broker {
         self.inner.control.images.clone()
     }
 
-    /// Returns what the control plane shows.
+    /// Returns the status of the control plane.
     pub fn status(&self) -> Status {
         let status = self.inner.control.status.borrow().clone();
-        // A control plane that waits for a hung disk keeps showing its last state.
+        // A control plane that is blocked on a hung disk keeps reporting its last state.
         if self.has_lost_controller() {
             Status {
                 controller: None,
@@ -163,10 +164,11 @@ impl Broker {
         self.inner.endpoints.get(id)
     }
 
-    /// Appends records to a partition led here and waits as `acks` says, at most `timeout`.
+    /// Appends records to a partition that this broker leads, and waits up to `timeout` for the
+    /// acknowledgement that `acks` requires.
     ///
     /// # Errors
-    /// See [`AppendError`], which says whether the outcome is definite.
+    /// See [`AppendError`], which indicates whether the outcome is definite.
     ///
     /// # Cancel safety
     /// Dropping the future does not undo the append.
@@ -187,8 +189,8 @@ impl Broker {
             .await
     }
 
-    /// As [`Broker::append`], but returns once the records are in their place behind those before: what it returns waits for the
-    /// acknowledgement.
+    /// Like [`Broker::append`], but returns as soon as the records are queued in order after
+    /// earlier appends. The returned future waits for the acknowledgement.
     pub(crate) async fn begin_append(
         &self,
         partition: TopicPartition,
@@ -223,7 +225,8 @@ impl Broker {
             };
             drop(in_flight);
             let result = match result {
-                // A leader that was replaced and does not know it lacks what its successor took: records, or a marker.
+                // A leader that was replaced without knowing it lacks the records or markers that
+                // its successor accepted, so these errors could be spurious.
                 Err(AppendError::OutOfOrder { .. } | AppendError::NotInTransaction)
                     if !Box::pin(inner.replicas.confirm(partition, leader_epoch, PROOF)).await =>
                 {
@@ -256,13 +259,13 @@ impl Broker {
         }
     }
 
-    /// Brings records to another broker that leads their partition, and waits for its answer.
+    /// Forwards an append to the broker that leads the partition, and waits for the response.
     ///
     /// # Errors
-    /// See [`LinkError`]: there is no answer.
+    /// Returns a [`LinkError`] if there is no response.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves open whether they are appended.
+    /// If the future is dropped, the records may or may not be appended.
     pub(crate) async fn append_at(
         &self,
         leader: BrokerId,
@@ -278,7 +281,7 @@ impl Broker {
         serde_json::from_slice(&answer).map_err(|_| LinkError::NoAnswer)
     }
 
-    /// Has a log that is led here in this term start at `to`.
+    /// Advances the log start to `to`, if this broker leads the partition in `leader_epoch`.
     pub(crate) async fn trim(
         &self,
         partition: TopicPartition,
@@ -288,7 +291,8 @@ impl Broker {
         self.inner.replicas.trim(partition, leader_epoch, to).await;
     }
 
-    /// Returns whether this broker leads a partition in a term for certain; see [`ReplicasHandle::confirm`].
+    /// Returns whether this broker is confirmed to lead a partition in `leader_epoch`. See
+    /// [`ReplicasHandle::confirm`].
     pub(crate) async fn leads(&self, partition: TopicPartition, leader_epoch: LeaderEpoch) -> bool {
         self.inner
             .replicas
@@ -306,13 +310,14 @@ impl Broker {
         Some(self.view(partition)?.borrow().clone()).filter(|view| view.role != Role::Offline)
     }
 
-    /// Returns whether the cluster has reached a feature level; if not, has the controller raise it once all brokers can follow.
+    /// Returns whether the cluster has reached a feature level. If not, asks the controller to
+    /// raise the level once all brokers support it.
     pub(crate) fn reaches(&self, level: u16) -> bool {
         let reached = self
             .image()
             .is_some_and(|image| image.feature_level >= level);
         let inner = &self.inner;
-        // Said once: the control task remembers it.
+        // The request is sent only once, because the control task remembers it.
         if !reached
             && inner.needs_level.load(Ordering::Relaxed) < level
             && inner
@@ -326,11 +331,12 @@ impl Broker {
         reached
     }
 
-    /// Returns whole, plain batches that hold records of `[from, end)`, oldest first; the first may begin before `from` and the
-    /// last may end after `end`: the caller trims. Stops after about `bytes_max`, but never before one batch.
+    /// Returns whole, plain batches that hold records of `[from, end)`, oldest first. The first
+    /// batch may begin before `from` and the last may end after `end`, so the caller must trim
+    /// them. Stops after about `bytes_max`, but never before the first batch.
     ///
     /// # Errors
-    /// When the store can't be read or a batch is damaged.
+    /// Fails if the store can't be read or a batch is corrupt.
     pub async fn read(
         &self,
         partition: TopicPartition,
@@ -344,10 +350,11 @@ impl Broker {
             .await
     }
 
-    /// Asks the coordinator of a group once, wherever it is.
+    /// Sends a request to a group's coordinator, on this or another broker.
     ///
     /// # Errors
-    /// See [`GroupError`]. No response by `until` is `Unavailable`, even for a write that may still be applied.
+    /// See [`GroupError`]. If no response arrives by `until`, the error is `Unavailable`, even for
+    /// a write that may still be applied.
     ///
     /// # Cancel safety
     /// Dropping the future does not undo the request.
@@ -360,7 +367,7 @@ impl Broker {
         asked.unwrap_or(Err(GroupError::Unavailable))
     }
 
-    /// Returns what asks leaders where their partitions end.
+    /// Returns the handle for requesting partitions' watermarks from their leaders.
     pub(crate) fn ends(&self) -> &Ends {
         &self.inner.ends
     }
@@ -370,7 +377,7 @@ impl Broker {
         self.inner.metrics.records_read.inc_by(records);
     }
 
-    /// Returns what is held here of every partition.
+    /// Returns the current state of every replica on this broker.
     pub fn views(&self) -> BTreeMap<TopicPartition, ReplicaView> {
         self.inner.replicas.views()
     }
@@ -380,7 +387,8 @@ impl Broker {
         self.inner.stopping.is_cancelled()
     }
 
-    /// Completes when the broker begins to stop: whoever waits for records should answer now.
+    /// Completes when the broker begins to stop. Requests that are waiting for records should then
+    /// respond.
     pub async fn stopping(&self) {
         self.inner.stopping.cancelled().await;
     }

@@ -32,7 +32,7 @@ impl Broker {
 /// Keeps the broker's [`Detached`] state current until cancelled.
 ///
 /// # Errors
-/// Never.
+/// Never fails.
 pub(crate) async fn run(
     broker: Broker,
     discovery_url: Option<String>,

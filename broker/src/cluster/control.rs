@@ -1,7 +1,8 @@
-//! The task that owns the control machine: it translates messages, time and disk for it, and decides nothing.
+//! The task that owns the control state machine. It performs the machine's messaging, timing and
+//! disk IO, and makes no decisions itself.
 //!
-//! It runs on a thread of its own, with the peer listener, so that heartbeats never queue behind client load. Promises
-//! are synced before anything that depends on them is sent (E2).
+//! It runs on a dedicated thread together with the peer listener, so that heartbeats never queue
+//! behind client load. Promises are synced before anything that depends on them is sent (E2).
 
 mod sender;
 
@@ -30,26 +31,26 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Silence after which gossip shows a broker as suspect: several rounds.
+/// Gossip shows a broker as suspect after this long without an update, which is several rounds.
 const GOSSIP_SUSPECT: Duration = Duration::from_secs(5);
-/// Silence after which gossip shows a broker as dead.
+/// Gossip shows a broker as dead after this long without an update.
 const GOSSIP_DEAD: Duration = Duration::from_secs(15);
 
-/// How long founders may take to meet before the log says who is missing.
+/// How long to wait for the initial voters to connect before logging which ones are missing.
 const FOUNDERS_TOLD_AFTER: Duration = Duration::from_secs(10);
 
-/// What other tasks send to the control task.
+/// A message from another task to the control task.
 pub(crate) enum ToControl {
-    /// Straight to the machine.
+    /// An input that is passed directly to the state machine.
     Input(Input),
-    /// Admin requests to be committed together, each with the place for its outcome.
+    /// Admin commands to commit together, each with a channel for its outcome.
     ProposeAll(Vec<(Command, oneshot::Sender<Result<Outcome, Refusal>>)>),
-    /// Go on as the only voter, without those whose volumes are gone.
+    /// Continue as the only voter, without these voters, whose volumes are lost.
     FoundAnew(
         BTreeSet<BrokerId>,
         oneshot::Sender<Result<Outcome, Refusal>>,
     ),
-    /// Hand over and stop; answered when done.
+    /// Hand over and stop. The sender is notified on completion.
     Stop(oneshot::Sender<()>),
 }
 
@@ -60,9 +61,9 @@ pub(crate) struct ControlHandle {
     pub(crate) status: watch::Receiver<Status>,
     pub(crate) images: watch::Receiver<Option<Arc<Image>>>,
     pub(crate) cluster: watch::Receiver<Option<ClusterId>>,
-    /// What gossip knows, for people; renewed each second.
+    /// The gossip state, for display only. It is updated every second.
     pub(crate) gossip: watch::Receiver<Vec<serde_json::Value>>,
-    /// Number of the newest event kept by this process.
+    /// The number of the newest event that this process has stored.
     pub(crate) events: watch::Receiver<u64>,
     pub(crate) pauses: broadcast::Sender<PauseRequest>,
     pub(crate) balance: BalanceMode,
@@ -70,10 +71,11 @@ pub(crate) struct ControlHandle {
 }
 
 impl ControlHandle {
-    /// Has this broker go on as the only voter, without those whose volumes are gone for good.
+    /// Makes this broker continue as the only voter, without the `lost` voters, whose volumes are
+    /// permanently gone.
     ///
     /// # Errors
-    /// [`Refusal::Conflict`] where that is not needed, or would be wrong.
+    /// Returns [`Refusal::Conflict`] if that is unnecessary or would be wrong.
     ///
     /// # Cancel safety
     /// Dropping the future does not undo the request.
@@ -90,7 +92,8 @@ impl ControlHandle {
         outcome.await.unwrap_or(Err(Refusal::Unknown))
     }
 
-    /// Hands admin requests to this broker's machine, to be committed together, and returns their outcomes in order.
+    /// Submits admin commands to this broker's state machine, to be committed together, and returns
+    /// their outcomes in order.
     ///
     /// # Cancel safety
     /// Dropping the future does not undo the requests.
@@ -104,7 +107,8 @@ impl ControlHandle {
             all.push((command, reply));
             outcomes.push(outcome);
         }
-        // A task that ended drops the places for the replies, which says the same as an answer that never comes.
+        // If the task has exited, the reply channels are dropped. That is treated like a lost
+        // response, unless the commands were never sent.
         let sent = self.inbox.send(ToControl::ProposeAll(all)).await.is_ok();
         let lost = move |_| {
             Err(if sent {
@@ -120,7 +124,7 @@ impl ControlHandle {
     }
 }
 
-/// Everything that the control task is made of.
+/// The state of the control task.
 pub(crate) struct ControlTask {
     parts: ControlParts,
     inbox: mpsc::Receiver<ToControl>,
@@ -132,27 +136,28 @@ pub(crate) struct ControlTask {
     events: watch::Sender<u64>,
     pauses: broadcast::Sender<PauseRequest>,
     writes: WriteCounts,
-    /// Of the present step.
+    /// The events of the current step.
     events_now: Vec<Event>,
     news: News,
     gossip_due: Instant,
-    /// Who is known to be waited for before there is a cluster.
+    /// The initial voters that bootstrap was last known to be waiting for.
     missing_founders: Vec<BrokerId>,
     bootstrap_obstacle: Option<BootstrapObstacle>,
     heard: BTreeMap<BrokerId, (u64, Instant)>,
     replies: BTreeMap<Ticket, oneshot::Sender<Result<Outcome, Refusal>>>,
     stopping: Option<oneshot::Sender<()>>,
     next_ticket: u64,
-    /// To each broker one for small messages and one for metadata, which heartbeats must not wait for.
+    /// Two outboxes per broker: one for small messages and one (`true`) for images, so that
+    /// heartbeats do not wait behind images.
     outboxes: BTreeMap<(BrokerId, bool), mpsc::Sender<Message>>,
 }
 
-/// What [`task`] needs.
+/// The arguments of [`task`].
 pub(crate) struct ControlParts {
     pub(crate) machine: Control,
     /// Shared only with the thread that does the current write.
     pub(crate) meta: Arc<Mutex<MetaStore>>,
-    /// As it was at the start; the machine has the current state.
+    /// The durable state at startup. The state machine has the current state.
     pub(crate) hard: Hard,
     pub(crate) endpoints: Endpoints,
     pub(crate) peers: PeerClient,
@@ -161,7 +166,7 @@ pub(crate) struct ControlParts {
     pub(crate) timeout_scale: u32,
 }
 
-/// Makes the task and the handle onto it; the task must be run on the control thread.
+/// Creates the task and its handle. The task must run on the control thread.
 pub(crate) fn task(parts: ControlParts) -> (ControlTask, ControlHandle) {
     let (to_self, inbox) = mpsc::channel(INBOX_MAX);
     let (status, status_seen) = watch::channel(parts.machine.status(0));
@@ -206,15 +211,17 @@ pub(crate) fn task(parts: ControlParts) -> (ControlTask, ControlHandle) {
 }
 
 impl ControlTask {
-    /// Runs until cancelled, or until the machine or the disk says that the process must end.
+    /// Runs until cancelled, or until the state machine or a disk error requires the process to
+    /// exit.
     ///
     /// # Errors
-    /// Says why the process must end.
+    /// Returns the reason why the process must exit.
     pub(crate) async fn run(mut self, cancel: CancellationToken) -> anyhow::Result<()> {
         let mut arrived = Vec::new();
         loop {
             let due = self.parts.started + Duration::from_millis(self.parts.machine.deadline());
-            // The inbox goes first: a process that was paused must see what arrived before its timers fire.
+            // The inbox has priority: a process that was paused must handle the messages that have
+            // arrived before its timers fire.
             tokio::select! {
                 biased;
                 () = cancel.cancelled() => return Ok(()),
@@ -300,7 +307,8 @@ impl ControlTask {
         Ok(took_ms)
     }
 
-    /// Waits for a write on another thread. This one keeps serving the peer listener, and sending earlier messages.
+    /// Runs a write on a blocking thread and waits for it. Meanwhile the control thread keeps
+    /// serving the peer listener and sending earlier messages.
     async fn write<T: Send + 'static>(
         &mut self,
         work: impl FnOnce(&mut MetaStore) -> T + Send + 'static,
@@ -336,7 +344,7 @@ impl ControlTask {
             }
             Action::Reply { ticket, result } => {
                 if let Some(reply) = self.replies.remove(&ticket) {
-                    // A caller that went away needs no answer; the change stands.
+                    // A caller that has gone away needs no response. The change remains in effect.
                     let _ = reply.send(result);
                 }
             }
@@ -354,12 +362,13 @@ impl ControlTask {
                 lasts_ms,
             } => {
                 let [wait, lasts] = [wait_ms, lasts_ms].map(Duration::from_millis);
-                // Nobody listens while the process starts or ends. The controller expects loss.
+                // There is no receiver during startup and shutdown. The controller tolerates lost
+                // requests.
                 let _ = self.pauses.send(PauseRequest { pause, wait, lasts });
             }
             Action::Stopped => {
                 if let Some(done) = self.stopping.take() {
-                    // Whoever waited for it gave up: the process ends either way.
+                    // The caller may have stopped waiting. The process exits either way.
                     let _ = done.send(());
                 }
             }
@@ -368,7 +377,7 @@ impl ControlTask {
         Ok(())
     }
 
-    /// Keeps what there is to tell, all of it at once: one image may change a thousand topics.
+    /// Stores all the events in one write, because one image may change a thousand topics.
     async fn keep_events(&mut self, events: Vec<Event>) -> anyhow::Result<()> {
         if events.is_empty() {
             return Ok(());
@@ -417,7 +426,8 @@ impl ControlTask {
         }
     }
 
-    /// Says whom a new cluster waits for: nothing works until all of its founders have met.
+    /// Logs which initial voters a new cluster is waiting for. Nothing works until all of them have
+    /// connected.
     fn tell_of_founders(&mut self) {
         if self.parts.started.elapsed() < FOUNDERS_TOLD_AFTER {
             return;
@@ -444,7 +454,8 @@ impl ControlTask {
         self.missing_founders = missing;
     }
 
-    /// Returns what gossip knows, each broker with how fresh it is: people read it, nothing acts on it.
+    /// Returns the gossip entries, each with the time since its last update. They are for display
+    /// only and affect no decision.
     fn hearsay(&mut self) -> Vec<serde_json::Value> {
         let now = Instant::now();
         let entries = self.parts.machine.gossip();
@@ -475,7 +486,8 @@ impl ControlTask {
             .outboxes
             .entry((to, message.holds_image()))
             .or_insert_with(|| {
-                // Metadata is sent again until it is known to have arrived: what waits behind one body is the same once more.
+                // An image is resent until its arrival is confirmed, so a longer queue would only
+                // hold duplicates.
                 let waiting = if message.holds_image() {
                     1
                 } else {
@@ -499,7 +511,7 @@ impl ControlTask {
                 tokio::spawn(sender.run(messages, self.parts.fatal.clone()));
                 outbox
             });
-        // Full means that the peer hangs: the machine expects loss and sends again.
+        // A full outbox means that the peer hangs. The state machine tolerates loss and resends.
         let _ = outbox.try_send(message);
     }
 }

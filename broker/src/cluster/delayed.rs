@@ -1,4 +1,5 @@
-//! Delayed records as the rest of the broker sees them: the topic that holds them, and how many wait.
+//! The interface between delayed records and the rest of the broker: the topic that holds them, and
+//! how many are pending.
 
 use pubsub_core::delay::Cancelled;
 use pubsub_core::delay::listing::Summary;
@@ -13,14 +14,14 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use uuid::Uuid;
 
-/// Questions that may wait for the task of one partition.
+/// The maximum number of requests queued for the task of one partition.
 pub(crate) const QUESTIONS_MAX: usize = 64;
 
-/// What the task of a partition is asked.
+/// A request to the task of one partition.
 pub(crate) enum Question {
-    /// How many publishes wait for a topic.
+    /// Returns the number of pending publishes for a topic.
     Count(TopicId, oneshot::Sender<usize>),
-    /// How many bytes wait for each topic.
+    /// Returns the number of pending bytes for each topic.
     Bytes(oneshot::Sender<BTreeMap<TopicId, u64>>),
     /// See [`pubsub_core::delay::Pending::summary`].
     List {
@@ -29,13 +30,14 @@ pub(crate) enum Question {
         limit: usize,
         reply: oneshot::Sender<Summary>,
     },
-    /// Which of these origins are still pending, each with its current offset.
+    /// Returns those of `origins` that are still pending, each with its current offset.
     Locate {
         topic: TopicId,
         origins: Vec<Offset>,
         reply: oneshot::Sender<Vec<(Offset, Offset)>>,
     },
-    /// Cancels the records with an id, or all. An error says that nothing was cancelled.
+    /// Cancels the records with this id, or all records if there is no id. An error means that
+    /// nothing was cancelled.
     Cancel {
         topic: TopicId,
         id: Option<Uuid>,
@@ -43,10 +45,10 @@ pub(crate) enum Question {
     },
 }
 
-/// The number of waiting publishes of each partition, and the way to its task.
+/// For each partition, the number of pending publishes and the inbox of its task.
 type Counts = BTreeMap<Led, (usize, mpsc::Sender<Question>)>;
 
-/// A partition of the internal topic, in a term in which it is led here.
+/// A partition of the internal topic, and the leader epoch in which this broker leads it.
 pub(crate) type Led = (TopicPartition, LeaderEpoch);
 
 /// Returns the name of the internal topic.
@@ -56,7 +58,8 @@ pub(crate) fn delay_topic_name() -> &'static TopicName {
     &NAME
 }
 
-/// How many publishes wait in each partition that is led here. Cloning shares it.
+/// The number of pending publishes in each partition that this broker leads. Clones share the
+/// state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Delayed(Arc<Mutex<Counts>>);
 
@@ -65,7 +68,7 @@ impl Delayed {
         self.0.lock().expect("no holder of this lock panics")
     }
 
-    /// Returns how many wait.
+    /// Returns the total number of pending publishes.
     pub(crate) fn waiting(&self) -> usize {
         self.counts().values().map(|(count, _)| count).sum()
     }
@@ -75,7 +78,8 @@ impl Delayed {
         Some(self.counts().get(&led)?.1.clone())
     }
 
-    /// Returns how many wait for a topic; `None` unless the partition is led here in that epoch.
+    /// Returns the number of pending publishes for a topic, or `None` unless this broker leads the
+    /// partition in that epoch.
     pub(crate) async fn waiting_for(&self, led: Led, topic: TopicId) -> Option<usize> {
         let (reply, count) = oneshot::channel();
         self.task(led)?
@@ -84,7 +88,7 @@ impl Delayed {
         count.await.ok()
     }
 
-    /// Returns the bytes that wait for each topic, in each partition whose task responds in time.
+    /// Returns the pending bytes per topic, for each partition whose task responds in time.
     pub(crate) async fn bytes_by_topic(
         &self,
         timeout: Duration,
@@ -109,7 +113,8 @@ impl Delayed {
             .collect()
     }
 
-    /// Starts to show a partition, and returns the questions about it.
+    /// Creates the registration of a partition, and returns it with the receiver of requests for
+    /// that partition.
     pub(crate) fn show(&self, led: Led) -> (Shown, mpsc::Receiver<Question>) {
         let (asker, questions) = mpsc::channel(QUESTIONS_MAX);
         (
@@ -122,7 +127,8 @@ impl Delayed {
         )
     }
 
-    /// Returns whether a batch is for the internal topic, and would make more wait there than is kept.
+    /// Returns whether a batch must be rejected because it adds delayed records to a partition of
+    /// the internal topic that is at its limit.
     pub(crate) fn refuses(&self, partition: TopicPartition, batch: &Batch) -> bool {
         let is_full = |(led, (count, _)): (&Led, &(usize, _))| {
             led.0 == partition && *count >= DELAY_WAITING_MAX
@@ -131,7 +137,7 @@ impl Delayed {
     }
 }
 
-/// Shows how many wait in one partition, until it is dropped.
+/// Publishes the pending count of one partition. Dropping it removes the partition's entry.
 pub(crate) struct Shown {
     led: Led,
     all: Delayed,
@@ -139,7 +145,7 @@ pub(crate) struct Shown {
 }
 
 impl Shown {
-    /// Shows another number.
+    /// Updates the pending count.
     pub(crate) fn set(&self, waiting: usize) {
         self.all
             .counts()

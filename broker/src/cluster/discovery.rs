@@ -1,4 +1,5 @@
-//! This broker's side of discovery: it registers, again and again, and merges what it is told. Brokers run on without it.
+//! The broker's discovery client. It registers periodically and merges the endpoints that it
+//! receives. Brokers keep running without discovery.
 
 use crate::cluster::control::ToControl;
 use crate::peer::endpoints::Endpoints;
@@ -14,7 +15,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-/// Takes what discovery says, whether asked for or pushed.
+/// Receives broker maps from discovery, whether they were requested or pushed.
 #[derive(Clone)]
 pub(crate) struct DiscoveryHandle {
     endpoints: Endpoints,
@@ -33,12 +34,12 @@ impl DiscoveryHandle {
         }
     }
 
-    /// Merges a map. One of an unknown discovery process makes this broker register again at once: that process may
-    /// have started with an empty memory.
+    /// Merges a broker map. A map from an unknown discovery instance makes this broker register
+    /// again immediately, because that instance may have started with no state.
     pub(crate) async fn learn(&self, map: DiscoveryMap) {
         self.endpoints.learn_discovery(&map.brokers);
         let known = self.endpoints.discovered();
-        // The control task ends only with the process.
+        // The control task exits only with the process.
         let _ = self
             .control
             .send(ToControl::Input(Input::Peers(known)))
@@ -51,7 +52,7 @@ impl DiscoveryHandle {
             .genesis_voters
             .filter(|list| list.len() <= DISCOVERY_BROKERS_MAX)
         {
-            // The control task ends only with the process.
+            // The control task exits only with the process.
             let _ = self
                 .control
                 .send(ToControl::Input(Input::Genesis(founders)))
@@ -63,10 +64,11 @@ impl DiscoveryHandle {
     }
 }
 
-/// Registers at `url` until cancelled: each ten seconds, sooner while nobody answers, at once when asked to.
+/// Registers at `url` until cancelled: every ten seconds, more often while discovery does not
+/// respond, and immediately on request.
 ///
 /// # Errors
-/// Never.
+/// Never fails.
 pub(crate) async fn register(
     handle: DiscoveryHandle,
     peers: PeerClient,
@@ -98,10 +100,11 @@ pub(crate) async fn register(
         failures = if map.is_some() { 0 } else { failures + 1 };
         if let Some(map) = map {
             handle.learn(map).await;
-            // Asked by itself just now; the answer came from a process that knows this broker.
+            // Discard the request to register that `learn` may just have made. The response came
+            // from an instance that already knows this broker.
             futures::FutureExt::now_or_never(handle.register.notified());
         } else {
-            // The control task ends only with the process.
+            // The control task exits only with the process.
             let _ = handle
                 .control
                 .send(ToControl::Input(Input::Discovery { responded: false }))

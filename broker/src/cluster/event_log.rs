@@ -1,5 +1,6 @@
-//! What the log says of changes in the cluster. One image may change a thousand partitions: it makes one line of what happened
-//! to brokers, with what follows from it, and one that sums up the rest. Each single event is logged at DEBUG.
+//! Log messages about changes in the cluster. One image may change a thousand partitions, so the
+//! events are summarized: one line for what happened to a broker and its consequences, and a
+//! summary of the rest. Individual events are logged at DEBUG.
 
 use pubsub_core::control::image::Image;
 use pubsub_core::control::{Event, IsrCause, Risks};
@@ -9,9 +10,9 @@ use std::collections::BTreeSet;
 /// One line of the log.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Line {
-    /// For whoever is woken by it.
+    /// A line that may need an operator's attention.
     Warn(String),
-    /// For whoever reads what went before.
+    /// A line that gives context to someone reading the log later.
     Info(String),
 }
 
@@ -24,10 +25,10 @@ impl Line {
     }
 }
 
-/// What is remembered from one change to the next.
+/// The state that is kept between changes.
 #[derive(Debug, Default)]
 pub(crate) struct News {
-    /// Brokers that came back and do not hold everything yet.
+    /// Brokers that have returned and have not caught up yet.
     returning: BTreeSet<BrokerId>,
     /// Seconds without a controller.
     headless: u32,
@@ -35,11 +36,12 @@ pub(crate) struct News {
     shared_nodes: Vec<String>,
 }
 
-/// After so many seconds without a controller, somebody should know.
+/// The number of seconds without a controller after which a warning is logged.
 const HEADLESS_TOLD_AFTER: u32 = 5;
 
 impl News {
-    /// Says once that the cluster has had no controller for a while. To be called every second.
+    /// Returns a warning, once, when the cluster has had no controller for a while. Must be called
+    /// every second.
     pub(crate) fn second(
         &mut self,
         controller: Option<BrokerId>,
@@ -71,7 +73,8 @@ impl News {
             .collect()
     }
 
-    /// Returns what to say of events that belong together. `image` is what they led to.
+    /// Returns the log lines for a group of related events. `image` is the image that resulted from
+    /// them.
     pub(crate) fn lines(
         &mut self,
         me: BrokerId,
@@ -141,7 +144,7 @@ impl News {
     }
 }
 
-/// Says what it means for partitions that a broker is gone.
+/// Describes the effects of a broker's failure on partitions.
 fn consequences(gone: BrokerId, events: &[Event]) -> String {
     let (mut led, mut leaderless, mut lacking, mut untold) = (0, 0, 0, 0);
     for event in events {
@@ -175,7 +178,7 @@ fn consequences(gone: BrokerId, events: &[Event]) -> String {
     }
 }
 
-/// Sums up what happened to partitions by other causes than the loss of these brokers.
+/// Summarizes the partition changes that were not caused by the loss of the `gone` brokers.
 fn others(events: &[Event], gone: &BTreeSet<BrokerId>) -> Vec<Line> {
     let (mut moved, mut leaderless) = (Vec::new(), Vec::new());
     let mut slow = BTreeSet::new();

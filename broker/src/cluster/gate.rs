@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Time between two checks whether a pause has expired.
+/// The interval between checks for whether a pause has expired.
 const CHECK_EVERY: Duration = Duration::from_millis(20);
 
 /// A partition in one leader epoch.
@@ -31,7 +31,7 @@ pub(crate) struct Gate(Arc<Mutex<State>>);
 struct State {
     in_flight: HashMap<TopicPartition, usize>,
     paused: HashMap<TopicPartition, (LeaderEpoch, Instant)>,
-    /// Until when all partitions are paused.
+    /// All partitions are paused until this time.
     closed_until: Option<Instant>,
 }
 
@@ -58,7 +58,8 @@ impl Gate {
         Some(InFlight(self.clone(), partition))
     }
 
-    /// Admits a write that must not be refused, once the partition is no longer paused.
+    /// Admits a write that must not be rejected, after waiting until the partition is no longer
+    /// paused.
     pub(super) async fn await_entry(
         &self,
         partition: TopicPartition,

@@ -1,4 +1,4 @@
-//! The way to the coordinator of any group, here or elsewhere.
+//! Routes requests to the coordinator of any group, on this or another broker.
 
 pub(crate) mod members;
 pub(crate) mod peek;
@@ -25,24 +25,26 @@ use topic::{groups_topic, led_by};
 
 type Answer = Result<GroupReply, GroupError>;
 
-/// How long a request looks for its coordinator before it is told to come back.
+/// How long a request keeps trying to reach its coordinator before it fails with a retryable error.
 const FIND_COORDINATOR: Duration = Duration::from_secs(4);
-/// How long before its caller gives up a request stops looking, to say so.
+/// A request stops trying this long before its caller's deadline, so that the error still reaches
+/// the caller.
 const LAST_WORD: Duration = Duration::from_millis(150);
-/// How long one try at a coordinator may take; a commit waits for the slowest in-sync replica.
+/// The timeout of one attempt at a coordinator. A commit waits for the slowest in-sync replica.
 const ONE_TRY: Duration = Duration::from_secs(6);
 
 #[allow(clippy::large_enum_variant, reason = "most messages are requests")]
 enum ToGroups {
     Request(u32, GroupRequest, oneshot::Sender<Answer>),
     Places(oneshot::Sender<BTreeMap<u32, Places>>),
-    /// A partition was replayed in this term, or could not be.
+    /// The replay of a partition in this leader epoch has finished. `None` means that it failed.
     Loaded(u32, LeaderEpoch, Option<Box<Groups>>),
-    /// An action of this term has ended. A handover waits until its outcome is handled.
+    /// An action started in this leader epoch has finished. A handover waits until its outcome is
+    /// handled.
     Finished(u32, LeaderEpoch, Box<Input>, Option<super::gate::InFlight>),
 }
 
-/// A way to ask the coordinator of a group, here or elsewhere.
+/// A handle for sending requests to a group's coordinator, on this or another broker.
 #[derive(Clone)]
 pub(crate) struct GroupsHandle {
     me: BrokerId,
@@ -52,8 +54,9 @@ pub(crate) struct GroupsHandle {
 }
 
 impl GroupsHandle {
-    /// Asks the coordinator of a reader, wherever it is. Looks for it until shortly before `until`, so that a caller who waits no
-    /// longer than that can tell a coordinator that was not found from one that did not respond.
+    /// Sends a request to its coordinator, on this or another broker. Stops retrying shortly before
+    /// `until`, so that a caller with that deadline can distinguish a coordinator that was not
+    /// found from one that did not respond.
     pub(crate) async fn ask(&self, request: GroupRequest, until: Instant) -> Answer {
         if is_list(&request) {
             return self.list(&request).await;
@@ -62,7 +65,7 @@ impl GroupsHandle {
         self.ask_partition(partition, request, until).await
     }
 
-    /// Answers as the coordinator of a partition led here.
+    /// Handles a request with a coordinator on this broker, without forwarding.
     pub(crate) async fn here(&self, request: GroupRequest) -> Answer {
         if is_list(&request) {
             return self.list_here(&request).await;
@@ -71,10 +74,11 @@ impl GroupsHandle {
             .await
     }
 
-    /// Returns how far the groups are that are coordinated here, by partition of the internal topic.
+    /// Returns the progress of the groups that this broker coordinates, by partition of the
+    /// internal topic.
     pub(crate) async fn places(&self) -> BTreeMap<u32, Places> {
         let (reply, places) = oneshot::channel();
-        // A task that ended coordinates nothing.
+        // If the task has exited, it coordinates no groups.
         let _ = self.inbox.send(ToGroups::Places(reply)).await;
         places.await.unwrap_or_default()
     }
@@ -113,7 +117,8 @@ impl GroupsHandle {
             .map(|partition| partition.leader)
             .collect();
         let list = async |leader| match leader {
-            // A list without the groups of a partition that nobody leads would say that they are gone.
+            // Omitting the groups of a leaderless partition would wrongly imply that they no longer
+            // exist.
             None => Err(GroupError::Unavailable),
             Some(leader) if leader == self.me => self.list_here(request).await,
             Some(leader) => self.remote(leader, request).await,
@@ -128,7 +133,8 @@ impl GroupsHandle {
             .send(ToGroups::Request(partition, request, reply))
             .await
             .map_err(|_| GroupError::Unavailable)?;
-        // The task says so when it does nothing; silence means that it ended with the request under way.
+        // The task always replies if it rejects a request. A dropped channel means that it exited
+        // with the request in flight.
         answer.await.unwrap_or(Err(lost))
     }
 
@@ -151,7 +157,7 @@ impl GroupsHandle {
             };
             match answer {
                 Err(GroupError::Unavailable) if Instant::now() < deadline => {
-                    // A later commit of the same reader may overtake it while it waits.
+                    // A later commit of the same reader may overtake this request while it waits.
                     request.sent_again();
                     let pause = tokio::time::sleep(Duration::from_millis(50));
                     tokio::select! { _ = images.changed() => {} () = pause => {} }
@@ -216,7 +222,7 @@ async fn listed(
     })
 }
 
-/// Returns what is known of a request whose response was lost.
+/// Returns the error for a request whose response was lost. For a write, the outcome is unknown.
 fn unanswered(request: &GroupRequest) -> GroupError {
     if request.is_write() {
         GroupError::Unknown
@@ -225,9 +231,10 @@ fn unanswered(request: &GroupRequest) -> GroupError {
     }
 }
 
-/// Says that nothing was done, because this broker does not coordinate (yet).
+/// Replies that the request was not applied, because this broker is not the coordinator, or not
+/// yet.
 fn refuse(reply: oneshot::Sender<Answer>) {
-    // The caller went away.
+    // The caller may have gone away.
     let _ = reply.send(Err(GroupError::Unavailable));
 }
 

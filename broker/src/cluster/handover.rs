@@ -1,6 +1,7 @@
-//! Pausing partitions before their leadership moves, so that no publish is in flight when it does.
+//! Pauses partitions before their leadership moves, so that no publish is in flight when it does.
 //!
-//! A paused partition refuses publishes as if it had moved already. That refusal is definite, so it is retried.
+//! A paused partition rejects publishes as if it had already moved. That rejection is definite, so
+//! the publish is retried.
 
 use crate::cluster::broker::Broker;
 use crate::cluster::control::ToControl;
@@ -25,7 +26,7 @@ pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Re
     loop {
         tokio::select! {
             () = cancel.cancelled() => return Ok(()),
-            // An error means that requests were dropped. The controller expects loss.
+            // An error means that requests were dropped. The controller tolerates lost requests.
             request = requests.recv() => serving.extend(request.ok().map(|request| serve(&broker, request))),
             Some(()) = serving.next() => {}
         }
@@ -46,7 +47,7 @@ async fn serve(
         partitions,
         ..request
     });
-    // The control task ends only with the process.
+    // The control task exits only with the process.
     let _ = broker
         .inner
         .control

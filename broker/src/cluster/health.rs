@@ -31,7 +31,7 @@ use tokio_util::sync::CancellationToken;
 /// How long a peer may take to accept notices.
 const SEND_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A handle onto the health task.
+/// A handle to the health task.
 #[derive(Clone)]
 pub(crate) struct HealthHandle {
     inbox: mpsc::Sender<(BrokerId, Notice)>,
@@ -39,14 +39,15 @@ pub(crate) struct HealthHandle {
 }
 
 impl HealthHandle {
-    /// Passes on another broker's notice.
+    /// Passes another broker's notice to the task.
     pub(crate) fn receive(&self, from: BrokerId, notice: Notice) {
-        // Notices are repeated for as long as they matter.
+        // Dropping a notice is harmless, because notices are resent for as long as they are
+        // relevant.
         let _ = self.inbox.try_send((from, notice));
     }
 }
 
-/// What [`task`] needs.
+/// The arguments of [`task`].
 pub(crate) struct HealthParts {
     pub(crate) me: BrokerId,
     pub(crate) machine: Monitor,
@@ -62,18 +63,18 @@ pub(crate) struct HealthParts {
     pub(crate) timeout_scale: u32,
 }
 
-/// The task around the monitor.
+/// The task that owns the health monitor.
 pub(crate) struct HealthTask {
     parts: HealthParts,
     inbox: mpsc::Receiver<(BrokerId, Notice)>,
     outgoing: broadcast::Receiver<(BrokerId, Notice)>,
     outboxes: Outboxes,
     assessment: watch::Sender<Assessment>,
-    /// The other machines have the current assessment.
+    /// Whether the other state machines have received the current assessment.
     is_delivered: bool,
 }
 
-/// Creates the task and the handle onto it.
+/// Creates the task and its handle.
 pub(crate) fn task(parts: HealthParts) -> (HealthTask, HealthHandle) {
     let (to_self, inbox) = mpsc::channel(INBOX_MAX);
     let assessment = watch::Sender::default();
@@ -114,7 +115,7 @@ impl HealthTask {
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build();
-            // Nobody waits for the outcome once the process is exiting.
+            // The receiver is gone if the process is exiting.
             let _ = ended.send(runtime.and_then(|runtime| runtime.block_on(self.serve(cancel))));
         };
         std::thread::Builder::new()
@@ -218,7 +219,8 @@ impl HealthTask {
         }
     }
 
-    /// A full inbox loses the notice, as the network may.
+    /// Routes a notice to the state machine that handles it. If that machine's inbox is full, the
+    /// notice is dropped, as it could be by the network.
     fn dispatch(&mut self, from: BrokerId, notice: Notice) {
         match notice {
             Notice::Report(report) => self.parts.machine.receive(from, report),

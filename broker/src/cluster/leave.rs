@@ -1,5 +1,5 @@
-//! Being about to be stopped: whoever stops the process asks first whether the others can do without it. Brokers tell each
-//! other, so that none waits for those that stop as well.
+//! The check before a shutdown. The program that stops a broker first asks whether the cluster can
+//! do without it. Brokers notify each other, so that none waits for a broker that is also stopping.
 
 use crate::cluster::control::ControlHandle;
 use crate::peer::endpoints::Endpoints;
@@ -16,14 +16,15 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// How long another broker may take to answer.
+/// The timeout for another broker's response.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
-/// Nobody is let go sooner after the first question: of two that are stopped in one moment, each has heard of the other by then.
+/// The minimum time between the first request and the permission to stop. Two brokers that are
+/// stopped at the same time have heard from each other by then.
 const HEARD_AFTER: Duration = Duration::from_secs(2);
-/// How long it counts that a broker was about to be stopped, and was not heard of again.
+/// How long a broker's intent to stop stays valid unless it is repeated.
 const LASTS: Duration = Duration::from_secs(30);
 
-/// What is known of brokers that are about to be stopped, this one among them; cloning shares it.
+/// Tracks which brokers are about to be stopped, including this one. Clones share the state.
 #[derive(Clone)]
 pub(crate) struct Leave {
     me: BrokerId,
@@ -42,18 +43,19 @@ struct State {
     heard: BTreeMap<BrokerId, Instant>,
 }
 
-/// That this broker is about to be stopped.
+/// This broker's pending stop.
 struct Own {
     since: Instant,
     asked: Instant,
     going: bool,
-    /// Somebody wants no more waiting.
+    /// Whether a caller has forced the stop.
     now: bool,
     said: Option<Advice>,
 }
 
 impl State {
-    /// Returns the own entry; whoever asked may have changed his mind, and then it is forgotten.
+    /// Returns this broker's pending stop. It expires if the request is not repeated, because the
+    /// caller may have abandoned the stop.
     fn own(&mut self) -> Option<&mut Own> {
         self.own.take_if(|own| own.asked.elapsed() > LASTS);
         self.own.as_mut()
@@ -61,7 +63,7 @@ impl State {
 }
 
 impl Leave {
-    /// `peers` must belong to the runtime that asks.
+    /// `peers` must belong to the runtime on which the requests are made.
     pub(crate) fn new(
         me: BrokerId,
         control: &ControlHandle,
@@ -91,10 +93,11 @@ impl Leave {
         self.state.lock().expect("no holder of this lock panics")
     }
 
-    /// Notes that this process is about to be stopped, and returns whether that should be done now.
+    /// Records that this process is about to be stopped, and returns whether it may be stopped now.
     pub(crate) async fn ask(&self, request: LeaveRequest) -> Advice {
         let (waited, going, now) = self.begin(request.now);
-        // Before the image, which is published first: a vote that has just returned is then in the one or the other.
+        // Read the status before the image, which is published first. A vote that was just restored
+        // then appears in at least one of them.
         let risks = self.status.borrow().risks.clone();
         let image = self.images.borrow().clone();
         let advice = match image {
@@ -141,7 +144,7 @@ impl Leave {
         (own.since.elapsed(), own.going, own.now)
     }
 
-    /// Keeps what others are told, and tells people what is new.
+    /// Stores the decision for responses to other brokers, and logs it if it has changed.
     fn remember(&self, advice: &Advice) {
         let mut state = self.state();
         let Some(own) = state.own.as_mut() else {
@@ -158,7 +161,7 @@ impl Leave {
         }
     }
 
-    /// Takes another broker's word that it is about to be stopped, and returns what this one is about to do.
+    /// Records that another broker is about to be stopped, and returns this broker's own intent.
     pub(crate) fn heard(&self, from: BrokerId) -> Intent {
         let mut state = self.state();
         state.heard.insert(from, Instant::now());
@@ -196,7 +199,7 @@ impl Leave {
             .ok()?;
         match answer.status.as_u16() {
             200 => serde_json::from_slice(&answer.body).ok(),
-            // A version that does not know the question.
+            // The peer runs a version that lacks this route.
             404 => Some(Intent::Stays),
             _ => None,
         }

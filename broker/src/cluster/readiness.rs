@@ -5,10 +5,10 @@ use pubsub_core::ids::TopicName;
 use pubsub_core::limits::GROUPS_TOPIC;
 
 impl Broker {
-    /// Returns whether this broker can serve clients; if not, why.
+    /// Checks whether this broker can serve clients.
     ///
     /// # Errors
-    /// A sentence for people: what is waited for.
+    /// Returns a human-readable description of what the broker is waiting for.
     pub fn ready(&self) -> Result<(), String> {
         if self.inner.stopping.is_cancelled() {
             return Err("the broker is stopping".to_owned());
@@ -25,7 +25,8 @@ impl Broker {
             });
         }
 
-        // Silence alone is no reason: if no broker has a controller, all would leave the load balancer.
+        // Losing contact is not enough to become unready. If no broker had a controller, all of
+        // them would leave the load balancer.
         if self
             .ends()
             .detached()
@@ -51,9 +52,10 @@ impl Broker {
         }
     }
 
-    /// Returns whether the replicas here have been in sync once since the start: a rolling update must not take the next
-    /// broker away before that. Later a broker that falls behind serves on. Replicas that a full disk keeps from catching up are
-    /// not waited for, or a full cluster could not be restarted.
+    /// Checks that this broker's replicas have been in sync at least once since startup. A rolling
+    /// update must not stop the next broker before then. A broker that falls behind later stays
+    /// ready. Replicas that cannot catch up because the disk is full are ignored, or a full cluster
+    /// could not be restarted.
     fn caught_up(&self) -> Result<(), String> {
         let mut state = self
             .inner

@@ -11,7 +11,7 @@ use ring::signature::{
 static PROVIDER: CryptoProvider = CryptoProvider {
     signer_factory: |_, _| Err(ErrorKind::UnsupportedAlgorithm.into()),
     verifier_factory: verifier,
-    // Only for creating JSON web keys, which brokers never do.
+    // These are only needed to create JSON web keys, which brokers never do.
     key_utils: KeyUtils::new_unimplemented(),
 };
 
@@ -49,12 +49,13 @@ impl Verifier<Vec<u8>> for Ring {
                     Algorithm::PS512 => &ring_signature::RSA_PSS_2048_8192_SHA512,
                     _ => return Err(Error::new()),
                 };
-                // Some issuers put a zero byte in front of the modulus (RFC 7518, 6.3.1.1), which `ring` refuses.
+                // Some issuers put a zero byte in front of the modulus (RFC 7518, 6.3.1.1), which
+                // `ring` rejects.
                 let n = n.strip_prefix(&[0]).unwrap_or(n);
                 RsaPublicKeyComponents { n, e: e.as_slice() }.verify(parameters, message, signature)
             }
             DecodingKeyKind::SecretOrDer(point) => {
-                // No HMAC: a published key is no secret.
+                // HMAC is not supported, because a published key is not secret.
                 let algorithm: &dyn VerificationAlgorithm = match self.0 {
                     Algorithm::ES256 => &ring_signature::ECDSA_P256_SHA256_FIXED,
                     Algorithm::ES384 => &ring_signature::ECDSA_P384_SHA384_FIXED,

@@ -39,7 +39,7 @@ pub(crate) fn unsigned(header: &Value, claims: &Value) -> String {
         .join(".")
 }
 
-/// Returns a time from now, as a claim has it.
+/// Returns the time `seconds` from now, in seconds since the Unix epoch as in a claim.
 pub(crate) fn in_seconds(seconds: i64) -> i64 {
     crate::clock::wall_ms() / 1_000 + seconds
 }

@@ -7,10 +7,11 @@ use serde::Deserialize;
 use serde_json::Value;
 use std::net::IpAddr;
 
-/// Longest name of a user, in bytes. OpenID Connect allows a subject 255.
+/// The maximum length of a user name, in bytes. OpenID Connect limits a subject to 255.
 const USER_BYTES_MAX: usize = 255;
 
-/// One entry of `PUBSUB_OIDC_ISSUERS`. The names in camel case are those of the chart.
+/// One entry of `PUBSUB_OIDC_ISSUERS`. The camel-case aliases are the names that the Helm chart
+/// uses.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct IssuerConfig {
@@ -26,7 +27,7 @@ pub(super) struct IssuerConfig {
     user_claim: Option<String>,
     #[serde(default, alias = "groupsClaim")]
     groups_claim: Option<String>,
-    /// PEM certificates that replace the system's.
+    /// PEM certificates that replace the system's CA certificates.
     #[serde(default)]
     pub(super) ca: Option<String>,
 }
@@ -51,7 +52,8 @@ impl IssuerConfig {
         Ok(())
     }
 
-    /// Checks a URL that keys, codes or logins go to. Plain HTTP is only for an issuer that is itself on this machine.
+    /// Validates the URL of an endpoint for keys, authorization codes or logins. Plain HTTP is
+    /// allowed only if both the endpoint and the issuer are on a loopback address.
     pub(super) fn endpoint(&self, text: &str) -> anyhow::Result<Url> {
         let url = Url::parse(text).context("not a URL")?;
         let is_plain =
@@ -72,7 +74,7 @@ impl IssuerConfig {
         Url::parse(&self.issuer).is_ok_and(|url| is_loopback(&url))
     }
 
-    /// Returns the audiences of which a bearer token needs one.
+    /// Returns the accepted audiences. A bearer token must have one of them.
     pub(super) fn audiences(&self) -> Vec<&str> {
         let listed = if self.audiences.is_empty() {
             self.client_id.as_slice()
@@ -92,7 +94,8 @@ impl IssuerConfig {
         std::iter::once("openid".to_owned()).chain(others).collect()
     }
 
-    /// Returns the user that verified claims describe, or why they describe none.
+    /// Returns the user that verified claims describe, or an error message if they describe no
+    /// valid user.
     pub(super) fn user(&self, claims: &Value) -> Result<User, String> {
         let user_claim = self.user_claim.as_deref().unwrap_or("sub");
         let is_name = |name: &&str| {
@@ -103,7 +106,7 @@ impl IssuerConfig {
                 "the token's claim {user_claim} must name the user, in 1 to {USER_BYTES_MAX} bytes of text"
             )
         })?;
-        // With some issuers, users can enter any address.
+        // Some issuers let users enter any email address.
         let verified = &claims["email_verified"];
         if user_claim == "email" && !(verified.is_null() || *verified == true || verified == "true")
         {
@@ -121,7 +124,7 @@ impl IssuerConfig {
     }
 }
 
-/// Returns the claim of that name or, failing that, at that path of names with dots between them.
+/// Returns the claim called `name`. If there is none, treats `name` as a dot-separated path.
 fn claim<'a>(claims: &'a Value, name: &str) -> &'a Value {
     claims
         .get(name)

@@ -1,4 +1,5 @@
-//! What an OIDC issuer publishes: fetched through its discovery document, and saved for a restart while the issuer is down.
+//! The endpoints and keys that an OIDC issuer publishes. They are fetched through its discovery
+//! document, and saved so that a broker can restart while the issuer is down.
 
 use super::config::IssuerConfig;
 use crate::auth::jwt::KEYS_MAX;
@@ -11,9 +12,9 @@ use std::io::Write;
 use std::path::Path;
 use std::time::Duration;
 
-/// How long one request to an issuer may take.
+/// The timeout of one request to an issuer.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Most bytes of a discovery document or a list of keys.
+/// The maximum size of a discovery document or key set, in bytes.
 const DOCUMENT_BYTES_MAX: usize = 1 << 20;
 
 /// The parts of a discovery document that brokers use (OpenID Connect Discovery 1.0, section 3).
@@ -102,7 +103,8 @@ impl Published {
         Ok(Self { discovery, keys })
     }
 
-    /// Returns what was saved, unless it is of another issuer that had the same name. Blocks.
+    /// Loads the saved endpoints and keys, unless they belong to another issuer that had the same
+    /// name. Blocks.
     pub(super) fn load(config: &IssuerConfig, file: &Path) -> Option<Self> {
         let saved: Self = serde_json::from_slice(&std::fs::read(file).ok()?).ok()?;
         Some(saved).filter(|saved| saved.discovery.issuer == config.issuer)

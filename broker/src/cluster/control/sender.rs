@@ -14,10 +14,10 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// How far the timeout grows while requests are slow.
+/// The maximum factor by which the timeout grows while requests are slow.
 const TIMEOUT_GROWTH_MAX: u32 = 4;
 
-/// Sends one peer's messages in order, as many at once as wait.
+/// Sends one peer's messages in order. All waiting messages go into one request.
 pub(super) struct Sender {
     pub(super) header: PeerHeader,
     pub(super) cluster: watch::Receiver<Option<ClusterId>>,
@@ -62,13 +62,14 @@ impl Sender {
 
             let started = Instant::now();
             self.deliver(&body, number, &mut turn).await;
-            // A timeout closes the connection, so on a slow link a fixed one would never outlast the next handshake.
+            // A timeout closes the connection. On a slow link, a fixed timeout would then expire
+            // again during every new handshake.
             self.timeout =
                 (started.elapsed() * 2).clamp(base_timeout, base_timeout * TIMEOUT_GROWTH_MAX);
         }
     }
 
-    /// Sends a body to one address, in pieces if it is larger than a request may be.
+    /// Sends a body to one address, in pieces if it exceeds the request size limit.
     async fn post(
         &self,
         peer_base: &str,
@@ -96,7 +97,8 @@ impl Sender {
         answer
     }
 
-    /// Sends to the address that answered last. After a failure it is the turn of the next one, if several are known.
+    /// Sends to the address that last responded. After a failure, moves on to the next address if
+    /// several are known.
     async fn deliver(&self, body: &Bytes, number: u64, turn: &mut usize) {
         let known = self.endpoints.every(self.header.to);
         for _ in 0..known.len() {
@@ -118,7 +120,8 @@ impl Sender {
             return;
         }
         if !known.is_empty() {
-            // Nothing listens there: its process is gone, which is worth more than silence. A full inbox loses a hint only.
+            // Every address refused the connection, so the peer's process is gone. That is stronger
+            // evidence than a timeout. If the inbox is full, only a hint is lost.
             let _ = self.control.try_send(ToControl::Input(Input::Unreachable {
                 peer: self.header.to,
             }));
@@ -126,7 +129,8 @@ impl Sender {
     }
 }
 
-/// Returns the time that a body may take beyond that of a small one: at least 8 MiB a second.
+/// Returns the extra timeout for a body of this size, assuming a transfer rate of at least 8 MiB
+/// per second.
 fn transfer_time(bytes: usize) -> Duration {
     Duration::from_millis(u64::try_from(bytes >> 13).unwrap_or(u64::MAX))
 }

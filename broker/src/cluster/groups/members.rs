@@ -21,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 type Responder<T> = oneshot::Sender<Result<T, MemberError>>;
 
 enum Message {
-    /// With whether it may be forwarded to another broker's coordinator.
+    /// The flag is whether the request may be forwarded to a coordinator on another broker.
     Request(Request, bool, Responder<Reply>),
     Assignment(MemberId, i32, Responder<Assignment>),
 }
@@ -119,7 +119,7 @@ pub(crate) async fn ask(broker: &Broker, request: GroupRequest) -> Result<GroupR
     broker.group(request, Instant::now() + TIMEOUT).await
 }
 
-/// As [`ask`], but without `forward` only a coordinator on this broker serves the request.
+/// Like [`ask`], but if `forward` is false, only a coordinator on this broker serves the request.
 pub(crate) async fn ask_with(
     broker: &Broker,
     request: GroupRequest,

@@ -1,4 +1,4 @@
-//! What there is for workers to take, asked of the leader of the topic's partition.
+//! Asks the leader of a topic's partition which records are available to workers.
 
 use crate::cluster::control::ControlHandle;
 use crate::cluster::replicas::ReplicasHandle;
@@ -18,10 +18,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// What the network may add to a look's own wait.
+/// The allowance for network delay, on top of a peek's own wait time.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// A way to look at any partition's next records.
+/// A client for peeking at the next records of any partition.
 #[derive(Clone)]
 pub(super) struct PeekClient {
     pub(super) me: BrokerId,
@@ -32,7 +32,7 @@ pub(super) struct PeekClient {
 }
 
 impl PeekClient {
-    /// Asks the leader; `None` if nobody can tell now.
+    /// Sends a peek to the partition's leader. Returns `None` if no result is currently available.
     pub(super) async fn find(&self, peek: &Peek) -> Option<Found> {
         let image = self.control.images.borrow().clone()?;
         let leader = image.partition(peek.place)?.leader?;
@@ -50,7 +50,8 @@ impl PeekClient {
     }
 }
 
-/// Looks at a partition that is led here: at once if there is more, else when there is, or after the look's wait.
+/// Peeks at a partition that this broker leads. Returns immediately if there are new records.
+/// Otherwise waits until records arrive or the peek's wait time expires.
 pub(crate) async fn found_here(
     replicas: &ReplicasHandle,
     store: &Store,
@@ -67,7 +68,8 @@ pub(crate) async fn found_here(
             (seen.log_start, seen.visible_end(), seen.last_stable());
         let from = peek.from.max(log_start);
         if from < end {
-            // Thousands of groups may look at once. Whoever gets no turn in time asks again.
+            // Thousands of groups may peek at once. A coordinator that gets no turn in time
+            // retries.
             let _turn = tokio::time::timeout_at(until + GRACE / 2, store.background_turn())
                 .await
                 .ok()?;
@@ -75,7 +77,8 @@ pub(crate) async fn found_here(
                 .read_visible(peek.place, &seen, from..end, WORK_PEEK_BYTES)
                 .await
                 .ok()?;
-            // What retention deleted meanwhile must not pass for what the filter left out.
+            // Records that retention deleted in the meantime must not be mistaken for records that
+            // the filter excluded.
             let (log_start, leader_epoch) = {
                 let now = view.borrow();
                 (now.log_start, now.leader_epoch)
@@ -94,7 +97,8 @@ pub(crate) async fn found_here(
             return Some(found);
         }
         if from < last_stable {
-            // A queue moves past markers and aborted records at once, or their deletion would count as lost jobs.
+            // A queue skips markers and aborted records immediately. Otherwise their deletion would
+            // count as lost jobs.
             return Some(Found {
                 log_start,
                 next: last_stable,

@@ -1,4 +1,4 @@
-//! Reading the groups of a partition back from its log, before its new leader coordinates them.
+//! Rebuilds the group state of a partition from its log, before its new leader starts coordinating.
 
 use super::ONE_TRY;
 use super::topic::batches_of;
@@ -11,10 +11,11 @@ use pubsub_core::partition::{Acks, ReplicaView, Role};
 use pubsub_core::record::{Batch, ValueKind};
 use std::time::Duration;
 
-/// Replays a partition; `None` when that failed, or leadership moved meanwhile.
+/// Replays a partition. Returns `None` if that failed or leadership moved in the meantime.
 ///
-/// A barrier goes into the log first. Once it is committed, so is everything that earlier terms left, and what this broker
-/// itself may have appended before with an outcome that it does not know: no such record can follow the barrier.
+/// A barrier record is appended first. Once it is committed, so are all records from earlier
+/// epochs, and any earlier appends by this broker whose outcome is unknown. No such record can
+/// follow the barrier.
 pub(super) async fn load(
     replicas: ReplicasHandle,
     store: Store,
@@ -53,7 +54,8 @@ pub(super) async fn load(
     Some(groups)
 }
 
-/// Waits are stored as lengths: how much of them is over is said by the wall clock.
+/// Replays the records in `[from, end)`. Delays are stored as durations, so the wall clock
+/// determines how much of each has elapsed.
 fn replay(groups: &mut Groups, batches: &[Batch], from: Offset, end: Offset) -> Option<Offset> {
     for record in batches.iter().flat_map(Batch::records) {
         if record.offset >= from && record.offset < end {

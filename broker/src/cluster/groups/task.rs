@@ -31,52 +31,54 @@ use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::AbortOnDropHandle;
 
-/// Pause before a partition that could not be replayed is read again.
+/// The delay before a failed replay of a partition is retried.
 const LOAD_AGAIN: Duration = Duration::from_millis(100);
-/// How long in-sync replicas may take to agree that this broker leads; one that is gone has left the ISR by then.
+/// How long to wait for the in-sync replicas to confirm that this broker leads. A replica that is
+/// down has left the ISR by then.
 const CONFIRM_WAIT: Duration = Duration::from_secs(4);
-/// Requests that wait for one partition to be replayed.
+/// The maximum number of requests that wait for one partition to be replayed.
 const WAITING_MAX: usize = INBOX_MAX;
-/// How often workers' time is looked after.
+/// The interval at which workers' timeouts are checked.
 const TICK: Duration = Duration::from_millis(100);
-/// Records that wait to be set aside.
+/// The maximum number of records waiting to be dead-lettered.
 const DEAD_LETTERS_MAX: usize = 1_024;
 
-/// A record that is to be set aside, and who is told how that ended.
+/// A record to dead-letter, with a channel for the outcome.
 pub(crate) struct DeadLetterJob {
     pub(crate) dead_letter: DeadLetter,
     pub(crate) reply: oneshot::Sender<DeadLetterOutcome>,
 }
 
-/// A transaction whose markers are to be written, and who is told when they are.
+/// A transaction whose markers must be written, with a channel that is notified when they are.
 pub(crate) struct Decided {
     pub(crate) ending: Ending,
     pub(crate) reply: oneshot::Sender<()>,
 }
 
-/// What coordinators leave to background tasks, because it needs the service.
+/// Work that coordinators delegate to background tasks, because it needs the service.
 pub(crate) struct Jobs {
     pub(crate) dead_letter_jobs: mpsc::Receiver<DeadLetterJob>,
     pub(crate) decided: mpsc::Receiver<Decided>,
 }
 
-/// One coordinated partition: while it is loaded, requests wait for it.
+/// One coordinated partition. Requests wait while it is loading.
 enum Coordinated {
     Loading {
         leader_epoch: LeaderEpoch,
         waiting: Vec<(GroupRequest, oneshot::Sender<Answer>)>,
-        /// Ends with this entry: nobody waits for what an earlier term replays.
+        /// Aborts the replay when this entry is dropped, because the result for an earlier epoch is
+        /// not needed.
         _load: AbortOnDropHandle<()>,
     },
     Ready {
         leader_epoch: LeaderEpoch,
         groups: Box<Groups>,
-        /// Stops the writing of markers when this entry ends.
+        /// Stops the writing of markers when this entry is dropped.
         life: DropGuard,
     },
 }
 
-/// The task around the machines of the partitions led here.
+/// The task that owns the coordinator state machines of the partitions that this broker leads.
 pub(crate) struct GroupsTask {
     me: BrokerId,
     inbox: mpsc::Receiver<ToGroups>,
@@ -94,7 +96,7 @@ pub(crate) struct GroupsTask {
     expiry_ms: Option<u64>,
 }
 
-/// Makes the task and the handle onto it.
+/// Creates the task, its handle, and the queues for background tasks.
 pub(crate) fn task(
     me: BrokerId,
     control: &ControlHandle,
@@ -149,7 +151,7 @@ impl GroupsTask {
     /// Runs until cancelled.
     ///
     /// # Errors
-    /// Says why the process must end.
+    /// Returns the reason why the process must exit.
     pub(crate) async fn run(mut self, cancel: CancellationToken) -> anyhow::Result<()> {
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -193,7 +195,8 @@ impl GroupsTask {
         u64::try_from(self.started.elapsed().as_millis()).expect("milliseconds fit 64 bits")
     }
 
-    /// Drops what is led no more, under that epoch, and starts loading what is led now.
+    /// Drops the partitions that this broker no longer leads in the same epoch, and starts loading
+    /// those that it now leads.
     fn follow_image(&mut self) {
         let Some(image) = self.images.borrow_and_update().clone() else {
             return;
@@ -261,11 +264,12 @@ impl GroupsTask {
                 let ready = self
                     .ready()
                     .map(|(partition, groups)| (partition, groups.places()));
-                // Whoever asked went away.
+                // The caller may have gone away.
                 let _ = reply.send(ready.filter(|(_, places)| !places.is_empty()).collect());
             }
             ToGroups::Finished(partition, leader_epoch, input, _in_flight) => {
-                // What an earlier term waited for was answered when the term ended.
+                // Ignore results from an earlier epoch. Its requests received their responses when
+                // it ended.
                 if self
                     .coordinated
                     .get(&partition)
@@ -284,7 +288,7 @@ impl GroupsTask {
         self.images.mark_changed();
     }
 
-    /// Forgets a partition, and says to whoever waits that nothing is sure.
+    /// Drops a partition and fails all of its pending requests.
     fn drop_partition(&mut self, partition: u32) {
         match self.coordinated.remove(&partition) {
             Some(Coordinated::Loading { waiting, .. }) => {
@@ -292,7 +296,8 @@ impl GroupsTask {
             }
             Some(Coordinated::Ready { mut groups, .. }) => {
                 let now = self.now();
-                // The first ends what is under way, the second what waits for it.
+                // The first step fails the operations in flight, and the second those that were
+                // waiting behind them.
                 for _ in 0..2 {
                     let actions = groups.step(
                         now,
@@ -312,19 +317,20 @@ impl GroupsTask {
         }
     }
 
-    /// Passes an answer on; other actions are for [`Self::step`].
+    /// Sends the response if `action` is a reply. [`Self::step`] handles the other actions.
     fn answer(&mut self, action: Action) {
         if let Action::Reply { ticket, result } = action
             && let Some(reply) = self.replies.remove(&ticket)
         {
-            // The caller went away.
+            // The caller may have gone away.
             let _ = reply.send(result);
         }
     }
 
     fn loaded(&mut self, partition: u32, leader_epoch: LeaderEpoch, groups: Option<Box<Groups>>) {
         let now = self.now();
-        // The result of an earlier term says nothing about the present one, which may be serving already.
+        // A result from an earlier epoch must not affect the current one, which may already be
+        // serving.
         let held = self
             .coordinated
             .get_mut(&partition)
@@ -348,7 +354,8 @@ impl GroupsTask {
         );
         self.tell_topics(partition);
         if let Coordinated::Loading { waiting, .. } = was {
-            // Whoever gave up was told that nothing is known: what nobody waits for is not begun any more.
+            // Skip requests whose callers have given up. Those callers have already received an
+            // error.
             for (request, reply) in waiting.into_iter().filter(|(_, reply)| !reply.is_closed()) {
                 self.request(partition, request, reply);
             }
@@ -361,7 +368,7 @@ impl GroupsTask {
                 .get(&partition)
                 .map(Coordinated::leader_epoch),
         );
-        // This refusal is definite, so the request is repeated at the next coordinator.
+        // This rejection is definite, so the request is retried at the next coordinator.
         if term
             .is_some_and(|(at, leader_epoch)| self.replicas.gate.enter(at, leader_epoch).is_none())
         {
@@ -410,7 +417,7 @@ impl GroupsTask {
         }
     }
 
-    /// Tells a machine which topics exist, and which are gone.
+    /// Informs a partition's state machine of which topics exist and which were deleted.
     fn tell_topics(&mut self, partition: u32) {
         let Some(image) = self.images.borrow().clone() else {
             return;
@@ -452,7 +459,8 @@ impl GroupsTask {
             let append = async |batches: Vec<Batch>| {
                 let mut first = None;
                 for batch in batches {
-                    // A later term has replayed newer records, which these must not be written behind.
+                    // A later epoch has replayed newer records, and these records must not be
+                    // written after them.
                     let only_if = OnlyIf {
                         log_end: None,
                         leader_epoch: Some(leader_epoch),
@@ -571,7 +579,7 @@ impl GroupsTask {
     /// Runs `work` in the background, and puts its result into the inbox.
     fn spawn(&self, work: impl Future<Output = ToGroups> + Send + 'static) -> JoinHandle<()> {
         let to_self = self.to_self.clone();
-        // The task ends only with the process.
+        // The task exits only with the process.
         tokio::spawn(async move { drop(to_self.send(work.await).await) })
     }
 }

@@ -1,4 +1,4 @@
-//! The internal topic that holds the groups: where it is, and what is written to it.
+//! The internal topic that stores group state: its leaders, and the encoding of its batches.
 
 use pubsub_core::control::image::{Image, TopicEntry};
 use pubsub_core::group::records::Record;
@@ -8,9 +8,11 @@ use pubsub_core::record::{Batch, BatchBuilder, ValueKind};
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
-/// Records of one batch of the internal topic; even with the longest names they stay below a batch's bytes.
+/// The maximum number of records in one batch of the internal topic. Even with the longest names,
+/// they stay below the batch size limit.
 const BATCH_RECORDS: usize = 1_000;
-/// Keys and values of one batch, unless it is one record; what frames them fits as well.
+/// The maximum size of the keys and values in one batch, unless it has only one record. This leaves
+/// space for the record framing.
 const BATCH_BYTES: usize = 2 * GROUP_RECORD_BYTES_MAX;
 
 pub(super) fn groups_topic(image: &Image) -> Option<(TopicId, &Arc<TopicEntry>)> {

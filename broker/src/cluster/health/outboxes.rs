@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-/// Notices that wait for one peer, and that one request carries.
+/// The maximum number of notices queued for one peer, and sent in one request.
 const NOTICES_MAX: usize = 16;
 
 /// One queue for each peer.
@@ -20,7 +20,7 @@ pub(super) struct Outboxes {
     queues: BTreeMap<BrokerId, mpsc::Sender<Notice>>,
 }
 
-/// What the task behind a queue needs.
+/// The state of the task that sends one queue's notices.
 #[derive(Clone)]
 pub(super) struct Sender {
     pub(super) me: BrokerId,
@@ -45,7 +45,8 @@ impl Outboxes {
             tokio::spawn(self.sender.clone().run(to, notices));
             queue
         });
-        // Full means that the peer hangs. Notices are repeated for as long as they matter.
+        // A full queue means that the peer hangs. Notices are resent for as long as they are
+        // relevant.
         let _ = queue.try_send(notice);
     }
 
