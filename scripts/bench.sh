@@ -3,45 +3,23 @@
 # SECONDS_EACH (3), ROUNDS (3) and BYTES (100 each) may be set. Every row prints one line of JSON a round: compare medians, and
 # compare programs only when they were measured in turns in the same minutes. Every acknowledged record is synced by all replicas.
 set -euo pipefail
+# shellcheck source=cluster.sh
+source "$(dirname "$0")/cluster.sh"
 
 each=${SECONDS_EACH:-3}
 rounds=${ROUNDS:-3}
 bytes=${BYTES:-100}
-root=$(cd "$(dirname "$0")/.." && pwd)
-target=${CARGO_TARGET_DIR:-$root/target}
-cargo build --manifest-path "$root/Cargo.toml" --release -p pubsub-cli -p pubsub-bench
-pubsub=$target/release/pubsub
-bench=$target/release/pubsub-bench
-export PUBSUB_BROKERS=http://127.0.0.1:28081,http://127.0.0.1:28082,http://127.0.0.1:28083
+pubsub=$(release_program)
 
-directory=$(mktemp -d)
-cluster=
-finish() {
-    [ -z "$cluster" ] || { kill "$cluster" 2>/dev/null && wait "$cluster" || true; }
-    rm -rf "$directory"
-}
-trap finish EXIT
-
-"$pubsub" local --data "$directory/data" --port-base 28080 --election-port-base 25000 --discovery-port 29090 --topic "" \
-    >"$directory/log" 2>&1 &
-cluster=$!
-deadline=$((SECONDS + 60))
-until "$pubsub" topic create rf3 --rf 3 >/dev/null 2>"$directory/error"; do
-    if [ "$SECONDS" -ge "$deadline" ] || ! kill -0 "$cluster" 2>/dev/null; then
-        cat "$directory/log" "$directory/error" >&2
-        exit 1
-    fi
-done
-"$pubsub" topic create rf1 --rf 1 >/dev/null
-
-resident() {
-    ps -o rss=,args= --ppid "$cluster" | awk -v when="$1" '/run-broker/ { printf "%s %.1f MiB resident, ", when, $1 / 1024 } END { print "" }'
-}
+trap stop_cluster EXIT
+start_cluster "$pubsub" --topic ""
+await "$pubsub" topic create rf3 --rf 3
+await "$pubsub" topic create rf1 --rf 1
 
 row() {
     local name=$1
     shift
-    printf '%-34s %s\n' "$name" "$("$bench" "$@" --brokers http://127.0.0.1:28081 --bytes "$bytes" --seconds "$each")"
+    printf '%-34s %s\n' "$name" "$("$pubsub" bench "$@" --brokers "${broker_urls[1]}" --bytes "$bytes" --seconds "$each")"
 }
 
 printf 'records of %s bytes, 3 brokers, %s processors, %s s a row\n' "$bytes" "$(nproc)" "$each"

@@ -4,44 +4,19 @@
 # DIST names a folder that `make dist` has filled; without it, the files are built first.
 # INSTALL_PROFILE (release) is the Cargo profile of `cargo install`; `dev` builds much faster.
 set -euo pipefail
+# shellcheck source=cluster.sh
+source "$(dirname "$0")/cluster.sh"
 
 root=$(cd "$(dirname "$0")/.." && pwd)
 repository=file://$root
 commit=$(git -C "$root" rev-parse HEAD)
 python=${PYTHON:-python3}
 work=$(mktemp -d)
-cluster=
-
-stop_cluster() {
-    [ -n "$cluster" ] || return 0
-    kill "$cluster" 2>/dev/null || true
-    wait "$cluster" || true
-    cluster=
-}
 trap 'stop_cluster; rm -rf "$work"' EXIT
 
 fail() {
     printf 'install-test: %s\n' "$*" >&2
     exit 1
-}
-
-# start_cluster PROGRAM: starts one broker on free ports.
-start_cluster() {
-    local http peer kafka discovery deadline=$((SECONDS + 90))
-    read -r http peer kafka discovery < <("$python" -c '
-import socket
-listeners = [socket.create_server(("127.0.0.1", 0)) for _ in range(4)]
-print(*(listener.getsockname()[1] for listener in listeners))')
-    "$1" local --brokers 1 --topic "" --data "$(mktemp -d "$work/data.XXXXXX")" --port-base $((http - 1)) \
-        --election-port-base $((peer - 1)) --kafka-port-base $((kafka - 1)) --discovery-port "$discovery" >"$work/cluster.log" 2>&1 &
-    cluster=$!
-    export PUBSUB_BROKERS=http://127.0.0.1:$http
-    until grep -qs 'All brokers are ready' "$work/cluster.log"; do
-        if ! kill -0 "$cluster" 2>/dev/null || [ "$SECONDS" -ge "$deadline" ]; then
-            fail "the cluster did not start: $(cat "$work/cluster.log")"
-        fi
-        sleep 0.1
-    done
 }
 
 # round_trip NAME COMMAND...: the command gets a new topic and a value, publishes the value, and prints what it reads.
@@ -103,16 +78,15 @@ cd "$work"
 mkdir archive
 tar -xzf "$dist"/pubsub-*-linux-gnu.tar.gz -C archive --strip-components 1
 program=$work/archive/pubsub
-start_cluster "$program"
+start_cluster "$program" --brokers 1 --topic ""
 round_trip program-archive with_program
 python_client python-wheel "$dist"/*.whl
 python_client python-git "git+$repository@$commit#subdirectory=clients/python"
 javascript_client javascript-package "$dist"/pubsub-client-*.tgz
 javascript_client javascript-git "git+$repository#$commit"
 stop_cluster
-rm cluster.log
 
 cargo install --quiet --locked --git "$repository" --rev "$commit" --profile "${INSTALL_PROFILE:-release}" --root "$work/cargo" pubsub-cli
 program=$work/cargo/bin/pubsub
-start_cluster "$program"
+start_cluster "$program" --brokers 1 --topic ""
 round_trip program-git with_program
