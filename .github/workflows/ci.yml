@@ -46,3 +46,18 @@ jobs:
           name: kind-logs
           path: target/kind-logs
           if-no-files-found: ignore
+
+  # The tests need Linux features, such as /proc and preloaded libraries, so macOS gets only those of a local cluster.
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Install Rust
+        run: |
+          version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+          rustup toolchain install "$version" --profile minimal
+          rustup default "$version"
+      - run: cargo test --locked -p pubsub-cli --test local free_ports
