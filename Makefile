@@ -1,8 +1,8 @@
-# The front door: `make run` starts a local cluster, `make test` checks everything. `make help` lists the rest.
+# The front door: `make run` starts a local cluster, `make test` runs the Rust tests. `make help` lists the rest.
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help operator clients kafka kafka-differential kafka-record kafka-applications kafka-chaos kafka-clients kafka-suite acceptance redrive-test upgrade-test client-compatibility console example examples-test fuzz run setup test lint fmt docs unit sim model model-test process chart helm damage chaos fault-matrix soak-busy-cpu soak-slow-syncs bench bench-peers bench-dedup readers idle-partitions catch-up noisy-tenant slow-readers storage-scale key-lookup image dist install-test kind-up kind-test kind-down clean
+.PHONY: help operator clients kafka kafka-differential kafka-record kafka-applications kafka-chaos kafka-clients kafka-suite acceptance redrive-test upgrade-test client-compatibility console example examples-test fuzz run setup test test-all check-macos lint fmt docs unit sim model model-test process chart helm damage chaos fault-matrix soak-busy-cpu soak-slow-syncs bench bench-peers bench-dedup readers idle-partitions catch-up noisy-tenant slow-readers storage-scale key-lookup image dist install-test kind-up kind-test kind-down clean
 
 # Shared by all checkouts of a machine, so that a fresh clone builds fast.
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/pubsub/target
@@ -38,36 +38,44 @@ PROCESS_TESTS = $(filter-out tidy sim chart operator kind,$(TEST_PROGRAMS))
 # All packages each time: with others, or other features, most crates would be compiled once more.
 KUBERNETES_TESTS = --workspace --features pubsub-tests/kubernetes
 
-help: ## Show this list
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+help:
+	@awk -F ':.*## ' '/^##@ / { printf "\n%s\n", substr($$0, 5) } /^[a-z-]+:.*## / { printf "  make %-21s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-setup: ## Check for (or install) the compiler, linker and Rust components
-	@scripts/setup.sh
+##@ Every day
 
 run: setup ## Build and start discovery and three brokers on this machine
 	@scripts/run.sh "$(or $(RELEASE),0)" $(ARGS)
 
-example: setup ## Run the order pipeline of examples/orders on a temporary cluster
-	@scripts/examples.sh run
-
-test: setup ## Check formatting, lints and docs, then run every test that needs no Kubernetes
+test: setup ## Check formatting, and run the tests that need only Rust and a C compiler
 	@scripts/test.sh
 
-lint: ## Check formatting, lints, licenses and docs
-	@scripts/test.sh lint
-
-fmt: ## Format the code
-	cargo fmt --all
-
-docs: ## Build the API documentation
-	cargo doc --workspace --no-deps
+test-all: setup ## Also run the lints, and the tests that need Python, Node, Java and micromamba (EXTRA_ONLY=1: without those of `make test`)
+	@scripts/test.sh $(if $(EXTRA_ONLY),extra,all)
 
 unit: ## Run unit, property and tidy tests
 	cargo test --workspace --lib --bins
 	cargo test --workspace --test tidy
 
+process: ## Run the tests that start real processes (NAME=part of a test's name)
+	cargo build --workspace --bins --tests
+	cargo test --workspace $(addprefix --test ,$(PROCESS_TESTS)) $(NAME)
+
 sim: ## Run the simulator (SEEDS=n, or SEED=n SCENARIO=name)
 	cargo test --workspace --test sim -- $(if $(SCENARIO),one_seed) --nocapture
+
+fmt: ## Format the code
+	cargo fmt --all
+
+lint: ## Check formatting, lints, licenses and docs
+	@scripts/test.sh lint
+
+chart: helm ## Render the chart in all variants and check the output
+	cargo test $(KUBERNETES_TESTS) --test chart
+
+kind-test: setup ## Test chart, operator and image on Kubernetes, in a cluster of their own (NAME=part of a test's name, QUICK=1)
+	@tests/kind/test.sh $(if $(QUICK),--quick) $(NAME)
+
+##@ More tests
 
 model: ## Check the models of election and replication, and that each weakened rule is refuted
 	cargo run --release --quiet -p pubsub-model $(if $(TRACE),-- --trace $(TRACE))
@@ -75,10 +83,6 @@ model: ## Check the models of election and replication, and that each weakened r
 model-test: ## Compare a real cluster with a model over random operations, with fresh seeds (DURATION, or one SEED)
 	cargo build --workspace --bins --test combined
 	DURATION=$(DURATION) SEED=$(SEED) cargo test --workspace --test combined fresh_seeds -- --ignored --nocapture
-
-process: ## Run the tests that start real processes (NAME=part of a test's name)
-	cargo build --workspace --bins --tests
-	cargo test --workspace $(addprefix --test ,$(PROCESS_TESTS)) $(NAME)
 
 operator: helm ## Test the operator and the chart against a real Kubernetes API
 	cargo build --workspace --bins --tests
@@ -89,6 +93,25 @@ clients: ## Install the Python and the JavaScript client, and test them, and Kaf
 
 examples-test: ## Test the examples and `pubsub work --post` against real brokers
 	@scripts/examples.sh
+
+console: ## Check the console's types, and test it in a real browser
+	@scripts/console.sh
+
+fuzz: setup ## Check a temporary cluster's responses against its OpenAPI description (EXAMPLES=n per route, SEED=n)
+	@SEED=$(or $(SEED),1) EXAMPLES=$(or $(EXAMPLES),50) scripts/fuzz.sh
+
+redrive-test: ## Redrive 100,000 dead letters
+	cargo build --workspace --bins --tests
+	cargo test --workspace --test process redrive:: -- --ignored
+
+slow-readers: ## Check a broker's memory with 4,000 slow readers of each kind
+	cargo build --workspace --bins --tests
+	cargo test --workspace --test process four_thousand_slow_readers -- --ignored --nocapture
+
+check-macos: ## Type-check the program for Apple silicon, on Linux
+	@scripts/check-macos.sh
+
+##@ Kafka compatibility
 
 kafka: kafka-differential kafka-applications kafka-clients kafka-suite ## Run all tests of Kafka compatibility
 
@@ -110,31 +133,7 @@ kafka-clients: ## Test all Kafka clients, in five languages, against real broker
 kafka-suite: ## Run the test suite of a Kafka client (franz-go), and compare with tests/kafka/suite.txt
 	@scripts/kafka-clients.sh suite
 
-acceptance: ## Take a million Kafka records through a failover, a consumer restart and a backup (RECORDS=n, PUBSUB_PROGRAM=FILE)
-	@RELEASE=$(or $(RELEASE),1) scripts/kafka-clients.sh acceptance
-
-redrive-test: ## Redrive 100,000 dead letters
-	cargo build --workspace --bins --tests
-	cargo test --workspace --test process redrive:: -- --ignored
-
-upgrade-test: ## Upgrade three brokers from the last release under load (QUICK=1: without the ten-minute wait for the feature level, and the clients)
-	@scripts/upgrade-test.sh $(if $(QUICK),--quick)
-	$(if $(QUICK),,@scripts/clients.sh compatibility)
-
-client-compatibility: ## Test the Python and JavaScript clients of the last release against these brokers, and the reverse
-	@scripts/clients.sh compatibility
-
-console: ## Check the console's types, and test it in a real browser
-	@scripts/console.sh
-
-fuzz: setup ## Check a temporary cluster's responses against its OpenAPI description (EXAMPLES=n per route, SEED=n)
-	@SEED=$(or $(SEED),1) EXAMPLES=$(or $(EXAMPLES),50) scripts/fuzz.sh
-
-chart: helm ## Render the chart in all variants and check the output
-	cargo test $(KUBERNETES_TESTS) --test chart
-
-helm: ## Check for (or build) helm, which the chart's tests call
-	@scripts/helm.sh
+##@ Faults
 
 damage: ## Damage the files of a store and of real clusters (STORE_SEEDS=0..700, CLUSTER_SEEDS=0..50)
 	PUBSUB_TEST_DAMAGE_SEEDS=$(or $(STORE_SEEDS),0..700) cargo test --workspace --lib damage_is_detected_or_harmless -- --nocapture
@@ -159,6 +158,8 @@ soak-slow-syncs: ## Publish for ten minutes while every sync takes 300 ms (SOAK=
 	cargo build --workspace --bins
 	@$(CHAOS_WITH_CLIENTS) --duration $(or $(SOAK),10m) soak slow-syncs
 
+##@ Measurements
+
 bench: setup ## Measure publish and read rates on a temporary cluster, release build
 	@scripts/bench.sh
 
@@ -167,10 +168,6 @@ bench-peers: setup ## Compare with NATS JetStream and Kafka on this machine (ARG
 
 bench-dedup: ## Measure what idempotency keys cost 64 publishers, release build (ROUNDS=5, SECONDS_EACH=2, PUBSUB_PROGRAM=FILE)
 	@scripts/bench-dedup.sh
-
-slow-readers: ## Check a broker's memory with 4,000 slow readers of each kind
-	cargo build --workspace --bins --tests
-	cargo test --workspace --test process four_thousand_slow_readers -- --ignored --nocapture
 
 storage-scale: setup ## Check startup, memory, deletion, retention, sizing and migration with much data (ARGS=checks, GIGABYTES=n, PUBSUB_PROGRAM=FILE)
 	$(if $(PUBSUB_PROGRAM),,cargo build --release -p pubsub-cli)
@@ -193,6 +190,18 @@ noisy-tenant: ## Check that a tenant at ten times its quota at most doubles anot
 	cargo build --release -p pubsub-cli -p pubsub-tests $(if $(PUBSUB_PROGRAM),,--bin pubsub) --bin pubsub-noisy-tenant
 	$(CARGO_TARGET_DIR)/release/pubsub-noisy-tenant --program $(or $(PUBSUB_PROGRAM),$(CARGO_TARGET_DIR)/release/pubsub) $(ARGS)
 
+##@ Releases
+
+upgrade-test: ## Upgrade three brokers from the last release under load (QUICK=1: without the ten-minute wait for the feature level, and the clients)
+	@scripts/upgrade-test.sh $(if $(QUICK),--quick)
+	$(if $(QUICK),,@scripts/clients.sh compatibility)
+
+client-compatibility: ## Test the Python and JavaScript clients of the last release against these brokers, and the reverse
+	@scripts/clients.sh compatibility
+
+acceptance: ## Take a million Kafka records through a failover, a consumer restart and a backup (RECORDS=n, PUBSUB_PROGRAM=FILE)
+	@RELEASE=$(or $(RELEASE),1) scripts/kafka-clients.sh acceptance
+
 image: setup ## Build the container image, and load it into Docker if that is running
 	@scripts/image.sh
 
@@ -202,16 +211,27 @@ dist: setup ## Build the release artifacts, with checksums and a software bill o
 install-test: setup ## Install the program and both clients from built packages and by git URL, and use them (DIST=BUILT, INSTALL_PROFILE=dev)
 	@scripts/install-test.sh
 
+##@ Tools
+
+example: setup ## Run the order pipeline of examples/orders on a temporary cluster
+	@scripts/examples.sh run
+
+docs: ## Build the API documentation
+	cargo doc --workspace --no-deps
+
 kind-up: ## Start a Kubernetes cluster in Docker (kind) with the image loaded; the first time it is built from source
 	@tests/kind/cluster.sh up
 	@scripts/image.sh
 	@tests/kind/cluster.sh load
 
-kind-test: setup ## Test chart, operator and image on Kubernetes, in a cluster of their own (NAME=part of a test's name, QUICK=1)
-	@tests/kind/test.sh $(if $(QUICK),--quick) $(NAME)
-
 kind-down: ## Remove the Kubernetes cluster
 	@tests/kind/cluster.sh down
+
+helm: ## Check for (or build) helm, which the chart's tests call
+	@scripts/helm.sh
+
+setup: ## Check for (or install) the compiler, linker and Rust components
+	@scripts/setup.sh
 
 clean: ## Remove the build directory
 	cargo clean

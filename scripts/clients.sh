@@ -22,8 +22,8 @@ fail() {
 if ! node -e 'process.exit(Number(process.versions.node.split(".")[0]) < 18 ? 1 : 0)' 2>/dev/null || ! command -v npm >/dev/null; then
     fail 'node or npm is missing, or Node is older than 18: install Node (https://nodejs.org/en/download)'
 fi
-"$python" -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 9))' 2>/dev/null ||
-    fail "$python is missing, is older than 3.9, or has no venv: install Python (https://www.python.org/downloads)"
+"$python" -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' 2>/dev/null ||
+    fail "$python is missing, is older than 3.11, or has no venv: install Python (https://www.python.org/downloads)"
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -63,7 +63,7 @@ together() {
 }
 
 pip_install() {
-    "$place/venv/bin/pip" install --quiet --disable-pip-version-check "$@"
+    "$place/venv/bin/pip" install --quiet --disable-pip-version-check --constraint "$root/tests/constraints.txt" "$@"
 }
 
 install_python() {
@@ -82,7 +82,8 @@ install_javascript() {
     printf '{"private": true, "type": "module"}\n' >"$here/package.json"
     # npm would link a directory; what is tested is what a user gets. Packing compiles the sources, which checks their types.
     npm install --loglevel error --no-audit --no-fund --no-package-lock --prefix "$here" --install-links \
-        "$PUBSUB_ROOT/clients/javascript" 'typescript@>=5.4' '@types/node@>=18' @opentelemetry/api @opentelemetry/sdk-trace-node || return
+        "$PUBSUB_ROOT/clients/javascript" typescript@7.1.2 @types/node@26.6.12 \
+        @opentelemetry/api@1.9.1 @opentelemetry/sdk-trace-node@2.12.2 || return
     cp -r "$PUBSUB_ROOT/clients/javascript/tests" "$here/tests"
 }
 
@@ -117,9 +118,9 @@ test_scenarios() {
 test_kafka() {
     local here=$place/kafka
     mkdir -p "$here"
-    pip_install confluent-kafka kafka-python ruff || return
+    pip_install confluent-kafka kafka-python==3.0.13 ruff || return
     "$place/venv/bin/ruff" check --quiet --no-cache "$root/tests/kafka" || return
-    npm install --silent --no-audit --no-fund --no-package-lock --prefix "$here" kafkajs || return
+    npm install --silent --no-audit --no-fund --no-package-lock --prefix "$here" kafkajs@2.2.4 || return
     rm -rf "$here/tests" && cp -r "$root/tests/kafka" "$here/tests" || return
     counted pytest_kafka "$here"
 }

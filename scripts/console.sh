@@ -10,12 +10,10 @@ target=${CARGO_TARGET_DIR:-$root/target}
 log=$(mktemp)
 trap 'rm -f "$log"' EXIT
 
-# Tests are left out where their tools can't be had, but never in continuous integration.
+# scripts/test.sh reports this exit code as a skipped stage.
 missing() {
     printf 'console: %s\n' "$1" >&2
-    [ -z "${CI:-}" ] || exit 1
-    printf 'console: not tested\n' >&2
-    exit 0
+    exit 77
 }
 
 find_browser() {
@@ -35,8 +33,8 @@ export CHROMIUM
 
 mkdir -p "$place"
 printf '{"private": true, "type": "module"}\n' >"$place/package.json"
-npm install --silent --no-audit --no-fund --no-package-lock --prefix "$place" 'playwright-core@>=1.50' 'typescript@>=5.4' \
-    @platformatic/kafka@1.35.0 oidc-provider@8.8.1 @types/oidc-provider@8.8.1 @types/node@20
+npm install --silent --no-audit --no-fund --no-package-lock --prefix "$place" playwright-core@1.66.1 typescript@7.1.2 \
+    @platformatic/kafka@1.35.0 oidc-provider@8.8.1 @types/oidc-provider@8.8.1 @types/node@20.19.43
 "$place/node_modules/.bin/tsc" -p "$root/console"
 
 export PUBSUB_ROOT=$root

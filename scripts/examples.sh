@@ -7,8 +7,8 @@ root=$(cd "$(dirname "$0")/.." && pwd)
 mode=${1:-test}
 python=${PYTHON:-python3}
 place=${PUBSUB_EXAMPLES_CACHE:-$HOME/.cache/pubsub/examples}
-python_packages=('httpx>=0.25,<1' 'opentelemetry-sdk>=1.30,<2')
-javascript_packages=('@opentelemetry/api@1' '@opentelemetry/sdk-trace-node@2')
+python_packages=(httpx opentelemetry-sdk)
+javascript_packages=(@opentelemetry/api@1.9.1 @opentelemetry/sdk-trace-node@2.12.2)
 
 fail() {
     printf 'examples: %s\n' "$*" >&2
@@ -19,14 +19,14 @@ case $mode in
 run) profile=quick built=quick build=(-p pubsub-cli) ;;
 test)
     profile=dev built=debug build=(--workspace --bins)
-    python_packages+=('cloudevents>=2,<3' 'standardwebhooks>=1.4,<2' confluent-kafka mypy pytest pytest-timeout pyyaml trustme)
-    javascript_packages+=('typescript@5.9' '@types/node@18')
+    python_packages+=(cloudevents standardwebhooks confluent-kafka mypy pytest pytest-timeout pyyaml trustme)
+    javascript_packages+=(typescript@5.9.3 @types/node@18.19.130)
     ;;
 *) fail "unknown argument $mode: the only one is 'run'" ;;
 esac
 command -v npm >/dev/null || fail 'npm is missing: install Node (https://nodejs.org/en/download)'
-"$python" -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 10))' 2>/dev/null ||
-    fail "$python is missing, is older than 3.10, or has no venv: install Python (https://www.python.org/downloads)"
+"$python" -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' 2>/dev/null ||
+    fail "$python is missing, is older than 3.11, or has no venv: install Python (https://www.python.org/downloads)"
 if [ -z "${PUBSUB_PROGRAM:-}" ]; then
     cargo build --manifest-path "$root/Cargo.toml" --profile "$profile" "${build[@]}"
     export PUBSUB_PROGRAM=${CARGO_TARGET_DIR:-$root/target}/$built/pubsub
@@ -34,7 +34,8 @@ fi
 
 install_python() {
     "$place/venv/bin/python" -m pip --version >/dev/null 2>&1 || "$python" -m venv --clear "$place/venv"
-    "$place/venv/bin/pip" install --quiet --disable-pip-version-check --no-compile "${python_packages[@]}"
+    "$place/venv/bin/pip" install --quiet --disable-pip-version-check --no-compile \
+        --constraint "$root/tests/constraints.txt" "${python_packages[@]}"
 }
 
 mkdir -p "$place"

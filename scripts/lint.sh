@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Checks the licenses and sources of Rust dependencies, and lints Python, JavaScript, shell and Go files, tests included.
 # Files in scripts/lint/excluded.txt predate these linters. Entries may be removed from that list, never added.
-# The tools are installed on first use. A tool that is not available is skipped, except in CI.
+# The tools are installed on first use. If one is not available, the others run, and the exit code is 77 for "skipped".
 set -uo pipefail
 
 cd "$(dirname "$0")/.." || exit 1
@@ -11,10 +11,11 @@ shellcheck_version=0.11.0
 cargo_deny_version=0.19.0
 cache=${PUBSUB_LINT_CACHE:-$HOME/.cache/pubsub/lint}
 failed=()
+has_skipped=0
 
 unavailable() {
     printf 'lint: %s is not available and could not be installed\n' "$1" >&2
-    [ -z "${CI:-}" ]
+    has_skipped=1
 }
 
 # Prints the files that match a pattern and are not excluded.
@@ -98,5 +99,8 @@ for language in python javascript shell go; do
     while read -r file; do files+=("$file"); done < <(files_of "$language")
     [ ${#files[@]} = 0 ] || "lint_$language" "${files[@]}" || failed+=("$language")
 done
-[ ${#failed[@]} = 0 ] || printf 'lint: failed: %s\n' "${failed[*]}" >&2
-[ ${#failed[@]} = 0 ]
+if [ ${#failed[@]} != 0 ]; then
+    printf 'lint: failed: %s\n' "${failed[*]}" >&2
+    exit 1
+fi
+[ "$has_skipped" = 0 ] || exit 77

@@ -1,77 +1,85 @@
 #!/usr/bin/env bash
-# Runs every check that needs no Kubernetes, in named stages, and ends with the number of tests that passed and failed.
-# `scripts/test.sh lint` runs no tests. PUBSUB_TEST_SERIAL=1 runs one stage at a time.
+# Runs checks in named stages, and ends with the number of tests that passed and failed.
+#
+#   test.sh          the Rust tests that need only Rust and a C compiler
+#   test.sh extra    the lints, and the tests that need other programs
+#   test.sh all      both
+#   test.sh lint     only the lints
+#
+# A stage that exits with 77 lacks a program and is reported as skipped. If CI is set, that is a failure.
 set -uo pipefail
 
 cd "$(dirname "$0")/.." || exit 1
 work=$(mktemp -d)
-background=()
+mode=${1:-rust}
+lints=
 # Other packages, or other features, would compile most crates once more.
 everything=(--workspace --features pubsub-tests/kubernetes)
+# The process tests that need an S3 server.
+s3_tests=(backup::bucket:: restored_from_a_bucket)
 
 clean_up() {
-    local group
-    for group in ${background[@]+"${background[@]}"}; do
-        kill -- "-$group" 2>/dev/null
-    done
+    [ -z "$lints" ] || kill -- "-$lints" 2>/dev/null
     rm -rf "$work"
 }
 trap clean_up EXIT
 
 stage() {
-    local name=$1 start=$SECONDS outcome=ok
+    local name=$1 start=$SECONDS outcome
     shift
     printf '\n== %s\n' "$name"
-    "$@" 2>&1 | tee "$work/$name.log" || {
-        outcome=FAILED
-        printf '%s\n' "$name" >>"$work/failed"
-    }
+    "$@" 2>&1 | tee "$work/$name.log"
+    case ${PIPESTATUS[0]} in
+    0) outcome=ok ;;
+    77) outcome=skipped ;;
+    *) outcome=failed ;;
+    esac
+    printf '%s\n' "$name" >>"$work/$outcome"
     printf '== %s: %s in %s s\n' "$name" "$outcome" "$((SECONDS - start))"
 }
 
-# Starts a function whose output `finish_background` prints.
-start_background() {
-    if [ "${PUBSUB_TEST_SERIAL:-0}" = 1 ]; then
-        "$1"
-        return
+# Fails before anything is built if the extra stages lack a program.
+check_prerequisites() {
+    local missing=()
+    "${PYTHON:-python3}" -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' 2>/dev/null ||
+        missing+=('Python 3.11 or newer, with venv')
+    { node -e 'process.exit(parseInt(process.versions.node) < 18 ? 1 : 0)' && command -v npm; } >/dev/null 2>&1 ||
+        missing+=('Node 18 or newer, with npm')
+    command -v javac >/dev/null || missing+=('a JDK, version 17 or newer')
+    command -v mvn >/dev/null || missing+=(Maven)
+    command -v micromamba >/dev/null || missing+=(micromamba)
+
+    if [ ${#missing[@]} != 0 ]; then
+        printf 'make test-all also needs:\n' >&2
+        printf '  %s\n' "${missing[@]}" >&2
+        exit 1
     fi
-    # With job control it gets a process group to stop, and does not ignore SIGINT, which tests send to their programs.
-    set -m
-    "$1" </dev/null >"$work/${#background[@]}.out" 2>&1 &
-    background+=("$!")
-    set +m
+    cat <<'TEXT'
+The first run downloads these into ~/.cache/pubsub:
+  from PyPI           pytest, mypy, ruff, Kafka clients and the libraries in tests/constraints.txt
+  from npm            TypeScript, Biome, Playwright, Kafka clients, OpenTelemetry and an OIDC provider
+  from Maven Central  Kafka's Java client
+  from conda-forge    Garage (an S3 server), cargo-deny and shellcheck
+  from Go's proxy     the modules that `go vet` needs, and a newer Go if the installed one is too old
+As root on Debian, it also installs the packages chromium and golang-go if they are missing.
+TEXT
 }
 
-finish_background() {
-    local index
-    for ((index = 0; index < ${#background[@]}; index++)); do
-        wait "${background[index]}" || printf 'background\n' >>"$work/failed"
-        cat "$work/$index.out"
-    done
-    background=()
-}
-
-# Beside tests, the lints get only the processor time that the tests leave.
+# lint_stages NICENESS
 lint_stages() {
-    stage lints nice -n "$lint_niceness" cargo clippy "${everything[@]}" --all-targets --quiet -- -D warnings
-    stage docs nice -n "$lint_niceness" env RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --quiet
+    stage clippy nice -n "$1" cargo clippy "${everything[@]}" --all-targets --quiet -- -D warnings
+    stage rustdoc nice -n "$1" env RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --quiet
     stage manual tests/kind/pages.py check
-    stage linters nice -n "$lint_niceness" scripts/lint.sh
+    stage linters nice -n "$1" scripts/lint.sh
 }
 
-client_stages() {
-    stage clients scripts/clients.sh
-    stage kafka scripts/kafka-compatibility.sh differential
-    stage console scripts/console.sh
-}
-
-# All Rust tests but `process` and those for Kubernetes. Many keep every core busy, so no other stage runs beside them.
+# All Rust tests but `process`, `docs` and those for Kubernetes.
 rust_tests() {
     local file name programs=() outcome=0
     for file in */tests/*.rs */tests/*/main.rs tests/*/tests/*.rs; do
         name=$(basename "${file%/main.rs}" .rs)
         case $name in
-        process | chart | operator | kind) ;;
+        process | docs | chart | operator | kind) ;;
         *) [ ! -f "$file" ] || programs+=(--test "$name") ;;
         esac
     done
@@ -80,34 +88,78 @@ rust_tests() {
     return "$outcome"
 }
 
-# Without Cargo, which would wait for the lints to release the build directory.
-process_tests() {
-    (cd tests && "$process_program")
+manual_examples() {
+    command -v curl >/dev/null || {
+        printf 'curl is missing\n'
+        return 77
+    }
+    cargo test --workspace --test docs
 }
 
-stage format cargo fmt --all --check
-if [ "${1:-}" = lint ]; then
-    lint_niceness=0
-    lint_stages
-else
+# Without Cargo, which would wait for the lints to release the build directory.
+process_tests() {
+    (cd tests && "$process_program" "$@")
+}
+
+build() {
     # Tests start the real programs, and must not find those of an older build.
     stage programs cargo build --workspace --bins --tests --quiet
-    stage tests rust_tests
+    if grep -qsx programs "$work/failed"; then
+        exit 1
+    fi
+
     process_program=$(cargo test --workspace --test process --no-run --quiet --message-format json |
         sed -n 's/.*"executable":"\([^"]*\/process-[^"/]*\)".*/\1/p')
     export PUBSUB_PROGRAM=${CARGO_TARGET_DIR:-$PWD/target}/debug/pubsub
-    # Tests against real brokers mostly wait, so they run side by side.
-    lint_niceness=19
-    start_background lint_stages
-    start_background client_stages
-    stage process process_tests
+}
+
+rust_stages() {
+    stage tests rust_tests
+    stage manual-examples manual_examples
+    stage process process_tests "${s3_tests[@]/#/--skip=}"
+}
+
+# These tests mostly wait for brokers, so the lints run beside them, with the processor time that they leave.
+extra_stages() {
+    # With job control, the lints get a process group that clean_up can stop.
+    set -m
+    lint_stages 19 </dev/null >"$work/lints.out" 2>&1 &
+    lints=$!
+    set +m
+
+    stage object-storage process_tests "${s3_tests[@]}"
+    stage clients scripts/clients.sh
+    stage kafka scripts/kafka-compatibility.sh differential
+    stage console scripts/console.sh
     stage examples scripts/examples.sh
-    finish_background
-fi
+
+    wait "$lints" || printf 'lints\n' >>"$work/failed"
+    lints=
+    cat "$work/lints.out"
+}
+
+case $mode in
+rust | lint) ;;
+extra | all) check_prerequisites ;;
+*)
+    printf 'usage: %s [extra|all|lint]\n' "$0" >&2
+    exit 2
+    ;;
+esac
+
+stage format cargo fmt --all --check
+case $mode in
+rust) build && rust_stages ;;
+extra) build && extra_stages ;;
+all) build && rust_stages && extra_stages ;;
+lint) lint_stages 0 ;;
+esac
 
 printf '\n%s s in all\n' "$SECONDS"
-[ ! -e "$work/failed" ] || printf 'failed: %s\n' "$(paste -s -d ' ' "$work/failed")"
-if [ "${1:-}" != lint ]; then
+for outcome in skipped failed; do
+    [ ! -e "$work/$outcome" ] || printf '%s: %s\n' "$outcome" "$(paste -s -d ' ' "$work/$outcome")"
+done
+if [ "$mode" != lint ]; then
     awk '/^test result:/ { passed += $4; failed += $6 } END { printf "%d passed, %d failed\n", passed, failed }' "$work"/*.log
 fi
-[ ! -e "$work/failed" ]
+[ ! -e "$work/failed" ] && { [ -z "${CI:-}" ] || [ ! -e "$work/skipped" ]; }
