@@ -1,4 +1,5 @@
-//! Brokers of 0.2.0 have no typed requests: they exchange the routes of the client API over links. This module translates.
+//! Translates typed requests for brokers of 0.2.0, which instead send client API requests over
+//! links.
 
 pub(crate) mod fetch;
 pub(crate) mod tunnel;
@@ -20,7 +21,7 @@ use std::time::Duration;
 /// Sends a typed request as HTTP, and returns the response as a newer broker would encode it.
 ///
 /// # Errors
-/// See [`LinkError`]; `Older` for a request that 0.2.0 cannot serve.
+/// See [`LinkError`]. Returns `Older` for a request that 0.2.0 cannot serve.
 pub(crate) async fn ask(
     links: &Links,
     to: BrokerId,
@@ -72,7 +73,8 @@ fn as_http(to: BrokerId, request: &Request, image: &Image) -> Option<(RequestHea
     let headers = vec![("content-type".to_owned(), "application/json".to_owned())];
     let (method, path, body) = match request {
         Request::ListOffset(at, start) => {
-            // It refuses times that look like another unit. They are long before, or long after, any record.
+            // 0.2.0 rejects timestamps that look as if they were in another unit. Such times are
+            // long before, or long after, any record.
             let unit = if let Start::Timestamp(ms) = start {
                 time_meant(i128::from(*ms))
             } else {

@@ -1,4 +1,5 @@
-//! Flags and environment of `pubsub-broker`, checked once into real types.
+//! The flags and environment variables of `pubsub-broker`, validated once and converted to typed
+//! settings.
 
 use crate::auth::{AccessConfig, AccessMode, oidc::Issuers};
 use crate::peer::endpoints::Endpoint;
@@ -200,48 +201,51 @@ pub struct Args {
     pub(crate) stop_on_stdin_eof: bool,
 }
 
-/// A broker's settings, checked.
+/// A broker's validated settings.
 #[derive(Debug)]
 pub struct Config {
-    /// This broker.
+    /// The id of this broker.
     pub broker_id: BrokerId,
     /// Where the client listener binds.
     pub http_addr: (IpAddr, u16),
     /// Where the peer listener binds.
     pub peer_addr: (IpAddr, u16),
-    /// Where metrics and probes are served besides.
+    /// An additional address that serves metrics and probes.
     pub probe_addr: Option<(IpAddr, u16)>,
-    /// Where Kafka's protocol is spoken.
+    /// Where the Kafka listener binds.
     pub kafka_addr: Option<(IpAddr, u16)>,
-    /// Go on without it where the port is taken.
+    /// Whether to start without the Kafka listener if its port is in use.
     pub kafka_if_free: bool,
-    /// Where others reach that; `None`: made from the URL of the client listener.
+    /// The advertised address of the Kafka listener. With `None`, it is derived from the URL of the
+    /// client listener.
     pub kafka_advertised: Option<String>,
-    /// Where Kafka's protocol is spoken with clients that reach one address only.
+    /// Where the Kafka listener binds for clients that can reach only one address.
     pub kafka_outside_addr: Option<(IpAddr, u16)>,
-    /// That address; `None`: the port on the client's own machine.
+    /// The advertised address of `kafka_outside_addr`. With `None`, it is that port on `localhost`.
     pub kafka_outside_advertised: Option<String>,
-    /// Whether Kafka clients create topics by asking for them.
+    /// Whether a Kafka client's metadata request creates a missing topic.
     pub kafka_auto_create_topics: bool,
-    /// URL of the client listener; `None`: made from the bound address.
+    /// The URL of the client listener. With `None`, it is derived from the bound address.
     pub api_base: Option<String>,
-    /// URL of the peer listener; `None`: made from the bound address.
+    /// The URL of the peer listener. With `None`, it is derived from the bound address.
     pub peer_base: Option<String>,
-    /// Other brokers as configured.
+    /// The configured endpoints of other brokers.
     pub peers: BTreeMap<BrokerId, Endpoint>,
-    /// URL of discovery.
+    /// The URL of the discovery service.
     pub discovery_url: Option<String>,
-    /// Founders of a new cluster.
+    /// The initial voters of a new cluster.
     pub voters: Option<Vec<BrokerId>>,
-    /// How long a sole founder waits after the first response of discovery.
+    /// How long a sole initial voter waits after the first response from discovery before it
+    /// creates a cluster.
     pub bootstrap_delay_ms: u64,
     /// Directory of the volume.
     pub data_dir: PathBuf,
-    /// Seals records at rest.
+    /// The key that encrypts records at rest.
     pub storage_key: Option<StorageKey>,
-    /// Keys that older records may be sealed with.
+    /// Previous keys that older records may be encrypted with.
     pub storage_keys_old: Vec<StorageKey>,
-    /// Publishes are refused below this many free bytes; `None`: below 5 % of the file system or 256 MiB.
+    /// Publishes are rejected if fewer bytes than this are free. With `None`, the threshold is 5 %
+    /// of the file system or 256 MiB.
     pub free_bytes_min: Option<u64>,
     /// Rewrite every segment that holds deleted records.
     pub vacuum: bool,
@@ -249,19 +253,19 @@ pub struct Config {
     pub scrub_period: std::time::Duration,
     /// How long a group may be unused before it is deleted.
     pub group_expiry_ms: Option<u64>,
-    /// How many replicas have metrics of their own.
+    /// The maximum number of replicas that have their own metrics.
     pub metrics_partitions_max: usize,
     /// Signs requests between brokers.
     pub secret: Option<PeerSecret>,
-    /// Where the certificate for clients is.
+    /// The directory of the TLS certificate for clients.
     pub tls_dir: Option<PathBuf>,
-    /// Plain connections are refused.
+    /// Whether unencrypted connections are rejected.
     pub tls_only: bool,
     /// Failure domain.
     pub zone: Option<String>,
-    /// The machine that it runs on.
+    /// The machine that the broker runs on.
     pub node: Option<String>,
-    /// Hand the controller's role to higher ids that are back.
+    /// Whether to hand the controller role to a broker with a higher id when that broker rejoins.
     pub preempt: bool,
     /// Whether a change of the brokers starts a rebalance.
     pub balance: BalanceMode,
@@ -269,7 +273,7 @@ pub struct Config {
     pub timeout_scale: u32,
     /// Origins that browsers may call from.
     pub cors_origins: Vec<String>,
-    /// Who may do what.
+    /// Authentication and authorization settings.
     pub access: AccessConfig,
 }
 
@@ -337,10 +341,10 @@ impl Args {
         })
     }
 
-    /// Checks everything and fills defaults in.
+    /// Validates all settings and fills in defaults.
     ///
     /// # Errors
-    /// Names the setting that is wrong and what it may be.
+    /// The error names the invalid setting and its allowed values.
     pub fn into_config(self) -> anyhow::Result<Config> {
         let broker_id = broker_id(self.broker_id, self.broker_name.as_deref())?;
         let data_dir = self
@@ -443,7 +447,7 @@ fn duration_ms(text: &str) -> Result<u64, &'static str> {
 }
 
 impl Config {
-    /// Returns what the volume is opened with.
+    /// Returns the settings for opening the store.
     pub(crate) fn store_config(&self) -> StoreConfig {
         StoreConfig {
             dir: self.data_dir.clone(),
@@ -465,7 +469,7 @@ fn bootstrap_delay_ms(given: Option<u64>, peer_host: IpAddr) -> u64 {
     })
 }
 
-/// Returns the id as given, or as it follows from the pod's name. Ordinals begin at zero, ids at one.
+/// Returns the given id, or derives it from the pod's name. Ordinals start at zero, and ids at one.
 fn broker_id(given: Option<u32>, name: Option<&str>) -> anyhow::Result<u32> {
     let ordinal = |name: &str| {
         name.rsplit_once('-')

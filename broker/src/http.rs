@@ -1,4 +1,5 @@
-//! The client API: one router, mounted at the root and at `/v1`. Handlers check, choose and ask; tasks own the state.
+//! The client API: one router, mounted at the root and at `/v1`. Handlers validate requests and
+//! delegate them. Tasks own the state.
 
 mod access;
 mod admin;
@@ -57,7 +58,8 @@ use tower::ServiceExt;
 use tower_http::catch_panic::CatchPanicLayer;
 use tower_http::cors::{AllowOrigin, Any, CorsLayer};
 
-/// The client API as it is served: what is asked for most, publishing, finds its way before the router and the layers around it.
+/// The client API service. Publishes, the most frequent requests, take a fast path that bypasses
+/// the router and its middleware.
 #[derive(Clone)]
 pub(crate) struct Api(Arc<Routers>);
 
@@ -107,12 +109,13 @@ impl tower::Service<http::Request<Incoming>> for Api {
 }
 
 impl Api {
-    /// Returns what is served to scrapers and probes where clients must say who they are.
+    /// Returns the routes of the probe port, which scrapers and probes use when the client API
+    /// requires authentication.
     pub(crate) fn probes(&self) -> Router {
         self.0.probes.clone()
     }
 
-    /// Returns what answers requests that other brokers pass on.
+    /// Returns the handler for requests that other brokers forward.
     pub(crate) fn passed_on(&self) -> PassedOn {
         let routes = self.0.routes.clone();
         Arc::new(move |from, head, body| Box::pin(answer_broker(routes.clone(), from, head, body)))
@@ -141,7 +144,8 @@ async fn answer_broker(
 
 const PUBLISH: &str = "/topics/{topic}/publish";
 
-/// Returns the topic that a request publishes to, if nothing about it needs the layers around the routes.
+/// Returns the topic that a request publishes to, if the request is a publish that can bypass the
+/// middleware.
 fn published_to(request: &Request) -> Option<String> {
     let path = request.uri().path();
     let path = path.strip_prefix("/v1").unwrap_or(path);
@@ -171,7 +175,7 @@ pub(crate) fn api(service: Service, origins: Origins) -> Api {
         service: Some(service),
         ..stamp
     };
-    // With named origins, each answer tells browsers of them.
+    // With configured origins, every response needs CORS headers, so the fast path is disabled.
     let publishing = origins
         .named
         .is_empty()
@@ -196,7 +200,8 @@ fn probes() -> Router<App> {
         .route("/readyz", get(ops::readyz))
 }
 
-/// Puts around routes what every answer has: who answered and to which request, and a problem instead of nothing.
+/// Wraps routes in the common middleware. Every response gets the broker id and the request id, and
+/// unknown routes and panics get a problem body.
 fn wrap(routes: Router, stamp: Stamp, origins: Origins) -> Router {
     let router = routes
         .fallback(error::no_route)
@@ -208,7 +213,8 @@ fn wrap(routes: Router, stamp: Stamp, origins: Origins) -> Router {
     } else {
         router
     };
-    // Outside of CORS, which would answer for the named origins alone what browsers ask for pages of other brokers.
+    // This layer is outside the CORS layer. That layer knows only the configured origins, and would
+    // otherwise handle preflight requests from pages served by other brokers.
     let router = router.layer(from_fn_with_state(
         Arc::new(origins),
         origin::refuse_foreign,
@@ -239,12 +245,13 @@ fn cors(origins: &[String]) -> CorsLayer {
     CorsLayer::new()
         .allow_origin(origin)
         .allow_methods(Any)
-        // Browsers leave this one out of `*`.
+        // For browsers, `*` does not include `Authorization`.
         .allow_headers([HeaderName::from_static("*"), header::AUTHORIZATION])
         .expose_headers(shown.map(HeaderName::from_static))
 }
 
-/// What every answer is stamped with.
+/// The state of the middleware that checks every request and adds the common headers to its
+/// response.
 #[derive(Clone)]
 struct Stamp {
     broker: HeaderValue,
@@ -253,12 +260,12 @@ struct Stamp {
     ids: Arc<RequestIds>,
     access: Option<Access>,
     memory: Memory,
-    /// For quotas.
+    /// Used to check quotas.
     service: Option<Service>,
 }
 
-/// Makes request ids: a number of the process, drawn at its start, and one that counts. Drawing every id would ask the
-/// kernel for chance with every request.
+/// Generates request ids from a random number that is chosen at startup and a counter. Fully random
+/// ids would need randomness from the kernel for every request.
 struct RequestIds {
     process: u64,
     next: AtomicU64,
@@ -309,7 +316,8 @@ impl Stamp {
         }
     }
 
-    /// Authenticates a request. A broker of 0.2.0 has authorized what it forwards, and does not say for whom.
+    /// Authenticates a request. A broker of 0.2.0 has already authorized the requests that it
+    /// forwards, and does not include the principal.
     fn context(&self, request: &Request, id: &HeaderValue) -> Context {
         let (headers, via) = (request.headers(), request.extensions().get().copied());
         let cx = match &self.access {
@@ -340,7 +348,8 @@ impl Stamp {
         }
     }
 
-    /// Checks, counts and marks what `answer` does.
+    /// Checks a request, runs the handler `answer`, records metrics, and adds the common response
+    /// headers.
     async fn answer(
         &self,
         mut request: Request,
@@ -409,7 +418,7 @@ impl Stamp {
         if let Some(cluster) = cluster.or_else(|| *self.cluster.borrow()) {
             cluster_id::add(headers, cluster);
         }
-        // A passed-on answer names the broker that made it.
+        // A forwarded response keeps the id of the broker that produced it.
         headers
             .entry(HeaderName::from_static(BROKER_HEADER))
             .or_insert_with(|| self.broker.clone());
@@ -597,7 +606,7 @@ mod tests {
             let mut sent = request(Method::POST, "/body");
             sent.headers_mut()
                 .insert(header::ORIGIN, HeaderValue::from_static(origin));
-            // Neither does the mark of requests between brokers help.
+            // The header that marks forwarded requests does not bypass the check either.
             sent.headers_mut()
                 .insert(FORWARDED_HEADER, HeaderValue::from_static("1"));
             let (answered, headers, body) = answer(sent).await;

@@ -1,5 +1,6 @@
-//! The task that owns all replicas of this broker: it gathers what arrives into one batch per partition, hands writes to
-//! the store and requests to peers, and answers publishers. What is right it leaves to the machine.
+//! The task that owns all replicas of this broker. It merges incoming appends into one batch per
+//! partition, passes writes to the store and requests to peers, and responds to publishers. The
+//! state machine makes all decisions.
 
 mod keys;
 mod pusher;
@@ -35,23 +36,24 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use views::Views;
 
-/// How often publishers that gave up are looked for.
+/// The interval between sweeps for publishers that have stopped waiting.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 
 type AppendResult = Result<Appended, AppendError>;
 
-/// What must hold when an append is taken; else it is refused, and nothing is written.
+/// Preconditions of an append. If one does not hold, the append is rejected and nothing is written.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct OnlyIf {
-    /// The log ends here.
+    /// The expected log end.
     pub(crate) log_end: Option<Offset>,
-    /// The partition is led in this term: what was decided in one term must not enter the log of a later one.
+    /// The expected leader epoch. A decision made in one epoch must not enter the log in a later
+    /// one.
     pub(crate) leader_epoch: Option<LeaderEpoch>,
 }
 
-/// What other tasks send to the replicas' task.
+/// A message from another task to the replica task.
 enum ToReplicas {
-    /// A publisher's records; the permit counts their bytes until the answer.
+    /// A publisher's records. The permit accounts for their bytes until the response is sent.
     Append {
         partition: TopicPartition,
         batch: Batch,
@@ -62,45 +64,46 @@ enum ToReplicas {
     },
     /// Batches of a backup.
     Restore(restore::Restore),
-    /// What an idempotency key was used for.
+    /// Looks up the earlier use of an idempotency key.
     FindKey(keys::FindKey),
-    /// Whether this broker still leads in a term.
+    /// Confirms that this broker still leads a partition in an epoch.
     Confirm {
         partition: TopicPartition,
         leader_epoch: LeaderEpoch,
         reply: oneshot::Sender<bool>,
     },
-    /// The last batch of each producer of a replica.
+    /// Returns the last batch of each producer of a replica.
     Producers {
         partition: TopicPartition,
         reply: oneshot::Sender<Vec<ProducerBatch>>,
     },
-    /// A leader's request.
+    /// A replication request from a leader.
     Request {
         from: BrokerId,
         request: ReplicateRequest,
         reply: oneshot::Sender<ReplicateReply>,
     },
-    /// Straight to the machine.
+    /// An input that is passed directly to the state machine.
     Input(Box<Input>),
 }
 
-/// A handle onto the replicas' task.
+/// A handle to the replica task.
 #[derive(Clone)]
 pub(crate) struct ReplicasHandle {
     inbox: mpsc::Sender<ToReplicas>,
     bytes: Arc<Semaphore>,
     views: Views,
-    /// For callers whose appends a handover waits for.
+    /// Callers enter this gate if a handover must wait for their appends.
     pub(super) gate: Gate,
     pub(super) signals: Signals,
 }
 
 impl ReplicasHandle {
-    /// Hands records over; they come behind all that were handed over before. Returns what waits for their acknowledgement.
+    /// Queues records for appending, after all records that were queued earlier. The returned
+    /// future waits for their acknowledgement.
     ///
     /// # Errors
-    /// See [`AppendError`]: nothing was appended.
+    /// See [`AppendError`]. Nothing was appended.
     pub(crate) async fn hand_over(
         &self,
         partition: TopicPartition,
@@ -164,7 +167,7 @@ impl ReplicasHandle {
             .unwrap_or(Err(AppendError::Overloaded))
     }
 
-    /// As [`ReplicasHandle::hand_over`], and waits.
+    /// Like [`ReplicasHandle::hand_over`], but also waits for the acknowledgement.
     ///
     /// # Errors
     /// See [`AppendError`].
@@ -181,11 +184,12 @@ impl ReplicasHandle {
             .await
     }
 
-    /// Returns whether this broker leads a partition in a term for certain: when it was asked, nobody had succeeded it.
-    /// `false` if it does not, or that can't be proven in time.
+    /// Returns whether this broker is confirmed to lead a partition in `leader_epoch`, meaning that
+    /// it had no successor at the time of the call. Returns `false` if it does not lead, or if that
+    /// can't be confirmed in time.
     ///
     /// # Cancel safety
-    /// Safe.
+    /// This method is cancel safe.
     pub(crate) async fn confirm(
         &self,
         partition: TopicPartition,
@@ -221,7 +225,7 @@ impl ReplicasHandle {
         producers.await.ok()
     }
 
-    /// Gives a leader's request to the follower here; `None` if this broker is stopping.
+    /// Passes a leader's request to the local follower. Returns `None` if this broker is stopping.
     pub(crate) async fn replicate(
         &self,
         from: BrokerId,
@@ -239,7 +243,8 @@ impl ReplicasHandle {
         outcome.await.ok()
     }
 
-    /// Has a log that is led in this term start at `to`, or where the committed records end if that is before.
+    /// Advances the log start to `to`, but not past the committed records, if this broker leads the
+    /// partition in `leader_epoch`.
     pub(crate) async fn trim(
         &self,
         partition: TopicPartition,
@@ -254,9 +259,9 @@ impl ReplicasHandle {
         .await;
     }
 
-    /// Gives the machine an input that has no response.
+    /// Sends the state machine an input that has no response.
     pub(crate) async fn send(&self, input: Input) {
-        // The task ends only with the process.
+        // The task exits only with the process.
         let _ = self.inbox.send(ToReplicas::Input(Box::new(input))).await;
     }
 
@@ -277,7 +282,7 @@ impl ReplicasHandle {
             .map_or(0, watch::Sender::receiver_count)
     }
 
-    /// Returns what there is to see of every replica held here.
+    /// Returns the current state of every replica on this broker.
     pub(crate) fn views(&self) -> BTreeMap<TopicPartition, ReplicaView> {
         self.views
             .read()
@@ -287,7 +292,7 @@ impl ReplicasHandle {
     }
 }
 
-/// What [`task`] needs.
+/// The arguments of [`task`].
 pub(crate) struct ReplicasParts {
     pub(crate) machine: Replicas,
     pub(crate) store: Store,
@@ -299,7 +304,7 @@ pub(crate) struct ReplicasParts {
     pub(crate) timeout_scale: u32,
 }
 
-/// The task around the machine.
+/// The task that owns the replica state machine.
 pub(crate) struct ReplicasTask {
     parts: ReplicasParts,
     inbox: mpsc::Receiver<ToReplicas>,
@@ -310,7 +315,8 @@ pub(crate) struct ReplicasTask {
     written_tx: watch::Sender<Option<WriteId>>,
     next_written: u64,
     publishers: HashMap<Ticket, (oneshot::Sender<AppendResult>, OwnedSemaphorePermit)>,
-    /// The newest write that was handed to the store, and the bytes of publishers that were answered before theirs was done.
+    /// The newest write that was passed to the store. `unwritten` holds the byte permits of appends
+    /// that were acknowledged before their write completed.
     issued: Option<WriteId>,
     unwritten: VecDeque<(WriteId, OwnedSemaphorePermit)>,
     requests: HashMap<RequestId, oneshot::Sender<ReplicateReply>>,
@@ -318,14 +324,15 @@ pub(crate) struct ReplicasTask {
     links: BTreeMap<BrokerId, mpsc::Sender<ReplicateRequest>>,
     next_ticket: u64,
     sweep_at: Instant,
-    /// Publishers up to this one were here at the last sweep.
+    /// The highest ticket that had been issued at the last sweep.
     swept: Ticket,
 }
 
-/// Makes the task and the handle onto it.
+/// Creates the task and its handle.
 pub(crate) fn task(parts: ReplicasParts) -> (ReplicasTask, ReplicasHandle) {
     let (to_self, inbox) = mpsc::channel(INBOX_MAX);
-    // Ahead of all replicated records, which would otherwise fill the reserve of a disk that is full at the start.
+    // Queue this before any replicated records, which would otherwise fill the reserve of a disk
+    // that is full at startup.
     let storage = Input::Storage {
         healthy: !parts.store.storage_full(),
     };
@@ -371,7 +378,7 @@ impl ReplicasTask {
     /// Runs until cancelled.
     ///
     /// # Errors
-    /// Says why the process must end.
+    /// Returns the reason why the process must exit.
     pub(crate) async fn run(mut self, cancel: CancellationToken) -> anyhow::Result<()> {
         let mut arrived = Vec::new();
         loop {
@@ -396,7 +403,7 @@ impl ReplicasTask {
             if Instant::now() >= self.sweep_at {
                 self.sweep();
             }
-            // Checked apart from the select: a full inbox must not starve the timers.
+            // This is checked outside the `select!`, so that a full inbox cannot starve the timers.
             if Instant::now() >= due {
                 self.step(Input::Tick).await?;
             }
@@ -407,8 +414,9 @@ impl ReplicasTask {
         u64::try_from(self.parts.started.elapsed().as_millis()).expect("milliseconds fit 64 bits")
     }
 
-    /// Frees the bytes of publishers that gave up a while ago: a partition that can't commit must not use up what all
-    /// others may take. Younger ones keep theirs, which bounds what waits for the store.
+    /// Releases the byte permits of publishers that have stopped waiting and predate the last
+    /// sweep. A partition that can't commit must not use up the budget that all partitions share.
+    /// Newer publishers keep their permits, which bounds the data that waits for the store.
     fn sweep(&mut self) {
         let seen = self.swept;
         self.publishers
@@ -422,7 +430,8 @@ impl ReplicasTask {
         self.sweep_at = Instant::now() + SWEEP_EVERY;
     }
 
-    /// Writes complete in order, so the newest id stands for all before it.
+    /// Handles completed writes. Writes complete in order, so the newest id implies all earlier
+    /// ones.
     async fn take_written(&mut self) -> anyhow::Result<()> {
         let newest = *self.written.borrow_and_update();
         while newest.is_some_and(|id| id.0 >= self.next_written) {
@@ -457,7 +466,7 @@ impl ReplicasTask {
                             .map(|view| view.leader_epoch)
                     };
                     if only_if.leader_epoch.is_some() && only_if.leader_epoch != term() {
-                        // The publisher went away.
+                        // The publisher may have gone away.
                         let _ = reply.send(Err(AppendError::NotLeader { leader: None }));
                         continue;
                     }
@@ -496,7 +505,7 @@ impl ReplicasTask {
                     .await?;
                 }
                 ToReplicas::Producers { partition, reply } => {
-                    // Whoever asked went away.
+                    // The caller may have gone away.
                     let _ = reply.send(self.parts.machine.producers(partition));
                 }
                 ToReplicas::Request {
@@ -554,15 +563,16 @@ impl ReplicasTask {
             } => self.load(to, partition, from, bytes_max),
             Action::Answer { id, reply } => {
                 if let Some(waiting) = self.requests.remove(&id) {
-                    // The leader went away; it will ask again.
+                    // If the leader has gone away, it will retry.
                     let _ = waiting.send(reply);
                 }
             }
             Action::Acked { ticket, result } => {
                 if let Some((reply, permit)) = self.publishers.remove(&ticket) {
-                    // The publisher went away; its records stay.
+                    // The publisher may have gone away. Its records remain in the log.
                     let _ = reply.send(result);
-                    // Who waits for nothing is answered while its records are still in memory.
+                    // With `acks=none`, the response is sent while the records are still in memory,
+                    // so the permit is held until they are written.
                     self.unwritten.extend(
                         self.issued
                             .filter(|id| id.0 >= self.next_written)
@@ -572,19 +582,19 @@ impl ReplicasTask {
             }
             Action::Confirmed { ticket, leads } => {
                 if let Some(reply) = self.confirms.remove(&ticket) {
-                    // Whoever asked went away.
+                    // The caller may have gone away.
                     let _ = reply.send(leads);
                 }
             }
             Action::Visible { partition, view } => self.views.set(partition, view),
             Action::AlterIsr(change) => {
-                // A full inbox loses the request; the machine asks again.
+                // If the inbox is full, the request is dropped and the state machine retries.
                 let _ = self
                     .parts
                     .control
                     .try_send(ToControl::Input(ControlInput::AlterIsr(change)));
             }
-            // Nobody listens once the process is exiting.
+            // There is no receiver once the process is exiting.
             Action::Notify { to, notice } => drop(self.signals.notices.send((to, notice))),
             Action::RecordsLost {
                 broker,
@@ -633,7 +643,7 @@ impl ReplicasTask {
                 tracing::error!(%partition, from, %error, "the log could not be read for a follower");
                 vec![]
             });
-            // The task ends only with the process.
+            // The task exits only with the process.
             let _ = replicas
                 .send(ToReplicas::Input(Box::new(Input::Loaded {
                     to,

@@ -1,14 +1,15 @@
-//! The first record of a time.
+//! Finds an offset by timestamp.
 
 use crate::store::{Form, Store, StoreError};
 use pubsub_core::ids::{Offset, TopicPartition};
 use std::ops::Range;
 
-/// Searches the first record that is not older than `ms`, by halves: leaders' clocks make timestamps rise with offsets. The result
-/// may be the offset of a marker or an aborted record, from which readers continue to the next record that they get.
+/// Finds the first record with a timestamp of at least `ms`. A binary search works because leaders'
+/// clocks make timestamps increase with offsets. The result may be the offset of a marker or an
+/// aborted record, from which readers continue to the next visible record.
 ///
 /// # Errors
-/// When a batch can't be read.
+/// Fails if a batch can't be read.
 pub(crate) async fn first_since(
     store: &Store,
     tp: TopicPartition,
@@ -21,7 +22,7 @@ pub(crate) async fn first_since(
     while low < high {
         let middle = low + (high - low) / 2;
         let batches = store.read_as(tp, middle, high, (1, Form::Plain)).await?;
-        // Compaction may have left nothing there.
+        // Compaction may have removed all records in this range.
         let Some(batch) = batches.first() else {
             high = middle;
             continue;

@@ -1,4 +1,4 @@
-//! Notices writes that make no progress, from outside the thread that waits for them.
+//! Detects stalled writes from outside the thread that waits for them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -37,7 +37,7 @@ impl Watchdog {
         }
     }
 
-    /// Returns at how many earlier checks the oldest unfinished write was the same one.
+    /// Returns the number of consecutive earlier checks that saw the same oldest unfinished write.
     pub(crate) fn check(&mut self) -> u64 {
         let finished = self.counts.finished.load(Ordering::Relaxed);
         let awaited = (self.counts.started.load(Ordering::Relaxed) > finished).then_some(finished);

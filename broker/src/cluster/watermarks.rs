@@ -1,9 +1,11 @@
-//! Where partitions begin and end, asked of their leaders: one request a leader, however many partitions and readers want to
-//! know.
+//! Requests the start and end offsets of partitions from their leaders, with one request per leader
+//! regardless of the number of partitions and readers.
 //!
-//! A follower learns a moment after the publisher that a record is committed. So a reader that comes to its end has the leader
-//! asked first, and then waits until the replica here has as much (ReadIndex of Raft, without proof that the leader still is
-//! one). A broker that has been cut off for some seconds reports no ends for the partitions that may have moved on.
+//! A follower learns that a record is committed slightly later than the publisher does. So when a
+//! reader reaches the end of the local replica, the broker first queries the leader, and then waits
+//! until the local replica has caught up. This is Raft's ReadIndex, without confirming that the
+//! leader still leads. A broker that has been cut off for a few seconds reports no watermarks for
+//! partitions that may have advanced without it.
 
 use crate::cluster::replicas::ReplicasHandle;
 use crate::peer::link::Links;
@@ -22,17 +24,18 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Partitions that one request asks for.
+/// The maximum number of partitions in one request.
 const ASKED_MAX: usize = 10_000;
-/// How long leaders may take where nobody waits for one of them alone.
+/// The timeout for leaders' responses, except when a reader is waiting to catch up with one leader.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// How long a reader waits for what the leader has.
+/// How long a reader waits for the local replica to catch up with the leader.
 const NEWEST_WITHIN: Duration = Duration::from_millis(250);
-/// Pause before a leader that is being replaced is looked for again.
+/// The delay before retrying when a leader is being replaced.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What leaders said, by partition; those that they do not lead are missing.
+/// The watermarks that leaders reported, by partition. Partitions that they do not lead are
+/// omitted.
 type Said = BTreeMap<TopicPartition, Watermarks>;
 
 /// A replica's watermarks. Brokers of 0.2.0 send and read only `ends`, and have no transactions.
@@ -88,25 +91,26 @@ impl Watermarks {
     }
 }
 
-/// Why a leader said nothing.
+/// The reason why a leader returned no watermarks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Unheard {
-    /// It may be gone, and replaced soon.
+    /// The leader did not respond. It may be down, and may be replaced soon.
     Silent,
-    /// Its response is malformed.
+    /// The leader's response is malformed.
     Unable,
 }
 
-/// The way of readers to one leader. One question is under way at a time; who comes meanwhile shares the next one, since the
-/// answer to this one may be older than what the reader was told.
+/// Coalesces readers' requests to one leader. Only one request is in flight at a time. Readers that
+/// arrive in the meantime share the next request, because the current response may predate an
+/// acknowledgement that they have already seen.
 #[derive(Default)]
 struct Line {
     wanted: Mutex<BTreeSet<TopicPartition>>,
-    /// When the last question was sent, and the answer.
+    /// The time at which the last request was sent, and its response.
     last: tokio::sync::Mutex<Option<(Instant, Result<Said, Unheard>)>>,
 }
 
-/// Asks leaders; cloning is cheap.
+/// A client for requesting watermarks from leaders. Cloning is cheap.
 #[derive(Clone)]
 pub(crate) struct Ends {
     me: BrokerId,
@@ -118,7 +122,6 @@ pub(crate) struct Ends {
 }
 
 impl Ends {
-    /// Makes the way to all leaders.
     pub(crate) fn new(
         me: BrokerId,
         images: watch::Receiver<Option<Arc<Image>>>,
@@ -135,7 +138,8 @@ impl Ends {
         }
     }
 
-    /// Returns whether this broker is cut off, and from whom. Only the contact task writes it.
+    /// Returns whether this broker is cut off, and from which brokers. Only the contact task
+    /// updates this state.
     pub(crate) fn detached(&self) -> &watch::Sender<Option<Detached>> {
         &self.detached
     }
@@ -151,7 +155,8 @@ impl Ends {
         })
     }
 
-    /// Answers another broker for the partitions that are led here.
+    /// Returns the watermarks of those partitions that this broker leads, for a response to another
+    /// broker.
     pub(crate) fn led_here(&self, partitions: &[TopicPartition]) -> Vec<Watermarks> {
         let led = partitions
             .iter()
@@ -187,11 +192,12 @@ impl Ends {
         fits(seen.role).then(|| Watermarks::of(partition, &seen))
     }
 
-    /// Returns where partitions begin and end for readers of committed records: as the replica here has it if it is in sync, else
-    /// as the leader says. Those of which nobody says anything in time are missing.
+    /// Returns the start and end offsets of partitions for readers of committed records. They come
+    /// from the local replica if it is in sync, and otherwise from the leader. Partitions for which
+    /// no response arrives in time are omitted.
     ///
     /// # Cancel safety
-    /// Safe: nothing is changed.
+    /// This method is cancel safe, because it changes nothing.
     pub(crate) async fn of(
         &self,
         partitions: BTreeSet<TopicPartition>,
@@ -199,7 +205,8 @@ impl Ends {
         self.gather(partitions, |role| role != Role::Offline).await
     }
 
-    /// As [`Ends::of`], but only from leaders: a follower can lack the newest records, or be cut off.
+    /// Like [`Ends::of`], but uses only leaders, because a follower can lack the newest records or
+    /// be cut off.
     pub(crate) async fn of_leaders(
         &self,
         partitions: BTreeSet<TopicPartition>,
@@ -246,13 +253,13 @@ impl Ends {
             .collect()
     }
 
-    /// Waits until the replica here shows every record that was acknowledged before this call, at most 250 ms: in vain where
-    /// the leader is silent.
+    /// Waits until the local replica shows every record that was acknowledged before this call.
+    /// Gives up after 250 ms, for example if the leader does not respond.
     ///
     /// # Cancel safety
-    /// Safe: nothing is changed.
+    /// This method is cancel safe, because it changes nothing.
     pub(crate) async fn catch_up(&self, partition: TopicPartition) {
-        // What is missing after that comes with a later read.
+        // Records that are still missing after the timeout are returned by a later read.
         let _ = tokio::time::timeout(NEWEST_WITHIN, self.caught_up(partition)).await;
     }
 
@@ -275,7 +282,8 @@ impl Ends {
                 .and_then(|image| image.partition(partition)?.leader);
             if let Some(leader) = leader.filter(|leader| *leader != self.me) {
                 match self.ask_with_others(leader, partition).await {
-                    // Whoever was succeeded already may not know what its successor has acknowledged.
+                    // A leader that has already been replaced may not know what its successor has
+                    // acknowledged.
                     Ok(Some(ends)) if ends.leader_epoch >= leader_epoch => break ends.acked_end,
                     Ok(_) | Err(Unheard::Silent) => {}
                     Err(Unheard::Unable) => return None,
@@ -292,7 +300,8 @@ impl Ends {
         Some(())
     }
 
-    /// Asks a leader, with one request for all who want to know something of it; `None` if it does not lead the partition.
+    /// Requests a partition's ends from a leader, sharing one request with concurrent callers.
+    /// Returns `None` if that broker does not lead the partition.
     async fn ask_with_others(
         &self,
         leader: BrokerId,
@@ -301,16 +310,16 @@ impl Ends {
         const WHOLE: &str = "no holder of this lock panics";
         let line = Arc::clone(self.lines.lock().expect(WHOLE).entry(leader).or_default());
         line.wanted.lock().expect(WHOLE).insert(partition);
-        // What is asked from now on is of use, and asks for this partition too.
+        // Any request sent from now on is recent enough, and includes this partition.
         let came = Instant::now();
-        // Held while a question is under way: the others queue here.
+        // The lock is held while a request is in flight, so other callers queue here.
         let mut last = line.last.lock().await;
         if last.as_ref().is_none_or(|(asked_at, _)| *asked_at <= came) {
-            // Whoever comes at the same moment is to share the question.
+            // Yield so that callers that arrive at the same time can share the request.
             tokio::task::yield_now().await;
             let asked_at = Instant::now();
             let mut wanted = std::mem::take(&mut *line.wanted.lock().expect(WHOLE));
-            // Somebody may have taken it along and given up.
+            // Another caller may have taken this partition from the set and then been cancelled.
             wanted.insert(partition);
             let answer = self
                 .ask(leader, &Vec::from_iter(wanted), NEWEST_WITHIN)
@@ -324,7 +333,7 @@ impl Ends {
             .map_err(|unheard| *unheard)
     }
 
-    /// Asks one other broker.
+    /// Requests watermarks from another broker.
     async fn ask(
         &self,
         leader: BrokerId,

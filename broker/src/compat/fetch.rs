@@ -28,7 +28,8 @@ use serde_json::Value;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Most partitions that one reader waits on at such a broker, with a request each. More are probed in intervals.
+/// The maximum number of partitions that one reader long-polls on a broker of 0.2.0, with one
+/// request each. With more partitions, the reader polls at intervals.
 const WAITS_MAX: usize = 64;
 const PROBE_EVERY: Duration = Duration::from_millis(250);
 
@@ -52,7 +53,8 @@ pub(super) async fn ask(
             bytes_max,
             ..
         } = *fetch;
-        // It returns a batch whenever there is one, so watermarks are asked for past the end.
+        // 0.2.0 returns a batch whenever there is one, so to get only watermarks, read from past
+        // the end.
         let from = if bytes_max == 0 && wait_ms == 0 {
             Offset::MAX
         } else {
@@ -118,7 +120,7 @@ fn plain_part(fetch: &Fetch, index: usize, response: &http::Response<Bytes>) -> 
             .parse::<u64>()
             .ok()
     };
-    // It sends a batch although none is wanted.
+    // 0.2.0 sends a batch even if none was requested.
     let body = if fetch.bytes_max == 0 {
         Bytes::new()
     } else {
@@ -155,7 +157,7 @@ async fn stored(
             },
         )
     });
-    // Its wait ends only with records.
+    // 0.2.0 ends a wait only when it has records to return.
     let bytes_max = fetch.bytes_max.max(usize::from(fetch.wait_ms > 0));
     let request = KafkaRequest::Fetch {
         wanted: wanted.collect(),
@@ -167,7 +169,7 @@ async fn stored(
         .ask(to, Kind::Kafka, [body, Bytes::new()], timeout)
         .await?;
     let all = read_fetched(response).filter(|all| all.len() == fetch.partitions.len());
-    // It returns no records for the partitions that it did not get to.
+    // 0.2.0 returns no records for the partitions that it did not reach.
     let read = all.ok_or(LinkError::NoAnswer)?.into_iter().enumerate();
     let read = read.filter(|(_, fetched)| fetch.bytes_max == 0 || fetched.tells());
     read.map(|(index, fetched)| stored_part(fetch, index, &fetched))
@@ -217,11 +219,12 @@ fn stored_part(fetch: &Fetch, index: usize, fetched: &Fetched) -> Option<Part> {
 /// The newest version that 0.2.0 offers.
 const LIST_OFFSETS_VERSION: i16 = 7;
 
-/// Serves what a broker of 0.2.0 asks for its Kafka clients, whom it has authorized.
+/// Serves a request that a broker of 0.2.0 sends on behalf of its Kafka clients. That broker has
+/// already authorized them.
 pub(crate) async fn serve(service: &Service, request: KafkaRequest) -> Vec<u8> {
     let image = service.cluster_layer().image();
     let topic = |at: TopicPartition| Topic::of(image.as_deref()?, at.topic);
-    // There are no transactions while such a broker is in the cluster.
+    // There are no transactions while a broker of 0.2.0 is in the cluster.
     let isolation = Isolation::ReadUncommitted;
     match request {
         KafkaRequest::Fetch {
@@ -252,7 +255,7 @@ pub(crate) async fn serve(service: &Service, request: KafkaRequest) -> Vec<u8> {
             };
             let listed =
                 match listed(service, &SYSTEM, found, (asked, LIST_OFFSETS_VERSION), true).await {
-                    // It does not know that code.
+                    // 0.2.0 does not know this error code.
                     Listed {
                         code: Code::OffsetNotAvailable,
                         ..

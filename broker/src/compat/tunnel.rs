@@ -12,7 +12,7 @@ use pubsub_core::wire::error::{ErrorCode, Problem};
 use pubsub_core::wire::link::{AnswerHead, RequestHead, read_head};
 use std::sync::Arc;
 
-/// Answers a client's request that the other broker passes on.
+/// A handler for client requests that another broker has forwarded.
 pub(crate) type PassedOn = Arc<
     dyn Fn(BrokerId, RequestHead, Bytes) -> BoxFuture<'static, (AnswerHead, Bytes)> + Send + Sync,
 >;
@@ -41,7 +41,7 @@ pub(super) fn read_answer(answer: Bytes) -> Option<http::Response<Bytes>> {
     Some(answer)
 }
 
-/// Returns the request that another broker passes on; `None` if it is none.
+/// Builds the HTTP request that another broker has forwarded. Returns `None` if it is malformed.
 pub(crate) fn request(from: BrokerId, head: RequestHead, body: Bytes) -> Option<Request<Body>> {
     let request = Request::builder()
         .method(head.method.as_str())
@@ -55,11 +55,13 @@ pub(crate) fn request(from: BrokerId, head: RequestHead, body: Bytes) -> Option<
     Some(request)
 }
 
-/// Marks what came over a link: a header anybody can send.
+/// A request extension that marks requests received over a link. A header would not be enough,
+/// because any client can send one.
 #[derive(Clone, Copy)]
 struct Tunnelled;
 
-/// Returns whether another broker of the cluster passed a request on, for certain.
+/// Returns whether a request was forwarded by another broker of the cluster. Clients cannot forge
+/// this.
 pub(crate) fn is_passed_on<B>(request: &Request<B>) -> bool {
     request.extensions().get::<Tunnelled>().is_some()
 }

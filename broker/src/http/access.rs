@@ -1,5 +1,5 @@
-//! Refuses a request before its body is read, where the URL shows that the service would refuse it. A route that is not named
-//! here is for administrators.
+//! Rejects a request before its body is read, if the URL shows that the service would deny it. A
+//! route that is not listed here requires an administrator.
 
 pub(crate) mod session;
 
@@ -67,7 +67,8 @@ fn requires(method: &Method, route: &str) -> Option<Requires> {
     })
 }
 
-/// Returns the token that a request has: in its header, or in the cookie that [`session`] sets, for pages that can't send headers.
+/// Returns a request's token. It comes from the `Authorization` header or, for pages that can't
+/// send headers, from the cookie that [`session`] sets.
 pub(crate) fn token(headers: &HeaderMap) -> Option<&str> {
     if let Some((kind, token)) = header_text(headers, header::AUTHORIZATION).split_once(' ')
         && kind.eq_ignore_ascii_case("bearer")
@@ -91,7 +92,7 @@ pub(crate) fn cookie<'a>(headers: &'a HeaderMap, wanted: &str) -> Option<&'a str
         .map(|(_, value)| value)
 }
 
-/// Returns a named part of a path, as its route has it.
+/// Returns the decoded path segment that matches one of the placeholders `names` in `route`.
 fn segment(route: &str, path: &str, names: &[&str]) -> Option<String> {
     let path = path
         .strip_prefix("/v1")
@@ -115,10 +116,10 @@ pub(super) fn writes_to(request: &Request, route: Option<&str>) -> Option<String
         .filter(|_| writes && request.method() == Method::POST)
 }
 
-/// Checks what a route asks for.
+/// Checks that the caller has the permission that a route requires.
 ///
 /// # Errors
-/// 401 where nobody knows who asks, 403 where that one may not; nothing was done.
+/// 401 if the caller is not authenticated, 403 if it lacks the permission. Nothing was changed.
 pub(crate) fn check(
     cx: &Context,
     request: &Request,
@@ -148,7 +149,7 @@ pub(crate) fn check(
     };
     cx.screen(requires, topic.as_deref(), group.as_deref())
         .inspect_err(|error| {
-            // Anybody can send unauthenticated requests, and they must not flood the log.
+            // Any client can send unauthenticated requests, and they must not flood the audit log.
             if is_audited(method, route) && error.code() == ErrorCode::Forbidden {
                 cx.audit(&format!("{method} {route}"), path, Some(error));
             }

@@ -1,5 +1,5 @@
-//! Changes of topics. Whichever broker is asked, the controller decides, and the answer comes once it is committed and
-//! known here.
+//! Admin routes that change topics. Any broker accepts a request, and the controller decides. The
+//! response is sent once the change is committed and known to this broker.
 
 pub(crate) mod backups;
 pub(crate) mod batch;
@@ -40,7 +40,8 @@ fn deadline(query: &mut Query<'_>, call: &Whole) -> Instant {
     let ms = query
         .number("timeout_ms", 1, REQUEST_TIMEOUT_MS_MAX)
         .unwrap_or(PUBLISH_TIMEOUT_MS_DEFAULT);
-    // Whoever passed the request on waits as long; this broker's answer has to reach it before that.
+    // The forwarding broker uses the same timeout, so this broker's response must arrive before
+    // that expires.
     let ms = if call.cx.is_forwarded() {
         ms - (ms / 10).min(200)
     } else {
@@ -49,12 +50,13 @@ fn deadline(query: &mut Query<'_>, call: &Whole) -> Instant {
     Instant::now() + Duration::from_millis(ms)
 }
 
-/// A request for a change, with the parameters that all of them have. A route that has no others extracts it.
+/// An admin change request with the parameters that all such requests share. Routes without
+/// parameters of their own use it as an extractor.
 pub(crate) struct Admin {
     app: App,
     whole: Whole,
     deadline: Instant,
-    /// The controller refuses a change of a topic that has another owner.
+    /// The controller rejects a change to a topic that has a different owner.
     owner_uid: Option<String>,
 }
 
@@ -72,7 +74,8 @@ impl FromRequest<App> for Admin {
 }
 
 impl Admin {
-    /// Reads the common parameters and the route's `own`, and reports their faults together.
+    /// Reads the common parameters and the route's `own`, and reports all validation errors
+    /// together.
     fn with<T>(
         app: App,
         whole: Whole,
@@ -106,7 +109,7 @@ impl Admin {
             .await
     }
 
-    /// Changes a topic, and describes it as the change left it.
+    /// Changes a topic, and returns its description after the change.
     async fn described(
         &self,
         name: &TopicName,
@@ -166,7 +169,8 @@ pub(crate) async fn alter(
         ..
     } = admin.whole.json()?;
     let name = changeable(name, "path")?;
-    // Not the image of the last attempt: an earlier one may have made the change.
+    // Read the old state now, not from the image of the last attempt, because an earlier attempt
+    // may have made the change.
     let before = admin
         .app
         .topic(&admin.whole.cx, name.as_str())
@@ -181,7 +185,8 @@ pub(crate) async fn alter(
     Ok(answer(at, TopicAltered::new(before.as_deref(), topic)))
 }
 
-/// Responds to a change, and names the first image that has it.
+/// Builds the response to a change, with a header that identifies the first image that contains the
+/// change.
 fn answer<T: serde::Serialize>(at: At, body: T) -> Response {
     ([(METADATA_HEADER, at.to_string())], Json(body)).into_response()
 }

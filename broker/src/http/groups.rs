@@ -1,4 +1,4 @@
-//! Subscribing, committing, and looking at groups.
+//! Routes for subscribing, committing offsets, and describing groups.
 
 pub(crate) mod lag;
 pub(crate) mod reset;

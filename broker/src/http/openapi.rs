@@ -1,4 +1,4 @@
-//! The API's description, generated from the handlers, and a page that shows it without any other host's help.
+//! The OpenAPI document, generated from the handlers, and a self-contained page that displays it.
 
 mod answers;
 pub(crate) mod parameters;
@@ -28,7 +28,7 @@ use utoipa_axum::{router::OpenApiRouter, routes};
 )]
 struct Api;
 
-/// Returns the routes of the API, with those of its description.
+/// Returns the routes of the API, including those that serve its documentation.
 pub(super) fn all_routes() -> OpenApiRouter<App> {
     super::routes::all()
         .routes(routes!(document))
@@ -45,7 +45,8 @@ static DOCUMENT: LazyLock<String> = LazyLock::new(|| {
         .expect("a document of strings and numbers")
 });
 
-/// The options are members of the bodies that create and change topics, although Rust has them in a type of their own.
+/// Adds the topic options to the schemas for creating and altering topics. They are fields of those
+/// bodies, although they have a separate Rust type.
 fn add_topic_options(document: &mut utoipa::openapi::OpenApi) {
     let RefOr::T(Schema::Object(options)) = TopicOptions::schema() else {
         return;
@@ -63,7 +64,8 @@ fn add_topic_options(document: &mut utoipa::openapi::OpenApi) {
     }
 }
 
-/// The response to a take has a member that its released Rust type cannot gain.
+/// Adds `paused` to the schema of a take response. The field can't be added to the released Rust
+/// type.
 fn add_paused(document: &mut utoipa::openapi::OpenApi) {
     let taken = document
         .components
@@ -78,20 +80,19 @@ fn add_paused(document: &mut utoipa::openapi::OpenApi) {
     }
 }
 
-/// What one operation takes.
+/// The inputs that one operation accepts.
 #[derive(Debug)]
 pub(crate) struct Operation {
-    /// Its path, as routes have it.
+    /// The path template, as in the router.
     pub(crate) path: String,
-    /// Its method.
     pub(crate) method: Method,
-    /// Names of its parameters behind the question mark.
+    /// The names of the query parameters.
     pub(crate) parameters: Vec<String>,
     /// Names of the fields of a JSON body.
     pub(crate) fields: Vec<String>,
 }
 
-/// Returns every operation as it is described.
+/// Returns every operation in the OpenAPI document.
 pub(crate) fn operations() -> Vec<Operation> {
     let document: Value = serde_json::from_str(&DOCUMENT).expect("it was written as JSON");
     let members = |value: &Value| value.as_object().cloned().unwrap_or_default().into_iter();
@@ -148,7 +149,8 @@ pub(crate) async fn page() -> Html<&'static str> {
     Html(PAGE.as_str())
 }
 
-/// With every code at the address that problems give as their type.
+/// The documentation page. It has an anchor for every error code, which is what a problem's `type`
+/// points to.
 static PAGE: LazyLock<String> = LazyLock::new(|| {
     let escaped = |text: &str| text.replace('&', "&amp;").replace('<', "&lt;");
     let released = ErrorCode::ALL
@@ -202,7 +204,7 @@ mod tests {
         );
     }
 
-    /// Regenerated with `UPDATE_GOLDEN=1`; the difference is what changes for clients.
+    /// Regenerate the golden file with `UPDATE_GOLDEN=1`. Its diff shows what changes for clients.
     #[test]
     fn the_document_is_the_one_that_was_agreed_on() {
         let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/golden/openapi.json");

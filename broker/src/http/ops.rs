@@ -1,4 +1,4 @@
-//! For those who run brokers: probes, counters, metrics.
+//! Routes for operators: probes, counters and metrics.
 
 use crate::http::admin::overview::Health;
 use crate::http::serve::call::{accepts, header_text};
@@ -100,7 +100,7 @@ pub(crate) async fn stats(State(app): State<App>, call: Call) -> ServiceResult<J
     Ok(Json(body))
 }
 
-/// Counts gossip's members by what it thinks of them.
+/// Counts the gossip members in each state.
 fn states(gossip: &[Value]) -> BTreeMap<&'static str, usize> {
     let mut states = BTreeMap::from([("alive", 0), ("suspect", 0), ("dead", 0)]);
     for member in gossip {
@@ -115,7 +115,7 @@ fn states(gossip: &[Value]) -> BTreeMap<&'static str, usize> {
     states
 }
 
-/// Returns gossip's members by id, and how many there are of each state.
+/// Returns the gossip members by id, and the number in each state.
 fn gossip_view(gossip: &[Value]) -> BTreeMap<String, Value> {
     let id = |member: &Value| {
         member
@@ -269,7 +269,7 @@ fn write_risks(out: &mut String, risks: &Risks) {
     );
 }
 
-/// Writes a gauge. Each of its series has its labels, with their braces, and its value.
+/// Writes a gauge. Each item of `series` is a label set, including its braces, and a value.
 fn write_gauge(
     out: &mut String,
     name: &str,

@@ -1,4 +1,5 @@
-//! `POST /topics/{topic}/publish`: from a body to batches, one for each partition, and from there to their leaders.
+//! `POST /topics/{topic}/publish`: converts a body into one batch per partition, and sends the
+//! batches to their leaders.
 
 #[cfg(test)]
 mod any_body;
@@ -112,7 +113,7 @@ pub(crate) async fn publish(
     let deadline = Instant::now() + wanted.timeout;
     let topic = app.user_topic(&bytes.cx, &name).await?;
     if let Some(partition) = wanted.partition {
-        // Who forwarded it knows the partition already.
+        // If the request was forwarded, the forwarding broker already knows the partition.
         let soon = || {
             unavailable(format!(
                 "partition {partition} is new, and this broker has not received its metadata \
@@ -132,7 +133,7 @@ pub(crate) async fn publish(
         .transpose()?;
     let body = read(&bytes.headers, &bytes.body, config)?;
     if let Body::Batch { plain, .. } = &body {
-        // Records count without compression.
+        // The quota counts the uncompressed size of records.
         app.charge(
             &bytes.cx,
             &name,
@@ -176,7 +177,7 @@ pub(crate) async fn publish(
         Body::One(record) => at.one(record).await,
         Body::Many(records) => Box::pin(at.many(records)).await,
         Body::Lines(lines) => Box::pin(at.lines(lines)).await,
-        // Kept as it came, if that is smaller and every broker can read it.
+        // Store the batch as it was sent, if that form is smaller and every broker can read it.
         Body::Batch { sent, plain }
             if sent.bytes().len() < plain.bytes().len() && app.reaches(COMPRESSION_LEVEL) =>
         {
@@ -193,18 +194,18 @@ pub(crate) async fn publish(
     }
 }
 
-/// One publish on its way.
+/// The state of one publish request.
 #[derive(Clone, Copy)]
 struct Publish<'a> {
     app: &'a App,
     topic: &'a Topic,
-    /// The topic's, or the one that the first request with the idempotency key had.
+    /// The topic's layout, or the layout that the first request with this idempotency key used.
     layout: Layout,
     wanted: PublishOptions,
     deadline: Instant,
-    /// Of an idempotent producer: what it said of the first record.
+    /// For an idempotent producer, its id, its epoch and the sequence number of the first record.
     producer: Option<Producer>,
-    /// Of a request with an idempotency key.
+    /// The claim on the request's idempotency key, if it has one.
     claim: Option<&'a Claim>,
     trace: Option<&'a Trace>,
     cx: &'a Context,
@@ -290,7 +291,8 @@ impl Publish<'_> {
         .into_response())
     }
 
-    /// Lines are a stream: more than fits a batch goes out as several, in order, and is not atomic.
+    /// Publishes NDJSON lines as a stream. Lines that exceed one batch are published as several
+    /// batches, in order but not atomically.
     async fn lines(&self, lines: Lines<'_>) -> ServiceResult<Response> {
         self.check_places(|holds| lines.all(holds))?;
         self.check_repeatable(lines.batches())?;
@@ -319,8 +321,8 @@ impl Publish<'_> {
         .into_response())
     }
 
-    /// Publishes records as one batch a partition and notes their places in `results`, from `first` on. Returns whether all
-    /// of them were there before.
+    /// Publishes records as one batch per partition, and stores their partitions and offsets in
+    /// `results`, starting at index `first`. Returns whether all of them were duplicates.
     async fn shares(
         &self,
         records: &[NewRecord<'_>],
@@ -355,7 +357,8 @@ impl Publish<'_> {
         }
     }
 
-    /// Returns the header that ties records to one partition, if there is one, and why it does.
+    /// Returns the header that restricts the request to one partition, if there is one, and the
+    /// reason.
     fn tie(&self, idempotent: bool) -> Option<(&'static str, &'static str)> {
         match self.wanted.expected_offset {
             Some(_) => Some((
@@ -370,7 +373,8 @@ impl Publish<'_> {
         }
     }
 
-    /// Refuses what is tied to one partition and names none: whose turn it is would decide, another time another one's.
+    /// Rejects a request that is restricted to one partition but does not determine which.
+    /// Round-robin would choose it, and could choose a different one on a retry.
     fn check_place(&self, idempotent: bool, keyed: bool) -> ServiceResult<()> {
         if keyed || self.wanted.partition.is_some() || self.layout.partitions() == 1 {
             return Ok(());
@@ -383,7 +387,8 @@ impl Publish<'_> {
         Err(ServiceError::field("value_error", &["header", header], msg))
     }
 
-    /// Refuses records that are tied to one partition and belong to several. `all` says whether something holds for each.
+    /// Rejects a request that is restricted to one partition but whose records belong to several.
+    /// `all` returns whether a predicate holds for every record.
     fn check_places(
         &self,
         all: impl Fn(&mut dyn FnMut(&NewRecord<'_>) -> bool) -> bool,
@@ -410,8 +415,9 @@ impl Publish<'_> {
         Err(ServiceError::field("value_error", &["header", header], msg))
     }
 
-    /// Refuses lines of an idempotent producer that make more batches than are remembered of it: sent again after a failure,
-    /// the first ones would be refused, and the last ones never stored.
+    /// Rejects an idempotent producer's lines if they form more batches than the broker remembers
+    /// per producer. On a retry after a failure, the first batches would be rejected and the last
+    /// ones never stored.
     fn check_repeatable(&self, batches: usize) -> ServiceResult<()> {
         if self.producer.is_none() || batches <= PRODUCER_BATCHES_MAX {
             return Ok(());
@@ -428,7 +434,7 @@ impl Publish<'_> {
         ))
     }
 
-    /// Returns the publish of what comes behind the first `done` records of the request.
+    /// Returns the publish for the records after the first `done` of the request.
     fn behind(&self, done: usize) -> Self {
         let expected_offset = self
             .wanted
@@ -443,7 +449,8 @@ impl Publish<'_> {
         }
     }
 
-    /// Marks a batch that starts with the request's record `index` as the producer's.
+    /// Sets the producer id and sequence number on a batch that starts with the request's record
+    /// `index`.
     fn sign(&self, builder: &mut BatchBuilder, index: usize) -> ServiceResult<()> {
         let Some(producer) = self.producer else {
             return Ok(());

@@ -1,4 +1,5 @@
-//! Refuses a request that is over a quota or the connection limit before its body is kept or parsed.
+//! Rejects a request that exceeds a quota or the connection limit, before its body is buffered or
+//! parsed.
 
 use crate::net::connection::Connection;
 use crate::service::Service;
@@ -13,7 +14,7 @@ use pubsub_core::limits::{BODY_BYTES_MAX, BODY_TIMEOUT_MS};
 use pubsub_core::wire::error::ErrorCode;
 use std::time::Duration;
 
-/// Why a request is refused.
+/// The error for a rejected request, and whether to close the connection.
 pub(super) struct Refusal {
     error: ServiceError,
     closes: bool,
@@ -69,11 +70,11 @@ fn is_probe(route: &str) -> bool {
 }
 
 impl Refusal {
-    /// Discards the request's body and responds. A client that is cut off while it still writes would see a broken connection, and
-    /// could not know that nothing was stored.
+    /// Discards the request's body and responds. A client that is disconnected while it is still
+    /// writing would see a broken connection, and could not know that nothing was stored.
     pub(super) async fn respond(self, request: Request) -> Response {
         let (head, body) = request.into_parts();
-        // Such a client sends its body only when it is read.
+        // A client that sent `Expect` sends its body only once the server starts reading it.
         if !head.headers.contains_key(header::EXPECT) {
             // A body that is too slow gets the same response.
             let _ =

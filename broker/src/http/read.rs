@@ -1,4 +1,4 @@
-//! Reading: for a group or a consumer, by offset or time, live.
+//! Routes that read records: for a group or a consumer, by offset or time, or as a live stream.
 
 pub(crate) mod json;
 pub(crate) mod key;

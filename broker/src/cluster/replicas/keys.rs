@@ -1,19 +1,20 @@
-//! Asks the replicas' task about idempotency keys.
+//! Looks up idempotency keys in the replica task.
 
 use super::{ReplicasHandle, ReplicasTask, ToReplicas};
 use pubsub_core::dedup::{KeyHash, KeyUse};
 use pubsub_core::ids::At;
 use tokio::sync::oneshot;
 
-/// A search for a key.
+/// A request to look up an idempotency key.
 pub(super) struct FindKey {
     key: KeyHash,
     reply: oneshot::Sender<Option<(Option<KeyUse>, At)>>,
 }
 
 impl ReplicasHandle {
-    /// Returns what the in-sync replicas here know of a key, and the image that says which those are. `None` if this broker has
-    /// not joined its cluster, or is stopping.
+    /// Returns any use of `key` that this broker's in-sync replicas have recorded, and the version
+    /// of the image that determines which replicas those are. Returns `None` if this broker has not
+    /// joined its cluster, or is stopping.
     pub(crate) async fn find_key(&self, key: KeyHash) -> Option<(Option<KeyUse>, At)> {
         let (reply, found) = oneshot::channel();
         self.inbox
@@ -27,7 +28,7 @@ impl ReplicasHandle {
 impl ReplicasTask {
     pub(super) fn find_key(&self, FindKey { key, reply }: FindKey) {
         let machine = &self.parts.machine;
-        // Whoever asked went away.
+        // The caller may have gone away.
         let _ = reply.send(
             machine
                 .image_at()

@@ -28,7 +28,8 @@ impl Pusher {
             self.metrics
                 .bytes_pushed
                 .inc_by(u64::try_from(body.len()).unwrap_or(u64::MAX));
-            // With a fixed timeout, a large batch would never cross a network that carries full ordinary requests.
+            // Scale the timeout with the size. With a fixed timeout, a large batch would always
+            // time out on a network that is just fast enough for ordinary requests.
             let timeout = self.timeout
                 * u32::try_from(body.len().div_ceil(REPLICATE_BYTES_MAX))
                     .unwrap_or(1)

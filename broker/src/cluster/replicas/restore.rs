@@ -1,4 +1,4 @@
-//! Hands batches of a backup to the replicas' task.
+//! Passes batches of a backup to the replica task.
 
 use super::{AppendResult, ReplicasHandle, ReplicasTask, ToReplicas};
 use pubsub_core::control::Ticket;
@@ -9,7 +9,8 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-/// Contiguous batches, at least one. Each is appended only at its own offset, so the last one's result stands for all.
+/// One or more contiguous batches. Each is appended only at its own offset, so the result of the
+/// last one applies to all.
 pub(super) struct Restore {
     partition: TopicPartition,
     batches: Vec<Batch>,

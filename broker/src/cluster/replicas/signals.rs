@@ -1,4 +1,4 @@
-//! What the replicas' task and the health task exchange. Neither waits for the other.
+//! State that the replica task and the health task share. Neither task waits for the other.
 
 use super::{ReplicasHandle, ReplicasTask, ToReplicas};
 use crate::cluster::watchdog::WriteCounts;
@@ -9,13 +9,13 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use tokio::sync::{broadcast, watch};
 
-/// Notices that wait to be sent.
+/// The maximum number of notices waiting to be sent.
 const NOTICES_MAX: usize = 256;
 
-/// From the replicas' task to the health task.
+/// Signals from the replica task to the health task.
 #[derive(Clone)]
 pub(crate) struct Signals {
-    /// With their receivers.
+    /// Notices to send, each with its destination broker.
     pub(crate) notices: broadcast::Sender<(BrokerId, Notice)>,
     pub(crate) writes: WriteCounts,
     /// See [`pubsub_core::partition::Replicas::unresponsive`].
@@ -33,7 +33,8 @@ impl Default for Signals {
 }
 
 impl ReplicasHandle {
-    /// Gives the machine an input unless its inbox is full. Returns whether it did.
+    /// Sends the state machine an input unless its inbox is full. Returns whether the input was
+    /// queued.
     pub(crate) fn try_send(&self, input: Input) -> bool {
         self.inbox
             .try_send(ToReplicas::Input(Box::new(input)))

@@ -1,4 +1,4 @@
-//! What readers may see of the replicas, without asking their task.
+//! Replica state that readers can access without messaging the replica task.
 
 use pubsub_core::ids::TopicPartition;
 use pubsub_core::partition::ReplicaView;
@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, RwLock};
 use tokio::sync::watch;
 
-/// Watches on all replicas held here.
+/// Watch channels for all replicas on this broker.
 #[derive(Clone, Default)]
 pub(super) struct Views {
     by_partition: Arc<RwLock<HashMap<TopicPartition, watch::Sender<ReplicaView>>>>,
@@ -30,7 +30,8 @@ impl Views {
             return;
         };
         if let Some(known) = self.read().get(&partition) {
-            // Most replicas have no reader, and notifying nobody takes eight locks. A new reader sees the value anyway.
+            // Most replicas have no reader, and a notification takes eight locks even without
+            // receivers. A new reader sees the value anyway.
             known.send_if_modified(|shown| {
                 *shown = view;
                 known.receiver_count() > 0

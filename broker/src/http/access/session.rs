@@ -1,4 +1,5 @@
-//! Who somebody is to this cluster: `/session`. Pages in browsers get a cookie here, since their event streams can't send headers.
+//! `/session`, which reports the caller's identity. Browsers get a cookie here, because their event
+//! streams can't send headers.
 
 use crate::auth::{Denied, Principal};
 use crate::http::serve::Call;
@@ -13,7 +14,7 @@ use std::time::Duration;
 
 /// The cookie that holds a ticket.
 pub(crate) const COOKIE: &str = "pubsub_session";
-/// How long a browser stays known.
+/// The lifetime of a browser session.
 const LIFE: Duration = Duration::from_secs(8 * 3_600);
 
 /// Returns the caller's identity and grants, and optionally checks one permission.

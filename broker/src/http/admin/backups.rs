@@ -1,4 +1,4 @@
-//! The report of a scheduled backup.
+//! The route that records the success of a scheduled backup.
 
 use super::{Admin, answer};
 use crate::service::backup::success;

@@ -1,4 +1,4 @@
-//! Many topics that come to be at once, in as few images as possible.
+//! Creates many topics at once, in as few images as possible.
 
 use super::create::created;
 use super::{Admin, answer};
@@ -23,7 +23,8 @@ struct Item {
     wanted: ServiceResult<WithOptions<CreateTopicRequest>>,
 }
 
-/// The body with its items unread: one that is wrong does not spoil the others.
+/// The request body with its items still unparsed, so that one invalid item does not fail the
+/// others.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Items {

@@ -1,4 +1,4 @@
-//! Emptying brokers, and leaders by request.
+//! Routes that drain brokers and change leaders on request.
 
 use super::{Admin, answer, broker_in_path};
 use crate::http::serve::{App, Segments, Whole};

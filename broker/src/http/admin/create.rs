@@ -1,4 +1,4 @@
-//! Topics that come to be.
+//! The route that creates a topic.
 
 use super::{answer, deadline};
 use crate::http::serve::json::read_value;
@@ -111,7 +111,7 @@ pub(super) fn created(
     })
 }
 
-/// Puts a creation together from the body and the query.
+/// Builds a creation request from the body and the query string.
 fn asked(whole: &Whole, mut query: Query<'_>) -> ServiceResult<WithOptions<CreateTopicRequest>> {
     let mut body = WithOptions::<CreateTopicRequest>::default();
     if !whole.body.iter().all(u8::is_ascii_whitespace) {

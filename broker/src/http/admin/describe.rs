@@ -1,4 +1,5 @@
-//! What the cluster looks like: topics, replicas, brokers, the controller. Read from this broker's image and views.
+//! Routes that describe topics, replicas, brokers and the controller, from this broker's image and
+//! replica views.
 
 use crate::http::serve::{App, Call, Segments};
 use crate::service::describe::{
@@ -15,7 +16,7 @@ use pubsub_core::wire::admin::{
     TopicIsr, TopicList, TopicReplicas,
 };
 
-/// Most topics of one page, for those who ask for pages.
+/// The maximum number of topics per page, for clients that paginate.
 const TOPICS_LISTED_MAX: usize = 1_000;
 
 /// Lists topics with their placement, ISR and settings.
@@ -49,7 +50,8 @@ pub(crate) async fn topics(State(app): State<App>, call: Call) -> ServiceResult<
         .filter(|(_, entry)| fits(&entry.name))
         .collect();
     shown.sort_unstable_by(|(_, one), (_, other)| one.name.cmp(&other.name));
-    // Only what is shown is described: pages of many topics are asked for again and again.
+    // Describe only the topics on this page, because clients request pages of large topic lists
+    // repeatedly.
     let shown = shown.into_iter().take(limit);
     let mut topics: Vec<_> = shown
         .map(|(id, entry)| describe(&app, &image, id, entry))

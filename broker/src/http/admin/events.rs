@@ -1,7 +1,9 @@
-//! What happened in the cluster, as this broker saw it: a list, or a live stream of server-sent events.
+//! Cluster events as seen by this broker, either as a list or as a live stream of server-sent
+//! events.
 //!
-//! Events are numbered by the broker that keeps them, on its volume. An id names all three, so that a reader who goes on
-//! at another broker is told that it missed something (`reset`), instead of silently being given other events.
+//! Each broker numbers the events that it stores on its volume. An event id identifies the broker,
+//! the volume and the number. A reader that resumes on another broker therefore gets a `reset` to
+//! show that it may have missed events, instead of silently getting different ones.
 
 use crate::http::serve::call::{accepts, header_text};
 use crate::http::serve::slots::Slot;
@@ -23,11 +25,11 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Events in one answer if not said otherwise, and in one piece of a stream.
+/// The default number of events in a list, and the maximum in one chunk of a stream.
 const EVENTS_DEFAULT: u32 = 100;
-/// How often a silent stream shows that it lives.
+/// The interval between keep-alive comments on an idle stream.
 const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(5);
-/// Life of one stream; its reader goes on with `Last-Event-ID`.
+/// The lifetime of one stream. The reader then resumes with `Last-Event-ID`.
 const LIFE: Duration = Duration::from_secs(600);
 
 /// Returns cluster events, as seen by this broker.
@@ -71,14 +73,14 @@ pub(crate) async fn events(State(app): State<App>, call: Call) -> ServiceResult<
     )
 }
 
-/// What a stream needs to go on.
+/// The state of one event stream.
 struct Follower {
     app: App,
     cx: Context,
-    /// Behind which event it is.
+    /// The position after which the stream continues.
     after: GoOn,
     kept: watch::Receiver<u64>,
-    /// What comes before any event.
+    /// The chunk to send before any event.
     greeting: Option<String>,
     ends: Instant,
     over: bool,
@@ -87,7 +89,7 @@ struct Follower {
 
 async fn stream(app: App, cx: Context, from: Option<GoOn>) -> ServiceResult<Response> {
     let place = app.event_streams.enter()?;
-    // Watched before the log is looked at, so that nothing falls in between.
+    // Subscribe before reading the event log, so that no event is missed in between.
     let kept = app.monitor(&cx)?.events_kept();
     let (now, newest) = app.events(&cx, None, 0).await?;
     let (after, greeting) = match from {
@@ -121,7 +123,8 @@ async fn stream(app: App, cx: Context, from: Option<GoOn>) -> ServiceResult<Resp
     Ok(sse::events(Body::from_stream(pieces)))
 }
 
-/// Tells a reader that it may have missed events, and where it is now.
+/// Returns a `reset` event, which reports that the reader may have missed events and gives its new
+/// position.
 fn reset_event(list: &EventList) -> String {
     let data = serde_json::json!({
         "broker_id": list.broker_id,
@@ -131,13 +134,14 @@ fn reset_event(list: &EventList) -> String {
     format!("event: reset\nid: {}\ndata: {data}\n\n", list.last_id)
 }
 
-/// Tells a reader where it is, without an event: if the connection breaks before the first one, it misses nothing.
+/// Returns a message that sets the reader's position without an event. If the connection breaks
+/// before the first event, the reader then misses nothing.
 fn place_mark(id: &str) -> String {
     format!("id: {id}\n\n")
 }
 
 impl Follower {
-    /// Returns the next piece: events, a sign of life, or the end.
+    /// Returns the next chunk: events, a keep-alive comment, or the end of the stream.
     async fn next(&mut self) -> String {
         if let Some(greeting) = self.greeting.take() {
             return greeting;

@@ -1,4 +1,5 @@
-//! Going on after most voters lost their volumes: what a broker still has, and having it go on alone.
+//! Recovery after a majority of the voters have lost their volumes: inspecting what a broker still
+//! has, and making it the only voter.
 
 use super::{Admin, answer, broker_in_path};
 use crate::http::serve::{App, Call, Segments};

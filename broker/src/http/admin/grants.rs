@@ -1,4 +1,4 @@
-//! Grants, by the API. The operator makes them of `Grant` resources.
+//! The routes for grants. The operator creates grants from `Grant` resources.
 
 use super::{Admin, answer};
 use crate::http::serve::call::header_text;
@@ -13,7 +13,8 @@ use pubsub_core::peer::Change;
 use pubsub_core::wire::error::Problem;
 use serde_json::{Value, json};
 
-/// The Rust clients that refuse a grant with users, groups of users or `monitor`. They get grants without those.
+/// The user agents of Rust clients that reject a grant with users, user groups or `monitor`. These
+/// clients get grants without those parts.
 const OLDER_CLIENTS: [&str; 2] = ["pubsub-client/0.1.", "pubsub-client/0.2."];
 
 /// Lists all grants by name. A grant gives tokens, service accounts or OIDC users permissions on topics and groups.

@@ -1,5 +1,5 @@
-//! What the console shows first: whether the cluster is well, and how busy each broker is. One answer of a bounded size, however
-//! many topics there are, through whichever broker a browser reaches.
+//! The console's overview: cluster health and each broker's load. Any broker can serve it, and the
+//! size of the response is bounded regardless of the number of topics.
 
 use crate::http::admin::broker_in_path;
 use crate::http::serve::{App, Call, Segments};
@@ -20,7 +20,7 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
-/// Partitions of one kind that are named; more are counted.
+/// The maximum number of partitions listed by name in each category. The rest are only counted.
 const NAMED_MAX: usize = 20;
 
 /// Response to `GET /admin/overview`.
@@ -119,7 +119,7 @@ pub(crate) struct Troubled {
 }
 
 impl Health {
-    /// Looks at every partition; names so many of each kind at most.
+    /// Checks every partition, and lists at most `named_max` by name in each category.
     pub(crate) fn of(
         image: &Image,
         seen: &Status,
@@ -129,7 +129,8 @@ impl Health {
         let risks = &seen.risks;
         let [mut offline, mut below, mut behind, mut full]: [Troubled; 4] = Default::default();
         for (at, topic, partition) in image.partitions() {
-            // An ISR at its minimum keeps a member that is gone, and writes wait for it.
+            // An ISR at its minimum size keeps a member that is down, and writes wait for that
+            // member.
             let in_sync = partition
                 .isr
                 .iter()
@@ -236,7 +237,7 @@ pub(crate) async fn overview(State(app): State<App>, call: Call) -> ServiceResul
             let gossip = said
                 .and_then(|member| member["status"].as_str())
                 .map(str::to_owned);
-            // Waiting for one that is known to be gone would hold up all the rest.
+            // Waiting for a broker that is known to be down would delay the whole response.
             let load = if image.is_alive(id) {
                 monitor.load_of(id).await.ok()
             } else {

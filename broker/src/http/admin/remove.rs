@@ -1,4 +1,4 @@
-//! Topics that are deleted; only empty ones, if so asked.
+//! The route that deletes a topic, optionally only if it is empty.
 
 use super::{Admin, answer};
 use crate::http::serve::{App, Segments, Whole};

@@ -1,4 +1,4 @@
-//! Adding replicas of a topic to brokers, and dropping them.
+//! Routes that add and remove replicas of a topic.
 
 use super::{Admin, answer, broker_in_path};
 use crate::http::serve::{App, Segments, Whole};

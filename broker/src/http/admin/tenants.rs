@@ -13,8 +13,9 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
 
-/// Declares the fields that a request may have. [`Tenant`] itself ignores others, so that clients can read newer brokers, but a
-/// misspelled quota must not mean no limit.
+/// Declares the fields that a request may have. [`Tenant`] itself ignores unknown fields, so that
+/// clients can read responses from newer brokers, but a misspelled quota must not be treated as
+/// unlimited.
 macro_rules! known_fields {
     ($name:ident { $($field:ident: $type:ty),* }) => {
         #[derive(Deserialize)]

@@ -1,4 +1,4 @@
-//! `POST /groups/{group}/reset`: having a group that nobody reads for begin somewhere else.
+//! `POST /groups/{group}/reset`: resets the offsets of an inactive group.
 
 use crate::http::serve::{App, Call, Segments};
 use crate::service::error::ServiceResult;

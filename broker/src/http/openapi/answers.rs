@@ -1,5 +1,5 @@
-//! What many routes have in common, said once: what any change may come to, what any broker may be unable to do, and bodies
-//! that are bytes.
+//! Adds to the OpenAPI document what many routes have in common: the errors that any change or any
+//! broker can return, and binary bodies.
 
 use pubsub_core::limits::REQUEST_TIMEOUT_MS_MAX;
 use pubsub_core::wire::client::BATCH_MEDIA_TYPE;
@@ -10,7 +10,7 @@ use utoipa::openapi::schema::{
 };
 use utoipa::openapi::{Content, ContentBuilder, OpenApi, Ref, RefOr, Required, ResponseBuilder};
 
-/// Routes that answer from what the process itself knows.
+/// Routes that respond from the process's local state.
 const NODE_LOCAL: &[&str] = &[
     "/livez",
     "/readyz",
@@ -22,7 +22,7 @@ const NODE_LOCAL: &[&str] = &[
     "/admin/events",
     "/session",
 ];
-/// Routes that ask nobody for a name.
+/// Routes that need no authentication.
 const OPEN: &[&str] = &["/livez", "/readyz", "/docs", "/openapi.json"];
 /// Routes that add records or partitions to a tenant.
 const ADDING: &[&str] = &[
@@ -33,7 +33,7 @@ const ADDING: &[&str] = &[
     "/admin/topics",
     "/admin/topics/{name}",
 ];
-/// Changes that pass no body on, because they take none.
+/// Routes that make changes but have no request body.
 const WITHOUT_BODY: &[&str] = &[
     "/groups/{group}",
     "/session",
@@ -42,7 +42,7 @@ const WITHOUT_BODY: &[&str] = &[
     "/admin/transactions/{transactional_id}/abort",
 ];
 
-/// Adds to each operation what follows from its kind.
+/// Adds to each operation the errors and parameters that follow from its path and method.
 pub(super) fn complete(openapi: &mut OpenApi) {
     for (path, item) in &mut openapi.paths.paths {
         // Transactions are changed by their coordinators, not by the controller.
@@ -132,7 +132,7 @@ fn describe_path(operation: &mut Operation, path: &str) {
     }
 }
 
-/// Gives problems the media type that they have.
+/// Sets the media type of error responses to `application/problem+json`.
 fn name_media_type(operation: &mut Operation) {
     for (status, answer) in &mut operation.responses.responses {
         if let RefOr::T(answer) = answer
@@ -144,7 +144,7 @@ fn name_media_type(operation: &mut Operation) {
     }
 }
 
-/// Shows bodies that are bytes as such: derived, they would be arrays of numbers.
+/// Declares binary bodies as binary strings. The derived schema would be an array of numbers.
 fn show_bytes(operation: &mut Operation) {
     let format = SchemaFormat::KnownFormat(KnownFormat::Binary);
     let bytes = ObjectBuilder::new()
@@ -167,7 +167,8 @@ fn show_bytes(operation: &mut Operation) {
     }
 }
 
-/// Says that a publish is of one record or several, and answered accordingly: derived, a media type has one schema.
+/// Declares that a publish has one record or several, with a matching response. The derive macro
+/// allows only one schema per media type.
 fn one_or_many(operation: &mut Operation) {
     let any = |names: &[&str]| {
         let any = names.iter().fold(AnyOfBuilder::new(), |any, name| {
@@ -280,7 +281,7 @@ fn also_extended(operation: &mut Operation, code: ExtendedCode) {
     add_code(operation, code.status(), code.as_str());
 }
 
-/// Names a code among the answers of its status.
+/// Adds an error code to the description of the response with this status.
 fn add_code(operation: &mut Operation, status: u16, code: &str) {
     let answers = &mut operation.responses.responses;
     match answers.get_mut(&status.to_string()) {

@@ -1,7 +1,7 @@
-//! Names that a request does not take: refused, with the one that was probably meant. What is passed over in silence
-//! changes what a request does.
+//! Rejects unknown query parameters, and suggests the name that was probably meant. Silently
+//! ignoring a parameter would change what a request does.
 //!
-//! What a route takes is what its description says, so that the next one has this by itself.
+//! The accepted parameters come from the OpenAPI document, so new routes are covered automatically.
 
 use crate::http::openapi::{self, Operation};
 use crate::http::serve::names::not_known;
@@ -31,10 +31,11 @@ fn operation(method: &Method, path: &str) -> Option<&'static Operation> {
         .find(|operation| operation.method == *method)
 }
 
-/// Looks at the parameters of a request. What another broker passes on was checked there, maybe by a later version.
+/// Validates the query parameters of a request. A forwarded request is skipped, because the
+/// forwarding broker has validated it and may run a later version.
 ///
 /// # Errors
-/// 422 for those that its route does not take, and those without a value.
+/// 422 for parameters that the route does not accept, and for parameters without a value.
 pub(crate) fn check(request: &Request, route: Option<&str>) -> Result<(), ServiceError> {
     let Some(text) = request.uri().query().filter(|text| !text.is_empty()) else {
         return Ok(());
@@ -59,7 +60,7 @@ impl Operation {
     fn check(&self, mut query: Query<'_>) -> Result<(), ServiceError> {
         let mut faults = vec![];
         for (name, value) in query.given() {
-            // Caches and libraries add such names.
+            // Caches and libraries add parameters that start with an underscore.
             if name.starts_with('_') {
                 continue;
             }

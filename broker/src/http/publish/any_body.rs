@@ -1,5 +1,5 @@
-//! Whatever body arrives: it is refused with a status of the sender's, or every record in it can be given to any reader.
-//! `PROPTEST_CASES` says how many are tried.
+//! Property tests: any body is either rejected with a 4xx status, or every record in it can be
+//! served to any reader. `PROPTEST_CASES` sets the number of cases.
 
 #![allow(clippy::unwrap_used)]
 
@@ -32,7 +32,7 @@ fn media() -> impl Strategy<Value = &'static str> {
     ])
 }
 
-/// Pieces of which bodies are made, good and bad ones.
+/// Generates valid and invalid fragments of bodies.
 fn piece() -> impl Strategy<Value = Vec<u8>> {
     let pieces: Vec<&'static [u8]> = vec![
         b"{",
@@ -79,7 +79,7 @@ fn soup() -> impl Strategy<Value = Vec<u8>> {
     prop::collection::vec(piece(), 0..24).prop_map(|pieces| pieces.concat())
 }
 
-/// A JSON value's text, as odd as the grammar allows.
+/// Generates the text of a JSON value, including the edge cases that the grammar allows.
 fn json() -> impl Strategy<Value = String> {
     let string = prop_oneof![
         "\\PC{0,6}".prop_map(|text| serde_json::to_string(&text).unwrap()),
@@ -115,7 +115,7 @@ fn json() -> impl Strategy<Value = String> {
     })
 }
 
-/// A record as clients write it, with fields that need not be of the right kind.
+/// Generates a JSON record whose fields may have the wrong types.
 fn record() -> impl Strategy<Value = String> {
     let name = select(vec![
         "key",
@@ -145,7 +145,7 @@ fn documents() -> impl Strategy<Value = Vec<u8>> {
     .prop_map(String::into_bytes)
 }
 
-/// A client's own batch, whose checksums fit and whose texts need not be JSON.
+/// Generates a binary batch with valid checksums, whose JSON fields may be invalid.
 fn batch() -> impl Strategy<Value = Vec<u8>> {
     let text = || prop_oneof![json().prop_map(String::into_bytes), soup()];
     let parts = (
@@ -168,7 +168,7 @@ fn batch() -> impl Strategy<Value = Vec<u8>> {
     })
 }
 
-/// Panics unless any reader can be given a record of these parts.
+/// Panics unless a record with these parts can be served to any reader.
 fn check(key: Option<&[u8]>, headers: &[u8], kind: ValueKind, value: &[u8]) {
     assert!(key.map_or(0, <[u8]>::len) + headers.len() + value.len() <= RECORD_BYTES_MAX);
     let parsed = |text: &[u8]| -> serde_json::Value {
@@ -195,7 +195,7 @@ fn depth(value: &serde_json::Value) -> usize {
     }
 }
 
-/// Reads a body as a publish does, and returns whether it was taken.
+/// Reads a body as a publish does, and returns whether it was accepted.
 fn taken(headers: &HeaderMap, body: Vec<u8>) -> bool {
     let body = Bytes::from(body);
     let one = |record: &NewRecord<'_>| {

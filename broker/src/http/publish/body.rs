@@ -22,26 +22,26 @@ use uuid::Uuid;
 
 /// The records of one request.
 pub(super) enum Body<'a> {
-    /// One.
+    /// A single record.
     One(NewRecord<'a>),
-    /// Several, atomic per partition.
+    /// Several records, published atomically per partition.
     Many(Vec<NewRecord<'a>>),
-    /// Several, as a stream.
+    /// Several records, published as a stream.
     Lines(Lines<'a>),
-    /// The client's own batch.
+    /// A binary batch that the client encoded.
     Batch {
-        /// As the client sent it.
+        /// The batch as the client sent it.
         sent: Batch,
-        /// The same without compression.
+        /// The uncompressed batch.
         plain: Batch,
     },
 }
 
 impl Body<'_> {
-    /// Refuses records that are larger than their topic takes.
+    /// Rejects records that exceed the topic's size limit `most`.
     ///
     /// # Errors
-    /// 413 with the topic's limit; nothing was published.
+    /// 413 with the topic's limit. Nothing was published.
     pub(super) fn check_sizes(&self, topic: &TopicName, most: u64) -> ServiceResult<()> {
         let most = usize::try_from(most).unwrap_or(usize::MAX);
         let check = |key: Option<&[u8]>, headers: &[u8], value: (ValueKind, &[u8])| {
@@ -79,7 +79,8 @@ impl Body<'_> {
     }
 }
 
-/// Reads what an idempotent producer says of its first record: all three headers, or none.
+/// Reads an idempotent producer's id, epoch and first sequence number. A request must have all
+/// three headers or none.
 ///
 /// # Errors
 /// 422 naming the header.
@@ -121,7 +122,7 @@ pub(super) fn producer(headers: &HeaderMap) -> ServiceResult<Option<Producer>> {
     }))
 }
 
-/// Returns how large a compressed batch will become; `None` for any other body.
+/// Returns the uncompressed size of a compressed batch, or `None` for any other body.
 pub(super) fn expansion(body: &Bytes) -> Option<usize> {
     Batch::decode_header(body.clone()).ok()?.plain_length()
 }
@@ -176,7 +177,7 @@ fn parse<'a>(
         .to_ascii_lowercase();
     match media.as_str() {
         "" | "application/json" => json(body, most),
-        // What curl says of any body.
+        // The default content type of `curl -d`.
         "application/x-www-form-urlencoded" => {
             json(body, most).map_err(|error| match error.is_no_json() {
                 true => ServiceError::field("json_invalid", &["body"], FORM),
@@ -213,7 +214,7 @@ fn parse<'a>(
     }
 }
 
-/// What to tell those whose text or lines were sent as `curl -d` sends anything.
+/// The error message for text or lines that were sent with the default content type of `curl -d`.
 const FORM: &str = "the body is not JSON, and was sent as a form (the default content type of `curl -d`); \
     for text add -H 'content-type: text/plain', for JSON lines -H 'content-type: application/x-ndjson' and \
     --data-binary";
@@ -246,7 +247,8 @@ fn raw(kind: ValueKind, value: Cow<'_, [u8]>) -> NewRecord<'_> {
     }
 }
 
-/// Gives a record the key and headers that the request's headers name. They must not contradict the body.
+/// Sets a record's key and headers from the request's HTTP headers. They must not contradict the
+/// body.
 fn add_metadata<'a>(record: &mut NewRecord<'a>, headers: &'a HeaderMap) -> ServiceResult<()> {
     let fault = |name: &str, msg: &str| ServiceError::field("value_error", &["header", name], msg);
     let text = |name: &str, value: &'a HeaderValue| {

@@ -1,4 +1,4 @@
-//! The `Idempotency-Key` of a publish, and what makes a request the same as an earlier one.
+//! The `Idempotency-Key` of a publish, and the fingerprint that identifies a repeated request.
 
 use super::body::Body;
 use super::json::NewRecord;
@@ -32,7 +32,7 @@ pub(super) fn idempotency_key(call: &Call) -> ServiceResult<Option<String>> {
     }
 }
 
-/// Refuses a binary batch that has a producer id.
+/// Rejects a binary batch that has a producer id.
 pub(super) fn check_body(body: &Body<'_>) -> ServiceResult<()> {
     match body {
         Body::Batch { plain, .. } if plain.producer().is_some() => Err(with_producer()),
@@ -48,7 +48,8 @@ fn invalid(msg: &str) -> ServiceError {
     ServiceError::field("value_error", &["header", IDEMPOTENCY_KEY_HEADER], msg)
 }
 
-/// Adds everything to a fingerprint that decides what is stored, and how it is divided into pieces.
+/// Adds to a fingerprint everything that determines what is stored and how it is split into
+/// batches.
 pub(super) fn describe(print: &mut Fingerprint, wanted: &PublishOptions, body: &Body<'_>) {
     print.property("partition", wanted.partition);
     match wanted.schedule {

@@ -1,4 +1,4 @@
-//! Records that are to be published later: they are kept in the internal topic until then.
+//! Delayed publishes. Their records are stored in the internal topic until they are due.
 
 use super::Publish;
 use super::body::Body;
@@ -19,20 +19,20 @@ use pubsub_core::wire::error::ErrorCode;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-/// Where records wait that are published with a delay.
+/// The destination and schedule of a request's delayed records.
 struct DelayTarget {
     topic: Topic,
     schedule: Schedule,
     /// The id with which the records of the request can be cancelled.
     id: Uuid,
-    /// An image that has the topic that they are for.
+    /// The version of an image that contains the target topic.
     known_at: At,
 }
 
-/// What became of some of a request's records.
+/// The result of storing some of a request's records.
 #[derive(Clone, Copy)]
 struct Stored {
-    /// When the last ones are due, ms since 1970.
+    /// When the last of the records are due, in milliseconds since the Unix epoch.
     due_ms: i64,
     /// Whether all had been stored before, with the same idempotency key.
     duplicate: bool,
@@ -53,7 +53,7 @@ impl Stored {
 }
 
 impl Publish<'_> {
-    /// Has the records of a request wait.
+    /// Stores the records of a request for delayed delivery.
     pub(super) async fn publish_delayed(
         &self,
         body: Body<'_>,
@@ -107,7 +107,8 @@ impl Publish<'_> {
         Ok((StatusCode::ACCEPTED, axum::Json(delayed)).into_response())
     }
 
-    /// Returns the internal topic; the first request has the cluster make it, and waits.
+    /// Returns the destination in the internal topic. The first request makes the cluster create
+    /// that topic, and waits for it.
     async fn place(&self, schedule: Schedule) -> ServiceResult<DelayTarget> {
         self.app.allow_queues().await?;
         let (topic, known_at) = self.app.delay_topic(self.deadline).await?;
@@ -122,7 +123,8 @@ impl Publish<'_> {
         })
     }
 
-    /// Puts records where they wait, given the index of the first one in the request.
+    /// Stores records in the internal topic. `first` is the index of the first record in the
+    /// request.
     async fn put(
         &self,
         place: &DelayTarget,
@@ -191,7 +193,8 @@ impl Publish<'_> {
                 left,
             )
             .await;
-        // The partition of the internal topic is nothing to the client.
+        // Report the target partition, because the partition of the internal topic is meaningless
+        // to the client.
         let appended = put.map_err(|error| error.partition(partition))?;
         Ok(Stored {
             due_ms: wait_for.due_ms(appended.timestamp_ms),

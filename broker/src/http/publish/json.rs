@@ -1,4 +1,4 @@
-//! Published records: from request bodies to frames. Values stay the JSON text that they are.
+//! Parses published records from JSON request bodies. Values are kept as their original JSON text.
 
 use crate::http::serve::call::without_mark;
 use crate::http::serve::json::{AtMost, json_fault};
@@ -17,20 +17,18 @@ use std::fmt;
 /// One record to be appended.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct NewRecord<'a> {
-    /// Its key.
     pub(crate) key: Option<Cow<'a, [u8]>>,
     /// Empty, or the text of a JSON object.
     pub(crate) headers: Cow<'a, [u8]>,
-    /// How the value is to be read.
+    /// How the value is interpreted.
     pub(crate) kind: ValueKind,
-    /// Its value.
     pub(crate) value: Cow<'a, [u8]>,
-    /// Set for the copy of a Kafka record.
+    /// Set if the record is a copy of a Kafka record.
     pub(crate) kafka: Option<Box<KafkaForm>>,
 }
 
 impl NewRecord<'_> {
-    /// Returns by how many bytes key, headers and value together are more than `most`, if they are.
+    /// Returns the combined size of the key, headers and value in bytes, if it exceeds `most`.
     pub(crate) fn excess(&self, most: usize) -> Option<usize> {
         excess(
             self.key.as_deref(),
@@ -41,8 +39,8 @@ impl NewRecord<'_> {
     }
 }
 
-/// Returns how many bytes key, headers and value have together, if that is more than `most`. Of a text its characters count, not
-/// the quotes and escapes by which JSON writes it.
+/// Returns the combined size of the key, headers and value in bytes, if it exceeds `most`. For a
+/// JSON string, only the decoded text counts, not its quotes and escapes.
 pub(crate) fn excess(
     key: Option<&[u8]>,
     headers: &[u8],
@@ -64,11 +62,11 @@ pub(crate) fn excess(
     (bytes > most).then_some(bytes)
 }
 
-/// A string, borrowed where nothing is escaped.
+/// A JSON string, which is borrowed if it has no escapes.
 #[derive(Deserialize)]
 struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
 
-/// What a JSON body holds.
+/// The records of a JSON body.
 #[derive(Debug)]
 pub(crate) enum JsonBody<'a> {
     /// `{"key", "value", "headers"}`.
@@ -77,10 +75,10 @@ pub(crate) enum JsonBody<'a> {
     Many(Vec<NewRecord<'a>>),
 }
 
-/// Reads a JSON body, whose records may have `most` bytes.
+/// Parses a JSON body. Each record may have up to `most` bytes.
 ///
 /// # Errors
-/// 422 with the place of the fault, 413 for a record that is too large.
+/// 422 with the location of the error, or 413 for a record that is too large.
 pub(crate) fn read_json(body: &[u8], most: usize) -> ServiceResult<JsonBody<'_>> {
     let mut fields: Fields<'_> = serde_json::from_slice(without_mark(body))
         .map_err(|error| json_fault(&error, &["body"]))?;
@@ -108,10 +106,10 @@ pub(crate) fn read_json(body: &[u8], most: usize) -> ServiceResult<JsonBody<'_>>
     Ok(JsonBody::Many(records.collect::<ServiceResult<_>>()?))
 }
 
-/// Reads one record from a line of that number.
+/// Parses one record from the line with this number.
 ///
 /// # Errors
-/// As [`read_json`], with the number of the line.
+/// The same as [`read_json`], with the line number.
 pub(crate) fn read_line(line: &[u8], number: usize, most: usize) -> ServiceResult<NewRecord<'_>> {
     let number = number.to_string();
     let fields: Fields<'_> =
@@ -119,7 +117,7 @@ pub(crate) fn read_line(line: &[u8], number: usize, most: usize) -> ServiceResul
     fields.record(&["body", &number], most)
 }
 
-/// Checks that everything in a client's own batch can be given to readers that ask for JSON.
+/// Checks that every record in a client-encoded batch can be served to readers that request JSON.
 ///
 /// # Errors
 /// 422 for text that is not JSON, 413 for a record that is too large.
@@ -168,7 +166,8 @@ fn check_foreign(text: &[u8]) -> Result<(), String> {
     check_json_text(text).map_err(str::to_owned)
 }
 
-/// Refuses a record that has so many bytes, more than are taken.
+/// Rejects a record if `excess` is set. `excess` is the size of a record that exceeds the limit
+/// `most`.
 fn check_size(excess: Option<usize>, which: &str, most: usize) -> ServiceResult<()> {
     let Some(bytes) = excess else { return Ok(()) };
     let detail = format!(
@@ -177,7 +176,7 @@ fn check_size(excess: Option<usize>, which: &str, most: usize) -> ServiceResult<
     Err(ServiceError::new(ErrorCode::RecordTooLarge, detail))
 }
 
-/// The fields of a record, or of several; not yet checked.
+/// The unvalidated fields of a record, or of a body with several records.
 #[derive(Default)]
 struct Fields<'a> {
     key: Option<&'a RawValue>,
@@ -187,11 +186,11 @@ struct Fields<'a> {
     key_encoding: Option<&'a RawValue>,
     kafka: Option<&'a RawValue>,
     records: Option<AtMost<Fields<'a>, JSON_RECORDS_MAX>>,
-    /// The first name that is none of these.
+    /// The name of the first unknown field.
     unknown: Option<Cow<'a, str>>,
 }
 
-/// What a record may have, the most usual first.
+/// The fields of a record, most common first.
 const FIELDS: [&str; 6] = [
     "value",
     "key",
@@ -234,7 +233,8 @@ impl<'de> Visitor<'de> for FieldsVisitor {
                 }
                 other => {
                     map.next_value::<IgnoredAny>()?;
-                    // Records that were read say where they were; libraries add names of the second kind.
+                    // Ignore the position fields of records that were read and are being
+                    // republished, and the names with an underscore that libraries add.
                     if !matches!(other, "partition" | "offset" | "ts_ms") && !other.starts_with('_')
                     {
                         fields.unknown.get_or_insert(name);
@@ -331,7 +331,7 @@ impl<'a> Fields<'a> {
         Ok(record)
     }
 
-    /// Refuses what stands beside a list of records: it would be of none of them.
+    /// Rejects fields next to a `records` array, because they would belong to none of the records.
     fn check_empty(&self) -> ServiceResult<()> {
         let given = [
             self.value,

@@ -1,4 +1,5 @@
-//! Topics with the `murmur2` partitioner refuse a key in the wrong partition: older clients choose partitions with another hash.
+//! Topics with the `murmur2` partitioner reject a key in the wrong partition, because older clients
+//! choose partitions with a different hash.
 
 use super::body::Body;
 use super::json::NewRecord;

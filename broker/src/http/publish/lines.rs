@@ -1,5 +1,6 @@
-//! Records that come one a line. A body may hold a million of them, and each takes several times the room of its line: all are
-//! read once to see that they are right, and again, batch by batch, to be published.
+//! NDJSON bodies, with one record per line. A body may hold a million records, and a parsed record
+//! takes several times the memory of its line. So all lines are parsed once for validation, and
+//! again, batch by batch, for publishing.
 
 use crate::http::publish::json::{NewRecord, read_line};
 use crate::http::serve::call::without_mark;
@@ -7,26 +8,27 @@ use crate::service::error::{ServiceError, ServiceResult};
 use pubsub_core::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
 use pubsub_core::record::{FRAME_BYTES, HEADER_BYTES};
 
-/// Records, cut where a batch is full, wherever they go.
+/// The records of a body, split wherever a batch is full, regardless of their partitions.
 #[derive(Debug, Default)]
 pub(crate) struct Lines<'a> {
-    /// Those of the first batch.
+    /// The parsed records of the first batch.
     first: Vec<NewRecord<'a>>,
-    /// The text of each further batch.
+    /// The unparsed text of each further batch.
     rest: Vec<&'a [u8]>,
-    /// What ends a line.
+    /// The line terminator.
     end: u8,
-    /// How many records there are.
+    /// The total number of records.
     pub(crate) count: usize,
-    /// Whether any of them is the copy of a Kafka record.
+    /// Whether any record is a copy of a Kafka record.
     pub(crate) has_kafka_form: bool,
 }
 
 impl<'a> Lines<'a> {
-    /// Reads and checks all lines; empty ones are passed over.
+    /// Parses and validates all lines, skipping blank ones.
     ///
     /// # Errors
-    /// As [`crate::http::publish::json::read_json`], with the number of the line, from 1. Nothing of the body counts as published.
+    /// The same as [`crate::http::publish::json::read_json`], with the line number, counted from 1.
+    /// No part of the body is published.
     pub(crate) fn read(body: &'a [u8], most: usize) -> ServiceResult<Self> {
         let body = without_mark(body);
         // Old programs end lines with a carriage return alone, which JSON has nowhere else.
@@ -86,7 +88,7 @@ impl<'a> Lines<'a> {
         1 + self.rest.len()
     }
 
-    /// Returns the records of one batch after the other.
+    /// Returns the records, one batch at a time.
     pub(crate) fn into_batches(self) -> impl Iterator<Item = Vec<NewRecord<'a>>> {
         let end = self.end;
         std::iter::once(self.first).chain(
@@ -104,7 +106,7 @@ impl<'a> Lines<'a> {
         }
     }
 
-    /// Returns whether something holds for every record.
+    /// Returns whether the predicate `holds` is true for every record.
     pub(crate) fn all(&self, mut holds: impl FnMut(&NewRecord<'_>) -> bool) -> bool {
         self.first.iter().all(&mut holds)
             && self

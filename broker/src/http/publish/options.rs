@@ -1,4 +1,4 @@
-//! What a publish asks for in its address and headers.
+//! The options of a publish, from its query string and headers.
 
 use crate::http::admin::create::partitioner;
 use crate::http::serve::Call;
@@ -13,21 +13,21 @@ use pubsub_core::wire::client::EXPECTED_OFFSET_HEADER;
 use pubsub_core::wire::moment::{Unit, time_meant};
 use std::time::Duration;
 
-/// What a publish asks for beside its records.
+/// The options of a publish request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PublishOptions {
     pub(super) acks: Acks,
     pub(super) partition: Option<u32>,
-    /// What the client chose the partition with.
+    /// The partitioner that the client used to choose the partition.
     pub(super) partitioner: Option<Partitioner>,
     pub(super) expected_offset: Option<Offset>,
-    /// Longest time to wait once the body is there, however long that took.
+    /// The timeout, counted from when the body has been received.
     pub(super) timeout: Duration,
     /// When the records are due, if they are delayed.
     pub(super) schedule: Option<Schedule>,
 }
 
-/// Reads them from a request.
+/// Reads the options from a request.
 ///
 /// # Errors
 /// 422 naming the parameter or header.
@@ -92,7 +92,7 @@ fn schedule(query: &mut Query<'_>) -> Option<Schedule> {
     let now_ms = crate::clock::trusted_ms();
     let msg = match time_meant(due_ms.into()) {
         _ if delay_ms.is_some() => "set either delay_ms or deliver_at_ms, not both".to_owned(),
-        // Seconds would be a time in 1970, and due at once.
+        // A value in seconds would be read as a time in 1970, and be due immediately.
         Some((Unit::Seconds | Unit::Microseconds | Unit::Nanoseconds, ms)) => {
             format!("the time must be in milliseconds since 1970: you probably meant {ms}")
         }

@@ -1,4 +1,5 @@
-//! From the records of a request to its pieces: one batch for each partition, in the form in which the topic stores it.
+//! Splits the records of a request into one batch per partition, in the format in which the topic
+//! stores them.
 
 use super::body::Body;
 use super::json::NewRecord;
@@ -12,14 +13,14 @@ use pubsub_core::wire::admin::Partitioner;
 use pubsub_core::wire::error::ErrorCode;
 use std::collections::BTreeMap;
 
-/// Records of one partition, with the place of each in the request.
+/// The records of one partition, with the index of each in the request.
 #[derive(Default)]
 struct Share {
     builder: BatchBuilder,
     indices: Vec<usize>,
 }
 
-/// Chooses a record's partition: the given one, the key's, or the one whose turn it is.
+/// Chooses a record's partition: the given one, otherwise by its key, otherwise round-robin.
 fn choose(
     given: Option<u32>,
     key: Option<&[u8]>,
@@ -43,7 +44,8 @@ pub(super) fn push(builder: &mut BatchBuilder, record: &NewRecord<'_>) {
 }
 
 impl Publish<'_> {
-    /// Returns one batch for each partition, with the places of its records in the request: the first one has place `first`.
+    /// Returns one batch per partition, with the indexes of its records in the request.
+    /// `records[0]` has the index `first`.
     pub(super) fn batches(
         &self,
         records: &[NewRecord<'_>],
@@ -80,7 +82,7 @@ impl Publish<'_> {
         )
     }
 
-    /// Returns the batch of these records, which are in the builder.
+    /// Builds the batch from `builder`, which must already contain `records`.
     pub(super) fn build<'a>(
         &self,
         builder: BatchBuilder,
@@ -101,7 +103,7 @@ impl Publish<'_> {
         }
     }
 
-    /// Adds the trace context to a client's own batch. Other bodies get it in [`Self::build`].
+    /// Adds the trace context to a client-encoded batch. Other bodies get it in [`Self::build`].
     pub(super) fn traced_body<'a>(&self, body: Body<'a>) -> Body<'a> {
         let Body::Batch { sent, plain } = &body else {
             return body;

@@ -1,4 +1,5 @@
-//! The W3C Trace Context of a publish becomes headers of its records. Where it is invalid or does not fit, it is left out.
+//! Copies the W3C Trace Context of a publish into the headers of its records. The context is
+//! omitted if it is invalid or does not fit.
 
 use super::body::Body;
 use super::json::excess;
@@ -19,7 +20,7 @@ use std::collections::BTreeMap;
 pub(super) struct Trace {
     parent: String,
     state: Option<String>,
-    /// Covers what the records grow by.
+    /// Reserves the memory that the context adds to the records.
     _lease: Option<RequestLease>,
 }
 
@@ -62,9 +63,11 @@ impl Trace {
         })
     }
 
-    /// Returns a plain batch with the context in its records; `None` if that adds nothing, or too much for a batch.
+    /// Returns a plain batch with the context in its records. Returns `None` if that would add
+    /// nothing, or make the batch too large.
     pub(super) fn added_to(&self, plain: &Batch, record_bytes_max: usize) -> Option<Batch> {
-        // The limits of delayed records are the lowest. An ordinary batch must not become a large one, which older clients refuse.
+        // Use the limits for delayed records, which are the lowest. An ordinary batch must not
+        // become a large one, which older clients reject.
         let bytes_max = if plain.is_large() {
             DELAY_LARGE_BATCH_BYTES_MAX
         } else {
@@ -90,7 +93,8 @@ impl Trace {
             .then(|| builder.build(0, Default::default(), 0).ok())?
     }
 
-    /// Returns a record's headers with the context; `None` if it has its own, or would become too large.
+    /// Returns a record's headers with the context added. Returns `None` if the record has its own
+    /// context, or would become too large.
     fn headers_of(&self, record: &Record<'_>, record_bytes_max: usize) -> Option<Vec<u8>> {
         let own: BTreeMap<String, IgnoredAny> = if record.headers.is_empty() {
             BTreeMap::new()

@@ -1,15 +1,17 @@
-//! Records as JSON, written straight from frames: what was published goes out as it came in.
+//! Writes records as JSON directly from their frames, so that values are returned exactly as they
+//! were published.
 
 use base64::Engine;
 use pubsub_core::record::{FRAME_BYTES, Record, ValueKind, check_json_text};
 use serde::Serialize;
 
-/// How line breaks between a value's tokens are treated; strings can't hold any.
+/// How to treat line breaks between a value's tokens. JSON strings can't contain literal line
+/// breaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Layout {
-    /// Left alone.
+    /// Line breaks are kept.
     Document,
-    /// Turned into blanks, because a line is one record.
+    /// Line breaks become spaces, because each record must be on one line.
     Line,
 }
 
@@ -43,7 +45,8 @@ pub(crate) fn write_content(out: &mut Vec<u8>, record: &Record<'_>, layout: Layo
     out.extend_from_slice(b",\"value\":");
     match record.kind {
         ValueKind::None => out.extend_from_slice(b"null"),
-        // Older brokers store and forward such values from Kafka clients as JSON. One would make the whole page unparsable.
+        // Older brokers store and forward invalid JSON from Kafka clients as JSON values. One such
+        // value would make the whole page unparsable.
         ValueKind::Json if check_json_text(record.value).is_err() => {
             write_value(out, String::from_utf8_lossy(record.value));
         }

@@ -56,7 +56,7 @@ pub(crate) async fn look_up(State(app): State<App>, call: Call) -> ServiceResult
         )
         .is_some();
     query.finish()?;
-    // The router's own decoding refuses keys that are not UTF-8.
+    // Decode the path here, because the router rejects keys that are not UTF-8.
     let mut segments = call.uri.path().rsplit('/').map(percent_decode);
     let (key, topic) = (
         segments.next().unwrap_or_default(),
@@ -75,7 +75,7 @@ pub(crate) async fn look_up(State(app): State<App>, call: Call) -> ServiceResult
     let mut out = b"{\"topic\":".to_vec();
     write_value(&mut out, &topic);
     for record in batch.records() {
-        // The record's members continue this object.
+        // Replace the record's opening brace with a comma, so that its fields continue this object.
         let brace = out.len();
         write_record(&mut out, partition, &record, Layout::Document);
         out[brace] = b',';
