@@ -21,13 +21,14 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::ops::Range;
 
-/// What one broker asks another. The sender authorizes reads and imports; the controller authorizes a proposal again.
+/// A request from one broker to another. The sender authorizes reads and imports. The controller
+/// authorizes a proposal again.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Request {
     /// Reads committed records from the receiver's replicas. Returns a list of [`FetchedPartition`], with their batches in that
     /// order as the body.
     Fetch(Fetch),
-    /// Returns the [`Offset`] that a start means on the receiver's replica.
+    /// Resolves a start position to an [`Offset`] on the receiver's replica.
     ListOffset(TopicPartition, Start),
     /// Returns the receiver's [`crate::wire::admin::TopicDescription`] of a topic.
     Describe(TopicName),
@@ -35,30 +36,34 @@ pub enum Request {
     Load,
     /// Asks the controller for changes. Returns a `Result` of [`Applied`] for each, in order.
     Propose {
-        /// Requests and not commands, because commands are built from the controller's image.
+        /// These are requests rather than commands, because commands are built from the
+        /// controller's image.
         changes: Vec<Change>,
-        /// Who asked; `None` for the brokers themselves, and while grants are not enforced.
+        /// The principal that requested the changes. `None` for the brokers' own requests, and
+        /// while grants are not enforced.
         principal: Option<Identity>,
         /// How long the controller may take.
         timeout_ms: u64,
     },
-    /// Reads stored batches from an offset on. Returns an [`ExportHead`], with the batches as the body.
+    /// Reads stored batches starting at an offset. Returns an [`ExportHead`], with the batches as
+    /// the body.
     ExportRecords(TopicPartition, Offset),
     /// Appends the exported batches in the body. Returns the new log end.
     ImportRecords {
         /// A partition that the receiver leads.
         partition: TopicPartition,
-        /// Where the log must end now.
+        /// The required log end before the import.
         from: Offset,
-        /// Where it ends afterwards, if not after the last batch.
+        /// The log end after the import, if it is not the end of the last batch.
         end: Option<Offset>,
     },
     /// Returns the [`crate::backup::ProgressPage`] at a cursor.
     ExportProgress(u64),
     /// Returns the [`crate::backup::DelayedPage`] at a cursor.
     ExportDelayed(u64),
-    /// Lists, reads or cancels a topic's delayed records in a partition of their internal topic that the receiver leads. The
-    /// receiver must support [`crate::delay::CANCEL_LEVEL`].
+    /// Lists, reads or cancels a topic's delayed records. The receiver must lead the given
+    /// partition of the internal topic that stores them, and must support
+    /// [`crate::delay::CANCEL_LEVEL`].
     Delayed(TopicPartition, TopicId, DelayedQuery),
     /// Deletes the oldest records of a partition, and returns its low watermark. Needs [`crate::partition::PURGE_LEVEL`].
     Purge {
@@ -69,7 +74,8 @@ pub enum Request {
         /// How long the leader may wait for its followers.
         timeout_ms: u64,
     },
-    /// Drops the receiver's cached records of a partition after a purge. Returns nothing, and needs the same level.
+    /// Drops the receiver's cached records of a partition after a purge. Returns nothing, and needs
+    /// the same feature level as `Purge`.
     DropCached(TopicPartition),
     /// Searches these committed offsets of the receiver's replica. Returns an optional [`crate::record::timestamps::Timestamped`].
     SearchTime(TopicPartition, Range<Offset>, TimeQuery),
@@ -78,14 +84,15 @@ pub enum Request {
     LookUp {
         /// A compacted topic.
         topic: TopicId,
-        /// How many partitions the sender knows it to have.
+        /// The topic's partition count as known to the sender.
         partition_count: u32,
-        /// Those that the receiver leads.
+        /// The partitions to search, which the receiver leads.
         partitions: Vec<u32>,
     },
     /// Reads a record that [`Request::LookUp`] found. Returns nothing, with a plain batch of that record as the body.
     ReadRecord(TopicPartition, Offset),
-    /// Returns about how many bytes these offsets take in the receiver's replicas. Counting may stop at the given number.
+    /// Returns the approximate size in bytes of these offset ranges in the receiver's replicas.
+    /// Counting may stop at the given number of bytes.
     CountBytes(Vec<(TopicPartition, Range<Offset>)>, u64),
     /// Searches the receiver's in-sync replicas for an idempotency key, once it has this image. Returns an optional
     /// [`crate::dedup::KeyUse`] and the receiver's image. Needs [`crate::dedup::DEDUP_LEVEL`].
@@ -118,20 +125,24 @@ impl Request {
 /// A read of partitions from one broker.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Fetch {
-    /// They are read in this order until a limit is reached. The response omits the rest.
+    /// The partitions are read in this order until a limit is reached. The response omits the rest.
     pub partitions: Vec<FetchPartition>,
     /// Maximum number of records.
     pub records_max: u32,
-    /// Approximate maximum size; at least one batch is returned. With 0, only watermarks are.
+    /// Approximate maximum size. At least one batch is returned, except that 0 requests only
+    /// watermarks.
     pub bytes_max: usize,
-    /// How long a request for watermarks waits until one of the partitions has a record, or changes its leader.
+    /// How long a request for watermarks waits for one of the partitions to have a record or to
+    /// change its leader.
     pub wait_ms: u64,
-    /// Whether a follower at its end first catches up with what the leader has acknowledged.
+    /// Whether a follower that has no more records for the reader first catches up with the writes
+    /// that the leader has acknowledged.
     pub newest: bool,
     /// Whether the reader gets batches as they are stored, and decides for itself what to do at an offset outside the log.
     /// A follower then serves only offsets that it knows to be committed.
     pub exact: bool,
-    /// How far an exact reader reads. Any other gets only the records outside transactions and those of committed ones.
+    /// How far an `exact` reader reads. Other readers get only non-transactional records and
+    /// records of committed transactions.
     #[serde(default)]
     pub isolation: Isolation,
 }
@@ -149,7 +160,6 @@ impl Fetch {
 /// Where a [`Fetch`] reads one partition.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct FetchPartition {
-    /// The partition.
     pub partition: TopicPartition,
     /// The first offset wanted.
     pub from: Offset,
@@ -165,7 +175,7 @@ pub type FetchedPartition = (usize, Result<PageHead, Box<Problem>>);
 pub struct PageHead {
     /// The requested offset, or a later one if the reader has no records before that.
     pub from: Offset,
-    /// The first offset that is kept.
+    /// The first retained offset.
     pub log_start: Offset,
     /// Records below it are committed.
     pub high_watermark: Offset,
@@ -173,12 +183,13 @@ pub struct PageHead {
     pub log_end: Offset,
     /// The leader's epoch.
     pub leader_epoch: LeaderEpoch,
-    /// The length of its batches in the body.
+    /// The length of this partition's batches in the body.
     pub bytes: usize,
     /// See [`Fetch::readable_end`]; `None` if it is the high watermark.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub readable_end: Option<Offset>,
-    /// Transactions below it are decided; `None` if it is the high watermark.
+    /// The last stable offset, below which all transactions are decided. `None` if it is the high
+    /// watermark.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_stable: Option<Offset>,
     /// The aborted transactions among its batches, for [`Isolation::ReadCommitted`].
@@ -189,7 +200,7 @@ pub struct PageHead {
 /// The state of the replica that served an export.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct ExportHead {
-    /// The first offset that is kept.
+    /// The first retained offset.
     pub log_start: Offset,
     /// Where the next page starts.
     pub next: Offset,
@@ -204,11 +215,12 @@ pub struct ExportHead {
 pub enum Start {
     /// At this offset.
     Offset(Offset),
-    /// At the oldest record that is kept.
+    /// At the oldest retained record.
     Earliest,
     /// After the newest committed record.
     Latest,
-    /// At the first record that is not older, in milliseconds since 1970.
+    /// At the first record with this timestamp or a later one, in milliseconds since the Unix
+    /// epoch.
     Timestamp(i64),
 }
 
@@ -228,13 +240,11 @@ impl fmt::Display for Start {
 pub enum Change {
     /// Changes a topic.
     Topic {
-        /// Its name.
         name: TopicName,
         /// Apply only if the topic has no owner, or this one.
         owner_uid: Option<String>,
-        /// The change.
         change: Box<TopicChange>,
-        /// What the change's own type has no field for.
+        /// Additional settings that `change` has no field for.
         #[serde(default, skip_serializing_if = "Extras::is_empty")]
         extras: Extras,
     },
@@ -256,7 +266,8 @@ pub enum Change {
     SetTenant(String, Box<Tenant>),
     /// Deletes the tenant of that name.
     DeleteTenant(String),
-    /// Records that a scheduled backup succeeded at this time, ms since 1970.
+    /// Records that a scheduled backup succeeded at this time, in milliseconds since the Unix
+    /// epoch.
     RecordBackup(i64),
     /// Replaces the keys that verify service account tokens.
     SetAccountKeys(serde_json::Value),
@@ -277,25 +288,25 @@ impl Change {
 /// A requested change to one topic.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum TopicChange {
-    /// Creates it, unless it exists with the same settings.
+    /// Creates the topic, unless it exists with the same settings.
     Create {
-        /// Its settings.
+        /// The topic's settings.
         request: CreateTopicRequest,
-        /// Chosen once, so that a repeated proposal is about the same topic.
+        /// Chosen once, so that a retried proposal refers to the same topic.
         id: TopicId,
         /// Whether to replace the owner of an existing topic.
         take_ownership: bool,
     },
-    /// Changes its settings.
+    /// Changes the topic's settings.
     Alter {
         /// The settings to change.
         settings: AlterTopicRequest,
         /// Whether to replace its owner.
         take_ownership: bool,
     },
-    /// Deletes it.
+    /// Deletes the topic.
     Delete {
-        /// Only if it has no records.
+        /// Delete the topic only if it has no records.
         if_empty: bool,
     },
     /// Adds a replica to every partition.
@@ -304,15 +315,15 @@ pub enum TopicChange {
     RemoveReplica(BrokerId),
     /// Moves partitions to these replicas.
     Reassign(Vec<(u32, Vec<BrokerId>)>),
-    /// Cancels its reassignments.
+    /// Cancels the topic's reassignments.
     CancelMoves,
-    /// Ends the manual placement of its partitions.
+    /// Ends the manual placement of the topic's partitions.
     Unpin,
     /// Elects leaders.
     Elect {
-        /// One partition, or all.
+        /// `None` means all partitions.
         partition: Option<u32>,
-        /// The new leader, or the preferred replica.
+        /// The new leader. `None` means the preferred replica.
         broker: Option<BrokerId>,
         /// Whether an out-of-sync replica may be elected.
         unclean: bool,
@@ -322,10 +333,10 @@ pub enum TopicChange {
 /// A committed [`Change`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Applied {
-    /// The first image that has it.
+    /// The first image that contains the change.
     pub at: At,
-    /// The topic, if it changed one.
+    /// The changed topic, if the change was to a topic.
     pub topic: TopicId,
-    /// Whether it created that topic.
+    /// Whether the change created the topic.
     pub created: bool,
 }

@@ -1,9 +1,9 @@
-//! Tenants' quotas, as one broker enforces them for the whole cluster.
+//! Enforces tenants' cluster-wide quotas on one broker.
 //!
-//! Each broker counts what tenants use on it, and fetches the other brokers' [`Report`]s about once a second. Stored bytes and
-//! connections are the sum of all recent reports. Reports carry running totals of the bytes published and read, so a repeated
-//! one counts nothing twice, and the one after a lost report makes up for it. Nothing is stored: a broker that restarts begins
-//! without debt.
+//! Each broker counts tenants' local usage, and fetches the other brokers' [`Report`]s about once a
+//! second. Stored bytes and connections are summed over all recent reports. Reports carry running
+//! totals of the bytes published and read, so a duplicate report counts nothing twice, and the next
+//! report makes up for a lost one. Nothing is persisted, so a restarted broker begins without debt.
 
 mod limiter;
 #[cfg(test)]
@@ -18,14 +18,15 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// How often a broker measures its own usage and fetches the others', ms.
+/// How often a broker measures its own usage and fetches that of the other brokers.
 pub const EXCHANGE_MS: u64 = 1_000;
-/// A report no longer counts after this long, ms: its broker is down or unreachable.
+/// A report older than this is ignored, because its broker is down or unreachable.
 const REPORT_AGE_MS_MAX: u64 = 5 * EXCHANGE_MS;
-/// Of the bytes used since a broker's previous report, only the share of this long is debited, ms. A tenant that stayed within
-/// its rate while reports were lost must not be throttled for all of that time at once.
+/// If two reports of a broker are further apart than this, only a proportional share of the bytes
+/// used between them is debited. A tenant that stayed within its rate while reports were lost must
+/// not be throttled for the whole gap at once.
 const DEBITED_MS_MAX: u64 = limiter::CLUSTER_CREDIT_MS - EXCHANGE_MS;
-/// The rates that are shown are averages over this many measurements.
+/// Reported rates are averaged over this many measurements.
 const SAMPLES_MAX: usize = 5;
 
 /// One of a tenant's limits.
@@ -64,7 +65,7 @@ impl Quota {
         Self::Connections,
     ];
 
-    /// Returns its name in the API, in errors and in metrics.
+    /// Returns the quota's name in the API, in errors and in metrics.
     pub fn name(self) -> &'static str {
         match self {
             Self::StoredBytes => "stored_bytes",
@@ -75,7 +76,7 @@ impl Quota {
         }
     }
 
-    /// Returns its limit, if one is set.
+    /// Returns the quota's limit, if one is set.
     pub fn limit(self, quotas: &Quotas) -> Option<u64> {
         match self {
             Self::StoredBytes => quotas.stored_bytes,
@@ -86,7 +87,7 @@ impl Quota {
         }
     }
 
-    /// Returns how much of it is used.
+    /// Returns how much of the quota is used.
     pub fn used(self, usage: &Usage) -> u64 {
         match self {
             Self::StoredBytes => usage.stored_bytes,
@@ -98,16 +99,16 @@ impl Quota {
     }
 }
 
-/// What each tenant uses on one broker. Tenants that have used nothing are left out.
+/// Each tenant's usage on one broker. Tenants without usage are omitted.
 pub type Report = BTreeMap<String, Used>;
 
-/// What one tenant uses on one broker.
+/// One tenant's usage on one broker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Used {
     stored_bytes: u64,
     connections: u64,
-    /// By [`Rate`].
+    /// Indexed by [`Rate`].
     flows: [Flow; 2],
 }
 
@@ -118,7 +119,7 @@ struct Flow {
     /// Since the broker started, or the tenant was created.
     total_bytes: u64,
     bytes_per_second: u64,
-    /// Whether clients are waiting for this quota there.
+    /// Whether that broker is making clients wait for this quota.
     is_throttled: bool,
 }
 
@@ -128,15 +129,17 @@ struct Flow {
 pub struct Exceeded {
     /// The tenant's name.
     pub tenant: String,
-    /// Which of its quotas.
+    /// The quota that was reached.
     pub quota: Quota,
     /// That quota's value.
     pub limit: u64,
-    /// For a rate: how long until it admits a request again if nothing else is used, ms. Otherwise 0.
+    /// For a rate quota, the time until a request is admitted again if there is no further usage.
+    /// Otherwise 0.
     pub wait_ms: u64,
 }
 
-/// One broker's view of what tenants use. A name that is not a tenant's has no limits and is not counted.
+/// One broker's view of tenants' usage. A name that does not belong to a tenant has no limits and
+/// is not counted.
 #[derive(Debug, Default)]
 pub struct Ledger {
     tenants: Arc<Tenants>,
@@ -151,7 +154,7 @@ struct Account {
     here: Used,
     /// The sum of the other brokers' reports.
     elsewhere: Usage,
-    /// By [`Rate`].
+    /// Indexed by [`Rate`].
     limiters: [Limiter; 2],
     /// The running totals of the last measurements.
     samples: VecDeque<(Mono, [u64; 2])>,
@@ -159,7 +162,7 @@ struct Account {
 }
 
 impl Ledger {
-    /// Adopts the tenants of an image. Debts stay, and are repaid at the new rates.
+    /// Applies the tenants of an image. Existing debts are kept and are repaid at the new rates.
     pub fn configure(&mut self, now: Mono, tenants: &Arc<Tenants>) {
         if Arc::ptr_eq(&self.tenants, tenants) {
             return;
@@ -179,7 +182,7 @@ impl Ledger {
     /// Admits a request of any size, unless the tenant is in debt.
     ///
     /// # Errors
-    /// How long the debt takes to repay.
+    /// Fails if the tenant is in debt. The error has the time until the debt is repaid.
     pub fn check_rate(&mut self, now: Mono, tenant: &str, rate: Rate) -> Result<(), Exceeded> {
         let Some(account) = self.accounts.get_mut(tenant) else {
             return Ok(());
@@ -209,19 +212,20 @@ impl Ledger {
         account.limiters[rate as usize].charge(now, bytes);
     }
 
-    /// Admits a write of any size to a tenant's topic, unless it has reached its quota for stored bytes.
+    /// Admits a write of any size to a tenant's topic.
     ///
     /// # Errors
-    /// It has.
+    /// Fails if the tenant has reached its quota for stored bytes.
     pub fn check_storage(&self, tenant: &str) -> Result<(), Exceeded> {
         self.check_below(tenant, Quota::StoredBytes, self.usage(tenant).stored_bytes)
     }
 
-    /// Admits a dead letter to a tenant's topic below twice its quota for stored bytes: a full tenant can give up on each of its
-    /// records once, but cannot grow without limit by resetting a group.
+    /// Admits a dead letter to a tenant's topic. The limit is doubled so that a tenant at its quota
+    /// can dead-letter each of its records once, but cannot grow without limit by resetting a
+    /// group.
     ///
     /// # Errors
-    /// It stores that much.
+    /// Fails if the tenant has reached twice its quota for stored bytes.
     pub fn check_dead_letter(&self, tenant: &str) -> Result<(), Exceeded> {
         self.check_below(
             tenant,
@@ -230,10 +234,10 @@ impl Ledger {
         )
     }
 
-    /// Admits one more connection beside those that are open here.
+    /// Admits one more connection in addition to the `open_here` connections on this broker.
     ///
     /// # Errors
-    /// The tenant has as many as it may.
+    /// Fails if the tenant has reached its quota for connections.
     pub fn check_connection(&self, tenant: &str, open_here: u64) -> Result<(), Exceeded> {
         let elsewhere = self
             .accounts
@@ -278,7 +282,8 @@ impl Ledger {
             .unwrap_or(0)
     }
 
-    /// Returns what a tenant uses in the whole cluster, except for its partitions, which the image has.
+    /// Returns a tenant's cluster-wide usage, except for its partition count, which comes from the
+    /// image.
     pub fn usage(&self, tenant: &str) -> Usage {
         self.accounts
             .get(tenant)
@@ -286,7 +291,8 @@ impl Ledger {
             .unwrap_or_default()
     }
 
-    /// Takes each tenant's stored bytes and connections on this broker, and updates its rates.
+    /// Samples each tenant's stored bytes and connections on this broker from `held`, and updates
+    /// its measured rates.
     pub fn measure(&mut self, now: Mono, held: impl Fn(&str) -> (u64, u64)) {
         for (name, Account { here, samples, .. }) in &mut self.accounts {
             (here.stored_bytes, here.connections) = held(name);
@@ -304,7 +310,7 @@ impl Ledger {
         self.sum_reports(now);
     }
 
-    /// Returns what tenants use on this broker.
+    /// Returns tenants' usage on this broker.
     pub fn report(&self, now: Mono) -> Report {
         let used = self.accounts.iter().map(|(name, account)| {
             let mut used = account.here;
@@ -316,8 +322,9 @@ impl Ledger {
         used.filter(|(_, used)| *used != Used::default()).collect()
     }
 
-    /// Takes another broker's report, and debits what was used there since its previous one. A broker's first report only sets
-    /// the starting point, and so does a total that has fallen because that broker restarted.
+    /// Stores another broker's report, and debits the usage since its previous report. A broker's
+    /// first report only sets the baseline, and so does a total that has decreased because that
+    /// broker restarted.
     pub fn merge(&mut self, now: Mono, from: BrokerId, report: Report) {
         if let Some((then, previous)) = self.reports.get(&from) {
             let elapsed_ms = now.saturating_sub(*then).max(DEBITED_MS_MAX);

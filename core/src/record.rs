@@ -45,15 +45,15 @@ pub use large::{LARGE_RECORD_LEVEL, check_record_size, raises_record_limit};
 pub use sparse::{COMPACTION_LEVEL, Keyed, Thinned};
 use std::sync::Arc;
 
-/// Bytes of a batch header.
+/// The size of a batch header.
 pub const HEADER_BYTES: usize = 68;
-/// Bytes of a frame before its key, length field included.
+/// The size of a frame's fields before the key, including the length field.
 pub const FRAME_BYTES: usize = 21;
 const MAGIC: &[u8; 4] = b"PSB1";
 const CRC_FROM: usize = 40;
 const KIND_HAS_KEY: u8 = 0x80;
 
-/// How a record's value is to be read.
+/// How to interpret a record's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ValueKind {
     /// No value: a tombstone in a compacted topic.
@@ -69,25 +69,25 @@ pub enum ValueKind {
 pub struct Record<'a> {
     /// Position in the partition.
     pub offset: Offset,
-    /// When the leader took it, ms since 1970.
+    /// When the leader accepted the record, in milliseconds since the Unix epoch.
     pub timestamp_ms: i64,
     /// The key, if it has one.
     pub key: Option<&'a [u8]>,
     /// Empty, or the text of one JSON object.
     pub headers: &'a [u8],
-    /// How `value` is to be read.
+    /// How to interpret `value`.
     pub kind: ValueKind,
     /// The value's bytes.
     pub value: &'a [u8],
 }
 
-/// Why bytes are not a batch.
+/// Why bytes are not a valid batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BatchError {
-    /// Fewer bytes than a header, or than the header says.
+    /// The input is shorter than a header, or than the length in the header.
     #[error("the batch is truncated: {have} of {want} bytes")]
     Short {
-        /// Bytes at hand.
+        /// Bytes available.
         have: usize,
         /// Bytes needed.
         want: usize,
@@ -100,12 +100,13 @@ pub enum BatchError {
     /// Checksum mismatch: the bytes changed after they were written.
     #[error("the batch's checksum is {found:08x}, but its header says {expected:08x}")]
     Checksum {
-        /// As computed.
+        /// The computed checksum.
         found: u32,
-        /// As stored.
+        /// The checksum in the header.
         expected: u32,
     },
-    /// A frame reaches past the batch, or counts and deltas do not agree.
+    /// A frame extends past the end of the batch, or the record count and the offset deltas do not
+    /// agree.
     #[error("frame {frame} of the batch is malformed")]
     Frame {
         /// Index of the frame, from 0.
@@ -117,27 +118,27 @@ pub enum BatchError {
         has too many records or bytes"
     )]
     Limits {
-        /// Records as counted.
+        /// The number of records in the batch.
         count: u32,
-        /// Bytes of the batch.
+        /// The size of the batch in bytes.
         length: usize,
     },
-    /// Flags of a newer version, or a compression that this build does not read.
+    /// The batch has flags from a newer version, or a compression that this build cannot read.
     #[error("the batch has unknown flags {flags:#06x}")]
     Flags {
-        /// As found.
+        /// The flags in the header.
         flags: u16,
     },
-    /// The frames can't be decompressed to the length that is said, or to none that a batch may have.
+    /// The frames do not decompress to the declared length, or that length exceeds the batch limit.
     #[error("the frames of the batch can't be decompressed")]
     Compression,
 }
 
-/// A checked record batch; cloning shares the bytes.
+/// A validated record batch. Clones share the bytes.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Batch {
     bytes: Bytes,
-    /// Only on the way to a leader or a follower.
+    /// Present only while the batch is in transit to a leader or a follower.
     receipts: Option<Arc<[Receipts]>>,
 }
 
@@ -181,11 +182,12 @@ impl Batch {
         }
     }
 
-    /// Checks header, checksum, limits and every frame of the batch at the start of `bytes`, and takes exactly its bytes.
-    /// Compressed frames are not looked into: [`Batch::plain`] checks them.
+    /// Decodes the batch at the start of `bytes`, ignoring any trailing bytes. Validates the
+    /// header, checksum, limits and every frame. Compressed frames are validated later, by
+    /// [`Batch::plain`].
     ///
     /// # Errors
-    /// See [`BatchError`]; nothing is taken.
+    /// See [`BatchError`].
     pub fn decode(bytes: Bytes) -> Result<Self, BatchError> {
         let batch = Self::decode_header(bytes)?;
         let expected = u32_at(&batch.bytes, 36);
@@ -199,10 +201,11 @@ impl Batch {
         Ok(batch)
     }
 
-    /// As [`Batch::decode`], but trusts the checksum and the frames: for bytes that this process has checked before.
+    /// Like [`Batch::decode`], but does not validate the checksum or the frames. Use it for bytes
+    /// that this process has already validated.
     ///
     /// # Errors
-    /// See [`BatchError`]; only header and length are looked at.
+    /// See [`BatchError`]. Only the header and the length are checked.
     pub fn decode_header(mut bytes: Bytes) -> Result<Self, BatchError> {
         if bytes.len() < HEADER_BYTES {
             return Err(BatchError::Short {
@@ -259,12 +262,13 @@ impl Batch {
         }
     }
 
-    /// Returns what is said of the frames: how they are compressed, or 0, and whether some are missing.
+    /// Returns the header's flags: the compression of the frames (0 for none), and whether the
+    /// batch is sparse.
     pub fn flags(&self) -> u16 {
         u16::from_le_bytes([self.bytes[40], self.bytes[41]])
     }
 
-    /// Returns what the flags say of the frames that are there.
+    /// Returns the flags that describe how the frames are encoded, without the sparse flag.
     fn form(&self) -> u16 {
         self.flags() & !sparse::SPARSE
     }
@@ -281,7 +285,8 @@ impl Batch {
     pub fn end_offset(&self) -> Offset {
         self.base_offset() + u64::from(self.count())
     }
-    /// Returns the number of records; of a sparse batch, the number that it had.
+    /// Returns the number of records. For a sparse batch, this includes the records that were
+    /// removed.
     pub fn count(&self) -> u32 {
         u32_at(&self.bytes, 44)
     }
@@ -289,15 +294,16 @@ impl Batch {
     pub fn leader_epoch(&self) -> LeaderEpoch {
         LeaderEpoch(u32_at(&self.bytes, 16))
     }
-    /// Returns the timestamp that those of its records are relative to, ms since 1970.
+    /// Returns the timestamp that the records' timestamps are relative to, in milliseconds since
+    /// the Unix epoch.
     pub fn base_timestamp_ms(&self) -> i64 {
         u64_at(&self.bytes, 20).cast_signed()
     }
-    /// Returns the latest timestamp in the batch, ms since 1970.
+    /// Returns the latest timestamp in the batch, in milliseconds since the Unix epoch.
     pub fn max_timestamp_ms(&self) -> i64 {
         u64_at(&self.bytes, 28).cast_signed()
     }
-    /// Returns the stored checksum of everything behind it.
+    /// Returns the stored checksum, which covers all bytes after the checksum field.
     pub fn checksum(&self) -> u32 {
         u32_at(&self.bytes, 36)
     }
@@ -305,7 +311,8 @@ impl Batch {
     pub fn producer_id(&self) -> uuid::Uuid {
         uuid::Uuid::from_slice(&self.bytes[48..64]).expect("sixteen bytes")
     }
-    /// Returns what an idempotent producer said of the batch; `None` if it is not one's.
+    /// Returns the producer's id, epoch and sequence, or `None` if the batch is not from an
+    /// idempotent producer.
     pub fn producer(&self) -> Option<Producer> {
         let id = self.producer_id();
         let epoch = u16::from_le_bytes([self.bytes[42], self.bytes[43]]);
@@ -316,7 +323,8 @@ impl Batch {
         })
     }
 
-    /// Returns the same records placed at `base_offset` under `epoch`, stamped `timestamp_ms`; frames are untouched.
+    /// Returns a copy with the given base offset, leader epoch and timestamp. The frames are
+    /// unchanged.
     pub fn placed(&self, base_offset: Offset, epoch: LeaderEpoch, timestamp_ms: i64) -> Self {
         let mut bytes = BytesMut::from(&self.bytes[..]);
         bytes[8..16].copy_from_slice(&base_offset.to_le_bytes());
@@ -329,17 +337,19 @@ impl Batch {
         Self::of_bytes(bytes.freeze())
     }
 
-    /// Returns whether its records can be read as they are.
+    /// Returns whether the records can be read without decompression or conversion.
     pub fn is_plain(&self) -> bool {
         self.flags() == 0
     }
 
-    /// Iterates over the records of a plain batch in order; another one has none to borrow, see [`Batch::plain`].
+    /// Iterates over the records of a plain batch in order. Other batches have no records to
+    /// borrow, and must first be converted with [`Batch::plain`].
     pub fn records(&self) -> impl Iterator<Item = Record<'_>> {
         self.starts().map(|start| self.record_at(start))
     }
 
-    /// As [`Batch::records`], of where they start: for who comes back to single ones.
+    /// Like [`Batch::records`], but yields the records' positions, for callers that access
+    /// individual records later.
     pub fn starts(&self) -> impl Iterator<Item = RecordStart> {
         let mut at = HEADER_BYTES;
         let count = if self.is_plain() { self.count() } else { 0 };
@@ -386,7 +396,8 @@ fn frame_end(bytes: &[u8], at: usize) -> Option<usize> {
     let parts =
         u64::from(u32_at(bytes, at + 13)) + u64::from(u32_at(bytes, at + 17)) + FRAME_BYTES as u64;
     let kind = bytes[at + 12];
-    // A key that is not there must have no bytes: no reader would see them, and no limit would count them.
+    // An absent key must have length 0. Otherwise its bytes would be invisible to readers and not
+    // counted by any limit.
     let keyed = kind & KIND_HAS_KEY != 0 || u32_at(bytes, at + 13) == 0;
     let known = kind & !(KIND_HAS_KEY | 3) == 0 && kind & 3 != 3 && keyed;
     (end <= bytes.len() && at as u64 + parts <= end as u64 && known).then_some(end)
@@ -401,19 +412,19 @@ pub struct BatchBuilder {
     flags: u16,
 }
 
-/// What an idempotent producer says of a batch.
+/// The fields with which an idempotent producer identifies a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Producer {
     /// Chosen by the producer; not all zero.
     pub id: uuid::Uuid,
-    /// Grows when a producer of the same id takes over.
+    /// Increases when a new producer with the same id takes over.
     pub epoch: u16,
     /// Sequence of the batch's first record.
     pub first_sequence: u32,
 }
 
 impl BatchBuilder {
-    /// Makes an empty builder.
+    /// Creates an empty builder.
     pub fn new() -> Self {
         Self::default()
     }
@@ -455,7 +466,7 @@ impl BatchBuilder {
         self
     }
 
-    /// Adds all records of a plain batch behind those already here, so that single publishes share a commit.
+    /// Appends all records of a plain batch, so that separate publishes share a commit.
     pub fn append(&mut self, batch: &Batch) -> &mut Self {
         let first = self.count;
         let start = self.frames.len();
@@ -484,10 +495,10 @@ impl BatchBuilder {
         self.count == 0
     }
 
-    /// Finishes the batch under the given place; see [`Batch::placed`] for the arguments.
+    /// Builds the batch. See [`Batch::placed`] for the arguments.
     ///
     /// # Errors
-    /// [`BatchError::Limits`] when empty, or larger than `limits` allow.
+    /// [`BatchError::Limits`] if the batch is empty, or larger than `limits` allow.
     pub fn build(
         self,
         base_offset: Offset,

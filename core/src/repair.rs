@@ -1,4 +1,4 @@
-//! The rules for replacing corrupt data by that of other replicas.
+//! The rules for replacing corrupt data with data from other replicas.
 //!
 //! Source: Alagappan et al., *Protocol-Aware Recovery for Consensus-Based Storage* (2018).
 
@@ -10,8 +10,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// Returns a batch if it can hold the first of the `wanted` offsets in a log with these epoch starts (R2). Replicas join gaps
-/// differently, so a gap is cut to those offsets.
+/// Returns the batch if it is a valid replacement for the first of the `wanted` offsets in a log
+/// with these epoch starts (R2). Replicas merge gaps differently, so a gap is trimmed to the
+/// `wanted` offsets.
 pub fn fitted(
     batch: Batch,
     wanted: Range<Offset>,
@@ -46,21 +47,21 @@ pub fn fitted(
     (span.end == end).then_some(batch)
 }
 
-/// The request of a broker with a corrupt volume for another broker's [`Coverage`].
+/// A request for another broker's [`Coverage`], sent by a broker with a corrupt volume.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct CoverageRequest {
     /// The broker with the corrupt volume.
     pub from: BrokerId,
     /// The receiver.
     pub to: BrokerId,
-    /// The cluster of that volume.
+    /// The cluster that the corrupt volume belongs to.
     pub cluster: ClusterId,
 }
 
-/// What one broker holds of the partitions of a broker with a corrupt volume.
+/// Which partitions of a broker with a corrupt volume another broker holds.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Coverage {
-    /// The committed image that the rest is taken from.
+    /// The committed image that the other fields are based on.
     at: At,
     /// How many voters the cluster has.
     voters: usize,
@@ -72,8 +73,8 @@ pub struct Coverage {
 }
 
 impl Coverage {
-    /// Returns the coverage of broker `me`; `None` until the corrupt broker is fenced, since it could still become a partition's only
-    /// in-sync replica.
+    /// Returns the coverage of broker `me`. Returns `None` until the corrupt broker is fenced,
+    /// because until then it could still become a partition's only in-sync replica.
     pub fn of(
         image: &Image,
         me: BrokerId,
@@ -118,7 +119,7 @@ pub enum StillNeeded {
     OnlyReplica {
         /// The name of one such partition.
         first: String,
-        /// How many there are.
+        /// The number of such partitions.
         count: usize,
     },
 }
@@ -165,7 +166,7 @@ mod tests {
     use super::*;
     use crate::ids::TopicId;
 
-    /// Of partitions 0 and 1, in a cluster with three voters.
+    /// Returns a coverage of partitions 0 and 1 in a cluster with three voters.
     fn coverage(version: u64, is_voter: bool, held: &[u32]) -> Coverage {
         let all = [0, 1].map(|partition| TopicPartition {
             topic: TopicId(uuid::Uuid::nil()),

@@ -1,13 +1,15 @@
-//! The one switch for rules: tests turn single ones off, to prove that their checks notice.
+//! Switches for protocol rules. Tests disable individual rules to prove that their checks detect
+//! the resulting violations.
 
-/// A rule that tests switch off (the scenarios of `tests/README.md`).
+/// A deliberate protocol bug that tests enable by disabling a rule. The names in parentheses are
+/// scenarios from `tests/README.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Weakening {
     /// Classic Bully: win without a majority (`split_brain_classic_bully`).
     NoMajority,
-    /// Take COORDINATOR and HEARTBEAT of any epoch (`late_coordinator_message`).
+    /// Accept COORDINATOR and HEARTBEAT of any epoch (`late_coordinator_message`).
     ObeyStaleCoordinator,
-    /// Answer before the promise is synced (`promise_forgotten_on_crash`).
+    /// Respond before the promise is synced (`promise_forgotten_on_crash`).
     PromiseNotPersisted,
     /// Grant one epoch to several candidates (`double_vote_same_epoch`).
     DoubleVote,
@@ -15,7 +17,7 @@ pub enum Weakening {
     KeepOwnImage,
     /// The freshest image is the one with the highest version (`compare_version_without_epoch`).
     CompareVersionOnly,
-    /// Take ACCEPTs of older epochs (`zombie_proposal_unfenced`).
+    /// Apply ACCEPT messages of older epochs (`zombie_proposal_unfenced`).
     NoEpochFence,
     /// Count an adopted image as committed under its old tag (`figure8_old_tag`).
     NoBarrier,
@@ -23,11 +25,13 @@ pub enum Weakening {
     ApplyUncommitted,
     /// A voter with a new volume keeps its vote (`amnesiac_voter`).
     AmnesiacVoter,
-    /// A promise names a broker, whatever volume it runs on (`founder_replaced_while_founding`).
+    /// A promise is made to a broker id, regardless of the broker's volume
+    /// (`founder_replaced_while_founding`).
     PromiseNamesBroker,
-    /// An older copy of a volume is taken for the volume (`pv_rollback`).
+    /// An older copy of a volume is trusted as the current volume (`pv_rollback`).
     OldCopyTrusted,
-    /// A program takes images of feature levels that it does not know (`mixed_version_drops_field`).
+    /// A broker accepts images of feature levels that it does not know
+    /// (`mixed_version_drops_field`).
     AnyFeatureLevel,
     /// Any majority of empty voters may found a cluster (`two_amnesiacs_found_a_cluster`).
     GenesisByMajority,
@@ -37,9 +41,11 @@ pub enum Weakening {
     CandidateSurvivesAccept,
     /// The leader drops members from its ISR before the change is committed (`isr_shrunk_before_commit`).
     ShrinkBeforeCommit,
-    /// A requested ISR member does not count until the change is learned (`isr_expansion_not_counted`).
+    /// A replica whose addition to the ISR was requested does not count until the leader learns of
+    /// the change (`isr_expansion_not_counted`).
     PendingNotCounted,
-    /// A follower joins at the high watermark, whatever the start of the leader's epoch (`join_against_hw_only`).
+    /// A follower joins the ISR at the high watermark, regardless of where the leader's epoch
+    /// starts (`join_against_hw_only`).
     JoinAtHighWatermark,
     /// Followers truncate to their high watermark on a new epoch (`truncate_to_hw`).
     TruncateToHighWatermark,
@@ -47,7 +53,7 @@ pub enum Weakening {
     NoEpochSearch,
     /// Followers ack their own log end (`ack_counts_unverified_suffix`).
     AckOwnLogEnd,
-    /// Followers take items of older leaders (`follower_ignores_leader_epoch`).
+    /// Followers accept replication items from older leaders (`follower_ignores_leader_epoch`).
     IgnoreLeaderEpoch,
     /// A wiped replica stays in its ISRs (`wiped_replica_still_in_isr`).
     WipedStaysInIsr,
@@ -57,11 +63,12 @@ pub enum Weakening {
     NoIsrFloor,
     /// The high watermark moves with fewer than `min_isr` in-sync replicas.
     CommitBelowMinIsr,
-    /// A dead leader's place may be taken by a replica outside the ISR.
+    /// A replica outside the ISR may replace a dead leader.
     UncleanElection,
     /// A move of replicas ends before the added ones are in sync.
     MoveWithoutSync,
-    /// What leaves a draining broker counts as in sync at its new place at once.
+    /// A replica that is moved off a draining broker immediately counts as in sync on its new
+    /// broker.
     DrainWithoutSync,
     /// A rebalance starts moves while a broker is down or a replica is out of sync.
     RebalanceWhileUnhealthy,
@@ -71,21 +78,25 @@ pub enum Weakening {
     DiscardInSameEpoch,
     /// A restarted leader keeps its leader epoch (`leader_resumes_same_epoch`).
     ResumeLeaderEpoch,
-    /// Leaders append what an idempotent producer sends, whatever its sequence (`retry_after_ambiguous_timeout`).
+    /// Leaders append an idempotent producer's batches without checking their sequence
+    /// (`retry_after_ambiguous_timeout`).
     NoSequenceCheck,
-    /// A leader says that it leads without proof (`replaced_leader_answers_from_memory`).
+    /// A leader confirms its leadership without proof (`replaced_leader_answers_from_memory`).
     UnprovenLeadership,
-    /// A leader refuses records for what its log holds without proof that it leads (`replaced_leader_denies_a_record`).
+    /// A leader rejects records based on the contents of its log, without proof that it still leads
+    /// (`replaced_leader_denies_a_record`).
     UnprovenRefusal,
     /// Retention deletes records that are not committed.
     TrimUncommitted,
-    /// A coordinator of groups takes commits of whoever sends them (`zombie_consumer_commit`).
+    /// A group coordinator accepts offset commits from any sender (`zombie_consumer_commit`).
     FencedCommits,
-    /// A new coordinator of groups gives nobody a fresh session (`group_coordinator_failover_steals`).
+    /// A new group coordinator does not restart the members' sessions
+    /// (`group_coordinator_failover_steals`).
     SessionsOfBefore,
-    /// A coordinator of groups answers before what it says is committed.
+    /// A group coordinator responds before the state in its response is committed.
     AnswerBeforeCommit,
-    /// Several records of one key are handed out at a time (`workers_of_lost_coordinators`).
+    /// Several records with the same key are delivered to workers at the same time
+    /// (`workers_of_lost_coordinators`).
     KeysTogether,
     /// Discovery's map replaces the known peers (`discovery_restart_empty`).
     DiscoveryReplaces,
@@ -105,7 +116,8 @@ pub enum Weakening {
     ComparisonTimesOut,
     /// Logs are compared by the epochs of their records alone (`damage_undoes_a_truncation`).
     NoVerifiedEpoch,
-    /// After a restart of all voters, the first majority elects (`voter_forgets_during_a_full_restart`).
+    /// After a restart of all voters, the first majority elects a controller without waiting for
+    /// the other voters (`voter_forgets_during_a_full_restart`).
     NoWaitForVoters,
     /// A leader keeps its partitions however slow or cut off it is (`one_disk_is_slow`, `leader_reaches_no_follower`).
     HandicappedLeads,
@@ -119,13 +131,14 @@ pub enum Weakening {
     NoReturnDelay,
     /// A leader removes followers from the ISR although it could not commit without them (`leader_reaches_no_follower`).
     FollowersBlamed,
-    /// A write that never completes is no fault (`leader_disk_hangs`).
+    /// A write that never completes is not treated as a fault (`leader_disk_hangs`).
     NoWatchdog,
     /// A broker without a controller trusts its view of all partitions (`broker_is_cut_off`).
     NeverDetached,
     /// Any response of a peer counts as contact, even if this broker is fenced (`fenced_broker_reaches_its_replicas`).
     FencingIgnored,
-    /// A broker with a controller keeps its clients, whichever leaders it reaches (`broker_reaches_only_the_controller`).
+    /// A broker with a controller keeps serving its clients, even if it cannot reach their
+    /// partitions' leaders (`broker_reaches_only_the_controller`).
     LinksIgnored,
     /// A broker without a controller assumes that others serve without it (`controller_majority_is_lost`).
     ExcludedBySilence,
@@ -137,7 +150,8 @@ pub enum Weakening {
     ReplaceNeededVoter,
 }
 
-/// The rules that hold: all of them, unless a test has switched some off. Without the feature `weakened` none can be.
+/// The rules in effect, which are all rules unless a test has disabled some. Without the feature
+/// `weakened`, no rule can be disabled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rules {
     off: u128,
@@ -158,7 +172,7 @@ impl Rules {
         cfg!(any(test, feature = "weakened")) && self.off & (1 << (rule as u64)) != 0
     }
 
-    /// Returns the same with one more rule that holds.
+    /// Returns these rules with one rule enabled again.
     pub(crate) fn and(self, rule: Weakening) -> Self {
         Self {
             off: self.off & !(1 << (rule as u64)),

@@ -1,7 +1,9 @@
-//! Keeping apart the ids that clients choose, where tenants share a topic: producer ids, and consumers without a group. The ids
-//! of delayed publishes, which brokers choose, show whose they are.
+//! Isolates client-chosen ids between tenants that share a topic: producer ids, and the ids of
+//! consumers without a group. The ids of delayed publishes, which brokers choose, are tagged with
+//! their tenant.
 //!
-//! A tenant's ids are translated before they reach a partition or a coordinator, which therefore know nothing about tenants.
+//! A tenant's ids are translated before they reach a partition or a coordinator, which therefore
+//! know nothing about tenants.
 
 use crate::group::GroupReply;
 use crate::ids::{ConsumerId, Reader};
@@ -9,12 +11,14 @@ use crate::record::{Batch, Producer};
 use sha2::{Digest, Sha256};
 use uuid::Uuid;
 
-/// What the consumer ids start with under which the offsets of tenants are stored. No client may use such an id.
+/// The prefix of the consumer ids under which tenants' offsets are stored. Clients may not use ids
+/// with this prefix.
 pub const RESERVED_CONSUMERS: &str = "__tenant/";
 
-/// Returns a batch under the producer id that stands for this tenant's use of its own.
+/// Returns the batch with its producer id replaced by one that is scoped to the tenant.
 ///
-/// A transaction's batch stays as it is: its coordinator issued the id, and its markers must name the same one.
+/// A transactional batch is unchanged, because its coordinator issued the id and its markers must
+/// use the same id.
 pub fn scoped_batch(tenant: &str, batch: Batch) -> Batch {
     match batch.producer() {
         Some(producer) if batch.transaction().is_none() => {
@@ -30,7 +34,7 @@ fn producer_id(tenant: &str, producer: Producer) -> Uuid {
         .chain_update(tenant)
         .finalize();
     let id = uuid::Builder::from_custom_bytes(*digest.first_chunk().expect("32 bytes")).into_uuid();
-    // Kafka producers have their own rules for sequences, and numbers of 63 bits.
+    // Kafka producers have their own sequence rules and 63-bit ids.
     if producer.is_kafka() {
         Producer::kafka_id(id.as_u64_pair().0 >> 1)
     } else {
@@ -51,12 +55,14 @@ pub fn tagged_publish(tenant: &str, id: Uuid) -> Uuid {
     Uuid::from_bytes(bytes)
 }
 
-/// Returns whether a delayed publish has this tenant's tag. Tagging a foreign id does not help, because that makes it another id.
+/// Returns whether a delayed publish has this tenant's tag. Retagging another tenant's id gives no
+/// access, because the result is a different id.
 pub fn is_publish_of(tenant: &str, id: Uuid) -> bool {
     tagged_publish(tenant, id) == id
 }
 
-/// Returns the id under which a tenant's offsets for a consumer are stored, or those that it commits without any id.
+/// Returns the id under which a tenant's offsets for a consumer are stored. `None` selects the
+/// offsets that the tenant commits without a consumer id.
 pub fn scoped_consumer(tenant: &str, consumer: Option<&ConsumerId>) -> ConsumerId {
     let named = |rest: String| ConsumerId::try_from(format!("{RESERVED_CONSUMERS}{tenant}{rest}"));
     let id = match consumer {
@@ -89,7 +95,8 @@ pub fn lacks_offsets(joined: &GroupReply) -> bool {
     matches!(joined, GroupReply::Joined { partitions, positioned, .. } if positioned.len() < partitions.len())
 }
 
-/// Fills those partitions with the offsets that the consumer had before its caller became a member of a tenant.
+/// For partitions without a committed offset, fills in the offsets that the consumer had before its
+/// principal became a member of a tenant.
 pub fn inherit_offsets(own: &mut GroupReply, earlier: &GroupReply) {
     let GroupReply::Joined {
         partitions,

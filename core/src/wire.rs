@@ -1,4 +1,4 @@
-//! What goes over sockets: bodies of the client API, messages between brokers, and error codes.
+//! Wire formats: bodies of the client API, messages between brokers, and error codes.
 
 pub mod admin;
 pub mod client;

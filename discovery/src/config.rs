@@ -1,4 +1,5 @@
-//! Flags and environment of the discovery service, checked once into real types.
+//! Command-line flags and environment variables of the discovery service, validated once into a
+//! typed configuration.
 
 use anyhow::{Context, bail};
 use clap::Parser;
@@ -44,20 +45,21 @@ pub struct Arguments {
     pub stop_on_stdin_eof: bool,
 }
 
-/// What the discovery service runs with.
+/// The validated configuration of the discovery service.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Where to listen.
+    /// The host name or address to listen on.
     pub host: String,
-    /// Where to listen; 0 takes a free port.
+    /// The port to listen on. 0 picks a free port.
     pub port: u16,
     /// A second port on the same host, for metrics and probes only.
     pub metrics_port: Option<u16>,
-    /// Signs pushes and is demanded of registrations; without it the service stays on loopback.
+    /// Signs pushes and authenticates registrations. Without it, the service listens only on
+    /// loopback.
     pub secret: Option<PeerSecret>,
     /// The broker map is neither pushed nor served without TLS.
     pub tls_only: bool,
-    /// Handed out to brokers as founders of a new cluster.
+    /// The founding voters of a new cluster, which the service sends to brokers.
     pub genesis_voters: Option<Vec<BrokerId>>,
 }
 

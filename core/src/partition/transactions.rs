@@ -1,7 +1,9 @@
-//! What a replica knows of the transactions in its log: which are open, which records were aborted, and how far it is stable.
+//! A replica's view of the transactions in its log: the open transactions, the aborted records, and
+//! the last stable offset.
 //!
-//! All of it follows from the list of the log's transactional batches. The store keeps that list, without the batches that no
-//! longer matter: committed records, and commit markers that a visible record follows.
+//! All of this is derived from the list of the log's transactional batches. The store persists that
+//! list, except for batches that no longer matter: committed records, and commit markers that are
+//! followed by a visible record.
 
 mod aborted;
 mod admission;
@@ -15,12 +17,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// A batch of a transaction, or a marker, as a replica remembers it beside its log.
+/// Metadata that a replica keeps alongside its log for a transactional batch or a marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TransactionBatch {
-    /// Whose.
+    /// The producer that owns the transaction.
     pub producer: ProducerEpoch,
-    /// What it is.
+    /// Whether the batch holds records, a commit marker or an abort marker.
     pub part: Part,
     /// Its first offset.
     pub base_offset: Offset,
@@ -29,7 +31,7 @@ pub struct TransactionBatch {
 }
 
 impl TransactionBatch {
-    /// Returns what is remembered of a batch; `None` if it belongs to no transaction.
+    /// Returns the metadata of a batch, or `None` if the batch is not part of a transaction.
     pub fn of(batch: &Batch) -> Option<Self> {
         let (producer, part) = batch.transaction()?;
         Some(Self {
@@ -44,9 +46,9 @@ impl TransactionBatch {
 /// A transaction that has records in a log, and no marker yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OpenTransaction {
-    /// Whose.
+    /// The producer that owns the transaction.
     pub producer: ProducerEpoch,
-    /// Where its first batch begins.
+    /// The base offset of the transaction's first batch.
     pub first_offset: Offset,
 }
 
@@ -56,9 +58,9 @@ pub struct TransactionsView(Option<Arc<Known>>);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Known {
-    /// Where the first batch begins whose outcome is not committed.
+    /// The base offset of the first batch whose transaction has no marker below the high watermark.
     unstable_from: Option<Offset>,
-    /// The newest run of markers and aborted records below that.
+    /// The most recent run of markers and aborted records below `unstable_from`.
     hidden: Range<Offset>,
     aborted: Aborted,
     /// By producer id.
@@ -66,7 +68,7 @@ struct Known {
 }
 
 impl ReplicaView {
-    /// Returns the offset below which every transaction is committed or aborted for good.
+    /// Returns the offset below which every transaction is permanently committed or aborted.
     pub fn last_stable(&self) -> Offset {
         let unstable_from = self
             .transactions
@@ -130,25 +132,25 @@ impl ReplicaView {
     }
 }
 
-/// The transactions of one log. A log without any takes one pointer.
+/// The transactions of one log. For a log without transactions, this is the size of one pointer.
 #[derive(Debug, Default)]
 pub(super) struct Transactions(Option<Box<State>>);
 
 #[derive(Debug, Default)]
 struct State {
     known: Known,
-    /// The batches from [`Known::unstable_from`] on.
+    /// The batches at and after [`Known::unstable_from`].
     unstable: VecDeque<TransactionBatch>,
-    /// The markers among them, by producer id and offset.
+    /// The markers in `unstable`, by producer id and offset.
     markers: BTreeMap<(u64, Offset), Part>,
     /// The commit markers in [`Known::hidden`], which the store still needs.
     hidden_commits: Vec<Offset>,
-    /// Batches that the store may forget.
+    /// The base offsets of batches that the store may remove from its list.
     resolved: Vec<Offset>,
 }
 
 impl Transactions {
-    /// Takes what was stored, in the order of the log.
+    /// Restores the state from the stored batches, which must be in log order.
     pub(super) fn stored(batches: Vec<TransactionBatch>) -> Self {
         let mut transactions = Self::default();
         batches
@@ -157,7 +159,7 @@ impl Transactions {
         transactions
     }
 
-    /// Enters a batch that is appended.
+    /// Records an appended batch.
     pub(super) fn enter(&mut self, batch: TransactionBatch) {
         let state = self.0.get_or_insert_default();
         state.unstable.push_back(batch);
@@ -175,7 +177,8 @@ impl Transactions {
         state.index_again();
     }
 
-    /// Moves the last stable offset as far as it goes in a log whose committed records are these.
+    /// Advances the last stable offset as far as possible, given the log's range of committed
+    /// offsets.
     pub(super) fn advance(&mut self, committed: Range<Offset>) {
         let Some(state) = &mut self.0 else { return };
         state.known.aborted.forget_below(committed.start);
@@ -208,7 +211,8 @@ impl Transactions {
             .unwrap_or_default()
     }
 
-    /// Returns what readers may know. Only a weakened rule `ignores_open` transactions.
+    /// Returns a snapshot for readers. `ignores_open` is set only when the rules are deliberately
+    /// weakened.
     pub(super) fn view(&self, ignores_open: bool) -> TransactionsView {
         TransactionsView(self.0.as_ref().map(|state| {
             let unstable_from = state
@@ -246,7 +250,8 @@ impl State {
         self.unstable = unstable;
     }
 
-    /// Takes the first unstable batch, whose transaction ended with this marker.
+    /// Removes the first unstable batch and applies `outcome`, the marker that ended its
+    /// transaction.
     fn settle(&mut self, batch: TransactionBatch, outcome: Part) {
         let (start, end) = (batch.base_offset, batch.end_offset);
         self.unstable.pop_front();

@@ -3,7 +3,8 @@
 use crate::ids::TopicPartition;
 use std::collections::BTreeSet;
 
-/// Partitions in key order, starting after the one that was served last. One that is added again cannot overtake the others.
+/// Serves partitions in key order, starting after the one that was served last. Adding a partition
+/// again does not let it overtake the others.
 #[derive(Debug, Default)]
 pub(super) struct Turns {
     members: BTreeSet<TopicPartition>,

@@ -1,4 +1,4 @@
-//! Changes gathered during a step into one write, and what waits for writes.
+//! Collects the changes of a step into one write, and holds the responses that wait for writes.
 
 use super::log::Log;
 use super::{Action, ReplicaWrite, Replicas, RequestId, WriteId};
@@ -6,7 +6,7 @@ use crate::ids::TopicPartition;
 use crate::wire::internal::ReplicateReply;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Writes of the machine; they complete in order.
+/// The state machine's writes, which complete in order.
 #[derive(Debug, Default)]
 pub(super) struct Writes {
     sealed: u64,
@@ -17,12 +17,13 @@ pub(super) struct Writes {
 }
 
 impl Writes {
-    /// Returns the write that what is staged now will be part of.
+    /// Returns the id of the write that will contain the currently staged changes.
     pub(super) fn id(&self) -> WriteId {
         WriteId(self.sealed)
     }
 
-    /// Returns the staged change of a partition, to be added to. The bounds are filled in when the write is issued.
+    /// Returns a partition's staged change for the caller to extend. The log bounds are filled in
+    /// when the write is issued.
     pub(super) fn stage(&mut self, partition: TopicPartition, log: &mut Log) -> &mut ReplicaWrite {
         log.touch(WriteId(self.sealed));
         self.staged
@@ -30,7 +31,7 @@ impl Writes {
             .or_insert_with(|| blank(partition))
     }
 
-    /// Stages that everything of a partition is dropped.
+    /// Stages the deletion of all of a partition's data.
     pub(super) fn stage_delete(&mut self, partition: TopicPartition) {
         self.staged.insert(
             partition,
@@ -45,14 +46,15 @@ impl Writes {
         self.staged.keys().copied()
     }
 
-    /// Returns whether batches are staged, which a truncation in the same write would come before.
+    /// Returns whether batches are staged for the partition. A truncation in the same write would
+    /// be applied before them.
     pub(super) fn appends(&self, partition: TopicPartition) -> bool {
         self.staged
             .get(&partition)
             .is_some_and(|write| !write.batches.is_empty())
     }
 
-    /// Keeps an answer until the write is synced.
+    /// Holds a response until the write is synced.
     pub(super) fn answer_after(&mut self, id: WriteId, request: RequestId, reply: ReplicateReply) {
         self.answers.entry(id).or_default().push((request, reply));
     }
@@ -84,7 +86,7 @@ pub(super) fn blank(partition: TopicPartition) -> ReplicaWrite {
 }
 
 impl Replicas {
-    /// Issues what is staged as one write.
+    /// Issues the staged changes as one write.
     pub(super) fn seal(&mut self) {
         if self.writes.staged.is_empty() {
             return;
@@ -106,7 +108,8 @@ impl Replicas {
             log.high_watermark_written = log.high_watermark;
             self.moved.remove(partition);
         }
-        // The last one is applied after all receipts were added.
+        // Removals go into the last partition's change, so they are applied after all receipts were
+        // added.
         if let Some(last) = staged.values_mut().next_back() {
             last.removed_receipts = std::mem::take(&mut self.receipts.removed);
         }
@@ -119,7 +122,7 @@ impl Replicas {
         });
     }
 
-    /// Learns that a write, and all before it, is synced.
+    /// Handles the notification that a write and all earlier writes are synced.
     pub(super) fn written(&mut self, id: WriteId) {
         self.writes.synced = self.writes.synced.max(Some(id));
         while let Some((done, partitions)) = self

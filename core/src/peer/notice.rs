@@ -23,21 +23,22 @@ pub struct Envelope {
 }
 
 impl Envelope {
-    /// Returns the body. It can be large, and every build optimizes this crate.
+    /// Serializes the request body. This is done here because the body can be large, and this crate
+    /// is optimized in every build.
     pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("notices are plain data")
     }
 
-    /// Parses a body.
+    /// Parses a request body.
     ///
     /// # Errors
-    /// If it is not an envelope in JSON.
+    /// Fails if the body is not a JSON envelope.
     pub fn from_json(body: &[u8]) -> serde_json::Result<Self> {
         serde_json::from_slice(body)
     }
 }
 
-/// A message, by the machine that receives it.
+/// A one-way message. The variant selects the state machine that receives it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Notice {
@@ -53,13 +54,13 @@ pub enum Notice {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Compare {
-    /// The sender was elected for these epochs, and asks what the receiver's logs hold.
+    /// The sender was elected for these epochs, and requests summaries of the receiver's logs.
     Request(Vec<(TopicPartition, LeaderEpoch)>),
-    /// The logs, as they were after their replicas had stopped following older leaders.
+    /// Summaries of the logs, taken after their replicas stopped following older leaders.
     Response {
         /// The registration of the responding process.
         broker_epoch: BrokerEpoch,
-        /// Partitions that it does not hold yet are left out.
+        /// Omits partitions that the responding broker does not hold yet.
         logs: Vec<(TopicPartition, LeaderEpoch, LogSummary)>,
     },
 }
@@ -67,11 +68,11 @@ pub enum Compare {
 /// An elected replica refuses to lead, because its log may lack committed records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decline {
-    /// Which partition.
     pub partition: TopicPartition,
-    /// The epoch that it was elected for.
+    /// The epoch that the replica was elected for.
     pub leader_epoch: LeaderEpoch,
-    /// The in-sync replica with the most complete log; `None` if too few are alive to tell.
+    /// The in-sync replica with the most complete log, or `None` if too few are alive to determine
+    /// it.
     pub successor: Option<BrokerId>,
 }
 

@@ -1,17 +1,20 @@
-//! One rate of one tenant on one broker: two token buckets that can go into debt.
+//! Limits one rate of one tenant on one broker, using two token buckets that can go into debt.
 //!
-//! A request of any size is admitted while neither bucket is in debt, and is charged to both. The *cluster* bucket fills at the
-//! whole rate and is also debited by what other brokers report, which bounds the cluster's average. The *share* bucket fills at
-//! the rate divided among the brokers that are throttling the tenant. Without it, one busy broker could keep the others in debt
-//! for ever, and all of them would spend the same credit at the same time.
+//! A request of any size is admitted while neither bucket is in debt, and is charged to both. The
+//! *cluster* bucket fills at the full rate and is also debited by the usage that other brokers
+//! report, which bounds the cluster's average. The *share* bucket fills at the rate divided among
+//! the brokers that are throttling the tenant. Without it, one busy broker could keep the others in
+//! debt forever, and all brokers would spend the same credit at the same time.
 
 use super::EXCHANGE_MS;
 use crate::Mono;
 
-/// The share bucket holds this much of its rate, ms: the burst that a broker admits after a pause.
+/// The capacity of the share bucket, in milliseconds at its fill rate. This is the burst that a
+/// broker admits after a pause.
 const BURST_MS: u64 = 1_000;
-/// The cluster bucket holds this much of its rate, ms. Other brokers' bytes arrive late and all at once, and must find the credit
-/// of the time in which they were used.
+/// The capacity of the cluster bucket, in milliseconds at its fill rate. Other brokers' usage is
+/// reported late and all at once, so the credit from the period of that usage must still be
+/// available.
 pub(super) const CLUSTER_CREDIT_MS: u64 = 4 * EXCHANGE_MS;
 
 /// Balances are in thousandths of a byte, so that a millisecond adds a whole number at any rate.
@@ -24,12 +27,12 @@ pub(super) struct Limiter {
     cluster: i128,
     share: i128,
     filled_at: Mono,
-    /// Until when clients that were told to wait count as demand.
+    /// Throttled clients count as demand until this time.
     throttles_until: Mono,
 }
 
 impl Limiter {
-    /// Changes the limit. A new one starts with full buckets.
+    /// Changes the limit. If there was no limit before, the buckets start full.
     pub(super) fn set_rate(&mut self, now: Mono, bytes_per_second: Option<u64>) {
         self.fill(now);
         let rate = bytes_per_second.map_or(0, |rate| i128::from(rate.max(1)));
@@ -94,8 +97,9 @@ impl Limiter {
                 .saturating_add(rate.saturating_mul(elapsed_ms))
                 .min(rate * i128::from(capacity_ms))
         };
-        // No share is saved up while the cluster bucket is in debt. All brokers would spend it at once when the debt ends, and so
-        // begin the next one: the tenant's writes would come in waves of several times its rate.
+        // The share bucket saves up no credit while the cluster bucket is in debt. Otherwise all
+        // brokers would spend that credit at once when the debt ends, causing the next debt. The
+        // tenant's writes would then come in waves of several times its rate.
         let debt_free_ms = (elapsed_ms + self.cluster.min(0) / self.rate.max(1)).max(0);
         let share_max = self
             .share

@@ -1,4 +1,5 @@
-//! Single rules, and seeded runs of several brokers' ledgers with lost reports and restarts.
+//! Tests of individual rules, and seeded runs of several brokers' ledgers with lost reports and
+//! restarts.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -193,7 +194,7 @@ fn the_rate_that_is_shown_is_the_recent_average() {
     }
 }
 
-/// What goes wrong in a run: the chance of each at every exchange.
+/// The probability of each fault at every exchange of reports.
 #[derive(Clone, Copy, Default)]
 struct Faults {
     loss: f64,
@@ -210,7 +211,7 @@ fn run(
     run_observed(rng, brokers, faults, offered, |_, _| {})
 }
 
-/// As [`run`], and calls `admitted(now, bytes)` for each admitted request.
+/// Like [`run`], but also calls `admitted(now, bytes)` for each admitted request.
 fn run_observed(
     rng: &mut StdRng,
     brokers: usize,
@@ -300,7 +301,7 @@ fn a_steady_overload_is_admitted_evenly_and_not_in_waves() {
         let (brokers, mut windows) = (rng.random_range(2..=5), BTreeMap::<u64, u64>::new());
         let observe = |now, bytes| *windows.entry(now / WINDOW_MS).or_default() += bytes;
         run_observed(rng, brokers, Faults::default(), |_, _| 2 * RATE, observe);
-        // By then the first burst is repaid.
+        // The initial burst is repaid after 20 seconds.
         let largest = windows
             .range(20_000 / WINDOW_MS..)
             .map(|(_, bytes)| *bytes)

@@ -1,25 +1,27 @@
-//! Batches whose frames are compressed. They are stored and sent as they are; whoever wants their records asks for the plain batch.
+//! Batches with compressed frames. They are stored and sent compressed. Code that needs the records
+//! converts the batch to a plain one.
 //!
-//! Behind the header stand the length of the plain frames, u32, and the frames as one LZ4 block or one Zstandard frame.
+//! The header is followed by the uncompressed length of the frames as a `u32`, and then by the
+//! frames as one LZ4 block or one Zstandard frame.
 
 use super::{Batch, BatchError, CRC_FROM, HEADER_BYTES, crc, u32_at};
 use crate::limits::BATCH_BYTES_MAX;
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-/// The feature level from which on brokers keep compressed batches as they come.
+/// The minimum feature level at which brokers store compressed batches as received.
 pub const COMPRESSION_LEVEL: u16 = 2;
 
-/// The feature level from which on topics can say how their batches are compressed.
+/// The minimum feature level at which topics can configure the compression of their batches.
 pub const TOPIC_COMPRESSION_LEVEL: u16 = 3;
 
 /// How frames are compressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Compression {
-    /// An LZ4 block: the faster one.
+    /// An LZ4 block. Faster than Zstandard.
     Lz4,
-    /// Zstandard: the smaller one.
+    /// Zstandard. Produces smaller output than LZ4.
     Zstd,
 }
 
@@ -29,10 +31,10 @@ const ZSTD_EFFORT: i32 = 3;
 impl Compression {
     const ALL: [(u16, Self); 2] = [(1, Self::Lz4), (2, Self::Zstd)];
 
-    /// Returns what the flags of a batch say.
+    /// Returns the compression that a batch's flags specify.
     ///
     /// # Errors
-    /// [`BatchError::Flags`] for what this build does not know.
+    /// [`BatchError::Flags`] if this build does not know the flags.
     pub(super) fn of(flags: u16) -> Result<Option<Self>, BatchError> {
         let known = Self::ALL
             .into_iter()
@@ -60,7 +62,7 @@ impl Compression {
         }
     }
 
-    /// Returns the frames if they have exactly so many bytes.
+    /// Returns the decompressed frames if they are exactly `length` bytes long.
     fn decompress(self, bytes: &[u8], length: usize) -> Option<Vec<u8>> {
         let frames = match self {
             Self::Lz4 => lz4_flex::block::decompress(bytes, length).ok(),
@@ -76,7 +78,9 @@ impl Batch {
         Compression::of(self.form()).unwrap_or_default()
     }
 
-    /// Returns how many bytes the plain batch is said to have; `None` if this is it. One of Kafka's does not say it.
+    /// Returns the declared size of the decompressed batch, or `None` if the batch is not
+    /// compressed. A Kafka batch declares no such size, so the maximum batch size is returned for
+    /// it.
     pub fn plain_length(&self) -> Option<usize> {
         if self.is_kafka() {
             return Some(BATCH_BYTES_MAX);
@@ -104,11 +108,12 @@ impl Batch {
             .then(|| self.with_frames(self.flags() | how.flags(), &[&length, &compressed]))
     }
 
-    /// Returns the same records with plain frames, all of them checked. Of a sparse batch, or a Kafka batch that may not fit
-    /// into one plain batch, see [`Batch::dense`].
+    /// Returns the same records with uncompressed, validated frames. For a sparse batch, or a Kafka
+    /// batch that may not fit into one plain batch, see [`Batch::dense`].
     ///
     /// # Errors
-    /// [`BatchError::Compression`] where the frames can't be had, or are longer than a batch may be; [`BatchError::Frame`].
+    /// [`BatchError::Compression`] if the frames cannot be decompressed or exceed the batch limit.
+    /// [`BatchError::Frame`] if a frame is malformed.
     pub fn plain(&self) -> Result<Self, BatchError> {
         if self.is_kafka() {
             return self.plain_of_kafka(false);
@@ -121,7 +126,7 @@ impl Batch {
         Ok(plain)
     }
 
-    /// Returns the frames without compression; what they hold is not looked at.
+    /// Returns the decompressed frames without validating them.
     pub(super) fn frames(&self) -> Result<Bytes, BatchError> {
         let Some(how) = self.compression() else {
             return Ok(self.bytes.slice(HEADER_BYTES..));
@@ -132,7 +137,7 @@ impl Batch {
         } else {
             u32_at(body, 0) as usize
         };
-        // Nothing is reserved for a length that can't be.
+        // Do not allocate memory for a length that exceeds the limit.
         let fits = length <= self.bytes_max() - HEADER_BYTES;
         let frames = fits
             .then(|| how.decompress(&body[LENGTH_BYTES..], length))
@@ -240,7 +245,7 @@ mod tests {
             for at in HEADER_BYTES..good.bytes().len() {
                 let mut body = good.bytes()[HEADER_BYTES..].to_vec();
                 body[at - HEADER_BYTES] ^= 0x5a;
-                // Some damage still gives frames; they are checked.
+                // Some corrupt input still decompresses. The resulting frames are then validated.
                 let _ = good.with_frames(how.flags(), &[&body]).plain();
             }
             let _ = Batch::decode(Bytes::from_static(b"PSB1"));

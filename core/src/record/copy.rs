@@ -1,7 +1,8 @@
-//! Copies of records that look like their original in both protocols.
+//! Copies of records that are identical to the original in both the HTTP and Kafka protocols.
 //!
-//! The plain form of a Kafka record lacks the producer's timestamp and the order of the headers, and does not tell text from a JSON
-//! string. [`KafkaForm`] holds only that, so a copy can be edited in its plain form and then be stored as a Kafka record again.
+//! The plain form of a Kafka record lacks the producer's timestamp and the order of the headers,
+//! and does not distinguish text from a JSON string. [`KafkaForm`] holds only that missing
+//! information, so a copy can be edited in its plain form and then stored as a Kafka record again.
 
 use super::kafka::{self, KafkaRecord, Writer, headers};
 use super::{Batch, BatchBuilder, BatchError, Record, ValueKind};
@@ -11,29 +12,31 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use std::ops::Range;
 
-/// What Kafka clients see of a record in addition to its plain form.
+/// The parts of a record that Kafka clients see but its plain form lacks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct KafkaForm {
-    /// The producer's timestamp, ms since 1970.
+    /// The producer's timestamp, in milliseconds since the Unix epoch.
     pub timestamp_ms: i64,
-    /// Whether a string stands for its text, without quotes and escapes.
+    /// Whether a JSON string value represents raw text, without quotes and escapes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub text: bool,
-    /// Whether `null` stands for the JSON text `null`, and not for a missing value.
+    /// Whether `null` represents the JSON text `null` rather than a missing value.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub json_null: bool,
-    /// The names of the headers in order, with repetitions. Headers that are not named follow them.
+    /// The header names in order, including repetitions. Headers that are not listed here come
+    /// last.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub header_order: Vec<String>,
 }
 
 impl Batch {
-    /// Returns the Kafka form of the wanted records of a stored batch; nothing unless it is a Kafka batch.
+    /// Returns the Kafka form of each record in `wanted`. The result is empty unless this is a
+    /// Kafka batch.
     ///
     /// # Errors
-    /// As [`Batch::plain`].
+    /// Same as [`Batch::plain`].
     pub fn kafka_forms(
         &self,
         wanted: Range<Offset>,
@@ -64,10 +67,11 @@ impl Batch {
         Ok(forms)
     }
 
-    /// Returns a plain batch as a Kafka batch of the same producer, given the form of each record.
+    /// Converts a plain batch to a Kafka batch of the same producer, given the form of each record.
     ///
     /// # Errors
-    /// [`BatchError::Limits`] if it is too large, [`BatchError::Frame`] if a form is missing.
+    /// [`BatchError::Limits`] if the result is too large, [`BatchError::Frame`] if a form is
+    /// missing.
     pub fn in_kafka_form(&self, forms: &[&KafkaForm]) -> Result<Self, BatchError> {
         let first_ms = forms.first().map_or(0, |form| form.timestamp_ms);
         let max_ms = forms
@@ -115,8 +119,9 @@ impl Batch {
 }
 
 impl Record<'_> {
-    /// Returns a batch with a copy of the record; `form` is that of a Kafka record. The headers of `set` follow the record's own
-    /// and replace those of the same name; without a value they only remove them.
+    /// Returns a batch with a copy of the record. `form` is given for a Kafka record. The headers
+    /// in `set` are added after the record's own and replace those with the same name. An entry
+    /// without a value only removes the header.
     ///
     /// # Errors
     /// [`BatchError::Limits`] if the copy does not fit into a batch.

@@ -1,12 +1,13 @@
-//! The JSON that every reader can parse. The rule is the same for all protocols.
+//! Checks that every reader can parse a JSON text. The rule is the same for all protocols.
 
 use crate::limits::JSON_DEPTH_MAX;
 
-/// Checks what JSON's grammar allows but readers choke on, so that one record can't stop its consumers: numbers beyond a
-/// double's range, lone surrogates (RFC 7493 §2.1, §2.2) and nesting deeper than parsers follow. `text` is grammatical JSON.
+/// Rejects JSON that is syntactically valid but that some readers cannot parse, so that one record
+/// cannot block its consumers. This covers numbers beyond a double's range, lone surrogates (RFC
+/// 7493 §2.1, §2.2) and excessive nesting. `text` must be syntactically valid JSON.
 ///
 /// # Errors
-/// The reason why some readers could not parse it.
+/// Returns the reason why some readers could not parse the text.
 pub fn check_json_text(text: &[u8]) -> Result<(), &'static str> {
     let mut depth = 0_usize;
     let mut at = 0;
@@ -34,7 +35,7 @@ pub fn check_json_text(text: &[u8]) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// Returns the index behind the closing quote of the string that starts at `at`.
+/// Returns the index after the closing quote of the string that starts at `at`.
 fn check_string(text: &[u8], mut at: usize) -> Result<usize, &'static str> {
     const LONE: &str = "a string contains a lone surrogate, which is not a Unicode character";
     while let Some(byte) = text.get(at) {
@@ -67,12 +68,13 @@ fn unit(text: &[u8], at: usize) -> Option<u32> {
     u32::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()
 }
 
-/// Returns the index behind the number at `at`.
+/// Returns the index after the number at `at`.
 fn check_number(text: &[u8], at: usize) -> Result<usize, &'static str> {
     let part = |byte: &u8| matches!(byte, b'0'..=b'9' | b'-' | b'+' | b'.' | b'e' | b'E');
     let length = text[at..].iter().take_while(|byte| part(byte)).count();
     let number = &text[at..at + length];
-    // Only an exponent or hundreds of digits leave the range, so plain numbers are not parsed.
+    // A number can be out of range only with an exponent or hundreds of digits, so other numbers
+    // are not parsed.
     if length > 300 || number.iter().any(|byte| matches!(byte, b'e' | b'E')) {
         let value: Option<f64> = std::str::from_utf8(number)
             .ok()

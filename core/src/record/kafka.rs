@@ -1,5 +1,6 @@
-//! Kafka's record batches (its format 2). They are stored as they came, behind a header of ours, so that Kafka's clients get back
-//! what was sent; everybody else reads the plain batch that they are turned into.
+//! Kafka record batches (message format 2). They are stored as received, after a Pubsub batch
+//! header, so that Kafka clients read back what was sent. For all other readers they are converted
+//! to plain batches.
 
 mod codecs;
 pub(super) mod headers;
@@ -22,49 +23,52 @@ use uuid::Uuid;
 pub(super) use writer::Writer;
 use writer::write_batch;
 
-/// The feature level from which on brokers keep Kafka's batches as they come.
+/// The minimum feature level at which brokers store Kafka batches as received.
 pub const KAFKA_LEVEL: u16 = 5;
 /// The feature level from which brokers store Kafka batches that do not fit into one plain batch.
 pub const LARGE_KAFKA_LEVEL: u16 = 8;
-/// What the flags of such a batch say.
+/// The header flags that identify a Kafka batch.
 pub(super) const FLAGS: u16 = 0x100;
-/// Only its size limits a Kafka batch, and a record has at least seven bytes.
+/// A Kafka batch is limited only by its size, and a record has at least seven bytes.
 pub(super) const RECORDS_MAX: usize = BATCH_BYTES_MAX / 7;
 
-/// Most headers of a record that a Kafka client publishes. One takes two bytes, and almost none when compressed.
+/// The maximum number of headers in a record from a Kafka client. A header can be as small as two
+/// bytes, and takes almost no space when compressed.
 const HEADERS_MAX: u32 = 10_000;
 
-/// Bytes of Kafka's own header.
+/// The size of Kafka's own batch header, in bytes.
 pub(super) const HEAD: usize = 61;
 const CRC_FROM: usize = 21;
 const MAX_TIMESTAMP_AT: usize = 35;
 const CODEC: u16 = 7;
-/// All records have the batch's maximum timestamp.
+/// Attribute bit: all records have the batch's maximum timestamp.
 const LOG_APPEND_TIME: u16 = 8;
-/// Records of a transaction, or with [`CONTROL`] the marker that ends it.
+/// Attribute bit: the batch holds records of a transaction or, together with [`CONTROL`], the
+/// marker that ends it.
 pub(super) const TRANSACTIONAL: u8 = 0x10;
 pub(super) const CONTROL: u8 = 0x20;
-/// Marks ids of Kafka's producers, which are numbers, among ours.
+/// The prefix that identifies a producer UUID as a Kafka producer's numeric id.
 const PRODUCER: u128 = 0x6b61_666b_6100_0000 << 64;
 
-/// Why bytes are not taken as a batch of Kafka's.
+/// Why a Kafka batch is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KafkaBatchError {
-    /// Cut off, changed on the way, or not made as it should be.
+    /// The batch is truncated, was corrupted in transit, or is malformed.
     #[error("the batch is corrupt")]
     Damaged,
-    /// Of a format that Kafka itself has given up.
+    /// The batch has a message format that Kafka itself no longer supports.
     #[error(
         "message format {0} is not supported: use a client that writes format 2 (Kafka 0.11 or newer)"
     )]
     OldFormat(u8),
-    /// A marker, or a batch of a transaction where none is expected, or the other way round.
+    /// The batch is a marker, or is transactional when it must not be, or is not transactional when
+    /// it must be.
     #[error(
         "a transactional batch needs a transactional.id, all batches of such a producer must be transactional, \
          and only brokers write markers"
     )]
     Transactional,
-    /// More than a batch may have.
+    /// The batch exceeds the size limit.
     #[error(
         "a batch can have at most {BATCH_BYTES_MAX} bytes, compressed or not, or {LARGE_BATCH_BYTES_MAX} if its \
         topic raises max.message.bytes: lower batch.size"
@@ -79,13 +83,13 @@ pub enum KafkaBatchError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KafkaSizes {
-    /// Bytes of key, headers and value of the largest record.
+    /// The combined size of the key, headers and value of the largest record.
     pub record_bytes_max: usize,
-    /// Most bytes of key and headers in one record.
+    /// The largest combined size of key and headers in any record.
     pub key_and_headers_bytes_max: usize,
     /// Whether the batch exceeds the limits of a plain batch, and therefore needs [`LARGE_KAFKA_LEVEL`].
     pub is_large: bool,
-    /// Bytes of the batch without compression.
+    /// The uncompressed size of the batch.
     pub uncompressed_bytes: usize,
     /// The greatest timestamp of a record, relative to the batch's first timestamp.
     timestamp_delta_max: i64,
@@ -93,16 +97,16 @@ pub struct KafkaSizes {
 
 /// One record of a batch in the batch's own format.
 pub(super) struct Piece<'a> {
-    /// Its place in the batch.
+    /// The record's offset relative to the batch's base offset.
     pub(super) delta: u32,
     pub(super) key: Option<&'a [u8]>,
     pub(super) deletes: bool,
     pub(super) bytes: &'a [u8],
 }
 
-/// One of its records.
+/// One record of a Kafka batch.
 pub(super) struct KafkaRecord<'a> {
-    /// Its place in the batch.
+    /// The record's offset relative to the batch's base offset.
     pub(super) delta: u32,
     /// Relative to the batch's first timestamp.
     pub(super) timestamp_delta: i64,
@@ -153,7 +157,7 @@ fn be<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
 }
 
 impl Producer {
-    /// Returns the id by which a producer of Kafka's is known here.
+    /// Returns the Pubsub producer id for a Kafka producer id.
     pub fn kafka_id(id: u64) -> Uuid {
         Uuid::from_u128(PRODUCER | u128::from(id))
     }
@@ -173,7 +177,8 @@ impl Producer {
         self.id.as_u128() >> 64 == PRODUCER >> 64
     }
 
-    /// Returns how far a sequence is ahead of another one. Ours only rise; those of Kafka's producers go on with 0 after 2³¹ − 1.
+    /// Returns how far `sequence` is ahead of `of`. Sequences of Pubsub producers only increase.
+    /// Those of Kafka producers wrap to 0 after 2³¹ − 1.
     pub fn ahead(&self, sequence: u32, of: u64) -> i64 {
         const ALL: i64 = 1 << 31;
         let distance = i64::from(sequence) - i64::try_from(of).expect("a sum of two sequences");
@@ -190,7 +195,8 @@ impl Producer {
 }
 
 impl Batch {
-    /// Checks the one batch that a Kafka client sent, every record included, and returns it with a header of ours before it.
+    /// Validates one batch from a Kafka client, including every record, and returns it with a
+    /// Pubsub header prepended.
     ///
     /// # Errors
     /// See [`KafkaBatchError`].
@@ -198,7 +204,7 @@ impl Batch {
         Self::of_kafka_within(sent, false, BATCH_BYTES_MAX)
     }
 
-    /// As [`Batch::of_kafka`], for records of a transaction.
+    /// Like [`Batch::of_kafka`], but for records of a transaction.
     ///
     /// # Errors
     /// See [`KafkaBatchError`].
@@ -206,7 +212,8 @@ impl Batch {
         Self::of_kafka_within(sent, true, BATCH_BYTES_MAX)
     }
 
-    /// As [`Batch::of_kafka`], for a topic whose batches may have `bytes_max`, compressed or not.
+    /// Like [`Batch::of_kafka`], but limits both the compressed and the uncompressed size to the
+    /// topic's `bytes_max`.
     ///
     /// # Errors
     /// See [`KafkaBatchError`].
@@ -241,7 +248,8 @@ impl Batch {
         Ok((wrap(&batch.kafka_with(count, &records))?, sizes))
     }
 
-    /// Wraps the batches of a Fetch response, so that [`Batch::to_kafka`] returns each as it was; `None` if one is malformed.
+    /// Wraps the batches of a Fetch response, so that [`Batch::to_kafka`] returns each unchanged.
+    /// Returns `None` if any batch is malformed.
     pub fn of_fetched(mut fetched: &[u8]) -> Option<Vec<Self>> {
         let mut batches = Vec::new();
         while !fetched.is_empty() {
@@ -330,12 +338,13 @@ impl Batch {
         })
     }
 
-    /// Returns whether this is a batch of Kafka's.
+    /// Returns whether this is a Kafka batch.
     pub fn is_kafka(&self) -> bool {
         self.form() == FLAGS
     }
 
-    /// Returns the latest timestamp that a Kafka producer gave the records; for other batches, that of the broker.
+    /// Returns the latest timestamp that a Kafka producer set on the records. For other batches,
+    /// returns the broker's timestamp.
     pub fn max_producer_timestamp_ms(&self) -> i64 {
         let sent = self
             .bytes()
@@ -345,11 +354,12 @@ impl Batch {
             .map_or(self.max_timestamp_ms(), |bytes| i64::from_be_bytes(*bytes))
     }
 
-    /// Returns the records of a Kafka batch as one plain batch. With `exact`, text that is not JSON stays bytes: that is how
-    /// brokers store it below [`KAFKA_LEVEL`].
+    /// Returns the records of a Kafka batch as one plain batch. With `exact`, text that is not JSON
+    /// stays bytes, which is how brokers store it below [`KAFKA_LEVEL`].
     ///
     /// # Errors
-    /// [`BatchError::Limits`] if they do not fit into one batch; otherwise as [`Batch::plain`].
+    /// [`BatchError::Limits`] if the records do not fit into one batch. Otherwise the same as
+    /// [`Batch::plain`].
     pub fn plain_of_kafka(&self, exact: bool) -> Result<Self, BatchError> {
         let mut builder = BatchBuilder {
             producer: self.producer(),
@@ -392,7 +402,7 @@ impl Batch {
         }
     }
 
-    /// Returns the bytes of its records without compression.
+    /// Returns the decompressed bytes of a Kafka batch's records.
     pub(super) fn kafka_body(&self) -> Result<Bytes, BatchError> {
         self.kafka_body_within(LARGE_BATCH_BYTES_MAX)
     }
@@ -408,8 +418,8 @@ impl Batch {
         }
     }
 
-    /// Returns Kafka's batch with other records in it, compressed as these are. Its offsets stay, as its clients expect of
-    /// compacted topics.
+    /// Returns the inner Kafka batch with its records replaced, using the same compression. The
+    /// offset range is unchanged, as Kafka clients expect of compacted topics.
     pub(super) fn kafka_with(&self, count: u32, records: &[u8]) -> Vec<u8> {
         let inner = &self.bytes[HEADER_BYTES..];
         let mut out = inner[..HEAD].to_vec();
@@ -422,10 +432,10 @@ impl Batch {
         out
     }
 
-    /// Returns the batch as Kafka's clients read it.
+    /// Returns the batch in Kafka's wire format.
     ///
     /// # Errors
-    /// As [`Batch::plain`].
+    /// Same as [`Batch::plain`].
     pub fn to_kafka(&self) -> Result<Bytes, BatchError> {
         let mut out = if self.is_kafka() {
             BytesMut::from(&self.bytes[HEADER_BYTES..])
@@ -437,15 +447,15 @@ impl Batch {
         if out.len() < HEAD {
             return Err(BatchError::Compression);
         }
-        // Neither is in Kafka's checksum.
+        // Kafka's checksum covers neither the base offset nor the leader epoch.
         out[..8].copy_from_slice(&self.base_offset().to_be_bytes());
         out[12..16].copy_from_slice(&self.leader_epoch().0.to_be_bytes());
         Ok(out.freeze())
     }
 }
 
-/// Checks the header of a Kafka batch, and returns how many offsets it spans and how many records it claims. Of the
-/// attributes for transactions, it must have exactly these.
+/// Validates the header of a Kafka batch, and returns the number of offsets that it spans and its
+/// declared record count. The batch's transactional and control bits must equal `attributes`.
 fn check_head(sent: &[u8], attributes: u8) -> Result<(u32, u32), KafkaBatchError> {
     use KafkaBatchError::{Damaged, OldFormat, Transactional};
     let magic = *sent.get(16).ok_or(Damaged)?;
@@ -476,14 +486,15 @@ fn check_head(sent: &[u8], attributes: u8) -> Result<(u32, u32), KafkaBatchError
     }
 }
 
-/// Returns whether the records are compressed with LZ4 in blocks that need each other, which Java's clients can't read.
+/// Returns whether the records are compressed with linked LZ4 blocks, which Java clients cannot
+/// read.
 fn is_linked(sent: &[u8]) -> bool {
     const INDEPENDENT: u8 = 0x20;
     let settings = sent.get(HEAD + 4).copied().unwrap_or_default();
     u16::from_be_bytes(be(sent, 21)) & CODEC == 3 && settings & INDEPENDENT == 0
 }
 
-/// Writes the length and the checksum of a batch of Kafka's.
+/// Writes the length and the checksum into the header of a Kafka batch.
 pub(super) fn sign(batch: &mut [u8]) {
     let length = u32::try_from(batch.len() - 12).expect("bounded by limits");
     batch[8..12].copy_from_slice(&length.to_be_bytes());
@@ -491,7 +502,7 @@ pub(super) fn sign(batch: &mut [u8]) {
     batch[17..21].copy_from_slice(&sum.to_be_bytes());
 }
 
-/// Takes a number of variable length, in Kafka's zigzag form, from the front.
+/// Consumes a zigzag-encoded varint from the front of `rest`.
 fn take_varint(rest: &mut &[u8]) -> Option<i64> {
     let mut number = 0_u64;
     for shift in (0..64).step_by(7) {
@@ -505,7 +516,7 @@ fn take_varint(rest: &mut &[u8]) -> Option<i64> {
     None
 }
 
-/// Takes bytes with their length in front; a negative length means none.
+/// Consumes length-prefixed bytes. A negative length means null.
 fn take_bytes<'a>(rest: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
     let Ok(length) = usize::try_from(take_varint(rest)?) else {
         return Some(None);
@@ -515,7 +526,7 @@ fn take_bytes<'a>(rest: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
     Some(Some(bytes))
 }
 
-/// Takes a record as compaction sees it.
+/// Consumes a record, and returns the parts that compaction needs.
 pub(super) fn take_piece<'a>(rest: &mut &'a [u8]) -> Option<Piece<'a>> {
     let whole = *rest;
     let record = take_record(rest)?;
@@ -528,7 +539,8 @@ pub(super) fn take_piece<'a>(rest: &mut &'a [u8]) -> Option<Piece<'a>> {
     })
 }
 
-/// Iterates over the records of an uncompressed body, from a place in the batch on. Earlier ones are skipped without parsing them.
+/// Iterates over the records of an uncompressed body, starting at offset delta `from`. Earlier
+/// records are skipped without being fully parsed.
 pub(super) fn records(
     body: &[u8],
     from: u32,
@@ -550,9 +562,10 @@ pub(super) fn records(
     })
 }
 
-/// Takes a record, and returns its offset delta, its timestamp delta and the bytes that follow them.
+/// Consumes a record, and returns its offset delta, its timestamp delta and the bytes that follow
+/// them.
 fn take_start<'a>(rest: &mut &'a [u8]) -> Option<(u32, i64, &'a [u8])> {
-    // The first byte holds attributes, of which there are none yet.
+    // Skip the attributes byte, in which Kafka defines no attributes yet.
     let mut record = take_bytes(rest)??.get(1..)?;
     let timestamp_delta = take_varint(&mut record)?;
     let delta = u32::try_from(take_varint(&mut record)?).ok()?;
@@ -611,7 +624,7 @@ mod tests {
             .unwrap()
     }
 
-    /// As a client would send what it read; with a producer of its own.
+    /// Returns the sample records as a Kafka client would send them, with its own producer id.
     fn sent(codec: u16, pack: impl FnOnce(&[u8]) -> Vec<u8>) -> Vec<u8> {
         let plain = ours().to_kafka().unwrap();
         let mut bytes = plain[..HEAD].to_vec();
@@ -685,7 +698,7 @@ mod tests {
             );
             let records = |batch: &Batch| format!("{:?}", batch.records().collect::<Vec<_>>());
             assert_eq!(records(&read.plain().unwrap()), records(&ours()));
-            // Nothing but its place is changed for readers.
+            // Readers get the batch unchanged, except for its base offset and leader epoch.
             assert_eq!(read.to_kafka().unwrap()[16..], bytes[16..]);
             assert_eq!(read.to_kafka().unwrap()[..8], 40_u64.to_be_bytes());
         }
@@ -818,7 +831,7 @@ mod tests {
         for at in 0..good.len() {
             let mut bad = good.clone();
             bad[at] ^= 0x41;
-            // Some of it makes another good batch.
+            // Some mutations produce another valid batch.
             let _ = Batch::of_kafka(&signed(bad.clone()));
             let _ = Batch::of_kafka(&good[..at]);
             if at >= CRC_FROM {

@@ -1,7 +1,8 @@
-//! Large batches: those above [`BATCH_BYTES_MAX`], which earlier releases do not decode.
+//! Large batches, which exceed [`BATCH_BYTES_MAX`] and which earlier releases cannot decode.
 //!
-//! Only a Kafka batch, or a batch of one record, may be large. Readers of plain batches therefore meet one only at a record that
-//! does not fit into an ordinary batch. Whoever publishes a batch checks it against [`TopicConfig::batch_bytes_max`].
+//! Only a Kafka batch, or a batch of one record, may be large. Readers of plain batches therefore
+//! get a large batch only for a record that does not fit into an ordinary one. Code that publishes
+//! a batch must check it against [`TopicConfig::batch_bytes_max`].
 
 use super::Batch;
 use crate::control::image::TopicConfig;
@@ -15,12 +16,12 @@ use std::io::Cursor;
 pub const LARGE_RECORD_LEVEL: u16 = 8;
 
 impl Batch {
-    /// Returns whether its bytes exceed the limit of an ordinary batch.
+    /// Returns whether the batch exceeds the size limit of an ordinary batch.
     pub fn is_large(&self) -> bool {
         self.bytes.len() > BATCH_BYTES_MAX
     }
 
-    /// Returns the most bytes that a batch of this form may have, compressed or not.
+    /// Returns the size limit for a batch of this form, whether compressed or not.
     pub(super) fn bytes_max(&self) -> usize {
         if self.count() == 1 || self.is_kafka() {
             LARGE_BATCH_BYTES_MAX
@@ -35,10 +36,11 @@ pub fn raises_record_limit(max_record_bytes: Option<u64>) -> bool {
     max_record_bytes.is_some_and(|bytes| bytes > RECORD_BYTES_MAX as u64)
 }
 
-/// Checks a published record of so many `bytes`, of which `beside` are its key and headers, against its topic's limit.
+/// Checks a published record against its topic's size limit, `most`. `bytes` is the record's total
+/// size, and `beside` is the size of its key and headers.
 ///
 /// # Errors
-/// The limit that it exceeds, for the producer.
+/// Returns a message for the producer that names the exceeded limit.
 pub fn check_record_size(
     topic: &TopicName,
     most: usize,
@@ -60,8 +62,10 @@ pub fn check_record_size(
     Ok(())
 }
 
-/// Returns the text of a Kafka record as a JSON string, if that fits into a batch with `beside` bytes of key and headers, and with
-/// the headers of a dead letter. Escapes multiply its size by up to six. Only a large value gets a large batch.
+/// Encodes the text of a Kafka record as a JSON string. Returns `None` unless the string fits into
+/// a batch together with `beside` bytes of key and headers and with the headers of a dead letter.
+/// Escaping can multiply the size by up to six. Only a value that is already large may use a large
+/// batch.
 pub(super) fn json_string(text: &str, beside: usize) -> Option<Vec<u8>> {
     const DEAD_LETTER_BYTES: usize = 64 << 10;
     let is_large = text.len() > RECORD_BYTES_MAX;
@@ -76,7 +80,8 @@ pub(super) fn json_string(text: &str, beside: usize) -> Option<Vec<u8>> {
             .ok()
             .filter(|string| string.len() <= bytes_max);
     }
-    // A buffer of fixed size ends the attempt early. Its pages are not touched before they are written.
+    // A fixed-size buffer makes encoding fail as soon as the limit is reached. Its memory pages are
+    // not touched until they are written.
     let mut buffer = Cursor::new(vec![0; bytes_max].into_boxed_slice());
     serde_json::to_writer(&mut buffer, text).ok()?;
     let length = usize::try_from(buffer.position()).ok()?;
@@ -86,7 +91,7 @@ pub(super) fn json_string(text: &str, beside: usize) -> Option<Vec<u8>> {
 }
 
 impl TopicConfig {
-    /// Returns the most bytes of key, headers and value that a published record may have.
+    /// Returns the limit for the combined size of a published record's key, headers and value.
     pub fn record_bytes_max(&self) -> usize {
         self.max_record_bytes.map_or(RECORD_BYTES_MAX, |bytes| {
             usize::try_from(bytes).unwrap_or(usize::MAX)
@@ -98,7 +103,7 @@ impl TopicConfig {
         raises_record_limit(self.max_record_bytes)
     }
 
-    /// Returns the most bytes that a published batch may have, compressed or not.
+    /// Returns the size limit for a published batch, whether compressed or not.
     pub fn batch_bytes_max(&self) -> usize {
         if self.allows_large_records() {
             LARGE_BATCH_BYTES_MAX

@@ -1,6 +1,7 @@
-//! The receipts that travel beside a batch between brokers; see [`crate::dedup`].
+//! The receipts that brokers send each other together with a batch. See [`crate::dedup`].
 //!
-//! On a link, a batch with receipts is preceded by `PSK1`, their length as u32, and their bytes.
+//! On a link, a batch with receipts is preceded by `PSK1`, the length of the receipts as a `u32`,
+//! and the encoded receipts.
 
 use super::{Batch, BatchError};
 use crate::dedup::{Claim, Receipts, codec};
@@ -11,8 +12,8 @@ const MAGIC: &[u8; 4] = b"PSK1";
 const PREFIX_BYTES: usize = 8;
 
 impl Batch {
-    /// Returns the batch as a piece of a request with an idempotency key, if it has one. `piece` is the index of the batch's first
-    /// record in the request.
+    /// Attaches the receipts for a request's idempotency key, if the request has one. `piece` is
+    /// the index of the batch's first record in the request.
     #[must_use]
     pub fn claimed(self, claim: Option<&Claim>, piece: usize) -> Self {
         let piece = u32::try_from(piece).expect("requests are bounded by limits");
@@ -41,12 +42,11 @@ impl Batch {
         }
     }
 
-    /// Returns its receipts.
     pub fn receipts(&self) -> &[Receipts] {
         self.receipts.as_deref().unwrap_or_default()
     }
 
-    /// Returns how many bytes it takes on a link.
+    /// Returns the size of the batch on a link, including its receipts.
     pub fn link_length(&self) -> usize {
         self.bytes.len()
             + self
@@ -59,7 +59,7 @@ impl Batch {
         self.receipts().iter().map(codec::length).sum()
     }
 
-    /// Writes what precedes its bytes on a link.
+    /// Writes the receipts, which precede the batch's bytes on a link.
     pub fn put_receipts(&self, out: &mut impl BufMut) {
         let Some(all) = &self.receipts else { return };
         out.put_slice(MAGIC);
@@ -69,10 +69,10 @@ impl Batch {
         all.iter().for_each(|receipts| codec::put(receipts, out));
     }
 
-    /// Takes a batch with its receipts from the front of what another broker sent.
+    /// Consumes a batch and its receipts from the front of the bytes that another broker sent.
     ///
     /// # Errors
-    /// As [`Batch::decode`]; malformed receipts are [`BatchError::Magic`].
+    /// Same as [`Batch::decode`]. Malformed receipts cause [`BatchError::Magic`].
     pub fn take_from_link(bytes: &mut Bytes) -> Result<Self, BatchError> {
         let mut all = Vec::new();
         if let Some(mut rest) = bytes.strip_prefix(MAGIC) {

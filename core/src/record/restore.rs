@@ -6,7 +6,7 @@ use bytes::BytesMut;
 use serde_json::value::RawValue;
 use std::ops::Range;
 
-/// Most offsets in one gap: Kafka clients count them with 31 bits.
+/// The maximum number of offsets in one gap. Kafka clients count them with 31 bits.
 const GAP_OFFSETS_MAX: u32 = i32::MAX.cast_unsigned();
 
 impl Batch {
@@ -33,7 +33,8 @@ impl Batch {
         Self::of_bytes(bytes.freeze())
     }
 
-    /// As [`Batch::placed`], but the records keep their offsets and timestamps. Retention counts from `now_ms`.
+    /// Like [`Batch::placed`], but the records keep their offsets and timestamps. Retention counts
+    /// from `now_ms`.
     #[must_use]
     pub fn restored(&self, epoch: LeaderEpoch, now_ms: i64) -> Self {
         let mut bytes = BytesMut::from(&self.bytes[..]);
@@ -60,11 +61,12 @@ impl Batch {
             })
     }
 
-    /// Checks that a broker could have stored the batch, so that readers of both protocols can read it. The limits of a
-    /// publish do not apply: a dead letter, for example, may be larger.
+    /// Checks that a broker could have stored the batch, so that readers of both protocols can read
+    /// it. The limits for publishing do not apply, because a dead letter, for example, may be
+    /// larger.
     ///
     /// # Errors
-    /// What is wrong with it; a batch without records is refused too.
+    /// Fails if the batch is malformed or has no records.
     pub fn check_stored(&self) -> Result<(), BatchError> {
         const MALFORMED: BatchError = BatchError::Frame { frame: 0 };
         // Bounded so that differences of timestamps cannot overflow.
@@ -84,7 +86,7 @@ impl Batch {
             return self.check_kafka().map(drop).map_err(|_| MALFORMED);
         }
         let dense = self.dense()?;
-        // JSON is copied into responses as it is: other text there could pose as further records.
+        // JSON is copied into responses verbatim, so invalid JSON could inject additional records.
         let is_json = |text| serde_json::from_slice::<&RawValue>(text).is_ok();
         let invalid = dense.iter().flat_map(Self::records).find(|record| {
             let headers = record

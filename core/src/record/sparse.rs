@@ -1,45 +1,47 @@
-//! Batches that lost records to compaction. Offsets stay, so such a batch spans more of them than it has records. One that lost all
-//! is a gap; gaps that follow each other become one.
+//! Sparse batches, from which compaction has removed records. Offsets are preserved, so a sparse
+//! batch spans more offsets than it has records. A batch with no records left is a gap. Adjacent
+//! gaps are merged.
 
 use super::kafka::{self, Piece};
 use super::{Batch, BatchBuilder, BatchError, HEADER_BYTES, Producer, crc, u32_at};
 use crate::ids::{LeaderEpoch, Offset};
 use bytes::{BufMut, Bytes, BytesMut};
 
-/// The feature level from which on logs are compacted.
+/// The minimum feature level at which logs are compacted.
 pub const COMPACTION_LEVEL: u16 = 6;
-/// Marks such a batch, beside what its flags say of its records.
+/// The flag that marks a sparse batch. It is combined with the flags for the records' encoding.
 pub(super) const SPARSE: u16 = 0x200;
-/// Offsets that one gap may span: Kafka's clients count them with 31 bits.
+/// The maximum number of offsets in one gap. Kafka clients count them with 31 bits.
 const GAP_MAX: u32 = i32::MAX as u32;
 
-/// What compaction looks at in a record.
+/// The parts of a record that compaction examines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Keyed<'a> {
     /// Position in the partition.
     pub offset: Offset,
     /// The key, if it has one.
     pub key: Option<&'a [u8]>,
-    /// It has no value: its key is deleted.
+    /// Whether the record is a tombstone, which has no value and deletes its key.
     pub deletes: bool,
 }
 
-/// What is left of a batch.
+/// What remains of a batch after records were removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Thinned {
-    /// All of it.
+    /// All records were kept.
     Whole,
-    /// The records that were to be kept.
+    /// Some records were kept.
     Some(Batch),
-    /// No record.
+    /// No record was kept.
     Nothing,
 }
 
 impl Batch {
-    /// Makes a gap to publish, where a copy of a compacted topic lacks what its original lacks.
+    /// Creates a gap of `count` offsets. Publishing it lets a copy of a compacted topic skip the
+    /// same offsets as the original.
     ///
     /// # Errors
-    /// [`BatchError::Limits`] for one without offsets.
+    /// [`BatchError::Limits`] if `count` is 0.
     pub fn gap(count: u32, producer: Producer) -> Result<Self, BatchError> {
         let builder = BatchBuilder {
             count,
@@ -50,20 +52,21 @@ impl Batch {
         builder.build(0, LeaderEpoch(0), 0)
     }
 
-    /// Returns whether records were taken out of it.
+    /// Returns whether records were removed from the batch.
     pub fn is_sparse(&self) -> bool {
         self.flags() & SPARSE != 0
     }
 
-    /// Returns whether it only says that there is nothing.
+    /// Returns whether the batch is a gap, which spans offsets but has no records.
     pub fn is_gap(&self) -> bool {
         self.is_sparse() && self.bytes.len() == HEADER_BYTES
     }
 
-    /// Returns the batch without the records that are not to be kept, and how many it has then.
+    /// Removes the records for which `keep` returns false. Returns the result and the number of
+    /// remaining records.
     ///
     /// # Errors
-    /// As [`Batch::plain`].
+    /// Same as [`Batch::plain`].
     pub fn thinned(
         &self,
         mut keep: impl FnMut(Keyed<'_>) -> bool,
@@ -131,13 +134,14 @@ impl Batch {
             .unwrap_or(plain)
     }
 
-    /// Returns the place of the batch without its records. It still says whose they were, for brokers to tell what is sent again.
+    /// Returns a gap with this batch's offsets. The gap keeps the producer fields, so that brokers
+    /// can still detect duplicates.
     #[must_use]
     pub fn emptied(&self) -> Self {
         self.with_frames(SPARSE, &[])
     }
 
-    /// Returns the gap that the batch leaves, joined to the one before it if that is possible.
+    /// Returns the gap that replaces this batch, merged with the gap `before` if possible.
     pub fn gap_after(&self, before: Option<&Self>) -> Self {
         let joins = |gap: &&Self| {
             gap.is_gap()
@@ -172,7 +176,8 @@ impl Batch {
         Self::of_bytes(bytes.freeze())
     }
 
-    /// Returns a batch to iterate over: the frames without compression, whose number its count says.
+    /// Returns a batch for iteration only, with decompressed frames and a count equal to the number
+    /// of frames present.
     pub(super) fn listed(&self) -> Result<Self, BatchError> {
         let frames = self.body()?;
         let records = self.pieces(&frames).count();
@@ -185,7 +190,7 @@ impl Batch {
     }
 }
 
-/// Takes one frame from the front.
+/// Consumes one frame from the front of `rest`.
 fn take_frame<'a>(rest: &mut &'a [u8]) -> Option<Piece<'a>> {
     let end = super::frame_end(rest, 0)?;
     let (bytes, others) = rest.split_at(end);
@@ -279,11 +284,12 @@ mod tests {
                 let read = Batch::decode(thin.bytes().clone()).unwrap();
                 prop_assert_eq!((read.end_offset(), read.producer()), (whole.end_offset(), form.producer()));
                 prop_assert_eq!(content(&read.dense().unwrap()), expected(dropped));
-                // Kafka's clients read as many, and go on behind the whole batch.
+                // Kafka clients see the remaining record count, and continue after the batch's
+                // original last offset.
                 let for_kafka = read.to_kafka().unwrap();
                 prop_assert_eq!(&for_kafka[57..61], &left.to_be_bytes());
                 prop_assert_eq!(&for_kafka[23..27], &(records - 1).to_be_bytes());
-                // Compaction comes again.
+                // Compact the batch a second time.
                 let (thinner, _) = read.thinned(|record| kept(record.offset, again)).unwrap();
                 let both = expected(dropped | again);
                 match thinner {
@@ -314,7 +320,7 @@ mod tests {
                 other.base_offset()
             );
         }
-        // Brokers tell by it what a producer sends again.
+        // A gap that keeps its producer is not merged, because brokers use it to detect duplicates.
         assert_eq!(
             place(10, 1)
                 .gap_after(Some(&place(0, 1).emptied()))

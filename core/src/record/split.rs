@@ -1,5 +1,6 @@
-//! A stored batch as the plain batches that readers get. There are several if records are missing from it, or if it is a Kafka
-//! batch that exceeds the limits of a plain one. A record that does not fit into an ordinary batch gets a large one of its own.
+//! Converts a stored batch to the plain batches that readers get. The result has several batches if
+//! records are missing from the stored batch, or if it is a Kafka batch that exceeds the limits of
+//! a plain one. A record that does not fit into an ordinary batch gets a large batch of its own.
 
 use super::{Batch, BatchBuilder, BatchError, FRAME_BYTES, ValueKind, kafka};
 use crate::ids::Offset;
@@ -10,19 +11,20 @@ use std::ops::Range;
 const WINDOW: u32 = BATCH_RECORDS_MAX as u32;
 
 impl Batch {
-    /// Returns the same records as plain batches in which none is missing: what readers are given.
+    /// Returns the same records as plain batches with contiguous offsets, which is the form that
+    /// readers get.
     ///
     /// # Errors
-    /// As [`Batch::plain`].
+    /// Same as [`Batch::plain`].
     pub fn dense(&self) -> Result<Vec<Self>, BatchError> {
         self.dense_in(0..Offset::MAX, usize::MAX)
     }
 
-    /// As [`Batch::dense`], but leaves out the batches that end before `wanted`, and stops after the one that reaches its end or
-    /// `bytes_max`.
+    /// Like [`Batch::dense`], but omits the batches that end before `wanted`, and stops after the
+    /// batch that reaches the end of `wanted` or `bytes_max`.
     ///
     /// # Errors
-    /// As [`Batch::plain`].
+    /// Same as [`Batch::plain`].
     pub fn dense_in(
         &self,
         wanted: Range<Offset>,
@@ -64,13 +66,13 @@ impl Batch {
         Ok(runs.done)
     }
 
-    /// Returns the place of an offset in the batch; 0 for one before it.
+    /// Returns an offset relative to the batch's base offset, or 0 for an offset before the batch.
     pub(super) fn delta_of(&self, offset: Offset) -> u32 {
         u32::try_from(offset.saturating_sub(self.base_offset())).unwrap_or(u32::MAX)
     }
 }
 
-/// Gathers records that follow each other.
+/// Collects runs of consecutive records into batches.
 struct Runs<'a> {
     of: &'a Batch,
     wanted: Range<Offset>,
@@ -81,7 +83,7 @@ struct Runs<'a> {
 }
 
 impl Runs<'_> {
-    /// Adds a record, unless the reader has enough. Returns whether it did.
+    /// Adds a record, unless the reader's limits are reached. Returns whether the record was added.
     fn push(
         &mut self,
         delta: u32,
@@ -110,7 +112,7 @@ impl Runs<'_> {
         if run.is_empty() || base_offset + u64::from(run.count()) <= self.wanted.start {
             return Ok(());
         }
-        // A sequence belongs to the whole batch.
+        // The producer's sequence is valid only for the whole batch.
         run.producer = self
             .of
             .producer()

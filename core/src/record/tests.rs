@@ -1,4 +1,5 @@
-//! Whatever bytes arrive: the decoder refuses them, or everything in them can be read. `PROPTEST_CASES` says how many are tried.
+//! Property tests: for arbitrary input, the decoder either rejects it or returns a fully readable
+//! batch. `PROPTEST_CASES` sets the number of cases.
 
 #![allow(clippy::unwrap_used)]
 
@@ -21,7 +22,7 @@ fn valid(records: &[Parts]) -> Vec<u8> {
         .to_vec()
 }
 
-/// One way in which bytes go wrong; places are taken modulo the length.
+/// One way to corrupt bytes. Positions are taken modulo the length.
 #[derive(Clone, Debug)]
 enum Damage {
     Flip(usize, u8),
@@ -78,7 +79,7 @@ fn damaged(mut bytes: Vec<u8>, damages: Vec<Damage>) -> Vec<u8> {
     bytes
 }
 
-/// Makes length and checksum fit again, so that what lies behind them is looked at too.
+/// Recomputes the length and the checksum, so that decoding gets past those checks.
 fn signed(mut bytes: Vec<u8>) -> Vec<u8> {
     if bytes.len() >= HEADER_BYTES {
         let length = u32::try_from(bytes.len()).unwrap();
@@ -89,14 +90,14 @@ fn signed(mut bytes: Vec<u8>) -> Vec<u8> {
     bytes
 }
 
-/// Reads everything of a batch, and returns whether it was one.
+/// Reads a whole batch, and returns whether the bytes were a valid batch.
 fn read(bytes: Vec<u8>) -> bool {
     let given = bytes.len();
     let Ok(batch) = Batch::decode(Bytes::from(bytes)) else {
         return false;
     };
     assert!(batch.bytes().len() <= given);
-    // Damage may make a batch a compressed one.
+    // Corruption may set a compression flag.
     let Ok(batch) = batch.plain() else {
         return false;
     };

@@ -8,25 +8,24 @@ use std::ops::Range;
 /// Which record a search is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TimeQuery {
-    /// The first one with this timestamp or a later one, in milliseconds since 1970.
+    /// The first record with this timestamp or a later one, in milliseconds since the Unix epoch.
     AtOrAfter(i64),
-    /// The first one with the greatest timestamp.
+    /// The first record with the greatest timestamp.
     Greatest,
 }
 
 /// The record that a search found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timestamped {
-    /// Its offset.
     pub offset: Offset,
-    /// Its timestamp, in milliseconds since 1970.
+    /// In milliseconds since the Unix epoch.
     pub timestamp_ms: i64,
     /// The epoch of the leader that appended it.
     pub leader_epoch: LeaderEpoch,
 }
 
-/// A search that is given batches in the order of the log. Batches whose timestamps are all below [`TimeSearch::floor_ms`] may be
-/// left out.
+/// An incremental search to which the caller passes batches in log order. Batches whose timestamps
+/// are all below [`TimeSearch::floor_ms`] may be skipped.
 #[derive(Clone, Debug)]
 pub struct TimeSearch {
     offsets: Range<Offset>,
@@ -73,7 +72,7 @@ impl TimeSearch {
     /// Examines the next stored batch.
     ///
     /// # Errors
-    /// As [`Batch::plain`].
+    /// Same as [`Batch::plain`].
     pub fn examine(&mut self, batch: &Batch) -> Result<(), BatchError> {
         if batch.is_gap()
             || self

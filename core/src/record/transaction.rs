@@ -1,4 +1,5 @@
-//! Batches of transactions, and the markers that end them. Both are Kafka batches, whose own header says what they are.
+//! Transactional batches, and the markers that end transactions. Both are Kafka batches, identified
+//! by the attributes in their Kafka header.
 
 use super::kafka::{self, CONTROL, KafkaRecord, TRANSACTIONAL, Writer};
 use super::{Batch, BatchBuilder, HEADER_BYTES, Producer};
@@ -10,10 +11,10 @@ use uuid::Uuid;
 const ATTRIBUTES_AT: usize = 22;
 const PRODUCER_ID_AT: usize = 43;
 const PRODUCER_EPOCH_AT: usize = 51;
-/// Marks the ids under which a log remembers each Kafka producer's newest markers.
+/// The prefix of the producer ids under which a log tracks each Kafka producer's latest markers.
 const MARKERS: u128 = 0x6b61_666b_6100_0001 << 64;
 
-/// One term of a Kafka producer.
+/// A Kafka producer's id and epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ProducerEpoch {
     /// Below 2⁶³.
@@ -34,33 +35,35 @@ impl TransactionNumber {
     }
 }
 
-/// What a batch is to its transaction.
+/// The role of a batch in its transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// Some of its records.
+    /// Some of the transaction's records.
     Records,
-    /// The marker that commits it.
+    /// A commit marker.
     Commit,
-    /// The marker that aborts it.
+    /// An abort marker.
     Abort,
 }
 
 /// Ends a transaction in one partition or group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Marker {
-    /// Lower epochs can write no more.
+    /// The transaction's producer. The marker fences its lower epochs.
     pub producer: ProducerEpoch,
-    /// Whether it commits.
+    /// Whether the transaction is committed rather than aborted.
     pub commits: bool,
-    /// The transaction. Without a number, it ends whichever is open: that is for one that no coordinator knows.
+    /// The transaction to end. `None` ends whichever transaction is open, and is used for a
+    /// transaction that no coordinator knows.
     pub number: Option<TransactionNumber>,
 }
 
 impl Marker {
-    /// Returns the marker as a batch to append. A log remembers it as it does an idempotent producer's batch, with the
-    /// transaction's number as the sequence.
+    /// Returns the marker as a batch to append. A log tracks it like an idempotent producer's
+    /// batch, with the transaction's number as the sequence.
     pub fn batch(&self, timestamp_ms: i64) -> Batch {
-        // Both begin with a version. The value's coordinator epoch stays 0, because numbers do its job.
+        // The key and the value both begin with a version. The value's coordinator epoch stays 0,
+        // because transaction numbers serve its purpose.
         let (key, value) = ([0, 0, 0, u8::from(self.commits)], [0; 6]);
         let mut writer = Writer::new(32);
         writer.push(&KafkaRecord::without_headers(&key, &value));
@@ -88,24 +91,26 @@ impl Marker {
 }
 
 impl Producer {
-    /// Returns the id under which a log remembers the markers of a Kafka producer.
+    /// Returns the producer id under which a log tracks the markers of a Kafka producer.
     pub fn markers_id(id: u64) -> Uuid {
         Uuid::from_u128(MARKERS | u128::from(id))
     }
 
-    /// Returns whether this is such an id.
+    /// Returns whether the id is one that `markers_id` returns.
     pub fn is_of_markers(&self) -> bool {
         self.id.as_u128() >> 64 == MARKERS >> 64
     }
 
-    /// Returns the number by which Kafka knows this producer, or the producer of these markers.
+    /// Returns the numeric Kafka producer id, if this is a Kafka producer or the id for its
+    /// markers.
     pub fn kafka_number(&self) -> Option<u64> {
         (self.is_kafka() || self.is_of_markers()).then(|| self.id.as_u64_pair().1)
     }
 }
 
 impl Batch {
-    /// Returns whose transaction the batch belongs to, and as what.
+    /// Returns the producer of the batch's transaction and the batch's role in it, or `None` if the
+    /// batch is not transactional.
     pub fn transaction(&self) -> Option<(ProducerEpoch, Part)> {
         let inner = self.bytes[HEADER_BYTES..]
             .get(..kafka::HEAD)
@@ -134,7 +139,7 @@ impl Batch {
         ))
     }
 
-    /// Returns whether it ends a transaction, and so holds nothing for consumers.
+    /// Returns whether the batch is a transaction marker, which holds no records for consumers.
     pub fn is_marker(&self) -> bool {
         self.transaction()
             .is_some_and(|(_, part)| part != Part::Records)
@@ -152,8 +157,8 @@ impl Batch {
         self.with_frames(self.flags(), &[&inner])
     }
 
-    /// Notes which transaction the coordinator has verified these records for. The note travels to the leader in place of the
-    /// base offset, which has no meaning until then.
+    /// Tags the batch with the transaction that the coordinator verified it for. The tag is sent to
+    /// the leader in the base offset field, which is unused until the leader assigns offsets.
     #[must_use]
     pub fn verified(&self, number: TransactionNumber) -> Self {
         let mut bytes = bytes::BytesMut::from(&self.bytes[..]);
@@ -161,7 +166,8 @@ impl Batch {
         Self::of_bytes(bytes.freeze())
     }
 
-    /// Returns the note of [`Batch::verified`], if the batch is not placed yet.
+    /// Returns the tag set by [`Batch::verified`]. Valid only before the leader assigns the batch's
+    /// offsets.
     pub(crate) fn verified_for(&self) -> Option<TransactionNumber> {
         u32::try_from(self.base_offset().checked_sub(1)?)
             .ok()

@@ -1,7 +1,7 @@
 //! Bodies of the admin API: topics, brokers, groups.
 //!
-//! `owner`, `owner_id`, `leader_id` and `is_owner` are the words of the API that came before: the owner of a topic is the
-//! leader of its partition 0, and `leader_id` is the controller.
+//! `owner`, `owner_id`, `leader_id` and `is_owner` are terms from the legacy API. The owner of a
+//! topic is the leader of its partition 0, and `leader_id` is the controller.
 
 mod altered;
 mod batch;

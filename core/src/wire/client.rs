@@ -7,43 +7,46 @@ use std::borrow::Cow;
 
 /// Media type of a [`crate::record::Batch`].
 pub const BATCH_MEDIA_TYPE: &str = "application/vnd.pubsub.batch";
-/// What a reader accepts that can also decode batches above [`crate::limits::BATCH_BYTES_MAX`].
+/// The media type that a reader puts in `Accept` if it can also decode batches above
+/// [`crate::limits::BATCH_BYTES_MAX`].
 pub const LARGE_BATCH_MEDIA_TYPE: &str = "application/vnd.pubsub.batch;large=true";
-/// Media type of one JSON value a line.
+/// Media type of newline-delimited JSON.
 pub const NDJSON: &str = "application/x-ndjson";
-/// Answer header: the broker that answered.
+/// Response header: the broker that responded.
 pub const BROKER_HEADER: &str = "x-pubsub-broker";
 /// Response header: the id of the broker's cluster. As a request header: only a broker of this cluster may act on the request.
 pub const CLUSTER_ID_HEADER: &str = "x-pubsub-cluster-id";
 /// Precedes the names `.` and `..` in a path, where URL libraries would remove them. No valid name has a control character.
 pub const DOT_NAME_PREFIX: &str = "%1B";
-/// Answer header: epoch of the partition's leader.
+/// Response header: the epoch of the partition's leader.
 pub const LEADER_EPOCH_HEADER: &str = "x-pubsub-leader-epoch";
-/// Answer header: records of the partition below it are committed.
+/// Response header: the partition's high watermark, below which records are committed.
 pub const HIGH_WATERMARK_HEADER: &str = "x-pubsub-high-watermark";
-/// Request header: the broker that passed the request on; such a request is never passed on again.
+/// Request header: the broker that forwarded the request. A request is never forwarded twice.
 pub const FORWARDED_HEADER: &str = "x-pubsub-forwarded";
-/// Request header, between brokers: what the replica has is enough, and its leader is not asked for more.
+/// Request header between brokers: serve the records that the replica has, without first catching
+/// up with its leader.
 pub const AS_IT_IS_HEADER: &str = "x-pubsub-as-it-is";
-/// Request header, between brokers: identity of the topic that is meant. One that was deleted and made again under its name
-/// is another one.
+/// Request header between brokers: the id of the intended topic. A topic that is deleted and
+/// recreated with the same name gets a new id.
 pub const TOPIC_ID_HEADER: &str = "x-pubsub-topic-id";
-/// Header of requests and answers that names one request in every log.
+/// Request and response header: an id that identifies the request in all logs.
 pub const REQUEST_ID_HEADER: &str = "x-request-id";
 /// Request header: publish only if the log ends at this offset.
 pub const EXPECTED_OFFSET_HEADER: &str = "pubsub-expected-offset";
-/// Request header: key of a raw body.
+/// Request header: the record key for a raw body.
 pub const KEY_HEADER: &str = "pubsub-key";
 /// Prefix of request headers that become headers of a raw body's record.
 pub const RECORD_HEADER_PREFIX: &str = "pubsub-header-";
 
-/// Answer header: offset that the partition's next record gets, committed or not.
+/// Response header: the partition's log end, which includes uncommitted records.
 pub const LOG_END_HEADER: &str = "x-pubsub-log-end";
-/// Answer header of changes of metadata: place of the image that holds the change, as `epoch.version`.
+/// Response header for metadata changes: the image that contains the change, as `epoch.version`.
 pub const METADATA_HEADER: &str = "x-pubsub-metadata";
 
-/// Returns the partition that records with this key belong to: CRC-32C of the key, its bits mixed by the finaliser of
-/// MurmurHash3, modulo the number of partitions. Unmixed, keys of a character or two would share a few partitions.
+/// Returns the partition for a key. The key's CRC-32C is mixed with the MurmurHash3 finalizer, then
+/// taken modulo the number of partitions. Without the mixing, keys of one or two characters would
+/// cluster in a few partitions.
 pub fn partition_of_key(key: &[u8], partitions: u32) -> u32 {
     let sum = crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, key);
     let mut mixed = u32::try_from(sum).expect("a checksum of 32 bits");

@@ -5,10 +5,10 @@ use crate::limits::IDEMPOTENCY_KEY_BYTES_MAX;
 /// Request header: a publish with this key is stored once within its topic's window.
 pub const IDEMPOTENCY_KEY_HEADER: &str = "idempotency-key";
 
-/// Checks an idempotency key.
+/// Validates an idempotency key.
 ///
 /// # Errors
-/// The rule that it breaks.
+/// Returns the rule that the key violates.
 pub fn check_idempotency_key(key: &str) -> Result<(), &'static str> {
     if (1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&key.len())
         && key.bytes().all(|byte| byte.is_ascii_graphic())

@@ -1,12 +1,15 @@
-//! What brokers and the discovery service tell each other. All of it is a hint: it never feeds voters, liveness or placement (D1).
+//! Messages between brokers and the discovery service. They are only hints, and never affect
+//! voters, liveness or placement (D1).
 
 use crate::ids::{BrokerId, RunId, StorageId};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-/// Where one broker can be reached: body of `POST /register`, and one entry of a [`DiscoveryMap`].
+/// The addresses of one broker. This is the body of `POST /register`, and one entry of a
+/// [`DiscoveryMap`].
 ///
-/// The first four fields are enough; programs of the system that came before Pubsub send no others.
+/// Only the first four fields are required, because programs of the legacy system that preceded
+/// Pubsub send no others.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiscoveryEndpoint {
     /// The broker.
@@ -20,19 +23,20 @@ pub struct DiscoveryEndpoint {
     /// Base URL of its peer listener, when it is not `http://{election_host}:{election_port}`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer_base: Option<String>,
-    /// Its volume.
+    /// The id of the broker's volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage_id: Option<StorageId>,
-    /// Its process.
+    /// The id of the broker's process.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run_id: Option<RunId>,
-    /// Process-start counter of its volume: of two entries of one volume the higher one is newer.
+    /// Counts process starts on the volume. Of two entries for the same volume, the one with the
+    /// higher count is newer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot: Option<u64>,
 }
 
 impl DiscoveryEndpoint {
-    /// Returns the base URL of the broker's peer listener, without a slash at its end.
+    /// Returns the base URL of the broker's peer listener, without a trailing slash.
     pub fn peer_url(&self) -> String {
         match &self.peer_base {
             Some(base) => base.trim_end_matches('/').to_owned(),
@@ -41,16 +45,18 @@ impl DiscoveryEndpoint {
     }
 }
 
-/// Everything that a discovery process knows: its answers, and what it pushes to brokers.
+/// The complete state of a discovery process, which it returns in responses and pushes to brokers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiscoveryMap {
-    /// Made anew at every start of the discovery process: an unknown one tells brokers to register again.
+    /// Generated at every start of the discovery process. A broker that sees an unknown value
+    /// registers again.
     pub instance: Uuid,
-    /// Grows with every change within one `instance`.
+    /// Increases with every change within one `instance`.
     pub seq: u64,
-    /// In order of id. A broker that is missing is not gone: receivers merge, they never forget.
+    /// Sorted by id. A missing broker may still exist, so receivers merge this list and never
+    /// remove entries.
     pub brokers: Vec<DiscoveryEndpoint>,
-    /// Founders of a new cluster, for brokers that were not told any.
+    /// The founding voters of a new cluster, for brokers that have none configured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub genesis_voters: Option<Vec<BrokerId>>,
 }

@@ -1,4 +1,5 @@
-//! Error codes of the client API, the status that each has, and the problem body (RFC 9457) that carries them.
+//! Error codes of the client API, their HTTP statuses, and the problem body (RFC 9457) that carries
+//! them.
 
 mod extended;
 
@@ -29,11 +30,11 @@ macro_rules! codes {
             pub fn as_str(self) -> &'static str {
                 match self { $(Self::$name => $text,)* Self::Other => "OTHER" }
             }
-            /// Returns the HTTP status that answers with this code have.
+            /// Returns the HTTP status of responses with this code.
             pub fn status(self) -> u16 {
                 match self { $(Self::$name => $status,)* Self::Other => 500 }
             }
-            /// Returns a sentence about when it is answered.
+            /// Returns a sentence that describes when this code is returned.
             pub fn about(self) -> &'static str {
                 match self { $(Self::$name => concat!($($doc),*).trim_ascii(),)* Self::Other => "An error code that only newer Pubsub versions know." }
             }
@@ -136,8 +137,9 @@ codes! {
 }
 
 impl ErrorCode {
-    /// Returns whether a request that is answered so may have taken effect all the same; `None` where it would change nothing
-    /// anyway, or is not what the route takes.
+    /// Returns whether a request that failed with this code may still have taken effect. Returns
+    /// `None` if the question does not apply, because the request would change nothing anyway or is
+    /// not valid for the route.
     pub fn is_ambiguous(self) -> Option<bool> {
         match self {
             Self::CommitTimeout | Self::OutcomeUnknown => Some(true),
@@ -165,7 +167,8 @@ impl ErrorCode {
     }
 }
 
-// Not derived: the derivation does not see names that a macro hands on, and would describe those of the variants.
+// Not derived, because the derive macro does not see renames that are passed through a macro, and
+// would use the variants' names.
 #[cfg(feature = "openapi")]
 impl utoipa::PartialSchema for ErrorCode {
     fn schema() -> utoipa::openapi::RefOr<utoipa::openapi::Schema> {
@@ -290,7 +293,7 @@ pub struct Problem {
 }
 
 impl Problem {
-    /// Makes a problem with only a sentence; the other fields are for the caller to fill.
+    /// Creates a problem with a code and a detail message. The caller fills in the optional fields.
     pub fn new(code: ErrorCode, detail: impl Into<String>) -> Self {
         Self {
             kind: format!("/docs#{}", code.as_str()),

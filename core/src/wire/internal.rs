@@ -1,4 +1,4 @@
-//! What brokers send each other on the peer listener. All of it is authenticated by the cluster secret.
+//! Messages between brokers on the peer listener. All are authenticated with the cluster secret.
 
 use crate::control::image::{Image, ImageHash, Op};
 use crate::ids::{
@@ -12,28 +12,30 @@ use std::sync::Arc;
 /// Header of every request between brokers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerHeader {
-    /// The sender's cluster, if it belongs to one already. Another one than the receiver's is refused with 421.
+    /// The sender's cluster, if it already belongs to one. A request from a different cluster is
+    /// rejected with 421.
     pub cluster_id: Option<ClusterId>,
     /// The sender.
     pub from: BrokerId,
     /// The sender's volume.
     pub from_storage: StorageId,
-    /// Whom the sender means to talk to: addresses may be reused by other brokers.
+    /// The intended receiver. It is checked because another broker may have reused the address.
     pub to: BrokerId,
     /// Version of the messages ([`crate::limits::PROTO`]).
     pub proto: u16,
 }
 
-/// Why a request between brokers is not for the broker that got it.
+/// Why a request between brokers reached the wrong receiver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Misdirected {
-    /// It was meant for another broker: addresses are used again.
+    /// The request was meant for another broker, whose address was reused.
     OtherBroker,
-    /// Its sender is of another cluster.
+    /// The sender belongs to another cluster.
     OtherCluster,
 }
 
-/// Returns why a request to broker `to` from a member of cluster `theirs` is not for broker `me` of cluster `mine`.
+/// Checks whether broker `me` of cluster `mine` is the right receiver of a request sent to broker
+/// `to` from cluster `theirs`. Returns the reason if it is not.
 pub fn misdirected(
     me: BrokerId,
     mine: Option<ClusterId>,
@@ -48,31 +50,33 @@ pub fn misdirected(
     }
 }
 
-/// A request body of `POST /internal/messages`: control messages in order of sending. Delivery may fail, repeat or reorder.
+/// The body of `POST /internal/messages`: control messages in the order of sending. They may be
+/// lost, duplicated or reordered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessageBundle {
-    /// Who sends, and to whom.
+    /// Identifies the sender and the intended receiver.
     pub header: PeerHeader,
     /// The messages.
     pub messages: Vec<Message>,
 }
 
 impl MessageBundle {
-    /// Returns the body of the request. It may hold megabytes of metadata, so it is made by this crate, which every build optimises.
+    /// Serializes the request body. This is done here because the body may hold megabytes of
+    /// metadata, and this crate is optimized in every build.
     pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("messages are plain data")
     }
 
-    /// Reads a body.
+    /// Parses a request body.
     ///
     /// # Errors
-    /// When it is no such JSON.
+    /// Fails if the body is not a JSON message bundle.
     pub fn from_json(body: &[u8]) -> serde_json::Result<Self> {
         serde_json::from_slice(body)
     }
 }
 
-/// Last controller that a voter heard, and how long ago.
+/// The controller that a voter last heard from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heard {
     /// The controller.
@@ -89,7 +93,7 @@ pub enum ImageBody {
     Delta {
         /// The image that they apply to.
         base: At,
-        /// In order.
+        /// The operations, in the order in which they apply.
         ops: Vec<Op>,
     },
     /// The whole image.
@@ -100,54 +104,59 @@ pub enum ImageBody {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum Message {
-    /// Candidate to all voters: who is there, and does anyone hear a controller? (Bully's ELECTION as a pre-vote.)
+    /// Candidate to all voters: asks which voters are reachable, and whether any of them hears from
+    /// a controller. This is Bully's ELECTION, used as a pre-vote.
     Election {
-        /// Echoed by the answer.
+        /// Echoed in the response.
         round: u64,
         /// The sender's epoch.
         epoch: ControllerEpoch,
         /// The sender's accepted image.
         accepted: At,
     },
-    /// Voter to candidate. From a higher id with `can_lead` it is Bully's "I take over".
+    /// Voter to candidate: the response to ELECTION. From a higher id with `can_lead`, it is
+    /// Bully's "I take over".
     Ok {
-        /// Of the ELECTION.
+        /// The round of the ELECTION.
         round: u64,
         /// The voter's epoch.
         epoch: ControllerEpoch,
         /// The voter's accepted image.
         accepted: At,
-        /// The controller that it hears freshly, if any.
+        /// The controller that the voter has recently heard from, if any.
         hears: Option<Heard>,
-        /// Whether it could become controller itself.
+        /// Whether the voter could become controller itself.
         can_lead: bool,
-        /// The cluster it belongs to; `None` on an empty volume. Genesis needs all of them empty.
+        /// The voter's cluster, or `None` if its volume is empty. A new cluster is founded only if
+        /// all volumes are empty.
         cluster_id: Option<ClusterId>,
-        /// Its volume.
+        /// The voter's volume.
         storage_id: StorageId,
-        /// Its process.
+        /// The voter's process.
         start: Start,
-        /// The voters that it was configured with.
+        /// The founding voters that the voter was configured with.
         genesis: Option<Vec<BrokerId>>,
     },
-    /// Candidate to voters: phase 1 of the register.
+    /// Candidate to voters: requests a promise. This is phase 1 of the CASPaxos register.
     Claim {
         /// The claimed epoch.
         epoch: ControllerEpoch,
         /// The candidate's accepted image.
         accepted: At,
-        /// The candidate's process; an earlier start than known means a rolled-back volume.
+        /// The candidate's process. A start that is earlier than the known one indicates a
+        /// rolled-back volume.
         start: Start,
         /// The volume that the voter must have.
         expect_storage: StorageId,
-        /// The voter's last known start; one that does not follow it means a rolled-back volume.
+        /// The voter's last known start. A current start that does not follow it indicates a
+        /// rolled-back volume.
         expect_start: Option<Start>,
-        /// The present controller asked for it: leases don't count.
+        /// Whether the current controller requested this claim, in which case leases are ignored.
         handover: bool,
         /// For the first epoch of a cluster: the full list of founders.
         genesis: Option<Vec<BrokerId>>,
     },
-    /// Voter to candidate: answer to CLAIM, sent after the promise is synced (E2).
+    /// Voter to candidate: the response to CLAIM, sent after the promise is synced (E2).
     Grant {
         /// The claimed epoch if granted, else the voter's.
         epoch: ControllerEpoch,
@@ -157,23 +166,25 @@ pub enum Message {
         accepted: At,
         /// The image itself, if it is fresher than the candidate's.
         image: Option<Arc<Image>>,
-        /// The candidate's volume: the promise is not made to another one under its id.
+        /// The candidate's volume. The promise is not valid for another volume with the same broker
+        /// id.
         to_storage: StorageId,
         /// The voter's volume.
         storage_id: StorageId,
     },
-    /// Controller to all brokers, once its barrier image is committed. A hint.
+    /// Controller to all brokers: announces the controller once its barrier image is committed.
+    /// This is only a hint.
     Coordinator {
-        /// Its epoch.
+        /// The controller's epoch.
         epoch: ControllerEpoch,
-        /// The barrier.
+        /// The position of the barrier image.
         committed: At,
     },
-    /// Controller to voters: phase 2 of the register.
+    /// Controller to voters: proposes an image. This is phase 2 of the CASPaxos register.
     Accept {
         /// The proposer's epoch.
         epoch: ControllerEpoch,
-        /// Place of the proposed image; its epoch is the proposer's.
+        /// The position of the proposed image. Its epoch is the proposer's.
         at: At,
         /// Hash that the image must have.
         hash: ImageHash,
@@ -181,58 +192,62 @@ pub enum Message {
         body: ImageBody,
         /// The volume that the voter must have.
         expect_storage: StorageId,
-        /// The voter's last known start; one that does not follow it means a rolled-back volume.
+        /// The voter's last known start. A current start that does not follow it indicates a
+        /// rolled-back volume.
         expect_start: Option<Start>,
     },
     /// Voter to controller: the image is synced.
     Accepted {
-        /// Of the ACCEPT.
+        /// The epoch of the ACCEPT.
         epoch: ControllerEpoch,
-        /// Of the ACCEPT.
+        /// The image position from the ACCEPT.
         at: At,
-        /// The voter's volume: a replaced one does not count.
+        /// The voter's volume. A response from a replaced volume does not count.
         storage_id: StorageId,
     },
-    /// Voter to controller: the delta's base is not what it holds.
+    /// Voter to controller: the voter does not have the delta's base image, and needs the full
+    /// image.
     NeedFull {
-        /// Of the ACCEPT.
+        /// The epoch of the ACCEPT.
         epoch: ControllerEpoch,
-        /// Of the ACCEPT.
+        /// The image position from the ACCEPT.
         at: At,
     },
-    /// To a sender of a stale epoch.
+    /// The response to a message with a stale epoch.
     Fenced {
-        /// The receiver's epoch.
+        /// The epoch of the broker that rejected the message.
         epoch: ControllerEpoch,
     },
-    /// Controller to every broker each 250 ms: lease, session and announcement of what is committed.
+    /// Controller to every broker, every 250 milliseconds: renews the lease and the session, and
+    /// announces the committed image.
     Heartbeat {
         /// The controller's epoch.
         epoch: ControllerEpoch,
-        /// Echoed by the answer.
+        /// Echoed in the response.
         sequence: u64,
         /// The newest committed image.
         committed: At,
     },
-    /// Broker to controller: the broker's session.
+    /// Broker to controller: the response to HEARTBEAT, which keeps the broker's session alive.
     HeartbeatAck {
-        /// Of the HEARTBEAT.
+        /// The epoch of the HEARTBEAT.
         epoch: ControllerEpoch,
-        /// Of the HEARTBEAT.
+        /// The sequence of the HEARTBEAT.
         sequence: u64,
-        /// Under which the process is registered; 0 before.
+        /// The epoch under which the process is registered, or 0 before it registers.
         broker_epoch: BrokerEpoch,
         /// The sender's process.
         run_id: RunId,
-        /// The image that it acts on.
+        /// The image that the sender has applied.
         applied: At,
-        /// Whether it could become controller.
+        /// Whether the sender could become controller.
         can_lead: bool,
-        /// It is shutting down and wants its leaderships moved.
+        /// Whether the sender is shutting down and wants its leaderships moved.
         stopping: bool,
-        /// Whether its storage takes writes.
+        /// Whether the sender's storage accepts writes.
         storage_ok: bool,
-        /// The feature level that it has use for; 0: a build that does not say, or none.
+        /// The feature level that the sender needs. 0 if it needs none, or if its build does not
+        /// report this.
         #[serde(default)]
         needs_level: u16,
     },
@@ -240,25 +255,26 @@ pub enum Message {
     Committed {
         /// The controller's epoch.
         epoch: ControllerEpoch,
-        /// Place of the image.
+        /// The position of the image.
         at: At,
-        /// Hash that it must have.
+        /// Hash that the image must have.
         hash: ImageHash,
-        /// Its contents.
+        /// The image's contents.
         body: ImageBody,
     },
-    /// Present controller to the voter that shall follow it: claim now.
+    /// Current controller to the voter chosen as its successor: send CLAIM now.
     Handover {
-        /// The present controller's epoch.
+        /// The current controller's epoch.
         epoch: ControllerEpoch,
     },
     /// Broker to controller: admit this process.
     Register(Registration),
-    /// Broker to broker's process whose id is in use by a newer one, or that runs on a rolled-back volume.
+    /// Rejects the registration of a process whose broker id is in use by a newer process, or that
+    /// runs on a rolled-back volume.
     RegisterRefused {
         /// The refused process.
         run_id: RunId,
-        /// For its log and its exit message.
+        /// The reason, for the refused process's log and exit message.
         reason: String,
     },
     /// Partition leader to controller: change the in-sync replicas.
@@ -272,7 +288,7 @@ pub enum Message {
 }
 
 impl Message {
-    /// Returns whether it holds a whole image, which may be large.
+    /// Returns whether the message holds a whole image, which may be large.
     pub fn holds_image(&self) -> bool {
         matches!(
             self,
@@ -300,14 +316,14 @@ pub struct Pause {
     pub partitions: Vec<(TopicPartition, LeaderEpoch)>,
 }
 
-/// What a broker process says of itself to be admitted.
+/// The information with which a broker process registers at the controller.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Registration {
-    /// Its id.
+    /// The broker's id.
     pub id: BrokerId,
-    /// Its volume.
+    /// The broker's volume.
     pub storage_id: StorageId,
-    /// Process-start counter of that volume.
+    /// Counts process starts on that volume.
     pub boot: u64,
     /// This process.
     pub run_id: RunId,
@@ -317,9 +333,10 @@ pub struct Registration {
     pub peer_base: String,
     /// Failure domain.
     pub zone: Option<String>,
-    /// Feature levels that it reads.
+    /// The lowest and highest feature level that the broker supports.
     pub versions: (u16, u16),
-    /// Whether it seals the records that it stores; `None`: a build that does not say.
+    /// Whether the broker encrypts the records that it stores. `None` if its build does not report
+    /// this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sealed: Option<bool>,
 }
@@ -337,35 +354,36 @@ impl Registration {
 /// A leader's request to change the in-sync replicas of one partition. Everything in it must match the image.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AlterIsr {
-    /// Which partition.
+    /// The partition whose ISR is to change.
     pub partition: TopicPartition,
-    /// The asking leader.
+    /// The leader that requests the change.
     pub leader: BrokerId,
-    /// Its registration.
+    /// The epoch of the leader's registration.
     pub broker_epoch: BrokerEpoch,
     /// The leader's epoch.
     pub leader_epoch: LeaderEpoch,
     /// Compare-and-set token.
     pub part_epoch: PartEpoch,
-    /// The wanted members with the registration that the leader knows each of them by.
+    /// The requested ISR members, each with its broker epoch as known to the leader.
     pub isr: Vec<(BrokerId, BrokerEpoch)>,
 }
 
-/// Leader to follower: what to append, or (without batches) what is committed.
+/// Leader to follower: batches to append. An item without batches only reports the high watermark.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicateRequest {
     /// The sender's registration.
     pub from_epoch: BrokerEpoch,
-    /// The receiver's registration, as the sender knows it: another one is refused.
+    /// The receiver's registration as known to the sender. The receiver rejects the request if it
+    /// differs.
     pub to_epoch: BrokerEpoch,
-    /// One item a partition.
+    /// One item per partition.
     pub items: Vec<ReplicateItem>,
 }
 
 /// One partition's part of a [`ReplicateRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicateItem {
-    /// Which partition.
+    /// The partition to replicate.
     pub partition: TopicPartition,
     /// The leader's epoch.
     pub leader_epoch: LeaderEpoch,
@@ -381,25 +399,27 @@ pub struct ReplicateItem {
     pub log_start: Offset,
 }
 
-/// Follower to leader, one outcome an item in the request's order.
+/// Follower to leader: the response to a replication request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicateReply {
     /// The follower's registration.
     pub broker_epoch: BrokerEpoch,
-    /// Outcomes.
+    /// One outcome per item, in request order.
     pub outcomes: Vec<ReplicateOutcome>,
 }
 
-/// What became of one [`ReplicateItem`].
+/// The result of one [`ReplicateItem`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ReplicateOutcome {
-    /// The follower's synced log equals the leader's below this offset: proven by this request, not its own log end.
+    /// The follower's synced log matches the leader's below `match_end`. This offset is what the
+    /// request proved, not the follower's own log end.
     Matched {
-        /// Exclusive end of the proof.
+        /// The exclusive end of the range that is proven to match.
         match_end: Offset,
     },
-    /// The logs differ before `from`: try again from where they may agree (KIP-101, KIP-279).
+    /// The logs differ before `from`. The leader retries from an offset where they may agree
+    /// (KIP-101, KIP-279).
     Diverged {
         /// The follower's largest epoch not above the item's `prev_epoch`.
         epoch: LeaderEpoch,
@@ -408,23 +428,23 @@ pub enum ReplicateOutcome {
     },
     /// The follower knows a newer leader.
     Fenced {
-        /// Its epoch.
+        /// The newer leader's epoch.
         leader_epoch: LeaderEpoch,
     },
-    /// The follower's image has no such replica on it (yet), or the registration differs.
+    /// The follower's image does not assign this replica to it (yet), or the registration differs.
     Unknown,
-    /// The follower's disk takes no more.
+    /// The follower's disk is full.
     Full,
 }
 
-/// Where the log of one partition begins and ends, as its leader has it.
+/// The bounds of one partition's log on its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionEnds {
-    /// Which partition.
+    /// The partition that the bounds belong to.
     pub partition: TopicPartition,
     /// The leader's epoch.
     pub leader_epoch: LeaderEpoch,
-    /// First offset that is kept.
+    /// The first retained offset.
     pub log_start: Offset,
     /// Records below it are committed.
     pub high_watermark: Offset,
@@ -433,8 +453,8 @@ pub struct PartitionEnds {
 }
 
 impl PartitionEnds {
-    /// Returns how many records are left for a reader whose last finished one is `committed` (−1: none). What retention has
-    /// deleted is not left.
+    /// Returns the number of records that remain for a reader with this committed offset (−1 for
+    /// none). Records deleted by retention are not counted.
     pub fn lag(&self, committed: i64) -> u64 {
         let next = u64::try_from(committed.saturating_add(1)).unwrap_or_default();
         self.high_watermark.saturating_sub(next.max(self.log_start))

@@ -1,10 +1,11 @@
-//! Frames of a lasting connection between two brokers. A request carries a number, and so does its answer: many are in flight,
-//! and answers come in any order.
+//! Frames of a link, a long-lived connection between two brokers. A response carries the number of
+//! its request, so many requests can be in flight and responses can arrive in any order.
 //!
-//! Integers are little-endian. A frame is `length of the body u32 · number u32 · kind u8 · body`. Bodies are
-//! [`crate::wire::replicate`]'s, or [`AppendRequest`]'s: `topic 16 bytes · partition u32 · acks u8 · expected end u64, all ones
-//! for any · time to wait, ms, u32 · receipts, if any · batch`, or JSON. Answers are JSON. A client's request, and its answer, are `length of the head
-//! u32 · head, JSON · body`.
+//! Integers are little-endian. A frame is `body length u32 · number u32 · kind u8 · body`. A
+//! request body is JSON, the format of [`crate::wire::replicate`], or an [`AppendRequest`]: `topic
+//! 16 bytes · partition u32 · acks u8 · expected end u64, all ones for any · timeout in
+//! milliseconds u32 · receipts, if any · batch`. Responses are JSON. A forwarded client request and
+//! its response are `head length u32 · head, JSON · body`.
 
 use crate::ids::{Offset, TopicId, TopicPartition};
 use crate::kafka::answers::Fetched;
@@ -17,63 +18,67 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-/// What a frame asks for. An answer has the kind of its request.
+/// The type of a request. A response has the same kind as its request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
-    /// A leader's records for a follower; answered by [`crate::wire::internal::ReplicateReply`].
+    /// A leader's records for a follower. The response is a
+    /// [`crate::wire::internal::ReplicateReply`].
     Replicate = 1,
-    /// A publisher's records for their leader; answered by a `Result` of [`crate::partition::Appended`].
+    /// A publisher's records for the partition's leader. The response is a `Result` of
+    /// [`crate::partition::Appended`].
     Append = 2,
-    /// Nothing: an answer shows that the other broker still works.
+    /// An empty request. The response shows that the other broker is still working.
     Ping = 3,
-    /// A [`crate::group::GroupRequest`] for the coordinator; answered by a `Result` of [`crate::group::GroupReply`].
+    /// A [`crate::group::GroupRequest`] for the coordinator. The response is a `Result` of
+    /// [`crate::group::GroupReply`].
     Group = 4,
-    /// Partitions whose ends are wanted; answered by [`crate::wire::internal::PartitionEnds`] of those led there.
+    /// A list of partitions. The response has the [`crate::wire::internal::PartitionEnds`] of those
+    /// that the receiver leads.
     Ends = 5,
-    /// What a client asked another broker, with a [`RequestHead`]; answered with an [`AnswerHead`].
+    /// A forwarded client request with a [`RequestHead`]. The response has an [`AnswerHead`].
     Request = 6,
-    /// What a Kafka client asked another broker, a [`KafkaRequest`].
+    /// A forwarded request of a Kafka client, as a [`KafkaRequest`].
     Kafka = 7,
-    /// A [`crate::group::work::Look`] at records that are taken one by one; answered by an `Option` of
-    /// [`crate::group::work::Found`].
+    /// A [`crate::group::work::Look`], which scans the records of a work queue. The response is an
+    /// `Option` of [`crate::group::work::Found`].
     Look = 8,
-    /// A partition of the delayed records with its leader epoch, and a topic; answered by an `Option` of how many publishes
-    /// wait there for that topic.
+    /// A partition of the internal topic for delayed records, its leader epoch, and a topic. The
+    /// response is an `Option` of the number of publishes pending there for that topic.
     Delayed = 9,
     /// A [`crate::peer::Request`].
     Rpc = 10,
 }
 
 impl Kind {
-    /// The newest kind. Those up to [`Kind::Ping`] are as old as links.
+    /// The newest kind. Every release with links supports the kinds up to [`Kind::Ping`].
     pub const NEWEST: Self = Self::Rpc;
 }
 
-/// One request, or one answer.
+/// One request or response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
-    /// Chosen by whoever asks.
+    /// Chosen by the sender of the request, and echoed in the response.
     pub number: u32,
-    /// What it is about.
+    /// The type of the request.
     pub kind: Kind,
-    /// The rest.
+    /// The payload, whose format depends on `kind`.
     pub body: Bytes,
 }
 
-/// Why bytes are no frame. The connection can't be used any more.
+/// Why bytes are not a valid frame. The connection is unusable afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// A longer body than any request has.
+    /// The body exceeds the size limit.
     #[error("a body of {length} bytes exceeds the limit")]
     TooLong {
-        /// The length that was claimed.
+        /// The length in the frame header.
         length: usize,
     },
-    /// No such kind.
+    /// The kind is unknown.
     #[error("request kind {kind} is not known to this broker")]
     Kind {
-        /// What was claimed.
+        /// The kind in the frame header.
         kind: u8,
     },
 }
@@ -90,10 +95,11 @@ pub fn put(number: u32, kind: Kind, parts: &[&[u8]], out: &mut BytesMut) {
     parts.iter().for_each(|part| out.put_slice(part));
 }
 
-/// Takes the first frame off `input`; `None` until it is whole. Its body shares the memory of `input`.
+/// Removes the first frame from `input`, or returns `None` if it is still incomplete. The body
+/// shares the memory of `input`.
 ///
 /// # Errors
-/// See [`FrameError`]. Nothing is reserved for a length that can't be.
+/// See [`FrameError`]. No memory is allocated for a length that exceeds the limit.
 pub fn take(input: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
     let Some(mut head) = input.get(..HEAD_BYTES) else {
         return Ok(None);
@@ -128,43 +134,45 @@ pub fn take(input: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
     }))
 }
 
-/// Head of a client's request that another broker answers.
+/// The head of a client request that is forwarded to another broker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestHead {
-    /// As in HTTP.
+    /// The HTTP method.
     pub method: String,
     /// Path and query.
     pub path: String,
-    /// Those that matter.
+    /// The relevant request headers.
     pub headers: Vec<(String, String)>,
 }
 
-/// Head of the answer to it.
+/// The head of the response to a forwarded request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AnswerHead {
-    /// As in HTTP.
+    /// The HTTP status code.
     pub status: u16,
-    /// All of them.
+    /// All response headers.
     pub headers: Vec<(String, String)>,
 }
 
-/// What a client that speaks Kafka's protocol wants to know of partitions that another broker leads.
+/// A Kafka client's request about partitions that another broker leads.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KafkaRequest {
-    /// Records; answered with each [`Fetched`] and the length of its batches, as a head, and the batches.
+    /// Fetches records. The response head lists each [`Fetched`] with the length of its batches,
+    /// and the body holds the batches.
     Fetch {
-        /// Where from.
+        /// The partitions to read, and where to start in each.
         wanted: Vec<(TopicPartition, FetchFrom)>,
-        /// About so many bytes of everything.
+        /// Approximate maximum size for all partitions together.
         bytes_max: usize,
-        /// How long to wait for the first ones, ms.
+        /// How long to wait for the first records, in milliseconds.
         wait_ms: u64,
     },
-    /// The offset of a time in a partition, as clients give it; answered by [`crate::kafka::answers::Listed`].
+    /// Looks up the offset for a timestamp, given as the Kafka client sent it. The response is a
+    /// [`crate::kafka::answers::Listed`].
     ListOffset(TopicPartition, i64),
 }
 
-/// Writes records for a client of another broker.
+/// Encodes fetched records for a client of another broker.
 pub fn write_fetched(all: &[Fetched]) -> Vec<u8> {
     let length = |fetched: &Fetched| fetched.batches.iter().map(Bytes::len).sum::<usize>();
     let heads: Vec<_> = all
@@ -178,7 +186,7 @@ pub fn write_fetched(all: &[Fetched]) -> Vec<u8> {
     written
 }
 
-/// Reads what [`write_fetched`] wrote; `None` if it is something else.
+/// Decodes the output of [`write_fetched`], or returns `None` if the input is malformed.
 pub fn read_fetched(whole: Bytes) -> Option<Vec<Fetched>> {
     let (heads, mut body) = read_head::<Vec<(Fetched, usize)>>(whole)?;
     let with_batches = |(fetched, length): (Fetched, usize)| {
@@ -194,7 +202,7 @@ pub fn read_fetched(whole: Bytes) -> Option<Vec<Fetched>> {
     heads.into_iter().map(with_batches).collect()
 }
 
-/// Returns what stands in front of a body that has a head.
+/// Encodes a head as length-prefixed JSON, to be sent before the body.
 pub fn write_head(head: &impl Serialize) -> Bytes {
     let text = serde_json::to_vec(head).expect("names and texts");
     let mut written = BytesMut::with_capacity(4 + text.len());
@@ -203,23 +211,23 @@ pub fn write_head(head: &impl Serialize) -> Bytes {
     written.freeze()
 }
 
-/// Parts a head from its body; `None` if there is none.
+/// Splits a message into its head and body, or returns `None` if it has no valid head.
 pub fn read_head<T: DeserializeOwned>(mut whole: Bytes) -> Option<(T, Bytes)> {
     let length = usize::try_from(whole.try_get_u32_le().ok()?).ok()?;
     let head = (length <= whole.len()).then(|| whole.split_to(length))?;
     Some((serde_json::from_slice(&head).ok()?, whole))
 }
 
-/// Records on their way to the leader of their partition.
+/// Records that are forwarded to the leader of their partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppendRequest {
-    /// Where to.
+    /// The destination partition.
     pub partition: TopicPartition,
-    /// When the publisher is to be answered.
+    /// When to acknowledge the publish.
     pub acks: Acks,
-    /// Refuse unless the log ends here.
+    /// Reject the append unless the log ends at this offset.
     pub expected_offset: Option<Offset>,
-    /// How long the leader may take, ms.
+    /// How long the leader may take, in milliseconds.
     pub timeout_ms: u32,
     /// The records.
     pub batch: Batch,
@@ -229,7 +237,7 @@ const APPEND_HEAD_BYTES: usize = 33;
 const ANY_END: u64 = u64::MAX;
 
 impl AppendRequest {
-    /// Returns what stands in front of the batch.
+    /// Encodes the fields that precede the batch.
     pub fn head(&self) -> Bytes {
         let mut head = BytesMut::with_capacity(APPEND_HEAD_BYTES);
         head.put_slice(self.partition.topic.0.as_bytes());
@@ -239,7 +247,7 @@ impl AppendRequest {
             Acks::Leader => 1,
             Acks::None => 2,
         });
-        // No log ends as far as the greatest number.
+        // `u64::MAX` can mean "any end", because no log ever reaches that offset.
         head.put_u64_le(
             self.expected_offset
                 .map_or(ANY_END, |end| end.min(ANY_END - 1)),
@@ -249,10 +257,10 @@ impl AppendRequest {
         head.freeze()
     }
 
-    /// Reads a body, and checks the batch in it.
+    /// Decodes a request body and validates its batch.
     ///
     /// # Errors
-    /// What is wrong with the batch; a body that is too short has none.
+    /// Fails if the batch is invalid, or if the body is too short to contain one.
     pub fn decode(mut body: Bytes) -> Result<Self, BatchError> {
         if body.len() < APPEND_HEAD_BYTES {
             return Batch::decode(Bytes::new()).map(|_| unreachable!("a batch must not be empty"));

@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-/// Media type of OpenMetrics, which is written for those that ask for it.
+/// Media type of OpenMetrics, which is served to clients that request it.
 const OPEN_METRICS: &str = "application/openmetrics-text";
 
-/// Returns metrics written as OpenMetrics in the format that an `Accept` header asks for, with its media type. In the older
-/// format a counter has its `_total` in its description too: without it, the counter has no type and no help.
+/// Converts OpenMetrics text to the format that an `Accept` header requests, and returns it with
+/// its media type. In the older Prometheus format, a counter's `HELP` and `TYPE` lines must include
+/// the `_total` suffix, or the counter has no type and no help.
 pub fn negotiated(open: String, accept: &str) -> (&'static str, String) {
     if accept.contains(OPEN_METRICS) {
         return (

@@ -1,16 +1,17 @@
-//! Numbers that are meant as times, and their unit.
+//! Infers the unit of a Unix timestamp from its magnitude.
 
 use std::ops::Range;
 
-/// The years 2001 to 2099, in seconds since 1970: what a number means that is one of them in some unit.
+/// The years 2001 to 2099, in seconds since the Unix epoch. A number is assumed to have the unit
+/// that puts it in this range.
 const SECONDS: Range<i128> = 978_307_200..4_102_444_800;
 
-/// A unit of time since 1970.
+/// The unit of a Unix timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
     /// `date +%s`
     Seconds,
-    /// What Pubsub takes and gives.
+    /// The unit that Pubsub accepts and returns.
     Milliseconds,
     /// Python's `time.time_ns() // 1000`
     Microseconds,
@@ -18,7 +19,8 @@ pub enum Unit {
     Nanoseconds,
 }
 
-/// Returns the unit in which a number is a time of our days, and that time in milliseconds.
+/// Returns the unit in which a number is a time in the years 2001 to 2099, and that time in
+/// milliseconds.
 pub fn time_meant(number: i128) -> Option<(Unit, i64)> {
     let units = [
         (Unit::Seconds, 1),

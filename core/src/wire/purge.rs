@@ -34,7 +34,7 @@ impl PurgeRequest {
         }
     }
 
-    /// Deletes the records that were appended before a time, in ms since 1970.
+    /// Deletes the records that were appended before a time, in milliseconds since the Unix epoch.
     pub fn before_ms(ms: i64) -> Self {
         Self {
             before_ms: Some(ms),

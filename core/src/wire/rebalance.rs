@@ -1,4 +1,4 @@
-//! Bodies about balancing replicas and leaders, and about forgetting brokers.
+//! Response bodies for rebalancing replicas and leaders, and for forgetting brokers.
 
 use crate::ids::BrokerId;
 use serde::{Deserialize, Serialize};

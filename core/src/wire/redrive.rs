@@ -57,7 +57,7 @@ pub struct DeadLetter {
 }
 
 impl DeadLetter {
-    /// Returns what selects this dead letter for a redrive.
+    /// Returns the id that selects this dead letter for a redrive.
     pub fn id(&self) -> DeadLetterId {
         DeadLetterId::new(self.partition, self.offset)
     }
@@ -76,7 +76,7 @@ pub struct DeadLetterId {
 }
 
 impl DeadLetterId {
-    /// Names the dead letter at this place.
+    /// Creates the id of the dead letter at this partition and offset.
     pub fn new(partition: u32, offset: Offset) -> Self {
         Self { partition, offset }
     }
@@ -162,7 +162,7 @@ pub struct SkippedDeadLetter {
 }
 
 impl SkippedDeadLetter {
-    /// Reports the dead letter at this place as skipped.
+    /// Reports the dead letter at this partition and offset as skipped.
     pub fn new(partition: u32, offset: Offset, reason: impl Into<String>) -> Self {
         Self {
             partition,

@@ -1,9 +1,11 @@
-//! Bytes of a [`ReplicateRequest`], the body of `POST /internal/replicate`. The reply is JSON.
+//! The binary encoding of a [`ReplicateRequest`], the body of `POST /internal/replicate`. The
+//! response is JSON.
 //!
-//! Integers are little-endian. A request is `from epoch u64 · to epoch u64 · item count u32` and its items; an item is
-//! `topic 16 bytes · partition u32 · leader epoch u32 · from u64 · previous epoch u32 · high watermark u64 ·
-//! log start u64 · length of the batches u32 · batches`, each batch being stored as [`crate::record`] specifies, after its
-//! receipts if it has any.
+//! Integers are little-endian. A request is `from epoch u64 · to epoch u64 · item count u32`,
+//! followed by its items. An item is `topic 16 bytes · partition u32 · leader epoch u32 · from u64
+//! · previous epoch u32 · high watermark u64 · log start u64 · length of the batches u32 ·
+//! batches`. Each batch is encoded as [`crate::record`] specifies, preceded by its receipts if it
+//! has any.
 
 use crate::ids::{BrokerEpoch, LeaderEpoch, TopicId, TopicPartition};
 use crate::limits::{REPLICATE_BODY_BYTES_MAX, REPLICATE_ITEM_BYTES};
@@ -22,26 +24,26 @@ const _: () = assert!(
 /// Why bytes are not a replication request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplicateDecodeError {
-    /// More bytes than any request has.
+    /// The request exceeds the size limit.
     #[error("the request has {length} bytes, more than the limit")]
     TooLong {
-        /// Bytes at hand.
+        /// The size of the request in bytes.
         length: usize,
     },
-    /// The bytes end within the request, or go on behind it.
+    /// The request is truncated, or is followed by extra bytes.
     #[error("the request's length does not fit its contents: found {have} bytes, expected {want}")]
     Length {
         /// Bytes left.
         have: usize,
-        /// Bytes that belong there.
+        /// Bytes expected.
         want: usize,
     },
-    /// A batch is damaged.
+    /// A batch is corrupt.
     #[error("a batch of item {item} is corrupt")]
     Batch {
         /// Index of the item, from 0.
         item: usize,
-        /// What is wrong with it.
+        /// Why the batch is invalid.
         #[source]
         source: BatchError,
     },
@@ -83,10 +85,10 @@ pub fn encode(request: &ReplicateRequest) -> Bytes {
     bytes.freeze()
 }
 
-/// Reads a request and checks every batch in it. The batches share the memory of `bytes`.
+/// Decodes a request and validates every batch in it. The batches share the memory of `bytes`.
 ///
 /// # Errors
-/// See [`ReplicateDecodeError`]; nothing is taken.
+/// See [`ReplicateDecodeError`].
 pub fn decode(mut bytes: Bytes) -> Result<ReplicateRequest, ReplicateDecodeError> {
     if bytes.len() > REPLICATE_BODY_BYTES_MAX {
         return Err(ReplicateDecodeError::TooLong {
@@ -97,7 +99,7 @@ pub fn decode(mut bytes: Bytes) -> Result<ReplicateRequest, ReplicateDecodeError
     let from_epoch = BrokerEpoch(bytes.get_u64_le());
     let to_epoch = BrokerEpoch(bytes.get_u64_le());
     let count = usize::try_from(bytes.get_u32_le()).unwrap_or(usize::MAX);
-    // The count is checked against the bytes that are there before anything is reserved for it.
+    // Check the count against the available bytes before allocating memory for it.
     need(&bytes, count.saturating_mul(ITEM_BYTES))?;
     let mut items = Vec::with_capacity(count);
     for index in 0..count {
@@ -225,7 +227,7 @@ mod tests {
                 prop_assert!(decode(bytes.freeze()).is_err());
             } else {
                 bytes[at] = value;
-                // Any outcome is right: header fields have no checksum.
+                // Any outcome is acceptable, because header fields have no checksum.
                 let _ = decode(bytes.freeze());
             }
         }

@@ -1,4 +1,4 @@
-//! Bodies about the transactions of Kafka producers.
+//! Request and response bodies for the transactions of Kafka producers.
 
 use crate::control::image::Image;
 use crate::group::transactions::{Description, State, TransactionalId};
@@ -6,7 +6,7 @@ use crate::ids::{BrokerId, Offset};
 use crate::record::transaction::ProducerEpoch;
 use serde::{Deserialize, Serialize};
 
-/// Most transactions of each kind in one [`TransactionList`].
+/// The maximum number of transactions of each kind in one [`TransactionList`].
 pub const TRANSACTIONS_LISTED_MAX: usize = 1_000;
 
 /// Response to `GET /admin/transactions`.
@@ -54,7 +54,8 @@ impl TransactionList {
         }
     }
 
-    /// Adds what the leaders of partitions reported.
+    /// Sets the hanging transactions that partition leaders reported, and the brokers that did not
+    /// respond.
     pub fn set_hanging(
         &mut self,
         mut hanging: Vec<HangingTransaction>,
@@ -165,7 +166,7 @@ pub struct HangingTransaction {
 }
 
 impl HangingTransaction {
-    /// Describes one.
+    /// Describes a hanging transaction.
     pub fn new(
         topic: String,
         partition: u32,
@@ -197,7 +198,7 @@ pub struct AbortHangingRequest {
 }
 
 impl AbortHangingRequest {
-    /// Names a transaction by where it begins.
+    /// Creates a request that identifies a transaction by its partition and first offset.
     pub fn new(topic: impl Into<String>, partition: u32, first_offset: Offset) -> Self {
         Self {
             topic: topic.into(),

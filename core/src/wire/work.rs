@@ -72,7 +72,8 @@ pub struct TakenRecord {
     pub record: ReadRecord,
 }
 
-/// A [`TakenRecord`] as it is read: serde can't keep JSON text as it came within a flattened member.
+/// The deserialization form of a [`TakenRecord`]. It is needed because serde cannot preserve raw
+/// JSON text inside a flattened field.
 #[derive(Deserialize)]
 struct FlatRecord {
     receipt: String,

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 const CHUNK: usize = 512;
 
-/// Ascending ranges. They lie in shared chunks, so that a change copies little of what readers still hold.
+/// Offset ranges in ascending order. They are stored in shared chunks, so a change copies little
+/// data while readers hold an older snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Aborted(Arc<Vec<Arc<Vec<Range<Offset>>>>>);
 

@@ -1,4 +1,4 @@
-//! Which batches a leader appends, as far as transactions and producers decide.
+//! Checks a batch against transaction and producer state to decide whether the leader appends it.
 
 use crate::partition::AppendError::{NotInTransaction, ProducerFenced};
 use crate::partition::log::Log;

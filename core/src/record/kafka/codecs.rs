@@ -3,10 +3,11 @@
 use crate::record::BatchError;
 use std::io::{Read, Write};
 
-/// Returns the records' bytes.
+/// Decompresses the records of a Kafka batch.
 ///
 /// # Errors
-/// [`BatchError::Limits`] where they are more than `bytes_max`, [`BatchError::Compression`] where they can't be had.
+/// [`BatchError::Limits`] if the result exceeds `bytes_max`, [`BatchError::Compression`] if
+/// decompression fails.
 pub(super) fn decompressed(
     codec: u16,
     bytes: &[u8],
@@ -39,7 +40,8 @@ fn within(length: usize, bytes_max: usize) -> Result<usize, BatchError> {
     }
 }
 
-/// The way back. Snappy's block goes without the frame that Java's clients add and do not need.
+/// Compresses the records of a Kafka batch. Snappy is written as a bare block, without the framing
+/// that Java clients add but do not require.
 pub(super) fn compressed(codec: u16, records: &[u8]) -> Vec<u8> {
     let packed = match codec {
         1 => {
@@ -60,7 +62,8 @@ pub(super) fn compressed(codec: u16, records: &[u8]) -> Vec<u8> {
     packed.expect("memory can be compressed")
 }
 
-/// Java's clients put Snappy's blocks into a frame of their own, others send one bare block.
+/// Decompresses Snappy. Java clients wrap the blocks in their own framing, while other clients send
+/// one bare block.
 fn unsnapped(bytes: &[u8], bytes_max: usize) -> Result<Vec<u8>, BatchError> {
     const FRAMED: &[u8] = b"\x82SNAPPY\0";
     let mut plain = Vec::new();
@@ -76,7 +79,7 @@ fn unsnapped(bytes: &[u8], bytes_max: usize) -> Result<Vec<u8>, BatchError> {
         add(bytes)?;
         return Ok(plain);
     };
-    // Behind two versions, which nobody has ever changed.
+    // Skip two version fields, which have never changed.
     let mut rest = framed.get(8..).ok_or(BatchError::Compression)?;
     while !rest.is_empty() {
         let (length, blocks) = rest.split_first_chunk().ok_or(BatchError::Compression)?;

@@ -1,5 +1,5 @@
-//! Kafka's list of headers as one JSON object, and back. Bytes that are not text become `{"base64": "…"}`, and a repeated name
-//! gets a list.
+//! Converts between Kafka's list of headers and a JSON object. Values that are not text become
+//! `{"base64": "…"}`, and the values of a repeated name become an array.
 
 use super::{put_bytes, put_varint, take_bytes, take_varint};
 use crate::limits::BATCH_BYTES_MAX;
@@ -9,15 +9,17 @@ use serde_json::{Map, Value};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 
-/// What stands in JSON for a header that is no text.
+/// The JSON key that wraps a header value that is not text.
 const BASE64: &str = "base64";
-/// Bytes by which repeating the names of lists may enlarge one batch. A long name with a long list would otherwise take gigabytes.
+/// How many bytes one batch may grow by when JSON arrays are expanded into repeated headers. A long
+/// name with a long array could otherwise take gigabytes.
 const REPEATED_BYTES_MAX: usize = 2 * BATCH_BYTES_MAX;
 
 /// A header's name and value.
 type Header<'a> = (&'a str, Option<&'a [u8]>);
 
-/// The headers of a record, in Kafka's encoding. Parsed into a list, an empty header would take 16 times its two bytes.
+/// The headers of a record, kept in Kafka's encoding. In a parsed list, an empty two-byte header
+/// would take 16 times as much memory.
 #[derive(Default)]
 pub(in crate::record) struct Headers<'a> {
     count: u32,
@@ -25,7 +27,7 @@ pub(in crate::record) struct Headers<'a> {
 }
 
 impl<'a> Headers<'a> {
-    /// Checks the end of a record: a count, and exactly so many headers.
+    /// Validates the end of a record, which must be a count followed by exactly that many headers.
     pub(super) fn parse(mut bytes: &'a [u8]) -> Option<Self> {
         let count = u32::try_from(take_varint(&mut bytes)?).ok()?;
         let mut rest = bytes;
@@ -56,8 +58,8 @@ impl<'a> Headers<'a> {
         self.count += 1;
     }
 
-    /// Returns the text of one object, sorted by name, or nothing if there are no headers. Besides the text it takes four bytes
-    /// per header.
+    /// Returns the headers as a JSON object sorted by name, or no bytes if there are no headers.
+    /// Uses four bytes of memory per header in addition to the output.
     pub(super) fn to_json(&self) -> Vec<u8> {
         let (mut starts, mut rest) = (Vec::with_capacity(self.count as usize), &*self.bytes);
         for _ in 0..self.count {
@@ -163,7 +165,8 @@ impl Reader {
     }
 }
 
-/// Returns text as it is, and other JSON as its text.
+/// Converts a JSON value to a header value. Strings lose their quotes, `null` becomes a null value,
+/// base64 wrappers are decoded, and other values become JSON text.
 fn bytes(value: Value) -> Option<Vec<u8>> {
     match value {
         Value::Null => None,

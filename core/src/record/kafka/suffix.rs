@@ -7,15 +7,16 @@ use crate::record::{Batch, BatchError, frame_end, u32_at};
 use bytes::BytesMut;
 use std::ops::Range;
 
-/// Where the header of a Kafka batch has the offset delta of its last record.
+/// The position of the last record's offset delta in a Kafka batch header.
 const LAST_OFFSET_DELTA: Range<usize> = 23..27;
 
 impl Batch {
-    /// Returns a batch of the same form that begins at `start`, or `None` if no record lies at or after it. Records keep their
-    /// offsets and timestamps. A batch that is cut loses its producer.
+    /// Returns a batch of the same form that begins at `start`, or `None` if there is no record at
+    /// or after `start`. Records keep their offsets and timestamps. A batch that is trimmed loses
+    /// its producer.
     ///
     /// # Errors
-    /// As [`Batch::plain`].
+    /// Same as [`Batch::plain`].
     pub fn suffix(&self, start: Offset) -> Result<Option<Self>, BatchError> {
         if start >= self.end_offset() || self.is_gap() {
             return Ok(None);
@@ -44,7 +45,7 @@ impl Batch {
         Ok(cut.map(|cut| cut.without_producer()))
     }
 
-    /// Returns a batch with this one's header, but for its offsets and flags.
+    /// Returns a batch with this batch's header, but with the given offsets, flags and body.
     fn spanning(&self, start: Offset, count: u32, flags: u16, body: &[u8]) -> Self {
         let mut header = BytesMut::from(&self.bytes[..crate::record::HEADER_BYTES]);
         header[8..16].copy_from_slice(&start.to_le_bytes());
@@ -53,7 +54,8 @@ impl Batch {
     }
 }
 
-/// Returns the frames whose offset delta is at least `skipped`, with deltas that count from there.
+/// Returns the frames whose offset delta is at least `skipped`, with `skipped` subtracted from
+/// their deltas.
 fn frames_from(mut rest: &[u8], skipped: u32) -> Result<Vec<u8>, BatchError> {
     let (mut kept, mut frame) = (Vec::new(), 0);
     while !rest.is_empty() {
@@ -68,7 +70,8 @@ fn frames_from(mut rest: &[u8], skipped: u32) -> Result<Vec<u8>, BatchError> {
     Ok(kept)
 }
 
-/// As [`frames_from`], for the records of a Kafka batch. Also returns their number.
+/// Like [`frames_from`], but for the records of a Kafka batch. Also returns the number of remaining
+/// records.
 fn kafka_records_from(mut rest: &[u8], skipped: u32) -> Result<(u32, Vec<u8>), BatchError> {
     let (mut kept, mut count, mut frame, mut record) = (Vec::new(), 0, 0, Vec::new());
     while !rest.is_empty() {
@@ -90,7 +93,7 @@ fn kafka_records_from(mut rest: &[u8], skipped: u32) -> Result<(u32, Vec<u8>), B
     Ok((count, kept))
 }
 
-/// Takes a record, and returns its offset delta with the bytes before and after it.
+/// Consumes a record, and returns its offset delta with the bytes before and after it.
 fn around_delta<'a>(rest: &mut &'a [u8]) -> Option<(&'a [u8], i64, &'a [u8])> {
     let record = take_bytes(rest)??;
     let mut after = record.get(1..)?;

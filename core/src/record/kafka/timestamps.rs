@@ -1,4 +1,4 @@
-//! Kafka's two kinds of timestamp: the producer's, and the time of the append.
+//! Kafka's two timestamp types: the producer's create time, and the log append time.
 
 use super::{CRC_FROM, HEAD, LOG_APPEND_TIME, MAX_TIMESTAMP_AT, be, records, sign};
 use crate::record::{self, Batch, BatchError, HEADER_BYTES, crc};
@@ -12,13 +12,15 @@ const FIRST_TIMESTAMP_AT: usize = HEADER_BYTES + 27;
 const NO_TIMESTAMP: i64 = -1;
 
 impl Batch {
-    /// Returns whether this is a Kafka batch whose records all have the time of its append.
+    /// Returns whether this is a Kafka batch whose records are all stamped with the log append
+    /// time.
     pub fn uses_append_time(&self) -> bool {
         self.has_kafka_header()
             && u16::from_be_bytes(be(&self.bytes, ATTRIBUTES_AT)) & LOG_APPEND_TIME != 0
     }
 
-    /// Marks a Kafka batch so that [`Batch::placed`] replaces its producer's timestamps. Other batches have only the leader's.
+    /// Marks a Kafka batch so that [`Batch::placed`] replaces the producer's timestamps. Other
+    /// batches are unchanged, because they only have the leader's timestamp.
     #[must_use]
     pub fn with_append_time(self) -> Self {
         if !self.has_kafka_header() {
@@ -41,10 +43,10 @@ impl Batch {
         Self::of_bytes(bytes.freeze())
     }
 
-    /// Returns the first timestamp of a Kafka batch that is outside a range.
+    /// Returns the first record timestamp in a Kafka batch that is outside `allowed`.
     ///
     /// # Errors
-    /// As [`Batch::plain`].
+    /// Same as [`Batch::plain`].
     pub fn timestamp_outside(
         &self,
         allowed: &RangeInclusive<i64>,
@@ -63,7 +65,7 @@ impl Batch {
     }
 }
 
-/// Writes the time of the append into the Kafka header of a stored batch, and updates both checksums.
+/// Writes the log append time into the Kafka header of a stored batch, and updates both checksums.
 pub(in crate::record) fn set_append_time(batch: &mut [u8], timestamp_ms: i64) {
     set_timestamp(batch, LOG_APPEND_TIME, timestamp_ms);
 }

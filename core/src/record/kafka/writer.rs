@@ -4,10 +4,11 @@ use super::{HEAD, KafkaRecord, headers, put_bytes, put_varint, sign};
 use crate::record::{Batch, ValueKind};
 use bytes::{BufMut, Bytes, BytesMut};
 
-/// Writes a batch in Kafka's format, uncompressed and of no producer: who reads it asks for neither.
+/// Writes a batch in Kafka's format, without compression or a producer id, because readers need
+/// neither.
 pub(in crate::record) struct Writer {
     out: Vec<u8>,
-    /// The record that is being written, whose length goes before it.
+    /// A buffer for the current record, needed because the record's length precedes it.
     record: Vec<u8>,
     count: u32,
 }
@@ -36,7 +37,7 @@ impl Writer {
         self.count += 1;
     }
 
-    /// Finishes a batch that spans so many offsets.
+    /// Finishes a batch that spans `span` offsets.
     pub(in crate::record) fn finish(
         mut self,
         span: u32,
@@ -59,7 +60,7 @@ impl Writer {
     }
 }
 
-/// Writes a plain batch that spans so many offsets in Kafka's format.
+/// Encodes a plain batch as a Kafka batch that spans `span` offsets.
 pub(super) fn write_batch(plain: &Batch, span: u32) -> BytesMut {
     let first = plain
         .records()

@@ -20,7 +20,8 @@ pub struct TopicAltered {
 }
 
 impl TopicAltered {
-    /// Describes a topic that was `before` and is `topic` now.
+    /// Creates the response for a topic that changed from `before` to `topic`, including any
+    /// warnings.
     pub fn new(before: Option<&TopicEntry>, topic: TopicDescription) -> Self {
         let keys_moved = before.is_some_and(|before| {
             before.partitions.len() < topic.partition_count

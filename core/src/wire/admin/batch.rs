@@ -1,4 +1,4 @@
-//! Bodies about many topics at once.
+//! Request and response bodies for creating many topics at once.
 
 use super::{CreateTopicRequest, TopicCreated};
 use crate::wire::error::Problem;

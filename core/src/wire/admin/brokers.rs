@@ -1,4 +1,4 @@
-//! Bodies about brokers.
+//! Response bodies that describe brokers.
 
 use crate::ids::BrokerId;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! Bodies about what happened in the cluster, as one broker saw it.
+//! Response bodies for cluster events, as observed by one broker.
 
 use crate::ids::BrokerId;
 use serde::{Deserialize, Serialize};

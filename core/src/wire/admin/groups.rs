@@ -1,4 +1,4 @@
-//! Bodies about consumer groups.
+//! Request and response bodies for consumer groups.
 
 use crate::group::kafka::{State, Summary};
 use crate::ids::Offset;

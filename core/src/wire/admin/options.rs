@@ -30,7 +30,7 @@ pub struct TopicOptions {
 }
 
 impl TopicOptions {
-    /// Returns the options that make a new topic like another one.
+    /// Returns the options that give a new topic the same configuration as `config`.
     pub fn like(config: &TopicConfig) -> Self {
         let settings = config
             .kafka_settings
@@ -66,7 +66,7 @@ impl TopicOptions {
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct WithOptions<T> {
-    /// The other members.
+    /// The rest of the request body.
     #[serde(flatten)]
     pub request: T,
     /// The options.

@@ -1,4 +1,4 @@
-//! From a key to its partition.
+//! Maps a record's key to its partition.
 
 use crate::wire::client::partition_of_key;
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,7 @@ impl Partitioner {
         }
     }
 
-    /// Returns its name in the API.
+    /// Returns the partitioner's name in the API.
     pub fn name(self) -> &'static str {
         match self {
             Self::Crc32c => "crc32c",
@@ -32,7 +32,7 @@ impl Partitioner {
         }
     }
 
-    /// Returns whether topics have it unless they choose another one.
+    /// Returns whether this is the default partitioner.
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }

@@ -1,4 +1,4 @@
-//! What topics can be asked to be.
+//! Request bodies that set a topic's settings.
 
 use crate::control::image::TopicConfig;
 use crate::ids::BrokerId;
@@ -48,12 +48,13 @@ pub struct TopicSettings {
     pub owner: Option<Option<serde_json::Value>>,
 }
 
-/// [`TopicSettings`] by their older name.
+/// An older name for [`TopicSettings`].
 pub type AlterTopicRequest = TopicSettings;
 
 impl TopicSettings {
-    /// Returns the settings of a topic after this was asked for. What nobody chose of the fewest in-sync replicas follows the copies:
-    /// the floor of three would stop a topic of two at every restart.
+    /// Returns the topic's configuration after these settings are applied. A `min_isr` that has its
+    /// default value follows the replication factor. Otherwise a topic reduced from three replicas
+    /// to two would keep a `min_isr` of 2, and reject writes during every restart.
     pub(crate) fn settled(&self, before: Option<&TopicConfig>, usual_copies: u32) -> TopicConfig {
         let copies = self
             .replication_factor
@@ -84,7 +85,8 @@ impl TopicSettings {
         }
     }
 
-    /// Returns what has to be asked for to get a topic like another one, but for its owner.
+    /// Returns the settings that give a new topic the same configuration as `config`, except for
+    /// the owner.
     pub fn like(config: &TopicConfig) -> Self {
         Self {
             partitions: None,
@@ -146,7 +148,7 @@ pub struct CreateTopicRequest {
 }
 
 impl CreateTopicRequest {
-    /// Asks for a topic of that name.
+    /// Creates a request for a topic with this name and these settings.
     pub fn new(name: impl Into<String>, settings: TopicSettings) -> Self {
         Self {
             name: name.into(),
@@ -164,7 +166,7 @@ impl CreateTopicRequest {
         }
     }
 
-    /// Returns the settings that are asked for.
+    /// Returns the requested settings.
     pub fn settings(&self) -> TopicSettings {
         TopicSettings {
             partitions: self.partitions,
@@ -181,7 +183,7 @@ impl CreateTopicRequest {
     }
 }
 
-/// Tells a field that is `null` from one that is missing.
+/// Distinguishes a field that is `null` from one that is missing.
 mod present {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

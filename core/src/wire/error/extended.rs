@@ -6,7 +6,7 @@ use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 use std::fmt;
 
-/// What precedes a code's name in a problem's `type`.
+/// The prefix of a code's name in a problem's `type`.
 const TYPE_PREFIX: &str = "/docs#";
 
 /// The cause of an error whose [`Problem::code`] is [`ErrorCode::Other`].
@@ -61,7 +61,7 @@ impl ExtendedCode {
         }
     }
 
-    /// Returns a sentence about when it is sent.
+    /// Returns a sentence that describes when this code is returned.
     pub fn about(self) -> &'static str {
         match self {
             Self::TenantNotFound => "No such tenant.",

@@ -1,4 +1,4 @@
-//! Bodies about a group's open jobs and its total lag.
+//! Request and response bodies for a group's open jobs and its total lag.
 
 use crate::group::work::jobs::{JobId, JobReport, JobState};
 use serde::{Deserialize, Serialize};
@@ -41,7 +41,8 @@ pub struct OpenJob {
 }
 
 impl JobList {
-    /// Describes a page that a coordinator has just reported. `now_ms` is in ms since 1970.
+    /// Describes a page that a coordinator has just reported. `now_ms` is in milliseconds since the
+    /// Unix epoch.
     pub fn new(
         group: String,
         topic: String,

@@ -164,7 +164,7 @@ fn default_max_ms() -> u64 {
 }
 
 impl WorkStatus {
-    /// Describes what a coordinator reports about the topic of this name.
+    /// Builds the status of a topic's queue from the coordinator's report.
     pub fn new(topic: String, working_on: &WorkingOn) -> Self {
         let settings = working_on.settings.clone();
         let mut counts = OpenRecords::default();
