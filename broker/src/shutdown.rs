@@ -1,4 +1,4 @@
-//! Starting tasks that must not end, noticing when one does, and ending all of them in order.
+//! Spawning critical tasks, detecting when one exits, and shutting all of them down in order.
 
 use crate::cluster::broker::Broker;
 use crate::cluster::control::{ControlTask, ToControl};
@@ -23,25 +23,26 @@ use tokio_util::task::TaskTracker;
 const PUBLISHES: Duration = Duration::from_secs(2);
 /// Longest wait for leaderships to be handed over.
 const HAND_OVER: Duration = Duration::from_secs(3);
-/// Longest wait for records that came by links.
+/// Longest wait for appends that other brokers forwarded over links.
 const APPENDS: Duration = Duration::from_secs(2);
 /// Longest wait for blocking work after all tasks have stopped.
 pub(crate) const BLOCKING_THREADS: Duration = Duration::from_secs(2);
-/// Longest time from the signal to the end of the process: several times what the steps of [`Tasks::stop`] may take.
+/// Longest time from the signal until the process exits. It is several times the total timeout of
+/// the steps of [`Tasks::stop`].
 const END_MAX: Duration = Duration::from_secs(50);
 
-/// All tasks of a broker. Order of the end: readiness fails, publishes in flight finish, leadership is handed over, listeners
-/// drain, the rest stops.
+/// All tasks of a broker. Shutdown order: readiness fails, publishes in flight finish, leadership
+/// is handed over, listeners drain, and the remaining tasks stop.
 pub(crate) struct Tasks {
     tracker: TaskTracker,
     failures: mpsc::Sender<anyhow::Error>,
     failed: tokio::sync::Mutex<mpsc::Receiver<anyhow::Error>>,
-    /// Ends everything but the listeners.
+    /// Stops everything except the listeners.
     fatal: CancellationToken,
-    /// Ends the listeners, and readiness.
+    /// Signals that shutdown has begun, which makes readiness fail.
     stopping: CancellationToken,
     listeners: CancellationToken,
-    /// Records that other brokers' clients gave for partitions led here.
+    /// Appends that other brokers forwarded for partitions that this broker leads.
     appends: TaskTracker,
     store: Store,
     thread: Option<std::thread::JoinHandle<()>>,
@@ -60,7 +61,7 @@ impl Tasks {
                 let error = anyhow::anyhow!(
                     "records could not be synced, so the process must exit: {error}"
                 );
-                // Full: another failure is reported already.
+                // If the channel is full, another failure has already been reported.
                 let _ = report.try_send(error);
             }
         });
@@ -78,7 +79,7 @@ impl Tasks {
         }
     }
 
-    /// Returns what links are told of the end.
+    /// Returns the shutdown signals for links.
     pub(crate) fn ending(&self) -> Ending {
         Ending {
             closing: self.listeners.clone(),
@@ -87,7 +88,7 @@ impl Tasks {
         }
     }
 
-    /// Spawns a task that may end only when cancelled.
+    /// Spawns a task that must not exit until it is cancelled.
     pub(crate) fn spawn<F>(&mut self, name: &'static str, task: impl FnOnce(CancellationToken) -> F)
     where
         F: Future<Output = anyhow::Result<()>> + Send + 'static,
@@ -101,7 +102,7 @@ impl Tasks {
                 Ok(()) if cancel.is_cancelled() => return,
                 Ok(()) => anyhow::anyhow!("the {name} task exited unexpectedly"),
             };
-            // Full: another failure is reported already.
+            // If the channel is full, another failure has already been reported.
             let _ = report.try_send(error);
         });
     }
@@ -116,7 +117,7 @@ impl Tasks {
         let report = self.failures.clone();
         self.server = Some(tokio::spawn(async move {
             if let Err(error) = caught(serve(listener, Port::Http, api, encryption, cancel)).await {
-                // Full: another failure is reported already.
+                // If the channel is full, another failure has already been reported.
                 let _ = report.try_send(error.context("the client listener failed"));
             }
         }));
@@ -149,7 +150,7 @@ impl Tasks {
                 served.await.context("the peer listener panicked")?
             }));
             if let Err(error) = ended {
-                // Full: another failure is reported already.
+                // If the channel is full, another failure has already been reported.
                 let _ = report.try_send(error);
             } else if !cancel.is_cancelled() {
                 let _ = report.try_send(anyhow::anyhow!("the control thread exited unexpectedly"));
@@ -185,7 +186,8 @@ impl Tasks {
                 .await
                 .is_ok()
             {
-                // An error means that the control thread is gone, and with it what there was to hand over.
+                // An error means that the control thread has exited, so there is nothing left to
+                // hand over.
                 let _ = handed_over.await;
             }
         };
@@ -193,7 +195,7 @@ impl Tasks {
             tracing::warn!("leadership was not handed over in time");
         }
         self.listeners.cancel();
-        // Requests that are under way still need the tasks behind them.
+        // Requests in flight still need the other tasks, so drain them first.
         if let Some(server) = self.server.take()
             && server.await.is_err()
         {
@@ -228,9 +230,10 @@ impl Tasks {
     }
 }
 
-/// Makes a panic an error: a task that is gone while others answer for it would leave its partitions without a leader.
+/// Converts a panic into an error. If a task died while the rest of the broker kept responding, its
+/// partitions would be left without a leader.
 async fn caught(task: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
-    // The panic hook has told where and why.
+    // The panic hook has already logged the location and the message.
     let panicked = |_| Err(anyhow::anyhow!("it panicked; the process must exit"));
     AssertUnwindSafe(task)
         .catch_unwind()
@@ -238,8 +241,9 @@ async fn caught(task: impl Future<Output = anyhow::Result<()>>) -> anyhow::Resul
         .unwrap_or_else(panicked)
 }
 
-/// Has the process end even if it hangs on the way. Whoever stops it may have allowed for a long wait before the signal, and
-/// would give a process that hangs all the rest of that time.
+/// Starts a watchdog that exits the process if shutdown hangs. The process's supervisor may have
+/// allowed for a long wait before the signal, and would give a hung process all the rest of that
+/// time.
 pub(crate) fn end_at_last() {
     let ending = std::thread::Builder::new()
         .name("pubsub-end".to_owned())
@@ -253,7 +257,7 @@ pub(crate) fn end_at_last() {
     }
 }
 
-/// Waits for SIGTERM, SIGINT or (if asked) the end of standard input, and names it.
+/// Waits for SIGTERM, SIGINT or, if enabled, the end of standard input. Returns which one occurred.
 pub(crate) async fn signal(stop_on_stdin_eof: bool) -> &'static str {
     use tokio::signal::unix::{SignalKind, signal};
     let mut terminate = signal(SignalKind::terminate()).expect("signals can be handled");
@@ -267,13 +271,14 @@ pub(crate) async fn signal(stop_on_stdin_eof: bool) -> &'static str {
 
 async fn input_ended() {
     let (ended, end) = oneshot::channel();
-    // A plain thread: a read of standard input can't be cancelled, and must not keep the runtime from ending.
+    // Use a plain thread, because a read of standard input can't be cancelled and must not block
+    // the runtime's shutdown.
     std::thread::spawn(move || {
         let copied = std::io::copy(&mut std::io::stdin().lock(), &mut std::io::sink());
-        // Nobody waits any more: the process is ending.
+        // If the receiver was dropped, the process is already exiting.
         let _ = ended.send(copied.is_ok());
     });
-    // An error means that the thread is gone, and with it the input.
+    // An error means that the thread has exited, which counts as the end of the input.
     let _ = end.await;
 }
 
@@ -305,7 +310,7 @@ mod tests {
             .unwrap()
     }
 
-    /// Returns status and body of a request to a broker.
+    /// Sends a request to a broker, and returns the status and body of the response.
     async fn asked(addr: std::net::SocketAddr, method: Method, path: &str) -> (u16, String) {
         let client = Client::builder(TokioExecutor::new()).build_http::<Full<Bytes>>();
         let uri = format!("http://{addr}{path}");
@@ -335,7 +340,7 @@ mod tests {
             .unwrap();
         let (status, body) = asked(addr, Method::POST, "/admin/topics?name=t&partitions=1").await;
         assert!(status < 300, "{body}");
-        // A read that is answered early would never be waiting.
+        // The waits are long, so that the reads are still waiting when the broker stops.
         let paths = [
             "/topics/t/records?wait_ms=60000",
             "/poll?topic=t&timeout_ms=60000",

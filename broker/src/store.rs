@@ -1,9 +1,11 @@
-//! Records and promises on disk: one volume per broker, SQLite files, one writer thread, one rewriter thread, a few
-//! readers. `docs/internals/storage.md` explains the head, the segments and the catalog.
+//! On-disk storage of records and election state. Each broker has one volume of SQLite files, one
+//! writer thread, one rewriter thread and a few readers. `docs/internals/storage.md` explains the
+//! head, the segments and the catalog.
 //!
-//! [`open`] takes the volume. Records go through [`Store`], which any task may hold; promises through [`MetaStore`], which
-//! the control task owns. An error of a write or of [`MetaStore::persist`] ends the process: a failed sync is never retried,
-//! because nobody knows afterwards what is on disk.
+//! [`open`] locks and opens the volume. Records go through [`Store`], which any task may hold.
+//! Election state goes through [`MetaStore`], which the control task owns. If a write or
+//! [`MetaStore::persist`] fails, the process exits. A failed sync is never retried, because the
+//! state of the disk is unknown afterwards.
 
 mod append;
 mod catalog;
@@ -88,18 +90,19 @@ use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use volume::Space;
 use writer::Job;
 
-/// What a volume is opened with.
+/// The settings for opening a volume.
 #[derive(Clone, Debug)]
 pub struct StoreConfig {
-    /// The data directory; made if it is missing.
+    /// The data directory. It is created if it is missing.
     pub dir: PathBuf,
-    /// Whose volume it must be.
+    /// The broker that the volume must belong to.
     pub broker_id: BrokerId,
-    /// Seals every batch written from now on; `None`: they are stored as they are.
+    /// The key that encrypts new batches. If `None`, they are stored unencrypted.
     pub key: Option<StorageKey>,
-    /// Keys that older batches may be sealed with.
+    /// Previous keys, with which older batches may be encrypted.
     pub keys_old: Vec<StorageKey>,
-    /// [`Store::storage_full`] below this many free bytes; `None`: below 5 % of the file system or 256 MiB.
+    /// The number of free bytes below which [`Store::storage_full`] is true. If `None`, the
+    /// threshold is 5 % of the file system or 256 MiB, whichever is larger.
     pub free_bytes_min: Option<u64>,
     /// Shrinks `pubsub.sqlite`, and rewrites every segment that holds deleted records in the background.
     pub vacuum: bool,
@@ -108,47 +111,49 @@ pub struct StoreConfig {
 /// An opened volume.
 #[derive(Debug)]
 pub struct Opened {
-    /// Promises.
+    /// The store of election state and cluster metadata.
     pub meta: MetaStore,
-    /// Records.
+    /// The store of records.
     pub store: Store,
     /// Recent events.
     pub events: EventLog,
-    /// The promises as found, `boot` raised and synced. On a new volume: a new storage id, everything else empty.
+    /// The stored election state, after `boot` was incremented and synced. A new volume has a new
+    /// storage id, and everything else is empty.
     pub hard: Hard,
-    /// The replicas as found.
+    /// The replicas found on the volume.
     pub replicas: Vec<StoredReplica>,
 }
 
-/// What the store tells of itself.
+/// Statistics of the store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub struct StoreStats {
     /// Bytes of `pubsub.sqlite` and the segments.
     pub file_bytes: u64,
     /// Bytes of the write-ahead log.
     pub wal_bytes: u64,
-    /// Bytes that other files may take on the file system.
+    /// Bytes available on the file system.
     pub free_bytes: u64,
-    /// Free bytes below which new records are refused.
+    /// Free bytes below which new records are rejected.
     pub free_bytes_min: u64,
-    /// Transactions committed since the start.
+    /// Transactions committed since startup.
     pub commits: u64,
-    /// Batches written since the start.
+    /// Batches written since startup.
     pub batches: u64,
-    /// Records written since the start.
+    /// Records written since startup.
     pub records: u64,
-    /// How long the last transaction took, sync included, µs.
+    /// Duration of the last transaction including its sync, in microseconds.
     pub last_commit_us: u64,
     /// Writes waiting for the writer.
     pub waiting: u64,
 }
 
-/// The records of one volume; cloning is cheap. The writer ends once the last clone is gone, or after [`Store::close`].
+/// The records of one volume. Cloning is cheap. The writer thread exits when the last clone is
+/// dropped, or after [`Store::close`].
 #[derive(Clone)]
 pub struct Store {
     threads: Threads,
     readers: Readers,
-    /// Keeps one reader free of background reads.
+    /// Limits background reads, so that one reader stays available for other reads.
     background: Arc<Semaphore>,
     shared: Arc<Shared>,
     space: Arc<Space>,
@@ -164,17 +169,22 @@ impl std::fmt::Debug for Store {
 }
 
 impl Store {
-    /// Queues a write; seals its batches first, on the caller's thread. All of it is done in one transaction, synced, and
-    /// then `done` is called on the writer's thread, in the order of the writes; it must not block. Waits only while
-    /// the queue is full. Writes that wait together share one sync.
+    /// Encrypts a write's batches on the caller's thread, and queues the write. Waits only while
+    /// the queue is full.
     ///
-    /// If the write fails, `done` is dropped uncalled and [`Store::failed`] says why.
+    /// The whole write is applied in one transaction and synced. Writes that are queued together
+    /// share one sync. `done` is then called on the writer thread, in the order of the writes, and
+    /// must not block.
+    ///
+    /// If the write fails, `done` is dropped without being called, and [`Store::failed`] returns
+    /// the cause.
     ///
     /// # Errors
     /// [`StoreError::Closed`]; nothing will be written.
     ///
     /// # Cancel safety
-    /// A future dropped before it is ready has queued nothing; then the write must not be answered for.
+    /// If the future is dropped before it is ready, nothing was queued, and the write must not be
+    /// acknowledged.
     pub async fn write(
         &self,
         id: WriteId,
@@ -197,16 +207,17 @@ impl Store {
             .map_err(|_| StoreError::Closed)
     }
 
-    /// Has the rows of replicas written that are behind their batches, for whoever reads the file.
+    /// Saves the replica rows that lag behind their batches, so that readers of the file see
+    /// current values.
     pub(crate) async fn save_parts(&self) {
-        // A store that is closed has written them.
+        // Errors are ignored: a closed store has already saved the rows.
         let (done, saved) = oneshot::channel();
         let _ = self.threads.jobs.send(Job::Save(done)).await;
         let _ = saved.await;
     }
 
-    /// Tells the views for people what topics are called. Queued like a write, answered by nothing; names already
-    /// known cost nothing.
+    /// Stores topic names for the human-readable SQL views. The update is queued like a write, but
+    /// not acknowledged. Names that are already stored cost nothing.
     ///
     /// # Errors
     /// [`StoreError::Closed`].
@@ -218,13 +229,17 @@ impl Store {
             .map_err(|_| StoreError::Closed)
     }
 
-    /// Returns whole batches that hold records of `[from, end)`, oldest first; the first may begin before `from` and the last
-    /// may end after `end`: the caller trims. Stops before `bytes_max` is passed, but never before one batch. Sees every
-    /// write whose `done` was called. Records below the log start are not found. A damaged batch ends the answer before
-    /// it, and is an error if it is the first.
+    /// Returns the whole batches that contain records of `[from, end)`, oldest first. The first
+    /// batch may begin before `from` and the last may end after `end`, so the caller must trim
+    /// them.
+    ///
+    /// Stops before exceeding `bytes_max`, except that the first batch is always returned. Sees
+    /// every write whose `done` was called. Records below the log start are not found. The result
+    /// ends before a corrupt batch, or is an error if the first batch is corrupt.
     ///
     /// # Errors
-    /// [`StoreError::UnknownPartition`], [`StoreError::Corrupt`], [`StoreError::Closed`], or SQLite's own; the store goes on.
+    /// [`StoreError::UnknownPartition`], [`StoreError::Corrupt`], [`StoreError::Closed`], or an
+    /// SQLite error. The store keeps running.
     ///
     /// # Cancel safety
     /// May be dropped at any time.
@@ -239,7 +254,8 @@ impl Store {
             .await
     }
 
-    /// As [`Store::read`], of batches in the wanted form, and about so many bytes of that.
+    /// Like [`Store::read`], but returns the batches in the requested form. The approximate size
+    /// limit applies to that form.
     pub(crate) async fn read_as(
         &self,
         partition: TopicPartition,
@@ -250,8 +266,8 @@ impl Store {
         self.readers.read(partition, from..end, limits, None).await
     }
 
-    /// As [`Store::read_as`] of plain batches, without markers and aborted records. `wanted` must end at or before the view's
-    /// last stable offset.
+    /// Like [`Store::read_as`] for plain batches, but omits markers and aborted records. `wanted`
+    /// must end at or before the view's last stable offset.
     pub(crate) async fn read_visible(
         &self,
         partition: TopicPartition,
@@ -273,7 +289,8 @@ impl Store {
             .await
     }
 
-    /// Returns the corrupt batches that are known and not repaired yet. Asking it reads no file.
+    /// Returns the known corrupt batches that are not repaired yet. Querying the result reads no
+    /// file.
     pub(crate) fn corruption(&self) -> &corruption::Corruption {
         &self.shared.corruption
     }
@@ -283,7 +300,8 @@ impl Store {
         quarantine::count(&self.shared.segments.paths)
     }
 
-    /// Waits for a turn to read on behalf of background work, of which there may be far more than of consumers' reads.
+    /// Waits for a permit to read for background work, which may issue far more reads than
+    /// consumers do.
     pub(crate) async fn background_turn(&self) -> SemaphorePermit<'_> {
         self.background
             .acquire()
@@ -291,7 +309,7 @@ impl Store {
             .expect("the semaphore is never closed")
     }
 
-    /// Returns where each leader's records begin in a log, in their order.
+    /// Returns the start offset of each leader epoch in a log, in ascending order.
     ///
     /// # Errors
     /// As [`Store::read`].
@@ -307,12 +325,14 @@ impl Store {
             .await
     }
 
-    /// Reads between two commits with the write connection, which knows the digests of each replica's rows.
+    /// Reads between two commits on the write connection, which tracks the digests of each
+    /// replica's rows.
     async fn read_tracked<T: Send + 'static>(
         &self,
         read: impl FnOnce(&rusqlite::Connection) -> rusqlite::Result<T> + Send + 'static,
     ) -> Result<T, StoreError> {
-        // The turn bounds the threads that wait for the writer. A failed read leaves the committer usable.
+        // The permit bounds the number of threads that wait for the writer. A failed read leaves
+        // the committer usable.
         let (_turn, turns) = (
             self.background_turn().await,
             Arc::clone(&self.threads.turns),
@@ -322,7 +342,8 @@ impl Store {
             .await
     }
 
-    /// Returns how far a log is compacted, and where its batches begin that are remembered for idempotent producers.
+    /// Returns a log's compaction progress, and the base offsets of the batches that are remembered
+    /// for idempotent producers.
     ///
     /// # Errors
     /// As [`Store::read`].
@@ -340,8 +361,8 @@ impl Store {
             .await
     }
 
-    /// Has batches below the high watermark take the places of others. Returns whether it did: not if any of
-    /// those is gone or another one by now.
+    /// Replaces batches below the high watermark with their compacted versions. Returns false if
+    /// any of the old batches has since been deleted or changed.
     ///
     /// # Errors
     /// [`StoreError::Closed`].
@@ -379,7 +400,7 @@ impl Store {
         Ok(())
     }
 
-    /// Looks from a log's start on for what is more, or older, than is to be kept.
+    /// Scans a log from its start for records that exceed the size or age limit in `kept`.
     ///
     /// # Errors
     /// As [`Store::read`].
@@ -401,7 +422,7 @@ impl Store {
         }
     }
 
-    /// Returns the bytes that each replica takes.
+    /// Returns the size of each replica, in bytes.
     pub(crate) fn sizes(&self) -> BTreeMap<TopicPartition, u64> {
         self.shared
             .logs()
@@ -410,7 +431,8 @@ impl Store {
             .collect()
     }
 
-    /// Returns the stored bytes under each storage key, by its id; nothing if no key was given.
+    /// Returns the stored bytes under each storage key, by key id. The result is empty if no key is
+    /// configured.
     ///
     /// # Errors
     /// As [`Store::read`].
@@ -421,7 +443,8 @@ impl Store {
         }
     }
 
-    /// Counts the stored batches that are not sealed. Interesting when a key is set: they are from before.
+    /// Counts the stored batches that are not encrypted. If a key is set, these were written before
+    /// it was set.
     ///
     /// # Errors
     /// As [`Store::read`].
@@ -431,12 +454,12 @@ impl Store {
             .await
     }
 
-    /// Returns whether new batches are sealed.
+    /// Returns whether new batches are encrypted.
     pub fn is_sealing(&self) -> bool {
         self.shared.sealer.is_sealing()
     }
 
-    /// Returns the bytes that other files may still take on the volume's file system. At most 250 ms old.
+    /// Returns the bytes available on the volume's file system. The value is at most 250 ms old.
     pub fn free_bytes(&self) -> u64 {
         self.space.free_bytes()
     }
@@ -446,8 +469,8 @@ impl Store {
         self.space.total_bytes()
     }
 
-    /// Returns whether publishes are to be refused for lack of room. Writes that come all the same are done while there is
-    /// any: deletions need some.
+    /// Returns whether publishes must be rejected for lack of disk space. Writes that arrive anyway
+    /// are still applied while any space remains, because deletions also need space.
     pub fn storage_full(&self) -> bool {
         self.space.is_full()
     }
@@ -480,8 +503,9 @@ impl Store {
         }
     }
 
-    /// Waits until the writer has ended and returns why. [`StoreError::Closed`] after [`Store::close`]; everything else means
-    /// that the process must stop now, without answering for any write.
+    /// Waits until the writer has exited, and returns the cause, which is [`StoreError::Closed`]
+    /// after [`Store::close`]. Any other error means that the process must stop now, without
+    /// acknowledging any write.
     ///
     /// # Cancel safety
     /// May be dropped at any time.
@@ -495,13 +519,14 @@ impl Store {
         }
     }
 
-    /// Does what is queued, then closes the files; later calls of any clone get [`StoreError::Closed`].
+    /// Completes the queued writes, then closes the files. Later calls on any clone return
+    /// [`StoreError::Closed`].
     ///
     /// # Errors
-    /// Why the writer ended, if not because of this.
+    /// The writer's error if it exited for another reason, or a timeout.
     pub async fn close(&self, timeout: Duration) -> Result<(), Arc<StoreError>> {
         self.readers.close();
-        // If it is closed already, there is nothing to tell it.
+        // An error means that the writer has already exited.
         let _ = self.threads.jobs.send(Job::Close).await;
         match tokio::time::timeout(timeout, self.failed()).await {
             Ok(error) if matches!(*error, StoreError::Closed) => Ok(()),

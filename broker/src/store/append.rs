@@ -1,4 +1,5 @@
-//! Appending batches to segments. Busy topics have their own, so that deleting their records deletes files; the others share one.
+//! Appending batches to segments. Busy topics have their own segments, so that deleting their
+//! records deletes whole files. The other topics share one segment.
 
 use super::catalog::{Extent, PLAINTEXT, Usage};
 use super::error::{StoreError, is_corruption};
@@ -14,9 +15,10 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Topics that have an open segment of their own, for each kind of append.
+/// Maximum number of topics that have an open segment of their own, for each kind of append.
 const OWNERS_MAX: usize = 8;
-/// After this time without appends, a topic's segment may be closed for another topic's.
+/// After this time without appends, a topic's segment may be closed so that another topic can have
+/// one.
 const IDLE: Duration = Duration::from_secs(60);
 
 /// Consecutive batches of one replica.
@@ -26,7 +28,7 @@ pub(super) struct Run<'a> {
     pub(super) rows: Vec<&'a Row>,
 }
 
-/// What the catalog must record of an append.
+/// The result of an append, which the catalog must record.
 #[derive(Default)]
 pub(super) struct Appended {
     /// The extents of each run.
@@ -34,15 +36,16 @@ pub(super) struct Appended {
     pub(super) usage: Vec<Usage>,
 }
 
-/// The segments that one kind of append fills. A segment that was closed is never appended to again.
+/// The open segments for one kind of append. A closed segment is never appended to again.
 #[derive(Default)]
 pub(super) struct Appender {
-    /// By owner; `None` is the shared one.
+    /// Keyed by the owning topic; `None` is the shared segment.
     open: BTreeMap<Option<TopicId>, OpenSegment>,
 }
 
 impl Appender {
-    /// Opens the segments for an append. Each topic comes with whether it should have its own.
+    /// Opens the segments for an append. `topics` maps each topic to whether it should have its own
+    /// segment.
     pub(super) fn prepare(
         &mut self,
         shared: &Shared,
@@ -68,8 +71,9 @@ impl Appender {
         Ok(())
     }
 
-    /// Returns whether another topic can have its own segment. None is closed while it is both small and in use: with many busy
-    /// topics, each append would then create a file.
+    /// Returns whether another topic can have its own segment, and closes one for it if necessary.
+    /// A segment that is both small and in use is never closed, because with many busy topics each
+    /// append would then create a file.
     fn make_space(&mut self, needed: &BTreeMap<TopicId, bool>, bytes_max: u64) -> bool {
         if self.open.keys().flatten().count() < OWNERS_MAX {
             return true;
@@ -87,7 +91,7 @@ impl Appender {
     /// Appends and syncs runs of prepared topics. `names` is a connection to `pubsub.sqlite`.
     ///
     /// # Errors
-    /// SQLite's own. The segment is then closed, so that a retry uses a new one.
+    /// An SQLite error. The segment is then closed, so that a retry uses a new one.
     pub(super) fn append(
         &mut self,
         shared: &Shared,
@@ -149,7 +153,7 @@ impl Appender {
     /// Frees the page caches, for an appender that is used rarely.
     pub(super) fn release_memory(&self) {
         for segment in self.open.values() {
-            // A failure only keeps the memory.
+            // A failure only means that the memory is not freed.
             let _ = segment
                 .file
                 .lock()
@@ -163,7 +167,7 @@ struct OpenSegment {
     file: Arc<SegmentFile>,
     usage: Usage,
     next_row: i64,
-    /// The replicas that its table `part` names.
+    /// The replicas listed in the segment's table `part`.
     parts: HashSet<i64>,
     used: Instant,
 }
@@ -189,7 +193,7 @@ impl OpenSegment {
         })
     }
 
-    /// Names a replica for the segment's views.
+    /// Adds a replica and its topic name to the segment's table `part`, for the segment's views.
     fn introduce(
         &mut self,
         sql: &Connection,
@@ -287,7 +291,7 @@ fn extend(extent: &mut Extent, next: &Extent) {
 
 impl Drop for OpenSegment {
     fn drop(&mut self) {
-        // A journal that stays is removed at the next start.
+        // If this fails, the leftover journal is removed at the next startup.
         let _ = self.file.lock().as_ref().map(schema::finish_segment);
     }
 }

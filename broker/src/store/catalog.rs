@@ -1,7 +1,8 @@
-//! The catalog in `pubsub.sqlite`: which offsets of which replica are in which rows of which segment.
+//! The catalog in `pubsub.sqlite`, which maps the offsets of each replica to rows of segments.
 //!
-//! A segment is registered before its file is created, and unregistered after the file is deleted. So a file that the catalog does
-//! not know is never a leftover: it shows that the catalog is an older copy.
+//! A segment is registered before its file is created, and unregistered after the file is deleted.
+//! So a file that the catalog does not know is never a leftover: it shows that the catalog is an
+//! older copy.
 
 use super::digest::verify_row;
 use super::error::corrupt;
@@ -47,7 +48,8 @@ impl Extent {
         })
     }
 
-    /// Checks that no extent is missing before this one, in a log that is accounted for below `offset`.
+    /// Checks that no extent is missing before this one, given that the log is complete below
+    /// `offset`.
     pub(super) fn verify_follows(&self, offset: Offset) -> rusqlite::Result<()> {
         if self.start > offset {
             return Err(corrupt(format!(
@@ -62,15 +64,17 @@ impl Extent {
         self.first_row + integer(offset.clamp(self.start, self.end) - self.start)
     }
 
-    /// As [`Extent::narrowed`], if the part's batches cannot be measured.
+    /// Like [`Extent::narrowed`], but estimates the size, for when the batches in the range cannot
+    /// be measured.
     pub(super) fn estimated(&self, to: Range<Offset>) -> Self {
         let share = u128::from(self.bytes) * u128::from(to.end - to.start)
             / u128::from(self.end - self.start);
-        // An extent without bytes would let its segment pass for empty.
+        // An extent of zero bytes would make its segment appear empty.
         self.narrowed(to, u64::try_from(share).unwrap_or(self.bytes).max(1))
     }
 
-    /// Returns a part of the extent, whose bounds lie between batches.
+    /// Returns the part of the extent that covers `to`. The bounds of `to` must be batch
+    /// boundaries.
     pub(super) fn narrowed(&self, to: Range<Offset>, bytes: u64) -> Self {
         Self {
             start: to.start,
@@ -82,7 +86,7 @@ impl Extent {
     }
 }
 
-/// What a segment holds after an append.
+/// A segment's sizes and storage keys after an append.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Usage {
     pub(super) segment: i64,
@@ -121,7 +125,8 @@ pub(super) fn walk(
         statement.query_map([part, i64::try_from(end).unwrap_or(i64::MAX)], Extent::read)?
     {
         let extent = extent?;
-        // SQLite trusts the order of its pages, so a misplaced one yields intact rows that were not asked for.
+        // SQLite trusts the order of its pages, so a misplaced page yields intact rows that do not
+        // match the query.
         if extent.part != part || extent.end <= end {
             return Err(corrupt("the rows of the table extent are out of order"));
         }
@@ -197,7 +202,7 @@ pub(super) fn remove(sql: &Connection, extent: &Extent) -> rusqlite::Result<()> 
     Ok(())
 }
 
-/// Returns a number that no segment has had.
+/// Registers a new segment, and returns its number. Numbers are never reused.
 pub(super) fn register(sql: &Connection) -> rusqlite::Result<i64> {
     sql.execute("INSERT INTO segment DEFAULT VALUES", [])?;
     Ok(sql.last_insert_rowid())
@@ -222,7 +227,8 @@ pub(super) fn is_used(sql: &Connection, segment: i64) -> rusqlite::Result<bool> 
         .query_row([segment], |row| row.get(0))
 }
 
-/// Checks that a segment's extents add up to what its row says, and that each belongs to a known replica.
+/// Checks that a segment's extents add up to its recorded `live_bytes`, and that each belongs to a
+/// known replica.
 pub(super) fn verify_live_bytes(sql: &Connection, segment: i64) -> rusqlite::Result<()> {
     let mut statement = sql.prepare_cached(
         "SELECT live_bytes = (SELECT total(bytes) FROM extent WHERE segment = ?1
@@ -251,11 +257,11 @@ pub(super) struct Entry {
     pub(super) file_bytes: u64,
     /// The bytes of all batches in the file.
     pub(super) bytes: u64,
-    /// The bytes of its extents.
+    /// The bytes of the batches that extents still refer to.
     pub(super) live_bytes: u64,
-    /// For how many seconds it has held deleted batches.
+    /// For how many seconds the segment has held deleted batches.
     pub(super) dead_seconds: Option<i64>,
-    /// Whether it has batches that are not encrypted with the current key.
+    /// Whether the segment has batches that are not encrypted with the current key.
     pub(super) has_stale_key: bool,
 }
 

@@ -1,35 +1,38 @@
-//! Bringing a write-ahead log into its file, and keeping it short.
+//! Checkpointing a write-ahead log, and keeping it short.
 //!
-//! SQLite would do the first by itself after a commit, but it drops the error and tries again: a sync that passes after one that
-//! failed says nothing of what the first was to sync. So whoever writes a file also brings its log in, and must end the
-//! process after any error from here.
+//! SQLite can checkpoint automatically after a commit, but it ignores errors and retries later.
+//! That is unsafe, because a successful sync proves nothing about the data of an earlier failed
+//! sync. The writer of a file therefore runs its checkpoints itself, and must exit the process
+//! after any error from this module.
 
 use super::error::is_full;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode};
 use std::time::{Duration, Instant};
 
-/// How long readers are waited for. Those of this process are done with a page in milliseconds; another program's may hold
-/// its view for minutes, and publishers must not wait for it.
+/// How long a checkpoint waits for readers. Readers in this process finish a page in milliseconds.
+/// Another program may hold its snapshot for minutes, and publishers must not wait for it.
 const READERS_WAIT: Duration = Duration::from_millis(100);
-/// How long other programs' locks are waited for else.
+/// How long all other operations wait for other programs' locks.
 const BUSY_WAIT: Duration = Duration::from_secs(5);
 
-/// New records from which on a checkpoint starts before the log is long. All publishers wait while it writes them, so one busy
-/// topic would otherwise raise the tail latency of the others.
+/// Bytes of new records that trigger an early checkpoint, before the log is long. All publishers
+/// wait while a checkpoint writes, so one busy topic would otherwise raise the tail latency of the
+/// others.
 const EARLY_BYTES: u64 = 256 << 10;
-/// Shortest time from one checkpoint to an early one, which bounds the cost of their syncs.
+/// Minimum time between a checkpoint and the next early one. It bounds the cost of their syncs.
 const EARLY_PAUSE: Duration = Duration::from_millis(200);
 
-/// Keeps the log of one file short.
+/// Keeps the write-ahead log of one file short.
 #[derive(Debug)]
 pub(super) struct LogKeeper {
-    /// Pages from which on the log is brought into the file after each commit, as far as readers allow.
+    /// Log size in pages from which each commit is followed by a checkpoint, as far as readers
+    /// allow.
     move_at: i64,
-    /// Pages from which on readers are waited for. SQLite begins a log anew only when nobody reads what is in it, which with
-    /// readers that overlap may never be.
+    /// Log size in pages from which a checkpoint waits for readers. SQLite restarts a log only when
+    /// no reader is using it, which may never happen if readers overlap.
     reset_at: i64,
-    /// The same, while somebody reads for long.
+    /// A higher threshold that replaces `reset_at` while a long-running reader blocks the restart.
     waits_until: i64,
     /// Bytes of records that were added since the last checkpoint.
     added: u64,
@@ -37,7 +40,8 @@ pub(super) struct LogKeeper {
 }
 
 impl LogKeeper {
-    /// Of `pubsub.sqlite`: 8 and 16 MiB, to which one transaction may come.
+    /// The thresholds for `pubsub.sqlite`: 8 and 16 MiB. The log may exceed them by one
+    /// transaction.
     pub(super) const fn of_records() -> Self {
         Self {
             move_at: 1_000,
@@ -48,7 +52,8 @@ impl LogKeeper {
         }
     }
 
-    /// Of `meta.sqlite`. It grows early, while there is room: on a full disk its log can then be begun anew.
+    /// The thresholds for `meta.sqlite`. The file grows early, while there is disk space, so that
+    /// its log can still be restarted on a full disk.
     pub(super) const fn of_promises() -> Self {
         Self {
             move_at: 100,
@@ -71,10 +76,11 @@ impl LogKeeper {
                 .is_none_or(|then| now >= then + EARLY_PAUSE)
     }
 
-    /// To be called after every commit.
+    /// Must be called after every commit.
     ///
     /// # Errors
-    /// SQLite's own; the process must end. A full disk and busy readers are none: the log keeps everything until later.
+    /// An SQLite error, after which the process must exit. A full disk and busy readers are not
+    /// errors: the log keeps its contents until a later checkpoint.
     pub(super) fn after_commit(&mut self, connection: &Connection) -> rusqlite::Result<()> {
         let pages = checkpoint(connection, "NOOP")?.pages;
         if pages < self.move_at {
@@ -97,7 +103,8 @@ impl LogKeeper {
     }
 }
 
-/// Brings the whole log into the file, so that the next commit writes it from its start again. Returns whether that was possible.
+/// Checkpoints the whole log, so that the next commit writes from the start of the log again.
+/// Returns whether that was possible.
 ///
 /// # Errors
 /// As [`LogKeeper::after_commit`].
@@ -105,8 +112,8 @@ pub(super) fn restart_log(connection: &Connection) -> rusqlite::Result<bool> {
     whole(connection, "RESTART")
 }
 
-/// Brings the whole log into the file and lets the log go when the connection is closed. Returns whether that was possible; if
-/// not, the next start finds everything in the log.
+/// Checkpoints the whole log, and lets SQLite delete it when the connection is closed. Returns
+/// whether that was possible. If not, the next startup recovers everything from the log.
 ///
 /// # Errors
 /// As [`LogKeeper::after_commit`].
@@ -118,8 +125,8 @@ pub(super) fn finish(connection: &Connection) -> rusqlite::Result<bool> {
     Ok(whole)
 }
 
-/// Says whether SQLite leaves the log alone when the connection is closed. Otherwise it brings it in then, also after a failed
-/// sync, and deletes it.
+/// Sets whether SQLite leaves the log untouched when the connection is closed. Otherwise SQLite
+/// checkpoints and deletes the log on close, even after a failed sync.
 pub(super) fn keep_log_on_close(connection: &Connection, keep: bool) -> rusqlite::Result<()> {
     connection
         .set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, keep)
@@ -135,7 +142,7 @@ fn whole(connection: &Connection, mode: &str) -> rusqlite::Result<bool> {
 
 struct Log {
     pages: i64,
-    /// Nothing stood in the way.
+    /// Whether the checkpoint ran without being blocked.
     done: bool,
 }
 
@@ -148,7 +155,8 @@ fn checkpoint(connection: &Connection, mode: &str) -> rusqlite::Result<Log> {
         })
     });
     match found {
-        // Room is looked for before anything is synced, and what the log holds is not given up.
+        // Not fatal: a lack of space is detected before anything is synced, and the log keeps its
+        // contents.
         Err(error)
             if is_full(&error) || error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy) =>
         {

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
-/// Commits between two checks of the pages that can be reused.
+/// Number of commits between two measurements of the reusable pages.
 const REUSABLE_EVERY: u64 = 64;
 
 pub(super) struct Committer {
@@ -30,9 +30,9 @@ pub(super) struct Committer {
     pub(super) head: Head,
     /// No batch in the head or the catalog belongs to a replica with this number or a higher one.
     next_part: i64,
-    /// Head rows that belong to no log any more.
+    /// Head rows that no longer belong to any log.
     pub(super) dead: Vec<DeadRow>,
-    /// Replicas whose row may be behind.
+    /// Replicas whose stored row may be out of date.
     pub(super) unsaved: BTreeSet<TopicPartition>,
     /// Replicas that may have extents below their log start.
     pub(super) trimmed: BTreeSet<TopicPartition>,
@@ -75,7 +75,8 @@ impl Committer {
         }
     }
 
-    /// Runs and syncs a transaction, and then shows its changes to readers. After an error, nothing has changed in memory.
+    /// Runs and syncs a transaction, and then makes its changes visible to readers. After an error,
+    /// the in-memory state is unchanged.
     pub(super) fn transact<T>(
         &mut self,
         work: impl FnOnce(&mut Transaction<'_>, &mut Appender) -> Result<T, StoreError>,
@@ -168,7 +169,8 @@ impl Committer {
         }
     }
 
-    /// Keeps the write-ahead log short. To be called after each transaction, once nobody waits for its outcome.
+    /// Keeps the write-ahead log short. Must be called after each transaction, once no caller is
+    /// waiting for its outcome.
     pub(super) fn after_commit(&mut self) -> Result<(), StoreError> {
         self.keeper.after_commit(&self.connection)?;
         self.commits += 1;
@@ -189,20 +191,21 @@ impl Committer {
         Ok(())
     }
 
-    /// Leaves the file complete without its write-ahead log.
+    /// Runs a final checkpoint, so that the file is complete without its write-ahead log.
     pub(super) fn finish(self) -> Result<(), StoreError> {
         checkpoint::finish(&self.connection)?;
         Ok(())
     }
 }
 
-/// The committer behind a fair lock, and what its two users know of each other without the lock.
+/// The committer behind a fair lock, plus the state that the writer and the rewriter share without
+/// the lock.
 pub(super) struct Turns {
     /// `None` after a failure, so that nothing more is committed.
     committer: Mutex<Option<Committer>>,
-    /// The weight of both head tables.
+    /// The combined size of both head tables.
     pub(super) head_bytes: AtomicU64,
-    /// Whether the head cannot be flushed now, so that it is useless to wait for that.
+    /// Whether the head cannot be flushed now, in which case waiting for a flush is pointless.
     pub(super) is_flush_blocked: AtomicBool,
     pub(super) is_stopping: AtomicBool,
 }
@@ -222,13 +225,14 @@ impl Turns {
     /// Runs `work` with the committer. Blocks.
     ///
     /// # Errors
-    /// Unless the error [is passing](StoreError::is_passing), all later calls fail with [`StoreError::Closed`].
+    /// Unless the error [is transient](StoreError::is_passing), all later calls fail with
+    /// [`StoreError::Closed`].
     pub(super) fn with<T>(
         &self,
         work: impl FnOnce(&mut Committer) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         let mut slot = self.committer.blocking_lock();
-        // Taken out, so that a panic leaves none either.
+        // Take the committer out of the slot, so that a panic also prevents further commits.
         let mut committer = slot.take().ok_or(StoreError::Closed)?;
         let result = work(&mut committer);
         if result.as_ref().err().is_none_or(StoreError::is_passing) {
@@ -239,7 +243,7 @@ impl Turns {
         result
     }
 
-    /// Runs a transaction of background work.
+    /// Runs a transaction for background work.
     pub(super) fn transact<T>(
         &self,
         work: impl FnOnce(&mut Transaction<'_>) -> Result<T, StoreError>,
@@ -250,7 +254,7 @@ impl Turns {
         })
     }
 
-    /// Ends all committing.
+    /// Prevents all further commits, and returns the committer.
     pub(super) fn stop(&self) -> Option<Committer> {
         self.is_stopping.store(true, Ordering::Relaxed);
         self.committer.blocking_lock().take()

@@ -1,4 +1,4 @@
-//! How far logs are compacted.
+//! The compaction progress of logs.
 
 use super::digest::rows_of;
 use super::numbers::{integer, unsigned};
@@ -7,27 +7,27 @@ use pubsub_core::record::Batch;
 use rusqlite::{Connection, params};
 use std::collections::BTreeSet;
 
-/// How far a log is compacted.
+/// The compaction progress of one log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Clean {
-    /// Below it every key is there once.
+    /// Below this offset, each key occurs at most once.
     pub(crate) end: Offset,
-    /// Records that are left there.
+    /// The number of records that remain below `end`.
     pub(crate) records: u64,
-    /// Deletions that stay until everybody has seen them; `None` if there are none.
+    /// Tombstones that are retained so that all readers can see them; `None` if there are none.
     pub(crate) settling: Option<Settling>,
 }
 
-/// Deletions of keys that have no older record any more.
+/// Tombstones whose keys have no older records left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Settling {
-    /// They lie below it.
+    /// The tombstones are below this offset.
     pub(crate) end: Offset,
-    /// Since when that is so, ms since 1970.
+    /// The time since which their keys have had no older records, in milliseconds since 1970.
     pub(crate) since_ms: i64,
 }
 
-/// A batch that goes, and what takes its place, if anything does.
+/// A batch to remove, and its replacement, if any.
 #[derive(Clone, Debug)]
 pub(crate) struct Change {
     pub(crate) old: Batch,
@@ -47,7 +47,8 @@ pub(super) fn save(connection: &Connection, part: i64, clean: &Clean) -> rusqlit
     Ok(())
 }
 
-/// Reads how far a log is, and where its batches begin that are remembered for idempotent producers.
+/// Reads a log's compaction progress, and the base offsets of the batches that are remembered for
+/// idempotent producers.
 pub(super) fn clean(
     connection: &Connection,
     part: i64,

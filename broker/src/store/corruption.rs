@@ -1,4 +1,4 @@
-//! The corruption that was found since the start, and is not repaired yet.
+//! Tracks the corruption that was found since startup and is not repaired yet.
 
 use super::error::{StoreError, is_corruption};
 use pubsub_core::ids::{Offset, TopicPartition};
@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use tokio::sync::Notify;
 
-/// Corrupt offsets that are remembered of one replica. Further ones are found again after these are repaired.
+/// Maximum number of corrupt offsets tracked per replica. Any others are found again after these
+/// are repaired.
 const OFFSETS_MAX: usize = 64;
 
 type Offsets = BTreeMap<TopicPartition, BTreeSet<Offset>>;
@@ -15,7 +16,7 @@ type Offsets = BTreeMap<TopicPartition, BTreeSet<Offset>>;
 pub(crate) struct Corruption {
     offsets: Mutex<Offsets>,
     found: Notify,
-    /// What is wrong with `pubsub.sqlite`. Nothing is committed once this is set.
+    /// A description of the corruption in `pubsub.sqlite`. Nothing is committed once this is set.
     catalog: OnceLock<String>,
 }
 
@@ -41,7 +42,8 @@ impl Corruption {
         self.found.notified().await;
     }
 
-    /// Remembers the corruption that an error shows, if any. SQLite's own errors must be those of `pubsub.sqlite`.
+    /// Records the corruption that an error indicates, if any. A plain SQLite error must come from
+    /// `pubsub.sqlite`.
     pub(super) fn note(&self, error: &StoreError) {
         match error {
             StoreError::Corrupt {

@@ -13,7 +13,7 @@ use rusqlite::{Connection, params};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-/// Restores the sums, which follow from the extents.
+/// Recomputes the byte totals from the extents.
 const RECOUNT: &str = "
 UPDATE part SET bytes = (SELECT coalesce(sum(bytes), 0) FROM extent WHERE extent.part = part.id);
 UPDATE segment SET live_bytes = (SELECT coalesce(sum(bytes), 0) FROM extent WHERE extent.segment = segment.id);
@@ -40,8 +40,9 @@ pub enum Release {
     V0_3,
 }
 
-/// Converts the volume of a stopped broker. If it is interrupted, run it again. Earlier releases cannot detect a corrupt catalog, so
-/// one is refused unless the conversion `is_forced`.
+/// Converts the volume of a stopped broker. If the conversion is interrupted, run it again. Earlier
+/// releases cannot detect a corrupt catalog, so a corrupt catalog is rejected unless `is_forced` is
+/// set.
 ///
 /// # Errors
 /// See [`OpenError`]. No record is lost.
@@ -57,7 +58,8 @@ pub fn downgrade(dir: &Path, to: Release, is_forced: bool) -> Result<(), OpenErr
     Copies::open(&paths)?.downgrade(&paths)
 }
 
-/// Opens `pubsub.sqlite`; `None` if it has no segments, so that every release can open it.
+/// Opens `pubsub.sqlite`. Returns `None` if it has no segments, in which case every release can
+/// open it.
 fn open_segmented(paths: &Paths, is_forced: bool) -> Result<Option<Connection>, OpenError> {
     super::migrate::resume(paths)?;
     std::fs::metadata(&paths.records).map_err(io("read", &paths.records))?;
@@ -126,7 +128,8 @@ fn write_copy(paths: &Paths, current: &Connection, path: &Path) -> Result<(), Op
         let shared = recover::for_reading(paths.clone(), current, &[])?;
         // A write-ahead log would need the space twice.
         copy.query_one("PRAGMA journal_mode=DELETE", [], |_| Ok(()))?;
-        // This table is filled by the statement for the current schema.
+        // The table `part` is filled by the statement for the current schema, so it temporarily
+        // needs the current columns.
         let mut added = ADDED_COLUMNS.to_vec();
         added.retain(|(table, _)| *table == "part");
         add_columns(&copy, &added)?;

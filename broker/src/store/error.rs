@@ -1,65 +1,67 @@
-//! Why a volume could not be opened, and why an open one could not do something.
+//! Errors from opening a volume, and from operations on an open volume.
 
 use super::key_id::KeyIds;
 use pubsub_core::ids::{BrokerId, Offset, TopicPartition};
 use rusqlite::ErrorCode;
 use std::path::{Path, PathBuf};
 
-/// Why the store could not do something.
+/// An error from an operation on an open store.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// SQLite's own error. From a write it is fatal: the process must stop, and nothing of the write may be answered for.
+    /// An SQLite error. It is fatal if it comes from a write: the process must stop, and no part of
+    /// the write may be acknowledged.
     #[error("sqlite failed")]
     Sqlite(#[from] rusqlite::Error),
-    /// A stored batch is not what was written: it is never served. Another replica holds it.
+    /// A stored batch is corrupt, and is never served. Another replica has a copy.
     #[error("the batch at {base_offset} of {partition} is corrupt: {detail}")]
     Corrupt {
-        /// Where.
         partition: TopicPartition,
-        /// Its first offset.
+        /// The batch's first offset.
         base_offset: Offset,
-        /// What does not fit.
+        /// The check that failed.
         detail: String,
     },
-    /// `pubsub.sqlite` is not what was written. Fatal; the next start decides whether the volume can be replaced.
+    /// `pubsub.sqlite` is corrupt. This is fatal; the next startup decides whether the volume can
+    /// be replaced.
     #[error("pubsub.sqlite is corrupt: {detail}")]
     CorruptCatalog {
-        /// What does not fit.
+        /// The check that failed.
         detail: String,
     },
     /// A segment that was being appended to is corrupt. It is closed, so that the next attempt uses a new one.
     #[error("segment {0} is corrupt")]
     CorruptSegment(i64, #[source] rusqlite::Error),
-    /// No such replica is stored here.
+    /// This broker stores no replica of the partition.
     #[error("no replica of {partition} is stored here")]
     UnknownPartition {
-        /// As asked for.
         partition: TopicPartition,
     },
-    /// A write contradicts what is stored. Nothing of it was done; fatal, because memory and disk disagree.
+    /// A write conflicts with the stored log, and none of it was applied. This is fatal, because
+    /// memory and disk disagree.
     #[error("a write to {partition} conflicts with the stored log: {detail}")]
     Misfit {
-        /// Where.
         partition: TopicPartition,
-        /// What does not fit.
+        /// A description of the conflict.
         detail: String,
     },
-    /// The disk stayed full for longer than the store waits. Fatal; nothing of the write was done.
+    /// The disk stayed full for longer than the store waits. This is fatal; none of the write was
+    /// applied.
     #[error("the disk is full")]
     DiskFull,
-    /// A promise would be taken back (E2): the machine and the disk disagree. Nothing was written; fatal.
+    /// The write would revoke an election promise (E2), so the state machine and the disk disagree.
+    /// This is fatal; nothing was written.
     #[error("the write would revert election state: {detail}")]
     Regress {
-        /// Which.
+        /// The state that would be reverted.
         detail: String,
     },
-    /// An image could not be turned into bytes. Nothing was written.
+    /// An image could not be serialized. Nothing was written.
     #[error("the metadata image could not be encoded")]
     Image(#[source] serde_json::Error),
-    /// The writer's thread panicked; its message is on standard error. Fatal.
+    /// The writer thread panicked; its message is on standard error. This is fatal.
     #[error("the store's writer panicked")]
     Panicked,
-    /// The writer did not end in time. What was answered for is on disk.
+    /// The writer did not exit in time. Acknowledged writes are on disk.
     #[error("the store did not close in time")]
     Timeout,
     /// The store was closed, or its writer stopped because of an earlier error.
@@ -68,7 +70,8 @@ pub enum StoreError {
 }
 
 impl StoreError {
-    /// Returns whether the store may go on: there was no space, another program had the file, or another segment can be used.
+    /// Returns whether the error is transient, so that the store may continue: the disk was full,
+    /// another program had locked the file, or another segment can be used.
     pub fn is_passing(&self) -> bool {
         match self {
             Self::DiskFull | Self::CorruptSegment(..) => true,
@@ -77,12 +80,12 @@ impl StoreError {
         }
     }
 
-    /// Returns whether there was no disk space.
+    /// Returns whether the disk was full.
     pub(super) fn is_full(&self) -> bool {
         matches!(self, Self::DiskFull) || matches!(self, Self::Sqlite(error) if is_full(error))
     }
 
-    /// Returns whether something that is stored can't be read as it was written. Another replica may be whole.
+    /// Returns whether stored data is corrupt or unreadable. Another replica may be intact.
     pub(crate) fn is_damage(&self) -> bool {
         match self {
             Self::Corrupt { .. } => true,
@@ -91,7 +94,7 @@ impl StoreError {
         }
     }
 
-    /// The same of SQLite's own errors, for reads.
+    /// Returns whether an SQLite error from a read means that stored data is corrupt or unreadable.
     pub(crate) fn is_damage_of_file(error: &rusqlite::Error) -> bool {
         let code = error.sqlite_error_code();
         matches!(
@@ -101,30 +104,26 @@ impl StoreError {
     }
 }
 
-/// Why a volume could not be opened. Nothing that was on it is changed.
+/// An error from opening a volume. The existing data on the volume is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The operating system's own error.
+    /// An operating system error.
     #[error("{action} {path}")]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// On what.
         path: PathBuf,
-        /// Its error.
         #[source]
         source: std::io::Error,
     },
-    /// SQLite's own error.
+    /// An SQLite error.
     #[error("open {path}")]
     Sqlite {
-        /// The file.
         path: PathBuf,
-        /// Its error.
         #[source]
         source: rusqlite::Error,
     },
-    /// Another process has the volume.
+    /// Another process has locked the volume.
     #[error(
         "{path} is locked by another running broker: stop that broker, or give this broker a data directory of its own"
     )]
@@ -132,17 +131,17 @@ pub enum OpenError {
         /// The lock file.
         path: PathBuf,
     },
-    /// SQLite's locks and syncs can't be trusted there.
+    /// The volume is on a network file system, where SQLite's locks and syncs can't be trusted.
     #[error(
         "{path} is on a network file system ({kind}), where SQLite can lose records: use a local or block volume"
     )]
     NetworkFileSystem {
         /// The data directory.
         path: PathBuf,
-        /// Its file system.
+        /// The type of the file system.
         kind: &'static str,
     },
-    /// The volume is another broker's.
+    /// The volume belongs to another broker.
     #[error(
         "{path} belongs to broker {found}, but this is broker {expected}: check the data directory and the \
          broker id"
@@ -150,15 +149,14 @@ pub enum OpenError {
     ForeignBroker {
         /// The data directory.
         path: PathBuf,
-        /// Whose it is.
+        /// The broker that the volume belongs to.
         found: BrokerId,
-        /// Who asked.
+        /// This broker's id.
         expected: BrokerId,
     },
     /// The file is not a Pubsub file.
     #[error("{path} was not created by this program: move it away, or use another data directory")]
     NotOurs {
-        /// The file.
         path: PathBuf,
     },
     /// The file was written by a newer version.
@@ -167,14 +165,14 @@ pub enum OpenError {
          that last used this volume"
     )]
     Newer {
-        /// The file.
         path: PathBuf,
-        /// As stored.
+        /// The file's schema version.
         found: i64,
-        /// As known here.
+        /// The newest schema version that this release supports.
         known: usize,
     },
-    /// One of the volume's two files is missing or from another volume: its broker would be taken for a replica that it is not.
+    /// One of the volume's two files is missing or from another volume. The broker would be
+    /// mistaken for a replica whose data it does not have.
     #[error(
         "{meta} and {records} are not from the same volume: restore the missing file, or move all files \
          out of the data directory so that this broker rejoins the cluster with no data"
@@ -185,7 +183,8 @@ pub enum OpenError {
         /// `pubsub.sqlite`.
         records: PathBuf,
     },
-    /// One of the volume's two files is an older copy: its broker would be taken for a replica that holds more than it does.
+    /// One of the volume's two files is an older copy. The broker would be assumed to hold more
+    /// records than it does.
     #[error(
         "{meta} and {records} are from different points in time: restore the most recent file, or move all \
          files out of the data directory so that this broker rejoins the cluster with no data"
@@ -199,37 +198,33 @@ pub enum OpenError {
     /// The linked SQLite is known to lose data.
     #[error("SQLite {found} can lose committed records, 3.51.3 or newer is needed")]
     OldSqlite {
-        /// Its version.
+        /// The version of SQLite.
         found: &'static str,
     },
-    /// Stored batches need a key that was not given.
+    /// Stored batches are encrypted with a key that is not configured.
     #[error(
         "records in {path} are encrypted with storage key {found}, but the configured keys are: {given}; add the missing key"
     )]
     KeyUnknown {
-        /// The file.
         path: PathBuf,
-        /// Id of the key that is needed.
+        /// The id of the missing key.
         found: String,
-        /// Ids of the keys at hand.
+        /// The ids of the configured keys.
         given: KeyIds,
     },
-    /// What is stored contradicts itself.
+    /// The stored state of a partition is inconsistent.
     #[error("{path} is corrupt at {partition}: {detail}")]
     Damaged {
-        /// The file.
         path: PathBuf,
-        /// The partition.
         partition: TopicPartition,
-        /// What does not fit.
+        /// A description of the inconsistency.
         detail: String,
     },
-    /// A file is not what was written.
+    /// A file is corrupt.
     #[error("{path} is corrupt: {detail}")]
     Meta {
-        /// The file.
         path: PathBuf,
-        /// What does not fit.
+        /// The check that failed.
         detail: String,
     },
 }
@@ -276,8 +271,8 @@ impl OpenError {
     }
 }
 
-/// Returns whether an error is over once there is disk space or a file descriptor, or once another program is done. Nothing was
-/// written then.
+/// Returns whether an error is transient: it clears once disk space or a file descriptor is
+/// available, or once another program releases its lock. Nothing was written in that case.
 pub(super) fn is_passing(error: &rusqlite::Error) -> bool {
     let code = error.sqlite_error_code();
     is_full(error)
@@ -287,7 +282,7 @@ pub(super) fn is_passing(error: &rusqlite::Error) -> bool {
         )
 }
 
-/// Returns an error of the operating system as SQLite would report it.
+/// Converts an operating system error to the error that SQLite would report.
 pub(super) fn io_error(error: &std::io::Error) -> rusqlite::Error {
     use rusqlite::ffi;
     use rustix::io::Errno;
@@ -299,12 +294,12 @@ pub(super) fn io_error(error: &std::io::Error) -> rusqlite::Error {
     rusqlite::Error::SqliteFailure(ffi::Error::new(code), Some(error.to_string()))
 }
 
-/// Returns whether there was no room.
+/// Returns whether the disk was full.
 pub(super) fn is_full(error: &rusqlite::Error) -> bool {
     error.sqlite_error_code() == Some(ErrorCode::DiskFull)
 }
 
-/// Returns a failed check as SQLite would report corruption.
+/// Returns an SQLite corruption error for a failed check.
 pub(super) fn corrupt(detail: impl Into<String>) -> rusqlite::Error {
     rusqlite::Error::SqliteFailure(
         rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_CORRUPT),
@@ -312,8 +307,8 @@ pub(super) fn corrupt(detail: impl Into<String>) -> rusqlite::Error {
     )
 }
 
-/// Returns whether an error shows that a file is not what was written. The store's statements are fixed, so that includes an unknown
-/// column and a value of the wrong type.
+/// Returns whether an error indicates a corrupt file. The store's statements are fixed, so an
+/// unknown column or a value of the wrong type also indicates corruption.
 pub(super) fn is_corruption(error: &rusqlite::Error) -> bool {
     use rusqlite::{Error, ffi};
     match error {

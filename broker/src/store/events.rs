@@ -1,4 +1,5 @@
-//! Recent events of this broker, kept in `meta.sqlite`: appended by the control task, read by whoever shows them.
+//! This broker's recent events, stored in `meta.sqlite`. The control task appends them, and any
+//! task may read them.
 
 use super::numbers::unsigned;
 use super::schema::open_reader;
@@ -10,31 +11,30 @@ use rusqlite::{Connection, params};
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// One event as kept.
+/// A stored event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredEvent {
-    /// Grows by at least one an event, and never begins anew on a volume.
+    /// Increases by at least one per event, and never restarts on the same volume.
     pub id: u64,
-    /// Wall clock when it was kept, ms since 1970.
+    /// The wall-clock time at which the event was stored, in milliseconds since 1970.
     pub at_ms: i64,
-    /// What happened.
     pub event: Event,
 }
 
-/// Some events, and where they lie among all.
+/// A page of events, and its position in the event log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EventPage {
     /// Oldest first.
     pub events: Vec<StoredEvent>,
-    /// Events up to this one were looked at: the next page begins behind it.
+    /// The id of the last event examined. The next page begins after it.
     pub end: u64,
-    /// The oldest one kept; one more than `newest` if there is none.
+    /// The id of the oldest retained event, or `newest + 1` if there is none.
     pub oldest: u64,
-    /// The newest one ever kept, 0 if none.
+    /// The id of the newest event ever stored, or 0 if there is none.
     pub newest: u64,
 }
 
-/// Reads events; cloning shares the connection.
+/// A reader of events. Clones share the connection.
 #[derive(Clone)]
 pub struct EventLog {
     connection: Arc<Mutex<Connection>>,
@@ -57,15 +57,16 @@ impl EventLog {
         })
     }
 
-    /// Returns the volume that numbers the events.
+    /// Returns the id of the volume to which the event ids belong.
     pub fn volume(&self) -> StorageId {
         self.volume
     }
 
-    /// Returns up to `limit` events behind the one numbered `after` (0: from the oldest kept), oldest first.
+    /// Returns up to `limit` events after the event with id `after`, oldest first. An `after` of 0
+    /// starts at the oldest retained event.
     ///
     /// # Errors
-    /// SQLite's own.
+    /// An SQLite error.
     pub async fn after(&self, after: u64, limit: u32) -> Result<EventPage, StoreError> {
         self.read(move |_| after, limit).await
     }
@@ -73,7 +74,7 @@ impl EventLog {
     /// Returns the newest `limit` events, oldest first.
     ///
     /// # Errors
-    /// SQLite's own.
+    /// An SQLite error.
     pub async fn newest(&self, limit: u32) -> Result<EventPage, StoreError> {
         self.read(move |newest| newest.saturating_sub(u64::from(limit)), limit)
             .await
@@ -121,9 +122,11 @@ fn page(
     let mut rows = statement.query(params![i64::try_from(after).unwrap_or(i64::MAX), limit])?;
     while let Some(row) = rows.next()? {
         page.end = unsigned(row, 0)?;
-        // One may be kept between the two statements. Where nothing is found, `after` proves nothing: it may be made up.
+        // An event may be stored between the two statements. Only an event that was found may raise
+        // `newest`, because the caller can pass any value as `after`.
         page.newest = page.newest.max(page.end);
-        // An event of another version may have another shape; it is only ever shown, so it may be left out.
+        // An event from another version may have a different format. Events are only displayed, so
+        // it is safe to skip it.
         if let Ok(event) = serde_json::from_str(row.get_ref(2)?.as_str().unwrap_or_default()) {
             page.events.push(StoredEvent {
                 id: page.end,
@@ -135,7 +138,8 @@ fn page(
     Ok(page)
 }
 
-/// Keeps events in one transaction and drops the oldest past [`EVENTS_MAX`]; returns the newest one's number.
+/// Stores events in one transaction, and deletes the oldest ones in excess of [`EVENTS_MAX`].
+/// Returns the id of the newest event.
 pub(super) fn keep(
     connection: &mut Connection,
     at_ms: i64,
@@ -156,8 +160,9 @@ pub(super) fn keep(
     Ok(u64::try_from(newest).unwrap_or(0))
 }
 
-/// Makes a file that replaces a lost one number its events above all that it had, so that readers' cursors stay valid. No broker
-/// has kept an event for each millisecond since 1970.
+/// Advances the event ids of a file that replaces a lost one past all ids of the lost file, so that
+/// readers' cursors stay valid. The current time in milliseconds is high enough, because no broker
+/// has stored an event for each millisecond since 1970.
 pub(super) fn skip_lost(connection: &Connection) -> rusqlite::Result<()> {
     connection.execute_batch(
         "BEGIN; DELETE FROM sqlite_sequence; INSERT INTO sqlite_sequence VALUES ('event', unixepoch() * 1000); COMMIT",

@@ -1,10 +1,11 @@
-//! The head: the newest batches of all partitions, appended in arrival order to one of two tables, and kept in memory.
+//! The head: the newest batches of all partitions, appended in arrival order to one of two tables,
+//! and kept in memory.
 //!
-//! While one table is flushed to segments, the other takes new batches. SQLite empties a whole table without writing its pages,
-//! which it cannot do for a range of rows.
+//! While one table is flushed to segments, the other receives new batches. SQLite empties a whole
+//! table without writing its pages, which it cannot do for a range of rows.
 //!
-//! A commit stores the file's [digest](super::digest) in its last new head row, where it costs no further page. A commit without one
-//! stores it in the table `volume`.
+//! A commit stores the file's [digest](super::digest) in its last new head row, where it costs no
+//! additional page. A commit without a new head row stores it in the table `volume`.
 
 use super::digest;
 use super::error::corrupt;
@@ -14,22 +15,22 @@ use bytes::Bytes;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, params};
 
-/// What a row takes in memory and in its table beside its data.
+/// Overhead of a row in memory and in its table, in addition to its data, in bytes.
 const ROW_BYTES: u64 = 160;
 
 /// A batch in the head.
 #[derive(Debug)]
 pub(super) struct HeadRow {
-    /// Its lowest bit is the number of its table.
+    /// The row id. Its lowest bit is the number of the row's table.
     pub(super) id: i64,
     pub(super) row: Row,
-    /// How it changes what is known of idempotent producers; see [`super::producers`].
+    /// How the batch changes the state of idempotent producers; see [`super::producers`].
     pub(super) producers: Box<[u8]>,
-    /// Its share of the file's digest.
+    /// The row's contribution to the file's digest.
     hash: i64,
 }
 
-/// What is needed to delete a row.
+/// The information needed to delete a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct DeadRow {
     pub(super) id: i64,
@@ -89,18 +90,18 @@ pub(super) fn table_of(id: i64) -> usize {
 /// The state of the two tables.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Head {
-    /// The table that takes new batches.
+    /// The table that receives new batches.
     pub(super) active: usize,
     /// An even number above all ids.
     pub(super) next_id: i64,
-    /// The weights of their rows, dead ones included.
+    /// The total weight (size including overhead) of each table's rows, including dead rows.
     pub(super) bytes: [u64; 2],
     digests: [i64; 2],
 }
 
 impl Head {
-    /// Reads both tables, and calls `found` with each row and the number of its replica. Also returns the digest that the file's
-    /// other tables have if nothing is corrupt.
+    /// Reads both tables, and calls `found` with each row and the id of its replica. Also returns
+    /// the expected digest of the file's other tables.
     pub(super) fn load(
         sql: &Connection,
         mut found: impl FnMut(i64, HeadRow),
@@ -147,14 +148,15 @@ impl Head {
         self.digests[0] ^ self.digests[1] ^ i64::from(self.active == 1)
     }
 
-    /// Stores the file's digest, given that of the other tables, for a commit that inserts no row.
+    /// Stores the file's digest for a commit that inserts no head row. `others` is the digest of
+    /// the other tables.
     pub(super) fn save_digest(&self, sql: &Connection, others: i64) -> rusqlite::Result<()> {
         sql.prepare_cached("UPDATE volume SET digest = ?1, next_head_id = ?2")?
             .execute([others ^ self.digest() ^ self.next_id, self.next_id])?;
         Ok(())
     }
 
-    /// Commits a change that leaves the head and the logs as they are.
+    /// Commits a change that does not affect the head or the logs.
     pub(super) fn commit<T>(
         &self,
         sql: &Connection,
@@ -166,19 +168,19 @@ impl Head {
         transaction.commit().map(|()| result)
     }
 
-    /// Returns whether the other table waits to be flushed.
+    /// Returns whether the inactive table is waiting to be flushed.
     pub(super) fn has_frozen(&self) -> bool {
         self.bytes[1 - self.active] > 0
     }
 
-    /// Gives a row its id. It is not inserted yet.
+    /// Assigns an id to a row, without inserting it yet.
     pub(super) fn admit(&mut self, part: i64, row: Row, producers: Box<[u8]>) -> HeadRow {
         let id = self.next_id + i64::from(self.active == 1);
         self.next_id += 2;
         HeadRow::new(id, part, row, producers)
     }
 
-    /// Inserts a row. The one that `is_last` in its commit gets the file's digest.
+    /// Inserts a row. If it `is_last` in its commit, it also stores the file's digest.
     pub(super) fn insert(
         &mut self,
         sql: &Connection,
@@ -242,14 +244,15 @@ impl Head {
         Ok(())
     }
 
-    /// Lets the other table, which is empty, take the new batches.
+    /// Directs new batches to the other table, which must be empty.
     pub(super) fn freeze(&mut self, sql: &Connection) -> rusqlite::Result<()> {
         self.active = 1 - self.active;
         sql.execute("UPDATE volume SET head = ?1", [self.active == 1])
             .map(drop)
     }
 
-    /// Empties the other table. With `overwrites`, its content also leaves the pages, which costs writing them.
+    /// Empties the inactive table. With `overwrites`, also erases its content from the pages, at
+    /// the cost of writing them.
     pub(super) fn clear_frozen(
         &mut self,
         sql: &Connection,
@@ -264,7 +267,8 @@ impl Head {
     }
 }
 
-/// Returns a row that can be kept for long: its data may be a part of a large network buffer.
+/// Returns a copy of a row that is safe to keep for a long time. The original's data may be a slice
+/// of a large network buffer.
 pub(super) fn detached(row: &Row) -> Row {
     Row {
         data: Bytes::copy_from_slice(&row.data),

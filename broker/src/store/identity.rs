@@ -1,4 +1,4 @@
-//! Whose volume it is, and whether its files belong together.
+//! Checking which broker a volume belongs to, and whether its files belong together.
 
 use super::error::{self, OpenError};
 use super::meta::Copies;
@@ -10,8 +10,11 @@ use pubsub_core::ids::{At, BrokerId, ControllerEpoch, StorageId};
 use rusqlite::{Connection, OptionalExtension};
 use uuid::Uuid;
 
-/// Reads whose volume it is, founding a new one, and which start the records' file counted last. Both files know both: a
-/// broker that kept its promises but lost its records, or has older ones, would be counted as a replica that it is not.
+/// Reads the volume's identity, or initializes a new volume. Also returns the boot count last
+/// stored in the records file.
+///
+/// Both files store the identity and the boot count. Otherwise a broker that kept its election
+/// state but lost its records, or has older ones, would be mistaken for a complete replica.
 pub(super) fn identify(
     paths: &Paths,
     records: &Connection,
@@ -38,7 +41,8 @@ pub(super) fn identify(
         let boot = compare(paths, records, &hard, known)?;
         return Ok((hard, boot));
     }
-    // A start that was cut off while it founded the volume leaves an empty records file, which may be taken over.
+    // A startup that was interrupted while initializing the volume leaves an empty records file,
+    // which may be reused.
     let used: bool = records
         .query_row("SELECT EXISTS(SELECT 1 FROM part)", [], |row| row.get(0))
         .map_err(failed)?;
@@ -68,7 +72,8 @@ pub(super) fn identify(
     Ok((hard, None))
 }
 
-/// Checks that `pubsub.sqlite` belongs to an election state, which expects the start `known` in it. Returns the one that it has.
+/// Checks that `pubsub.sqlite` belongs to an election state, which expects it to have the boot
+/// count `known`. Returns the file's actual boot count.
 pub(super) fn compare(
     paths: &Paths,
     records: &Connection,
@@ -81,7 +86,7 @@ pub(super) fn compare(
         return Err(OpenError::Torn { meta, records });
     };
 
-    // The records count first, so that a start that was cut off leaves them ahead.
+    // The records file is updated first, so an interrupted startup leaves its count ahead.
     if known.is_some() && boot != known && boot != Some(integer(hard.boot + 1)) {
         return Err(OpenError::OtherTimes { meta, records });
     }
@@ -96,8 +101,9 @@ fn stored(records: &Connection) -> rusqlite::Result<Option<(StorageId, Option<i6
         .optional()
 }
 
-/// Has the records' file count this start, synced, and returns what it counts now. On a full disk that is the start before:
-/// a broker without room must come up all the same.
+/// Stores and syncs this startup's boot count in the records file, and returns the count that the
+/// file now has. On a full disk that is the previous count, because a broker must still start
+/// without disk space.
 pub(super) fn count_start(
     paths: &Paths,
     records: &Connection,

@@ -1,7 +1,8 @@
-//! Reading a data directory without a broker, or beside a running one, across all of its files.
+//! Reading all files of a data directory, whether or not a broker is running on it.
 //!
-//! The replicas and the head are read once, so records that arrive later are not shown. Queries run on views with the names and
-//! columns of those in the files; functions behind them load one chunk of a log at a time.
+//! The replicas and the head are read once, so records that arrive later are not shown. Queries run
+//! on views that have the same names and columns as the views in the files. The SQL functions
+//! behind them load one chunk of a log at a time.
 
 mod files;
 
@@ -59,7 +60,7 @@ pub enum Cell<'a> {
     Integer(i64),
     /// A floating-point number.
     Real(f64),
-    /// Text, which a key may make invalid UTF-8.
+    /// Text. It may be invalid UTF-8 if it comes from a record's key.
     Text(&'a [u8]),
     /// Bytes.
     Blob(&'a [u8]),
@@ -77,7 +78,7 @@ pub struct Verified {
     pub batches: u64,
     /// Batches that could not be checked, because their key was not given.
     pub encrypted: u64,
-    /// A sentence for each corrupt batch.
+    /// A message for each corrupt batch.
     pub problems: Vec<String>,
 }
 
@@ -97,7 +98,8 @@ struct Source {
     /// The offsets of open and aborted transactions' records, ascending.
     uncommitted: BTreeMap<TopicPartition, Vec<Range<Offset>>>,
     loaded: Loaded,
-    /// Whether queries leave corrupt batches out instead of failing, and whether one has.
+    /// Whether queries skip corrupt batches instead of failing, and whether a query has skipped
+    /// one.
     skips_corrupt: bool,
     has_skipped: bool,
 }
@@ -109,7 +111,7 @@ struct Loaded {
     records: Option<Records>,
 }
 
-/// By offset; without a batch where the key is missing.
+/// Records by offset. The value is `None` if the storage key is missing.
 type Records = BTreeMap<Offset, Option<(Batch, RecordStart)>>;
 
 impl Inspector {
@@ -143,10 +145,11 @@ impl Inspector {
         Ok(Self { views, source })
     }
 
-    /// Runs one read-only statement, and calls `row` with the column names and each row until it breaks.
+    /// Runs one read-only statement, and calls `row` with the column names and each row until it
+    /// returns `Break`.
     ///
     /// # Errors
-    /// What is wrong with the statement, or with a batch that it reads.
+    /// The statement is invalid, or a batch that it needs cannot be read.
     pub fn query(
         &self,
         statement: &str,
@@ -186,7 +189,8 @@ impl Inspector {
         lock(&self.source).has_skipped
     }
 
-    /// Verifies `pubsub.sqlite`, both copies of the election state and the key index. Returns a sentence for each corrupt file.
+    /// Verifies `pubsub.sqlite`, both copies of the election state and the key index. Returns a
+    /// message for each corrupt file.
     pub fn verify_files(&self) -> Vec<String> {
         let source = lock(&self.source);
         let errors = files::verify(&source.shared.segments.paths, &source.sql);
@@ -199,7 +203,7 @@ impl Inspector {
     /// Reads and checks every batch of the selected replicas.
     ///
     /// # Errors
-    /// SQLite's own, for `pubsub.sqlite`.
+    /// An SQLite error from `pubsub.sqlite`.
     pub fn verify(&self, selects: impl Fn(&str, u32) -> bool) -> Result<Vec<Verified>, StoreError> {
         let source = lock(&self.source);
         let selected = source
@@ -290,7 +294,8 @@ impl Source {
         Ok(())
     }
 
-    /// Returns the next batches; none at the end. Skips what a running broker has deleted since the directory was opened.
+    /// Returns the next batches, or none at the end. Skips batches that a running broker has
+    /// deleted since the directory was opened.
     fn read(
         &self,
         partition: TopicPartition,

@@ -1,8 +1,9 @@
-//! The ids by which errors and files name storage keys.
+//! The ids that identify storage keys in errors and files.
 
 use std::fmt;
 
-/// First bytes of the SHA-256 of a storage key; shown as 16 hexadecimal digits. Says nothing about the key itself.
+/// The first bytes of the SHA-256 of a storage key, displayed as 16 hexadecimal digits. It reveals
+/// nothing about the key itself.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyId(pub(super) [u8; 8]);
 
@@ -12,7 +13,7 @@ impl fmt::Display for KeyId {
     }
 }
 
-/// Key ids as a sentence needs them.
+/// A list of key ids, formatted for use in a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyIds(pub Vec<KeyId>);
 

@@ -1,7 +1,9 @@
-//! The key index of compacted topics: for each replica, the offset of the newest record of each key.
+//! The key index of compacted topics: for each replica, the offset of the newest record of each
+//! key.
 //!
-//! It is derived from the logs, outside their commit path. New entries collect in memory, and one background task saves them in
-//! sorted order. Both that task and lookups read the log's unindexed end, so a lookup never waits for the task.
+//! The index is derived from the logs, outside their commit path. New entries collect in memory,
+//! and one background task saves them in sorted order. Both that task and lookups read the
+//! unindexed tail of the log, so a lookup never waits for the task.
 
 mod file;
 mod upkeep;
@@ -23,7 +25,8 @@ use tokio::sync::Mutex;
 
 /// Identifies the file's format and the key of its hashes. Changing it makes brokers rebuild their indexes.
 const FORMAT: &[u8] = b"key index 2";
-/// A replica that is at most so many offsets behind may use the memory that is withheld from those that are being rebuilt.
+/// An index that lags by at most this many offsets may use the extra memory that is withheld from
+/// indexes being rebuilt.
 const NEAR_OFFSETS: u64 = 10_000;
 
 /// The indexes of one volume.
@@ -37,7 +40,7 @@ pub(crate) struct KeyIndex {
 struct State {
     logs: HashMap<TopicPartition, Log>,
     last_id: i64,
-    /// The entries in memory, of all logs.
+    /// The number of entries in memory, across all logs.
     unsaved: usize,
     /// The ids of discarded logs, whose entries may still be in the file.
     discarded: Vec<i64>,
@@ -47,7 +50,7 @@ struct State {
 #[derive(Default)]
 struct Log {
     mark: Mark,
-    /// How far the file's entries are complete; `None` if it has none.
+    /// The progress up to which the entries in the file are complete; `None` if the file has none.
     saved: Option<Progress>,
     unsaved: BTreeMap<Hash, Entry>,
     /// The store's count of truncations when the index was last compared with the log.
@@ -61,7 +64,7 @@ struct Log {
 /// The state of a replica's index at one moment.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Mark {
-    /// An index that starts over gets a new one.
+    /// The index's id. An index that is rebuilt gets a new id.
     pub(super) id: i64,
     /// The store's id of the log.
     pub(super) part: i64,
@@ -114,26 +117,27 @@ impl KeyIndex {
 
     /// Reads the whole file. If it is corrupt, all indexes are rebuilt.
     pub(crate) async fn scrub(&self) {
-        // The file logs and remembers its failure.
+        // The error is ignored, because `IndexFile` logs and records it.
         let _ = self.file.scrub().await;
     }
 
-    /// Announces a compaction, after it has chosen its range and before it removes anything. See [`Mark::compactions`].
+    /// Registers a compaction. Must be called after the compaction has chosen its range and before
+    /// it removes anything. See [`Mark::compactions`].
     pub(crate) async fn begin_compaction(&self, partition: TopicPartition) {
         if let Some(log) = self.state.lock().await.logs.get_mut(&partition) {
             log.mark.compactions += 1;
         }
     }
 
-    /// Notes that compaction has removed all tombstones below an offset.
+    /// Records that compaction has removed all tombstones below `end`.
     pub(crate) async fn forget_tombstones(&self, partition: TopicPartition, end: Offset) {
         if let Some(log) = self.state.lock().await.logs.get_mut(&partition) {
             log.tombstones_end = Some(end);
         }
     }
 
-    /// Returns the state of a replica's index, and whether it was verified after that many truncations. Starts an index if this
-    /// log has none.
+    /// Returns the state of a replica's index, and whether it was verified at the given truncation
+    /// count. Creates an index if this log has none.
     pub(super) async fn begin(
         &self,
         partition: TopicPartition,
@@ -189,7 +193,8 @@ impl KeyIndex {
             .map(|log| log.mark)
     }
 
-    /// Returns whether an index that is so many offsets behind may add entries before some are saved.
+    /// Returns whether an index that lags by `lag` offsets may add entries without waiting for a
+    /// save.
     pub(super) async fn has_memory(&self, lag: u64) -> bool {
         let most = if lag <= NEAR_OFFSETS {
             2 * KEY_INDEX_UNSAVED_MAX
@@ -237,7 +242,8 @@ impl KeyIndex {
         Ok(())
     }
 
-    /// Returns the entry of a key. It counts only if the index has not been discarded afterwards.
+    /// Returns the entry of a key. The result is valid only if the index is still not discarded
+    /// afterwards.
     pub(super) async fn entry(
         &self,
         partition: TopicPartition,
@@ -245,7 +251,8 @@ impl KeyIndex {
         key: &[u8],
     ) -> Result<Option<Entry>, StoreError> {
         let hash = self.hash(partition.topic, key);
-        // Memory first: entries move from there to the file, and must not be missed on their way.
+        // Check memory first. Entries move from memory to the file, so the opposite order could
+        // miss one.
         let (unsaved, has_saved) = match self.state.lock().await.log(partition, id) {
             Some(log) => (log.unsaved.get(&hash).copied(), log.saved.is_some()),
             None => (None, false),

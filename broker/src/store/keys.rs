@@ -1,4 +1,4 @@
-//! Which storage keys the stored batches need.
+//! Determining which storage keys the stored batches need.
 
 use super::catalog::{self, PLAINTEXT};
 use super::error::StoreError;
@@ -8,15 +8,17 @@ use super::shared::Shared;
 use rusqlite::Connection;
 use std::collections::{BTreeMap, HashMap};
 
-/// Stands for the key of batches that are not encrypted.
+/// The key id reported for batches that are not encrypted.
 const NO_KEY: &str = "none";
 
-/// Returns the bytes under each key id. A segment counts in full for each key that it has batches of.
+/// Returns the stored bytes under each key id. A segment counts in full toward each key that
+/// encrypts any of its batches.
 pub(super) fn bytes_by_key(
     shared: &Shared,
     sql: &Connection,
 ) -> Result<BTreeMap<String, u64>, StoreError> {
-    // The head first: batches move from there to segments, and must not be missed on their way.
+    // Count the head first. Batches move from the head to segments, so the opposite order could
+    // miss some.
     let mut in_head = HashMap::<i64, u64>::new();
     for stored in shared.logs().values().flat_map(|log| &log.rows) {
         *in_head
@@ -40,7 +42,8 @@ pub(super) fn bytes_by_key(
     Ok(bytes)
 }
 
-/// Counts the batches in all logs that have a seal, up to `limit`. Reads the row headers of the segments that have had any.
+/// Counts the batches in all logs whose seal equals `seal`, up to `limit`. Reads the row headers of
+/// the segments that have held such batches.
 pub(super) fn count_batches(
     shared: &Shared,
     sql: &Connection,

@@ -1,4 +1,4 @@
-//! Applying one replica's write, after checking it against what is stored.
+//! Applying one replica's write, after validating it against the stored log.
 
 use super::catalog;
 use super::error::StoreError;
@@ -49,10 +49,11 @@ impl SealedWrite {
         self.rows.iter().map(|(row, _)| row.bytes).sum()
     }
 
-    /// Applies the write. `is_direct` says that its batches will not stay in the head.
+    /// Applies the write. `is_direct` means that its batches will not stay in the head.
     ///
     /// # Errors
-    /// [`StoreError::Misfit`] when it contradicts what is stored, or SQLite's own; the transaction must be rolled back.
+    /// [`StoreError::Misfit`] if the write conflicts with the stored log, or an SQLite error. The
+    /// transaction must then be rolled back.
     pub(super) fn apply(
         &self,
         transaction: &mut Transaction<'_>,
@@ -146,7 +147,7 @@ impl SealedWrite {
             ..draft.part
         };
         let essentials = |part: Part| (part.id, part.leader_epoch, part.log_start, part.verified);
-        // Without a batch, the head has no row for the producers that are forgotten.
+        // A write without batches has no head row in which to record the forgotten producers.
         let forgets = self.rows.is_empty() && !write.forgotten.is_empty();
         let removes = write.truncate_to.is_some() || forgets || !write.resolved.is_empty();
         if before.map(essentials) != Some(essentials(draft.part)) || removes {
@@ -225,7 +226,8 @@ fn new_log<'a>(
     draft
 }
 
-/// Deletes a replica except for its batches, which no reader finds any more and which are removed in the background.
+/// Deletes a replica, except for its batches. They become unreachable for readers, and are removed
+/// in the background.
 fn drop_log(sql: &Connection, part: i64) -> rusqlite::Result<()> {
     let statements = [
         "DELETE FROM part WHERE id = ?1",
@@ -285,7 +287,8 @@ fn truncate(
             match transaction.shared.segments.split(partition, first, end) {
                 Ok(Some([left, _])) => left,
                 Ok(None) => return inside(),
-                // Failing would end the process after each start, before the batches can be repaired.
+                // Failing here would exit the process after every startup, before the batches can
+                // be repaired.
                 Err(StoreError::Corrupt { .. }) => {
                     transaction.shared.corruption.add(partition, end - 1);
                     first.estimated(first.start..end)

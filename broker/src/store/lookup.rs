@@ -10,15 +10,16 @@ use std::sync::atomic::Ordering;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Stored bytes that are indexed at a time.
+/// Maximum number of stored bytes that one step indexes.
 const STEP_BYTES: usize = 1 << 20;
-/// The same in offsets, because compressed batches can hold any number of keys in those bytes.
+/// Maximum number of offsets that one step indexes. Compressed batches can hold any number of keys
+/// within the byte limit.
 const STEP_OFFSETS: u64 = 1 << 15;
 
-/// Why a replica's index cannot answer now.
+/// The reason why a replica's index cannot serve a lookup now.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum IndexError {
-    /// The time or the memory did not suffice to index so many offsets.
+    /// The index ran out of time or memory, and still lags by this many offsets.
     #[error("is being built, and has about {0} records left to read")]
     Behind(u64),
     /// The log was replaced or truncated, or the index was unusable.
@@ -34,7 +35,8 @@ impl Store {
         &self.key_index
     }
 
-    /// Indexes everything that is committed now. No step but the first begins after `until`.
+    /// Indexes all records that are committed now. Always runs one step, but starts no further step
+    /// after `until`.
     ///
     /// # Errors
     /// See [`IndexError`]. The progress is kept.
@@ -86,7 +88,8 @@ impl Store {
                 .mark(partition, before.id)
                 .await
                 .ok_or(IndexError::Outdated)?;
-            // A compaction that began meanwhile may have removed the record for a newer one, which is not indexed yet.
+            // A compaction that began in the meantime may have removed the record in favor of a
+            // newer one that is not indexed yet.
             if after.compactions == before.compactions {
                 return Ok(found);
             }
@@ -96,7 +99,8 @@ impl Store {
         }
     }
 
-    /// Returns the index's state from before the replica's view was taken; `None` if the log has no records.
+    /// Indexes the replica up to its current view. Returns the index's state from before that view
+    /// was taken, or `None` if the log has no records.
     async fn catch_up(
         &self,
         partition: TopicPartition,
@@ -127,14 +131,16 @@ impl Store {
         Ok(Some(first))
     }
 
-    /// Returns the log's id and the count of truncations, which change whenever offsets are reused; `None` while one does.
+    /// Returns the log's id and the truncation count. One of them changes whenever offsets are
+    /// reused. Returns `None` during a truncation.
     fn history(&self, partition: TopicPartition) -> Option<(i64, u64)> {
         let truncations = self.shared.truncations.load(Ordering::SeqCst);
         Some((self.shared.part(partition)?.id, truncations))
             .filter(|_| truncations.is_multiple_of(2))
     }
 
-    /// Returns the replica's index, which starts over unless the log still has what it was built from.
+    /// Returns the replica's index. The index is rebuilt if the log no longer has the records that
+    /// it was built from.
     async fn verified_index(
         &self,
         partition: TopicPartition,
@@ -168,7 +174,8 @@ impl Store {
         history: (i64, u64),
     ) -> Result<(), IndexError> {
         let _turn = self.background_turn().await;
-        // Others may have indexed the same records, or used up the memory, while this caller waited.
+        // Other callers may have indexed the same records, or used up the memory, while this caller
+        // waited.
         let mark = self
             .key_index
             .mark(partition, id)

@@ -1,7 +1,9 @@
-//! `meta.sqlite`: what the broker has promised, and recent cluster events. An own file, so that a promise never queues
-//! behind records. Invariant E2: a promise is synced before anything is said about it, and is never taken back.
+//! `meta.sqlite`: the broker's election state (its promises) and recent cluster events. It is a
+//! separate file, so that a promise never queues behind records. Invariant E2: a promise is synced
+//! before any message reports it, and is never revoked.
 //!
-//! SQLite silently drops the end of a corrupt write-ahead log, so promises are also written to `meta-copy.sqlite`.
+//! SQLite silently drops the end of a corrupt write-ahead log, so the election state is also
+//! written to `meta-copy.sqlite`.
 
 mod copies;
 mod file;
@@ -15,15 +17,16 @@ use file::{MetaFile, State};
 use pubsub_core::control::{Event, Hard};
 use std::sync::Arc;
 
-/// A broker's promises. One owner: the control task.
+/// A broker's durable election state. The control task is its only owner.
 pub struct MetaStore {
-    /// Only the first has events.
+    /// The two copies. Only the first holds events.
     files: [MetaFile; 2],
     paths: Paths,
     stored: State,
-    /// Something failed, and the process ends: the files are left as they are.
+    /// Whether a fatal error occurred. The process then exits, and leaves the files untouched.
     failed: bool,
-    /// The ballast was given up: what room there is belongs to promises.
+    /// Whether the disk was found full. The remaining space is then reserved for the election
+    /// state.
     short: bool,
     _lock: Arc<VolumeLock>,
 }
@@ -37,8 +40,9 @@ impl std::fmt::Debug for MetaStore {
 }
 
 impl MetaStore {
-    /// Takes over the copies, whose newer state was read (or founded) as `hard`; raises and syncs its `boot`, and
-    /// with it which start the records' file has `counted`.
+    /// Takes ownership of the copies. `hard` is their newer state, or the initial state of a new
+    /// volume. Increments and syncs its `boot`, together with `counted`, the boot count in the
+    /// records file.
     pub(super) fn start(
         copies: Copies,
         paths: Paths,
@@ -69,16 +73,17 @@ impl MetaStore {
         Ok(meta)
     }
 
-    /// Returns the promises as last synced.
+    /// Returns the election state as last synced.
     pub fn hard(&self) -> &Hard {
         &self.stored.hard
     }
 
-    /// Writes what changed since the last time, and syncs it before it returns. Blocks for about one sync.
+    /// Writes the changes since the last call, and syncs them before returning. Blocks for about
+    /// one sync.
     ///
     /// # Errors
-    /// Every error is fatal: the process must stop, and nothing of `hard` may be told to anyone.
-    /// [`StoreError::Regress`]: `hard` forgets a promise; nothing was written.
+    /// Every error is fatal: the process must stop, and must not report any part of `hard`.
+    /// [`StoreError::Regress`] means that `hard` would revoke a promise; nothing was written.
     pub fn persist(&mut self, hard: &Hard) -> Result<(), StoreError> {
         check_forward(self.hard(), hard)?;
         let place = |hard: &Hard| hard.accepted.as_ref().map(|image| (image.at, image.hash));
@@ -98,7 +103,7 @@ impl MetaStore {
         self.keep_log_short()
     }
 
-    /// Lays the ballast anew once there is room for it again.
+    /// Recreates the ballast file once there is disk space for it again.
     pub fn room_again(&mut self) {
         if self.short {
             lay_ballast(&self.paths);
@@ -106,12 +111,13 @@ impl MetaStore {
         }
     }
 
-    /// Keeps events, drops the oldest past [`EVENTS_MAX`](pubsub_core::limits::EVENTS_MAX), and returns the number of the
-    /// newest. Not synced by itself: a crash may lose the last ones.
+    /// Stores events, deletes the oldest ones in excess of
+    /// [`EVENTS_MAX`](pubsub_core::limits::EVENTS_MAX), and returns the id of the newest. Does not
+    /// sync, so a crash may lose the last events.
     ///
     /// # Errors
-    /// The broker may go on after those that pass by themselves ([`StoreError::is_passing`]); nothing is kept then. Every other one
-    /// is fatal: promises lie in the same file.
+    /// After a transient error ([`StoreError::is_passing`]), nothing was stored and the broker may
+    /// continue. Any other error is fatal, because the election state is in the same file.
     pub fn append_events(&mut self, at_ms: i64, events: &[Event]) -> Result<u64, StoreError> {
         if self.short {
             return Err(StoreError::DiskFull);
@@ -124,14 +130,14 @@ impl MetaStore {
         let connection = &mut self.files[0].connection;
         connection.execute_batch("PRAGMA synchronous=NORMAL")?;
         let kept = super::events::keep(connection, at_ms, &texts);
-        // Must not be left out after a failure either: promises are only promises when synced.
+        // Restore this even after a failure, because promises must be synced.
         connection.execute_batch("PRAGMA synchronous=FULL")?;
         let newest = self.watched(kept.map_err(StoreError::from))?;
         self.keep_log_short()?;
         Ok(newest)
     }
 
-    /// Lets the file grow no further: what SQLite does then is what it does on a full disk.
+    /// Limits the file's size, which makes SQLite behave as it does on a full disk.
     #[cfg(test)]
     pub(super) fn limit_pages(&mut self, pages: u32) {
         self.files[0]
@@ -140,8 +146,11 @@ impl MetaStore {
             .expect("a pragma");
     }
 
-    /// Writes both copies; if the disk is full, again in the log's own room, and again without the ballast. A full disk is met
-    /// before the sync, so the outcome of a try is known; a failed sync is never tried again.
+    /// Writes both copies. If the disk is full, retries after restarting the write-ahead log, and
+    /// again after deleting the ballast file.
+    ///
+    /// A full disk is detected before the sync, so the outcome of such an attempt is known. A
+    /// failed sync is never retried.
     fn write(&mut self, state: &State) -> Result<(), StoreError> {
         let no_room = |written: &Result<(), StoreError>| matches!(written, Err(StoreError::Sqlite(error)) if is_full(error));
         let mut written = self.write_concurrently(state);
@@ -162,7 +171,8 @@ impl MetaStore {
         self.watched(written)
     }
 
-    /// Elections wait for this, so it takes the time of one sync.
+    /// Writes both copies concurrently. Elections wait for this, so it should take only as long as
+    /// one sync.
     fn write_concurrently(&mut self, state: &State) -> Result<(), StoreError> {
         let [first, second] = &mut self.files;
         std::thread::scope(|scope| {
@@ -179,7 +189,7 @@ impl MetaStore {
         })
     }
 
-    /// Notes a failure after which nobody knows what is on disk.
+    /// Records a failure after which the state of the disk is unknown.
     fn watched<T>(&mut self, result: Result<T, StoreError>) -> Result<T, StoreError> {
         self.failed |= result.as_ref().is_err_and(|error| !error.is_passing());
         result
@@ -196,8 +206,8 @@ impl MetaStore {
         self.watched(kept)
     }
 
-    /// Brings everything from the write-ahead log into the file, so that the log is written from its start again and does not
-    /// grow: many promises then need no more room than one.
+    /// Checkpoints and restarts the write-ahead log, so that it does not grow. Many promises then
+    /// need no more disk space than one.
     fn reuse_log(&self) -> Result<(), StoreError> {
         for file in &self.files {
             if !checkpoint::restart_log(&file.connection)? {
@@ -216,13 +226,13 @@ impl Drop for MetaStore {
                 .iter()
                 .try_for_each(|file| checkpoint::finish(&file.connection).map(drop))
         {
-            // The next start finds all promises in the log.
+            // The next startup recovers the election state from the log.
             tracing::error!(%error, "the write-ahead log of the election state could not be checkpointed");
         }
     }
 }
 
-/// Everything but the image, for comparison.
+/// Returns the state without the image, for comparison.
 fn without_image(hard: &Hard) -> Hard {
     Hard {
         accepted: None,
@@ -245,11 +255,12 @@ fn check_forward(old: &Hard, new: &Hard) -> Result<(), StoreError> {
         ));
     }
     let place = |hard: &Hard| hard.accepted.as_ref().map(|image| image.at);
-    // A voter that promised an epoch to who did not win it is bound to the winner when that one is heard. There is one
-    // winner: whose image was accepted in this epoch keeps the promise.
+    // A voter that promised an epoch to a losing candidate transfers the promise to the winner once
+    // it hears from it. An epoch has only one winner, so the promise is final once an image of this
+    // epoch has been accepted.
     let settled = new.voted_for.is_none() || place(old).is_some_and(|at| at.epoch == old.epoch);
     let same = match (old.voted_for, new.voted_for) {
-        // The volume was not written down yet when this promise was made.
+        // The candidate's storage id was not yet recorded when this promise was made.
         (Some(old), Some(new)) if old.storage_id.0.is_nil() => old.id == new.id,
         (old, new) => old.is_none() || old == new,
     };

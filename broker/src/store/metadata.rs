@@ -22,7 +22,8 @@ pub(super) fn write(
     let mut forget = connection.prepare_cached("DELETE FROM topic WHERE id = ?1")?;
     let mut put = connection
         .prepare_cached("INSERT OR REPLACE INTO topic(id, sha256, entry) VALUES (?1, ?2, ?3)")?;
-    // Side by side, as both are in order: with many topics looking each of them up would be most of the work.
+    // Walk both sorted maps side by side. With many topics, looking up each one would be most of
+    // the work.
     let mut known = before
         .map(|image| image.topics.iter())
         .into_iter()
@@ -52,7 +53,7 @@ pub(super) fn write(
     Ok(())
 }
 
-/// Gives each topic its row where the stored image is still one text.
+/// Converts an image that is still stored as a single text to one row per topic.
 pub(super) fn split(connection: &Connection, image: &Image) -> Result<(), StoreError> {
     let whole = connection
         .query_row("SELECT topics IS NULL FROM accepted", [], |row| row.get(0))
@@ -67,7 +68,7 @@ pub(super) fn split(connection: &Connection, image: &Image) -> Result<(), StoreE
 /// Reads the accepted image; `None` if there is none yet.
 ///
 /// # Errors
-/// [`OpenError::Meta`] when it is not what was written, or SQLite's own.
+/// [`OpenError::Meta`] if the image is corrupt, or an SQLite error.
 pub(super) fn read(connection: &Connection, path: &Path) -> Result<Option<Arc<Image>>, OpenError> {
     let failed = |source| OpenError::sqlite(path, source);
     let damaged = |detail: String| OpenError::Meta {
@@ -108,7 +109,8 @@ pub(super) fn read(connection: &Connection, path: &Path) -> Result<Option<Arc<Im
     }
 }
 
-/// Reads a text that follows its hash; `None` if they don't match.
+/// Reads a hash from column `index` and a text from the next column. Returns the text, or `None` if
+/// it doesn't match the hash.
 fn checked(row: &Row<'_>, index: usize) -> rusqlite::Result<Option<Vec<u8>>> {
     let (expected, text) = (
         row.get::<_, Vec<u8>>(index)?,

@@ -1,7 +1,9 @@
-//! Migration from the schemas without segments. The old file becomes a segment, so no record is copied and no space is needed.
+//! Migration from the schemas without segments. The old file becomes a segment, so no record is
+//! copied and no space is needed.
 //!
-//! A new `pubsub.sqlite` is built beside the old one, and two renames put both in place. A crash before the first rename leaves the
-//! old file as it was; after it, the next start makes the second.
+//! A new `pubsub.sqlite` is built beside the old one, and two renames put both in place. A crash
+//! before the first rename leaves the old file unchanged. After a crash between the renames, the
+//! next startup performs the second one.
 
 use super::catalog::PLAINTEXT;
 use super::error::OpenError;
@@ -11,8 +13,8 @@ use super::{checkpoint, schema};
 use rusqlite::Connection;
 use std::path::{Path, PathBuf};
 
-/// In the old file, a batch's id is its replica's number shifted by 40 bits, plus its base offset. The row of a replica may be behind
-/// its batches.
+/// In the old file, a batch's id is its replica's number shifted left by 40 bits, plus its base
+/// offset. A replica's row may lag behind its batches.
 const COPY: &str = "
 INSERT INTO volume(one, storage_id, boot) SELECT one, storage_id, boot FROM old.volume;
 INSERT INTO epoch SELECT * FROM old.epoch;
@@ -48,10 +50,11 @@ pub(super) fn resume(paths: &Paths) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Migrates the file of `old`, and returns a connection to the new one.
+/// Migrates the file that `old` has open, and returns a connection to the new file.
 ///
 /// # Errors
-/// SQLite's and the operating system's own, also if another program has the file open. No record is lost.
+/// An SQLite or operating system error, including when another program has the file open. No record
+/// is lost.
 pub(super) fn to_segments(paths: &Paths, old: Connection) -> Result<Connection, OpenError> {
     let (next, segment) = (next_path(paths), paths.segment(MIGRATED));
     if let Some(id) = paths.segment_files()?.first() {
@@ -105,7 +108,8 @@ fn fill(new: &Connection, old: &Path, file_bytes: u64) -> rusqlite::Result<()> {
     new.execute_batch(&format!("BEGIN; {copy} COMMIT; DETACH old;"))
 }
 
-/// Leaves everything in the file itself, with a rollback journal, so that it can be renamed.
+/// Checkpoints the write-ahead log, switches to a rollback journal and closes the connection, so
+/// that the file can be renamed.
 pub(super) fn close_without_log(connection: Connection) -> rusqlite::Result<()> {
     let busy = || {
         rusqlite::Error::SqliteFailure(rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_BUSY), None)

@@ -1,4 +1,4 @@
-//! The steps of opening a volume, in their order.
+//! The steps of opening a volume, in order.
 
 use super::committer::Committer;
 use super::key_index::KeyIndex;
@@ -14,12 +14,13 @@ use pubsub_core::limits::STORE_READERS;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// Takes the volume for this process, or founds it; checks it; raises and syncs `boot`. Blocks.
+/// Locks the volume for this process, initializes it if it is new, and verifies it. Then increments
+/// and syncs `boot`. Blocks.
 ///
-/// The lock is held until [`MetaStore`] is dropped and the writer has ended.
+/// The lock is held until [`MetaStore`] is dropped and the writer has exited.
 ///
 /// # Errors
-/// See [`OpenError`]: each says what to do.
+/// See [`OpenError`]. Each message describes the remedy.
 pub fn open(config: StoreConfig) -> Result<Opened, OpenError> {
     open_tuned(config, Tuning::from_environment())
 }
@@ -50,7 +51,8 @@ fn open_locked(
     let mut records = schema::open_writer(&paths.records, &schema::RECORDS)?;
     let meta = meta::Copies::open(&paths)?;
     let (hard, counted) = identity::identify(&paths, &records, &meta, config.broker_id)?;
-    // SQLite ignores a failure to sync the directory of a new write-ahead log, without which a checkpoint could tear its file.
+    // SQLite ignores a failure to sync the directory of a new write-ahead log. Without that sync, a
+    // checkpoint could leave the file torn.
     let sync_directory =
         || volume::sync_directory(&paths.dir).map_err(volume::io("sync", &paths.dir));
     sync_directory()?;

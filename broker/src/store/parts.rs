@@ -1,4 +1,4 @@
-//! The rows of replicas, and what is kept of them in memory.
+//! The stored rows of replicas, and their in-memory state.
 
 use super::digest::{rows_of, verify_row};
 use super::head::HeadRow;
@@ -17,7 +17,7 @@ use uuid::Uuid;
 /// One stored replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Part {
-    /// A log that starts over gets a new one.
+    /// The log's id. A log that starts over gets a new id.
     pub(super) id: i64,
     pub(super) leader_epoch: LeaderEpoch,
     pub(super) log_start: Offset,
@@ -26,13 +26,15 @@ pub(super) struct Part {
     pub(super) verified: Verified,
     /// The bytes of its extents.
     pub(super) bytes: u64,
-    /// The log end in its row. Appends to the head leave the row behind, because it would be one more page of each commit.
+    /// The log end in the stored row. Appends to the head do not update the row, because that would
+    /// add a page to each commit.
     pub(super) saved_end: Offset,
-    /// Whether its row is behind.
+    /// Whether the stored row is out of date.
     pub(super) is_unsaved: bool,
 }
 
-/// A replica and its batches in the head. They are the end of the log; everything before them is in segments.
+/// A replica and its batches in the head. Those batches are the end of the log; all earlier ones
+/// are in segments.
 #[derive(Debug, Default)]
 pub(super) struct Log {
     pub(super) part: Part,
@@ -50,7 +52,7 @@ impl Log {
             .map_or(self.part.log_end, |first| first.row.header.base)
     }
 
-    /// Returns the changes to producers that only the head has.
+    /// Returns the changes to producer state that are stored only in the head.
     pub(super) fn unsaved_producers(&self) -> Update {
         let unsaved = self
             .rows
@@ -165,7 +167,7 @@ pub(super) fn partition_at(
     })
 }
 
-/// Reads where each leader's records begin.
+/// Reads the start offset of each leader epoch.
 pub(super) fn epochs(sql: &Connection, part: i64) -> rusqlite::Result<Vec<(LeaderEpoch, Offset)>> {
     rows_of(sql, "epoch", part, |row| {
         Ok((LeaderEpoch(row.get(1)?), unsigned(row, 2)?))

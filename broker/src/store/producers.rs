@@ -1,7 +1,8 @@
-//! What is remembered of idempotent producers.
+//! The stored state of idempotent producers.
 //!
-//! Their table is sorted by partition, so writing it with each batch would add a page per partition to each commit. A batch in the
-//! head therefore carries its own change, and the table is brought up to date together with the replica's row.
+//! The table is sorted by partition, so writing it with each batch would add a page per partition
+//! to each commit. A batch in the head therefore carries its own change, and the table is updated
+//! together with the replica's row.
 
 use super::head::HeadRow;
 use super::numbers::{integer, unsigned};
@@ -16,8 +17,9 @@ use uuid::Uuid;
 const PRODUCER_BYTES: usize = 22;
 const FORGOTTEN_BYTES: usize = 24;
 
-/// Encodes a batch's producer (id, epoch, first sequence; a nil id for none), and the producers whose batches below an offset are
-/// forgotten after it. Empty if there are neither.
+/// Encodes a batch's change to the producer state. The encoding has the batch's producer (id, epoch
+/// and first sequence; a nil id if there is none), followed by the producers whose batches below an
+/// offset are forgotten after this batch. It is empty if there is neither.
 pub(super) fn encode(producer: Option<Producer>, forgotten: &[(Uuid, Offset)]) -> Box<[u8]> {
     if producer.is_none() && forgotten.is_empty() {
         return Box::default();
@@ -146,7 +148,7 @@ impl Update {
     }
 }
 
-/// Forgets what begins at and above a log's new end.
+/// Deletes the producer batches that begin at or above a truncated log's new end.
 pub(super) fn truncate(sql: &Connection, part: i64, end: Offset) -> rusqlite::Result<()> {
     sql.prepare_cached("DELETE FROM producer_batch WHERE part = ?1 AND base_offset >= ?2")?
         .execute(params![part, integer(end)])?;

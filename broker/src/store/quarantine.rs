@@ -1,4 +1,5 @@
-//! Moving the files of a corrupt volume into a subdirectory, so that the broker starts as on a new one.
+//! Moving the files of a corrupt volume into a subdirectory, so that the broker starts as if on a
+//! new volume.
 
 use super::error::OpenError;
 use super::meta::Copies;
@@ -6,21 +7,22 @@ use super::volume::{self, Paths, SQLITE_FILES, VolumeLock, io, suffixed, sync_di
 use pubsub_core::control::Hard;
 use std::path::{Path, PathBuf};
 
-/// Followed by the time, it is the name of a directory with such files.
+/// The name prefix of a quarantine directory. A timestamp follows it.
 const PREFIX: &str = "corrupt-";
-/// Its name while the files are being moved. Creating it is the commit point.
+/// The directory's name while the files are being moved. Creating the directory is the commit
+/// point.
 const UNFINISHED: &str = "corrupt.partial";
 
-/// A volume whose records cannot be opened. No other process can use it meanwhile.
+/// A volume whose records cannot be opened. It stays locked, so that no other process can use it.
 pub(crate) struct CorruptVolume {
-    /// Its election state, which is intact.
+    /// The volume's election state, which is intact.
     pub(crate) hard: Hard,
     paths: Paths,
     _lock: VolumeLock,
 }
 
 impl CorruptVolume {
-    /// Returns `None` if nothing in the directory proves whose volume it is.
+    /// Returns `None` if nothing in the directory proves which broker the volume belongs to.
     pub(crate) fn open(dir: &Path) -> Option<Self> {
         let paths = Paths::new(dir);
         if !paths.meta.exists() && !paths.meta_copy.exists() {
@@ -35,10 +37,10 @@ impl CorruptVolume {
         })
     }
 
-    /// Moves the files away, and returns where to.
+    /// Moves the files into a quarantine directory, and returns its path.
     ///
     /// # Errors
-    /// The operating system's own. The next start continues.
+    /// An operating system error. The next startup resumes the move.
     pub(crate) fn quarantine(self) -> Result<PathBuf, OpenError> {
         let (dir, unfinished) = (&self.paths.dir, self.paths.dir.join(UNFINISHED));
         std::fs::create_dir(&unfinished).map_err(io("create", &unfinished))?;

@@ -1,4 +1,4 @@
-//! Questions about a log that its catalog and its head answer, without reading all of its batches.
+//! Queries about a log that use its catalog and its head, to avoid reading all of its batches.
 
 use super::error::corrupt;
 use super::shared::Shared;
@@ -11,9 +11,9 @@ use std::cmp::Reverse;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 
-/// What a search reads at a time, bytes.
+/// Maximum number of bytes that a search reads at a time.
 const STEP_BYTES_MAX: usize = 1 << 20;
-/// Offsets that span this many extents are not counted: their reader is far behind.
+/// An offset range that spans this many extents is not measured, because its reader is far behind.
 const COUNTED_EXTENTS_MAX: usize = 32;
 
 impl Store {
@@ -31,8 +31,9 @@ impl Store {
         query: TimeQuery,
     ) -> Result<Option<Timestamped>, StoreError> {
         let mut search = TimeSearch::new(query, offsets.clone());
-        // The catalog has only upper bounds, which deletions do not lower. So the most promising extent gives a real timestamp
-        // first, and then all that may match or exceed it are read.
+        // The catalog has only upper bounds, which deletions do not lower. So first read the most
+        // promising extent to get a real timestamp, and then read all extents that may match or
+        // exceed it.
         if query == TimeQuery::Greatest
             && let Some(span) = self.span(partition, offsets.clone(), query).await?
         {
@@ -65,7 +66,7 @@ impl Store {
             .await
     }
 
-    /// Gives a search the batches of a span, until its result is final.
+    /// Feeds the batches of a span to a search, until its result is final.
     async fn examine(
         &self,
         partition: TopicPartition,
@@ -73,13 +74,13 @@ impl Store {
         mut search: TimeSearch,
     ) -> Result<TimeSearch, StoreError> {
         while !span.is_empty() && search.floor_ms().is_some() {
-            // The turn also bounds the memory of concurrent searches.
+            // The permit also bounds the memory of concurrent searches.
             let _turn = self.background_turn().await;
             let batches = self
                 .read(partition, span.start, span.end, STEP_BYTES_MAX)
                 .await?;
             span.start = batches.last().map_or(span.end, |last| last.end_offset());
-            // Decompressing takes too long for the runtime.
+            // Decompression would block the async runtime for too long.
             let examined = tokio::task::spawn_blocking(move || {
                 for batch in &batches {
                     search.examine(batch).map_err(|error| StoreError::Corrupt {
@@ -95,8 +96,9 @@ impl Store {
         Ok(search)
     }
 
-    /// Returns about how many bytes the batches with these offsets take without this broker's headers. It may return any number
-    /// from `enough` on if there are more.
+    /// Returns the approximate size in bytes of the batches at these offsets, excluding this
+    /// broker's batch headers. If the size is at least `enough`, the result may be any number from
+    /// `enough` upward.
     ///
     /// # Errors
     /// As [`Store::read`].
@@ -149,7 +151,8 @@ impl Store {
     }
 }
 
-/// Returns the part of `offsets` in the extent, or the head's batch, whose upper bound of timestamps answers the query.
+/// Finds the extent or head batch whose timestamp upper bound matches the query, and returns the
+/// part of `offsets` that it covers.
 fn span(
     shared: &Shared,
     sql: &Connection,
@@ -158,7 +161,7 @@ fn span(
     query: TimeQuery,
 ) -> Result<Option<Range<Offset>>, StoreError> {
     let truncations = shared.truncations.load(Ordering::SeqCst);
-    // The head comes first: what leaves it meanwhile is in the catalog by then.
+    // Check the head first. A batch that leaves the head in the meantime is in the catalog by then.
     let (part, head_start, in_head) = {
         let logs = shared.logs();
         let log = logs

@@ -15,21 +15,22 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::Semaphore;
 
-/// So many uncompressed bytes of the head are checked faster than another thread is woken.
+/// Up to this many uncompressed bytes of the head are read inline, because verifying them is faster
+/// than waking another thread.
 const INLINE_BYTES_MAX: u64 = 128 << 10;
-/// What is copied out of a segment while it is locked.
+/// Maximum number of bytes copied out of a segment while it is locked.
 const STEP_BYTES_MAX: u64 = 1 << 20;
 
-/// How batches are wanted.
+/// The form in which a read returns batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Form {
-    /// As they are stored: for other replicas.
+    /// As stored, for other replicas.
     Stored,
-    /// Without compression, and without a place for records that are gone: for whoever reads.
+    /// Uncompressed and without placeholders for removed records, for consumers.
     Plain,
 }
 
-/// The pool. Cloning shares it.
+/// The pool of read connections. Clones share the pool.
 #[derive(Clone)]
 pub(super) struct Readers {
     shared: Arc<Shared>,
@@ -49,7 +50,7 @@ impl Readers {
         })
     }
 
-    /// Ends all reading; connections in use are closed when their reader is done.
+    /// Stops all further reads. A connection in use is closed when its read finishes.
     pub(super) fn close(&self) {
         self.permits.close();
         self.idle
@@ -74,7 +75,7 @@ impl Readers {
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
                 .pop();
-            // A reader that panicked took its connection with it.
+            // The pool lacks a connection if a reader has panicked while holding it.
             let connection = match idle {
                 Some(connection) => connection,
                 None => open_reader(&pool.shared.segments.paths.records)
@@ -144,12 +145,12 @@ impl Readers {
     }
 }
 
-/// The result of a read while it grows.
+/// The result of a read while it is being built.
 struct Page {
     partition: TopicPartition,
     wanted: Range<Offset>,
     form: Form,
-    /// The batches that it hides are skipped.
+    /// If set, the batches that this view hides are skipped.
     view: Option<ReplicaView>,
     bytes_max: usize,
     bytes: usize,
@@ -161,7 +162,8 @@ impl Page {
         let mut scan = Scan::new(shared, sql, self.partition, self.wanted.clone());
         loop {
             if let Some(view) = &self.view {
-                // A run of aborted records may have any length, so it is not read.
+                // Skip aborted records without reading them, because a run of them may have any
+                // length.
                 scan.skip(|from| view.after_aborted(from));
             }
             let space = (self.bytes_max - self.bytes) as u64;
@@ -169,7 +171,7 @@ impl Page {
             if rows.is_empty() || !self.add(shared, &rows)? {
                 return Ok(());
             }
-            // A further batch of that size would be read in vain.
+            // Another batch of that size would not fit, so do not read it.
             if let (Form::Stored, Some(last)) = (self.form, self.batches.last())
                 && last.bytes().len() as u64 > INLINE_BYTES_MAX
                 && self.bytes + last.bytes().len() > self.bytes_max
@@ -192,7 +194,8 @@ impl Page {
                 base_offset,
                 detail: error.to_string(),
             };
-            // Where compaction left nothing, there is no part, and the next record is looked for.
+            // A range that compaction has emptied yields no parts, and the read continues with the
+            // next record.
             let parts = match self.form {
                 Form::Stored => vec![stored],
                 Form::Plain => stored
@@ -216,7 +219,8 @@ impl Page {
 
     fn finish(self, filled: Result<(), StoreError>) -> Result<Vec<Batch>, StoreError> {
         match filled {
-            // What lies before a corrupt batch is intact; the next read begins at that batch and reports it.
+            // The batches before a corrupt one are intact. The next read begins at the corrupt
+            // batch and reports it.
             Err(error) if self.batches.is_empty() || !error.is_damage() => Err(error),
             _ => Ok(self.batches),
         }

@@ -14,7 +14,8 @@ use pubsub_core::ids::TopicPartition;
 use rusqlite::{Connection, params};
 use std::collections::BTreeMap;
 
-/// Takes the place of a batch's record count in what a ciphertext is bound to. No batch is empty.
+/// Replaces a batch's record count in the associated data of a ciphertext. It is unambiguous,
+/// because no batch is empty.
 const NO_BATCH: u32 = 0;
 
 /// A row of the table `receipt`.
@@ -22,7 +23,7 @@ const NO_BATCH: u32 = 0;
 pub(super) struct ReceiptRow {
     id: u64,
     partition: TopicPartition,
-    /// When the window ends by this broker's clock, ms since 1970.
+    /// When the deduplication window ends by this broker's clock, in milliseconds since 1970.
     until_ms: i64,
     seal: Option<i64>,
     data: Bytes,
@@ -63,7 +64,8 @@ impl ReceiptRow {
         Ok(())
     }
 
-    /// Returns its receipts with what is left of their window. A row that cannot be read counts as expired.
+    /// Returns the row's receipts with the remaining time of their window. A row that cannot be
+    /// read counts as expired.
     fn open(&self, sealer: &Sealer) -> StoredReceipts {
         let plain = match self.seal {
             None => Some(self.data.clone()),
@@ -138,7 +140,7 @@ pub(super) fn stored(
     Ok(found)
 }
 
-/// Encrypts all rows with the current storage key, and overwrites what they held before.
+/// Encrypts all rows with the current storage key, and overwrites their previous contents.
 pub(super) fn reencrypt(sql: &Connection, head: &Head, sealer: &Sealer) -> rusqlite::Result<()> {
     let mut stale = rows(sql)?;
     stale.retain(|row| sealer.is_stale(row.seal));

@@ -1,5 +1,5 @@
-//! What a start finds on disk, and the checks that it is intact. Segments are not read; their batches are checked when
-//! they are served.
+//! Loading the on-disk state at startup, and checking that it is intact. Segments are not read;
+//! their batches are checked when they are served.
 
 use super::catalog;
 use super::digest;
@@ -22,11 +22,11 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use uuid::Uuid;
 
-/// What the committer starts with; see its fields.
+/// The committer's initial state. See the committer's fields of the same names.
 #[derive(Default)]
 pub(super) struct Found {
     pub(super) head: Head,
-    /// The digest that the tables beside the head must have.
+    /// The expected digest of all tables other than the head.
     pub(super) digest: i64,
     pub(super) next_part: i64,
     pub(super) dead: Vec<DeadRow>,
@@ -34,11 +34,11 @@ pub(super) struct Found {
     pub(super) trimmed: BTreeSet<TopicPartition>,
 }
 
-/// Reads the replicas and the head, and verifies everything in `pubsub.sqlite` but the data of batches. `visit` is called with each
-/// batch in the head, and may drop its data.
+/// Reads the replicas and the head, and verifies everything in `pubsub.sqlite` except the data of
+/// batches. `visit` is called with each batch in the head, and may drop its data.
 ///
 /// # Errors
-/// [`StoreError::Misfit`] naming a replica, or SQLite's own.
+/// [`StoreError::Misfit`] naming a replica, or an SQLite error.
 pub(super) fn load_verified(
     sql: &Connection,
     visit: impl FnMut(TopicPartition, &mut Row),
@@ -55,7 +55,8 @@ pub(super) fn load_verified(
     }
     let (logs, found) = load(&sql, visit)?;
 
-    // These checks name the place, and also find what was corrupt before the file had checksums.
+    // Unlike the digest, these checks locate the corruption. They also find corruption from before
+    // the file had checksums.
     for (partition, log) in &logs {
         check_log(&sql, *partition, log)?;
     }
@@ -132,7 +133,7 @@ pub(super) fn for_reading(
     ))
 }
 
-/// Returns the replicas.
+/// Returns the stored state of all replicas.
 pub(super) fn replicas(shared: &Shared, sql: &Connection) -> rusqlite::Result<Vec<StoredReplica>> {
     let sql = sql.unchecked_transaction()?;
     let mut receipts = super::receipts::stored(&sql, &shared.sealer)?;
@@ -196,8 +197,8 @@ fn check_log(sql: &Connection, partition: TopicPartition, log: &Log) -> Result<(
     Ok(())
 }
 
-/// Checks that the segment files are those of the catalog, and rolls interrupted appends back. Deletes no segment. The extents
-/// of one that is missing or too short are left to be repaired.
+/// Checks that the segment files match the catalog, and rolls back interrupted appends. Deletes no
+/// segment. The extents of a segment that is missing or too short are left to be repaired.
 ///
 /// # Errors
 /// [`OpenError::OtherTimes`] for a file that the catalog does not know.
@@ -221,7 +222,7 @@ pub(super) fn check_segments(
                 Err(error) if is_corruption(&error) => is_corrupt = true,
                 other => other.map_err(|source| OpenError::sqlite(&path, source))?,
             }
-            // A journal that came back after a power loss could undo what is noted below.
+            // A journal that reappeared after a power loss could invalidate what is recorded below.
             sync_directory(&paths.segments).map_err(io("sync", &paths.segments))?;
         }
         let length = std::fs::metadata(&path).map_or(0, |found| found.len());
@@ -230,7 +231,8 @@ pub(super) fn check_segments(
             shared.suspect_segment(sql, entry.id).map_err(failed)?;
         }
         if length > entry.file_bytes {
-            // An append was synced but never committed. On a full disk, the next start notes that.
+            // An append was synced but never committed. If the disk is full, the next startup
+            // records this instead.
             let note = "UPDATE segment SET file_bytes = ?2, dead_since = coalesce(dead_since, unixepoch()) WHERE id = ?1";
             match head.commit(sql, |sql| sql.execute(note, [entry.id, integer(length)])) {
                 Err(error) if !super::error::is_full(&error) => return Err(failed(error)),

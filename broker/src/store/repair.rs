@@ -1,7 +1,8 @@
 //! Repairing a corrupt range from another replica.
 //!
-//! The catalog says which offsets an extent has, and in which leader epoch each was appended. Two logs with the same epoch at an offset
-//! have the same record there (R2), so a copy can be checked without reading the corrupt page.
+//! The catalog records which offsets an extent has, and in which leader epoch each was appended.
+//! Two logs with the same epoch at an offset have the same record there (R2), so a copy can be
+//! checked without reading the corrupt page.
 
 use super::catalog::{self, Extent};
 use super::rewriter::{Request, Restore};
@@ -15,10 +16,10 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use tokio::sync::oneshot;
 
-/// A larger extent, as a migrated file has them, is repaired in pieces of this size.
+/// A larger extent, such as one of a migrated file, is repaired in pieces of this size.
 const PIECE_BYTES: u64 = 4 << 20;
 
-/// A corrupt place in a log.
+/// The location of a corrupt batch.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CorruptBatch {
     pub(crate) partition: TopicPartition,
@@ -28,12 +29,12 @@ pub(crate) struct CorruptBatch {
     pub(crate) is_compacted: bool,
 }
 
-/// What a repair did.
+/// The result of a repair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Repaired {
-    /// How many batches could not be read here.
+    /// The number of batches that could not be read locally.
     pub(crate) batches: u64,
-    /// Where they were.
+    /// The segment that held those batches.
     pub(crate) segment: i64,
 }
 
@@ -42,14 +43,15 @@ struct Piece {
     extent: Extent,
     offsets: Range<Offset>,
     rows: Vec<Row>,
-    /// How many came from the other replica.
+    /// The number of batches that came from the other replica.
     copied: u64,
-    /// Where the last of those ends that compaction has changed.
+    /// The end offset of the last copied batch that compaction has changed.
     compacted_end: Option<Offset>,
 }
 
 impl Store {
-    /// Returns whether a batch is still corrupt, and otherwise removes it from [`Store::corruption`].
+    /// Returns whether a batch is still corrupt. If it is not, removes it from
+    /// [`Store::corruption`].
     ///
     /// # Errors
     /// As [`Store::scrub`].
@@ -73,8 +75,9 @@ impl Store {
         Ok(is_corrupt && from == offset)
     }
 
-    /// Writes the extent with a corrupt batch again. `fetch` returns the batches of one other replica from an offset on. Returns
-    /// `None` if that replica has no matching copy, the disk is full, or the log changed meanwhile.
+    /// Rewrites the extent that contains a corrupt batch. `fetch` returns the batches of one other
+    /// replica, starting at an offset. Returns `None` if that replica has no matching copy, the
+    /// disk is full, or the log changed in the meantime.
     ///
     /// # Errors
     /// As [`Store::read`].
@@ -97,8 +100,9 @@ impl Store {
             segment: piece.extent.segment,
         };
 
-        // Replicas compact independently. A range from one that is further or less far could bring back a deleted key, because
-        // one side has the old value and the other has already removed the tombstone.
+        // Replicas compact independently. A range from a replica with different compaction progress
+        // could bring back a deleted key, because one side has the old value and the other has
+        // already removed the tombstone.
         let is_compacted = corrupt.is_compacted
             || piece.compacted_end.is_some()
             || self.clean(partition).await?.0.end > 0;
@@ -115,7 +119,8 @@ impl Store {
         Ok(is_done.then_some(repaired))
     }
 
-    /// Replaces all committed batches by the other replica's, and those in `last` last.
+    /// Replaces all committed batches with those of the other replica. The range `last` is replaced
+    /// last.
     async fn copy_log<F: Future<Output = Vec<Batch>>>(
         &self,
         CorruptBatch {
@@ -148,8 +153,9 @@ impl Store {
         Ok(true)
     }
 
-    /// Collects the batches of the extent that holds an offset. From `local_start` on, those that are intact here are kept, so that
-    /// two replicas with different corrupt batches can repair each other.
+    /// Collects the batches of the extent that holds an offset. From `local_start` on, batches that
+    /// are intact locally are kept, so that two replicas with different corrupt batches can repair
+    /// each other.
     async fn collect<F: Future<Output = Vec<Batch>>>(
         &self,
         partition: TopicPartition,

@@ -1,5 +1,6 @@
-//! What of a log is more, or older, than its topic keeps. Whole extents are judged by the catalog; only the one in which the limit
-//! falls is looked into, and only the batches to be deleted there are read in full.
+//! Finding the part of a log that exceeds its topic's size or age limit. Whole extents are
+//! evaluated from the catalog. Only the extent in which the limit falls is read, and only its
+//! batches that will be deleted are read in full.
 
 use super::catalog::{self, Extent};
 use super::error::StoreError;
@@ -10,32 +11,37 @@ use super::shared::Shared;
 use pubsub_core::ids::{Offset, TopicPartition};
 use rusqlite::Connection;
 
-/// Extents and batches that are judged in one go; the next look goes on behind them.
+/// Maximum number of extents and batches that one scan evaluates. The next scan continues after
+/// them.
 const STEPS_MAX: usize = 100_000;
-/// An extent is deleted whole, and so a little late, if it is less than this fraction of what is kept.
+/// An extent that covers at most `1 / SLACK_FRACTION` of the retention limit is deleted whole, and
+/// therefore slightly late.
 pub(crate) const SLACK_FRACTION: i64 = 100;
 
-/// What a topic keeps of each partition.
+/// A topic's retention limits for each partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Kept {
-    /// Bytes as stored; the newest batch stays whatever its size.
+    /// The limit on stored bytes. The newest batch is retained regardless of its size.
     pub(crate) bytes: Option<u64>,
-    /// Batches whose newest record is not older than this, ms since 1970.
+    /// Batches are retained if their newest record is not older than this time, in milliseconds
+    /// since 1970.
     pub(crate) since_ms: Option<i64>,
-    /// How much longer a batch may stay so that its extent need not be split, ms.
+    /// How much longer a batch may be retained so that its extent need not be split, in
+    /// milliseconds.
     pub(crate) slack_ms: i64,
 }
 
-/// What a look at a log found.
+/// The result of a retention scan.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Expired {
-    /// Where the log should start, if later than it does.
+    /// The new log start, if it is later than the current one.
     pub(crate) to: Option<Offset>,
-    /// Nothing more expires by age until records of this time do, ms since 1970; `None` if none stays or the look ended early.
+    /// Nothing more expires by age until records with this timestamp do, in milliseconds
+    /// since 1970. `None` if no record is retained or the scan ended early.
     pub(crate) oldest_ms: Option<i64>,
 }
 
-/// A look from a log's start on for the first batch that stays.
+/// A scan from the log start for the first batch to retain.
 struct Scan {
     kept: Kept,
     log_start: Offset,
@@ -78,7 +84,7 @@ impl Scan {
         self.found.to = Some(end).filter(|end| *end > self.log_start);
     }
 
-    /// Judges a batch, and returns whether the look goes on.
+    /// Evaluates a batch, and returns whether the scan continues.
     fn batch(&mut self, row: &Row) -> bool {
         let end = row.header.end();
         let is_surplus = self.is_too_large(self.bytes) && end < self.log_end;
@@ -90,7 +96,7 @@ impl Scan {
         !self.is_over()
     }
 
-    /// Judges a whole extent, and returns false if its batches must be judged one by one.
+    /// Evaluates a whole extent. Returns false if its batches must be evaluated one by one.
     fn extent(&mut self, extent: &Extent) -> bool {
         let is_surplus = self.is_too_large(self.bytes.saturating_sub(extent.bytes));
         if extent.end <= self.log_start || is_surplus || self.is_too_old(extent.max_ts) {
@@ -115,7 +121,7 @@ impl Scan {
     }
 }
 
-/// Looks at a log that has no extents; `None` if it has some.
+/// Scans a log that has no extents. Returns `None` if the log has extents.
 pub(super) fn expired_in_head(
     shared: &Shared,
     partition: TopicPartition,
@@ -141,7 +147,8 @@ pub(super) fn expired(
     let Some(part) = shared.part(partition) else {
         return Ok(Expired::default());
     };
-    // One state of the catalog: extents are removed meanwhile, and what is gone must not be counted.
+    // Read one snapshot of the catalog, because extents are removed concurrently and removed ones
+    // must not be counted.
     let sql = sql.unchecked_transaction()?;
     let extent_bytes = parts::saved(&sql, part.id)?.map(|(_, saved)| saved.bytes);
     let extents_end = catalog::end_of(&sql, part.id)?.unwrap_or(0);
@@ -149,7 +156,8 @@ pub(super) fn expired(
         log.rows
             .partition_point(|stored| stored.row.header.base < extents_end)
     };
-    // Batches that were flushed since that state are not counted, which errs on the side of keeping.
+    // Batches that were flushed after the snapshot are not counted, which errs on the side of
+    // retaining records.
     let continues = |log: &&Log| {
         log.part.id == part.id && log.head_start() <= extents_end.max(log.part.log_start)
     };
@@ -166,7 +174,7 @@ pub(super) fn expired(
             .range(..head_first(log))
             .map(|stored| stored.row.bytes)
             .sum();
-        // An outdated row has a valid checksum, so memory limits it.
+        // An outdated row still has a valid checksum, so cap its size at the value in memory.
         Scan {
             bytes: extent_bytes.min(log.part.bytes + moved) + log.head_bytes - moved,
             ..Scan::new(log, kept)
@@ -184,7 +192,8 @@ pub(super) fn expired(
                 (0..extent.end, Columns::Header),
                 |row| scan.batch(&row),
             )?;
-            // Only a batch itself proves the columns that it was judged by.
+            // The columns that the scan relied on can only be verified against the batches
+            // themselves.
             shared.verify_batches(
                 partition,
                 &extent,

@@ -1,7 +1,9 @@
-//! The background thread that moves batches: from the head into segments, and from old segments into new ones.
+//! The background thread that moves batches: from the head into segments, and from old segments
+//! into new ones.
 //!
-//! Every move syncs the copy, commits the catalog, and only then lets the source go. All moves run on this thread, so that only
-//! truncations and deletions can change their sources meanwhile; the commit checks for those.
+//! Every move syncs the copy, commits the catalog, and only then releases the source. All moves run
+//! on this thread, so only truncations and deletions can change a source during a move. The commit
+//! checks for those.
 
 mod flush;
 mod holes;
@@ -19,7 +21,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 
-/// How often deleted batches are looked for.
+/// Interval between checks for deleted batches.
 const TICK: Duration = Duration::from_secs(1);
 /// While records arrive, copying pauses for this many times the duration of each step.
 const PAUSE_FACTOR: u32 = 3;
@@ -35,10 +37,11 @@ pub(super) enum Request {
 }
 
 impl Rewriter {
-    /// Works until the store stops. The thread must be unparked when a request is sent or the head is full.
+    /// Runs until the store stops. The thread must be unparked when a request is sent or the head
+    /// is full.
     ///
     /// # Errors
-    /// The first failure to write, after which the process must end.
+    /// The first write failure, after which the process must exit.
     pub(super) fn run(mut self, mut requests: mpsc::Receiver<Request>) -> Result<(), StoreError> {
         let tick = self.shared.tuning.scaled(TICK);
         let mut reclaim = reclaim::Reclaim::default();
@@ -53,7 +56,7 @@ impl Rewriter {
             match requests.try_recv() {
                 Ok(Request::Replace(replace)) => {
                     let is_applied = postponed("replacing batches", self.replace(&replace))?;
-                    // The caller may have gone.
+                    // The caller may have stopped waiting.
                     let _ = replace.done.send(is_applied == Some(true));
                     continue;
                 }
@@ -102,7 +105,8 @@ impl Rewriter {
                         Some(true) => Duration::ZERO,
                         Some(false) | None => tick,
                     };
-                // Right after each other, so that the next segment is chosen without delay.
+                // Run the deletion step immediately, so that the next segment is chosen without
+                // delay.
                 if has_copied == Some(true) && reclaim.is_idle() {
                     delete_at = Instant::now();
                 }
@@ -116,7 +120,7 @@ impl Rewriter {
         Ok(())
     }
 
-    /// Flushes a table if one is due. Returns false if that has to wait.
+    /// Flushes a table if one is due. Returns false if the flush had to be postponed.
     fn try_flush(&mut self) -> Result<bool, StoreError> {
         let flushed = self.flush();
         let is_full = flushed.as_ref().is_err_and(StoreError::is_full);
@@ -125,7 +129,7 @@ impl Rewriter {
             .is_flush_blocked
             .store(is_blocked, Ordering::Relaxed);
 
-        // The head is in memory, so it must not grow for long, whatever keeps it from being flushed.
+        // The head is in memory, so it must not keep growing, whatever blocks the flush.
         let is_at_limit =
             self.turns.head_bytes.load(Ordering::Relaxed) >= 2 * self.shared.tuning.head_bytes();
         self.space.set_blocked(is_at_limit && is_full);
@@ -136,7 +140,7 @@ impl Rewriter {
     }
 }
 
-/// Turns the errors after which work can be tried again into `None`.
+/// Logs errors after which the work can be retried, and converts them to `None`.
 fn postponed<T>(work: &str, result: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
     match result {
         Err(error) if error.is_passing() || matches!(error, StoreError::Corrupt { .. }) => {

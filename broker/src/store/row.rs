@@ -10,7 +10,8 @@ use pubsub_core::record::Batch;
 pub(super) const HEADER_COLUMNS: &str =
     "count, leader_epoch, base_ts, max_ts, crc, flags, seal, length(data)";
 
-/// What identifies a batch. Its checksum covers the records, and the other fields cover its header.
+/// The fields that identify a batch. The checksum covers its records, and the other fields cover
+/// its header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) base: Offset,
@@ -52,10 +53,10 @@ impl Header {
 #[derive(Clone, Debug)]
 pub(super) struct Row {
     pub(super) header: Header,
-    /// No record has a later timestamp from its producer.
+    /// An upper bound of the producer timestamps of the batch's records.
     pub(super) producer_ts: i64,
     pub(super) flags: u16,
-    /// The row of the table `key` that encrypted it.
+    /// The row of the table `key` for the key that encrypted the batch.
     pub(super) seal: Option<i64>,
     /// The length of the stored data.
     pub(super) bytes: u64,
@@ -134,7 +135,8 @@ impl Row {
 /// Batches to be replaced or removed, in the order of the log.
 pub(super) type Changes = [(Header, Option<Row>)];
 
-/// Returns the items with the changes applied; `None` if a batch to be changed is not among them.
+/// Returns the items with the changes applied, or `None` if a batch to be changed is not among
+/// them.
 pub(super) fn changed<T>(
     items: impl IntoIterator<Item = T>,
     changes: &Changes,

@@ -1,4 +1,4 @@
-//! Following one log through its extents and its head, while both change.
+//! Scanning one log through its extents and its head, while both may change.
 
 use super::catalog;
 use super::error::StoreError;
@@ -14,7 +14,7 @@ pub(super) struct Scan<'a> {
     shared: &'a Shared,
     sql: &'a Connection,
     partition: TopicPartition,
-    /// What is left to read.
+    /// The offsets that remain to be read.
     wanted: Range<Offset>,
     /// The replica's id and [`Shared::truncations`] before the last rows were read.
     history: (i64, u64),
@@ -36,11 +36,12 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Returns the next batches, up to the one that reaches `bytes_max`; none at the end. If the caller `continues` what it got
-    /// before, the scan also ends where the log no longer continues that.
+    /// Returns the next batches, up to the one that reaches `bytes_max`, or none at the end. If
+    /// `continues` is set, the scan also ends when the log is no longer a continuation of the
+    /// batches returned earlier.
     ///
     /// # Errors
-    /// [`StoreError::UnknownPartition`], [`StoreError::Corrupt`], or SQLite's own.
+    /// [`StoreError::UnknownPartition`], [`StoreError::Corrupt`], or an SQLite error.
     pub(super) fn next(&mut self, bytes_max: u64, continues: bool) -> Result<Vec<Row>, StoreError> {
         let truncations = self.truncations();
         let (part, rows) = self.read(bytes_max)?;
@@ -61,7 +62,7 @@ impl<'a> Scan<'a> {
         Ok(rows)
     }
 
-    /// Continues at the offset that `to` returns for the next one.
+    /// Skips ahead. `to` maps the next offset to the offset at which the scan continues.
     pub(super) fn skip(&mut self, to: impl FnOnce(Offset) -> Offset) {
         self.wanted.start = to(self.wanted.start);
     }
@@ -88,10 +89,12 @@ impl<'a> Scan<'a> {
             };
             let extent =
                 catalog::extent_at(self.sql, part, from)?.filter(|extent| extent.start <= from);
-            // A rewrite, a trim or a deletion explains a failure only if something has changed since.
+            // A concurrent rewrite, trim or deletion can explain a failure, so retry, but only if
+            // the state has changed since the last attempt.
             let attempt = (part, from, extent, truncations);
             if let Some((_, error)) = failed.take_if(|(before, _)| *before == attempt) {
-                // A truncation that is committed, but not yet shown in memory, has removed the offset.
+                // The offset was removed by a truncation that is committed but not yet visible in
+                // memory.
                 return if extent.is_none() && !truncations.is_multiple_of(2) {
                     Ok((part, Vec::new()))
                 } else {

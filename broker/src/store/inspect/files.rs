@@ -1,10 +1,10 @@
-//! The checks of a start, without changing a file.
+//! Runs the startup checks without changing any file.
 
 use crate::store::volume::Paths;
 use crate::store::{OpenError, catalog, identity, key_index, meta, recover, schema};
 use rusqlite::Connection;
 
-/// Returns what is wrong with a volume, apart from its batches.
+/// Returns the problems found in a volume, excluding corrupt batches.
 pub(super) fn verify(paths: &Paths, records: &Connection) -> Vec<OpenError> {
     let loaded = recover::load_verified(records, |_, row| row.data = Default::default());
     let mut results = vec![
@@ -37,7 +37,7 @@ fn verify_segments_are_known(paths: &Paths, records: &Connection) -> Result<(), 
         files.remove(&entry.id);
     }
 
-    // A running broker may have deleted one meanwhile.
+    // A running broker may have deleted a segment in the meantime.
     match files
         .into_iter()
         .map(|id| paths.segment(id))

@@ -1,5 +1,5 @@
-//! `key-index.sqlite`. It exists only while there is something to save. A crash may lose its last transactions, which are then
-//! repeated from the logs.
+//! `key-index.sqlite`. The file exists only while there is something to save. A crash may lose its
+//! last transactions, which are then rebuilt from the logs.
 
 use crate::store::digest::{self, Tables};
 use crate::store::error::{OpenError, StoreError, corrupt, io_error, is_passing};
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{Mutex, OnceCell};
 
-/// Entries that one transaction examines for deletion.
+/// Number of entries that one transaction examines for deletion.
 const SWEEP_ENTRIES: u32 = 20_000;
 
 const SCHEMA: &str = "
@@ -39,7 +39,7 @@ PRAGMA busy_timeout=1000; PRAGMA synchronous=NORMAL; PRAGMA cache_size=-2048; PR
 PRAGMA temp_store=MEMORY; PRAGMA journal_size_limit=8388608; PRAGMA fullfsync=ON;
 ";
 
-/// Stands for a key. At this length, collisions do not happen.
+/// The hash that represents a key. At this length, collisions do not occur in practice.
 pub(super) type Hash = [u8; 16];
 
 /// A row of the table `log`.
@@ -56,12 +56,13 @@ type Slot = Arc<Mutex<Option<Connection>>>;
 /// The file, with one connection for the task that writes it and one for lookups.
 pub(super) struct IndexFile {
     path: PathBuf,
-    /// Differs for each volume, storage key and format.
+    /// A check value that differs for each volume, storage key and format.
     check: Hash,
     writer: Slot,
     reader: Slot,
     is_broken: AtomicBool,
-    /// Set once the file that the start found has been read in full. The start does not wait for that, but lookups do.
+    /// Set once the file found at startup has been read in full. Startup does not wait for that,
+    /// but lookups do.
     verified: OnceCell<()>,
 }
 
@@ -77,7 +78,7 @@ impl IndexFile {
             Some(Ok((writer, reader, logs))) => (Some(writer), Some(reader), logs),
             Some(Err(_)) | None => (None, None, Vec::new()),
         };
-        // If it cannot be deleted now, the background task tries again and reports why.
+        // If the file cannot be deleted now, the background task retries and reports the error.
         let is_broken = AtomicBool::new(is_broken && remove(&path, SQLITE_FILES).is_err());
         let [writer, reader] = [writer, reader].map(|connection| Arc::new(Mutex::new(connection)));
         (
@@ -99,7 +100,7 @@ impl IndexFile {
         length("") + length("-wal")
     }
 
-    /// Returns whether it has failed in a way that only a new file repairs.
+    /// Returns whether the file has failed in a way that requires recreating it.
     pub(super) fn is_broken(&self) -> bool {
         self.is_broken.load(Ordering::Relaxed)
     }
@@ -226,7 +227,8 @@ impl IndexFile {
 
     /// Deletes a log with its entries.
     pub(super) async fn remove(&self, id: i64) -> Result<(), StoreError> {
-        // No replica has this id, so a broker that restarts in between discards the log again.
+        // No replica has the id -1, so a broker that restarts during the removal discards the log
+        // again.
         self.write(move |sql| sql.execute("UPDATE log SET part = -1 WHERE id = ?1", [id]))
             .await?;
         self.sweep(id, Offset::MAX, 0).await?;
@@ -273,7 +275,7 @@ impl IndexFile {
     }
 }
 
-/// Returns the writing connection, the reading one, and the logs.
+/// Returns the write connection, the read connection, and the logs.
 fn load(path: &Path, check: Hash) -> rusqlite::Result<(Connection, Connection, Vec<SavedLog>)> {
     let connect = |flags: OpenFlags| -> rusqlite::Result<Connection> {
         let connection =
@@ -335,7 +337,8 @@ fn stored_digest(sql: &Connection) -> rusqlite::Result<i64> {
     sql.query_row("SELECT digest FROM identity", [], |row| row.get(0))
 }
 
-/// Looks an entry up. A search that a corrupt key misleads ends next to that key, so a miss counts only if both neighbors are intact.
+/// Looks up an entry. A search that is misled by a corrupt key ends next to that key, so a miss is
+/// trusted only if both neighbors are intact.
 fn find(sql: &Connection, id: i64, hash: Hash) -> rusqlite::Result<Option<Entry>> {
     const NEIGHBORS: [&str; 2] = [
         "SELECT * FROM entry WHERE (log, hash) >= (?1, ?2) ORDER BY log, hash LIMIT 1",
@@ -361,7 +364,8 @@ fn delete(path: &Path) -> rusqlite::Result<()> {
     remove(path, SQLITE_FILES).map_err(|error| io_error(&std::io::Error::other(error)))
 }
 
-/// Sweeps some entries from a hash on, and returns the hash at which to continue.
+/// Sweeps a limited number of entries starting at the hash `from`, and returns the hash at which to
+/// continue.
 fn sweep_from(
     sql: &Connection,
     id: i64,

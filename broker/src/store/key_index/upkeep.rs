@@ -1,4 +1,5 @@
-//! Saving the key index, and removing what it no longer needs. Only one task calls this.
+//! Saving the key index, and removing entries that it no longer needs. Only one task calls these
+//! functions.
 
 use super::KeyIndex;
 use super::file::SavedLog;
@@ -7,22 +8,23 @@ use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::limits::KEY_INDEX_UNSAVED_MAX;
 use pubsub_core::lookup::Progress;
 
-/// Entries in one transaction. Each can change a page of its own, so this keeps the write-ahead log at about 16 MiB.
+/// Maximum number of entries per transaction. Each entry can change a different page, so this keeps
+/// the write-ahead log at about 16 MiB.
 const SAVE_ENTRIES: usize = 4_096;
-/// Entries below a log's start are removed once the start has passed one part in so many of the indexed offsets, because that
-/// reads all entries.
+/// Entries below the log start are removed only once the start has passed `1 / SWEEP_FRACTION` of
+/// the indexed offsets, because a sweep reads all entries.
 const SWEEP_FRACTION: u64 = 4;
 
 impl KeyIndex {
-    /// Discards the indexes of all replicas but the wanted ones, and all of them if the file is corrupt.
+    /// Discards the indexes of unwanted replicas, or all indexes if the file is corrupt.
     ///
     /// # Errors
-    /// SQLite's own; the next call continues.
+    /// An SQLite error; the next call resumes the work.
     pub(crate) async fn retain(
         &self,
         is_wanted: impl Fn(TopicPartition) -> bool,
     ) -> Result<(), StoreError> {
-        // The file remembers its failure.
+        // The error is ignored, because `IndexFile` records it.
         let _ = self.file.await_verified().await;
         let is_broken = self.file.is_broken();
         let (is_empty, discarded) = {
@@ -48,7 +50,8 @@ impl KeyIndex {
         Ok(())
     }
 
-    /// Saves all entries if they fill their memory, and returns whether it did.
+    /// Saves all entries if they have reached their memory limit, and returns whether it saved
+    /// them.
     ///
     /// # Errors
     /// As [`KeyIndex::save_all`].
@@ -63,7 +66,7 @@ impl KeyIndex {
     /// Saves all entries that are in memory.
     ///
     /// # Errors
-    /// SQLite's own; the entries stay in memory.
+    /// An SQLite error; the entries stay in memory.
     pub(crate) async fn save_all(&self) -> Result<(), StoreError> {
         let partitions: Vec<_> = self.state.lock().await.logs.keys().copied().collect();
         for partition in partitions {
@@ -72,10 +75,11 @@ impl KeyIndex {
         Ok(())
     }
 
-    /// Saves a new index, and removes the entries of records that retention, a purge or compaction has deleted.
+    /// Saves a new index, and removes the entries of records that retention, a purge or compaction
+    /// has deleted.
     ///
     /// # Errors
-    /// SQLite's own; the next call continues.
+    /// An SQLite error; the next call resumes the work.
     pub(crate) async fn maintain(
         &self,
         partition: TopicPartition,

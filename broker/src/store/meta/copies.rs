@@ -7,12 +7,14 @@ use pubsub_core::control::Hard;
 use pubsub_core::ids::StorageId;
 use std::path::Path;
 
-/// `meta.sqlite` and `meta-copy.sqlite` as a start finds them. One of them may be corrupt.
+/// `meta.sqlite` and `meta-copy.sqlite` as found at startup. One of them may be corrupt.
 pub(in crate::store) struct Copies([Result<MetaFile, OpenError>; 2]);
 
 impl Copies {
+    /// Opens both copies.
+    ///
     /// # Errors
-    /// The error of a copy, unless it is corrupt and the other one can replace it.
+    /// The error of either copy, unless that copy is corrupt and the other one can replace it.
     pub(in crate::store) fn open(paths: &Paths) -> Result<Self, OpenError> {
         let open = |path| match MetaFile::open(path) {
             Err(error) if !error.is_corruption() => Err(error),
@@ -33,9 +35,11 @@ impl Copies {
             .filter_map(|file| file.state.as_ref())
     }
 
-    /// Returns the newer state, preferring one of this volume, and which start `pubsub.sqlite` had counted then.
+    /// Returns the newer state, preferring one that belongs to `volume`, and the boot count that
+    /// `pubsub.sqlite` had at that time.
     ///
-    /// Releases with one copy count starts too, so a copy that they left behind is the older one.
+    /// Releases that keep only one copy also count boots, so a copy that they did not update is
+    /// recognized as the older one.
     pub(in crate::store) fn newest(
         &self,
         volume: Option<StorageId>,
@@ -52,7 +56,8 @@ impl Copies {
             .map(|state| (state.hard.clone(), state.counted))
     }
 
-    /// Returns both files, after replacing one that is corrupt or of another volume by an empty one.
+    /// Returns both files. A file that is corrupt or belongs to another volume is first replaced by
+    /// an empty one.
     pub(super) fn into_files(
         self,
         paths: &Paths,
@@ -91,7 +96,8 @@ impl Copies {
         Ok(files)
     }
 
-    /// Leaves the newer state in `meta.sqlite` alone, with schema 4.
+    /// Writes the newer state to `meta.sqlite`, converts that file to schema 4, and deletes the
+    /// second copy.
     pub(in crate::store) fn downgrade(self, paths: &Paths) -> Result<(), OpenError> {
         let torn = || OpenError::Torn {
             meta: paths.meta.clone(),

@@ -10,13 +10,13 @@ use rusqlite::{Connection, OptionalExtension, params};
 use std::path::Path;
 use uuid::Uuid;
 
-/// What a copy holds.
+/// The contents of a copy.
 #[derive(Clone)]
 pub(super) struct State {
     pub(super) hard: Hard,
-    /// The last start that `pubsub.sqlite` has counted.
+    /// The last boot count stored in `pubsub.sqlite`.
     pub(super) counted: Option<i64>,
-    /// Counts the writes since the start `hard.boot`.
+    /// The number of writes since boot number `hard.boot`.
     pub(super) generation: i64,
 }
 
@@ -41,7 +41,7 @@ impl MetaFile {
         })
     }
 
-    /// Writes what differs, and syncs it.
+    /// Writes the parts of the state that changed, and syncs them.
     pub(super) fn write(&mut self, state: &State) -> Result<(), StoreError> {
         let transaction = self.connection.transaction()?;
         let before = self
@@ -129,7 +129,7 @@ fn write_volume(connection: &Connection, hard: &Hard) -> Result<(), StoreError> 
     Ok(())
 }
 
-/// Reads which start the records' file had counted when it was opened last; `None` where that is not known.
+/// Reads the boot count that the records file had when it was last opened; `None` if it is unknown.
 fn read_counted(connection: &Connection, path: &Path) -> Result<Option<i64>, OpenError> {
     let read = connection
         .query_row("SELECT boot FROM records_file", [], |row| row.get(0))
@@ -139,10 +139,10 @@ fn read_counted(connection: &Connection, path: &Path) -> Result<Option<i64>, Ope
         .flatten())
 }
 
-/// Reads the promises back; `None` if the volume was never founded.
+/// Reads the election state; `None` if the volume was never initialized.
 ///
 /// # Errors
-/// [`OpenError::Meta`] when the image is not what was written, or SQLite's own.
+/// [`OpenError::Meta`] if the image is corrupt, or an SQLite error.
 fn read_hard(connection: &Connection, path: &Path) -> Result<Option<Hard>, OpenError> {
     let failed = |source| OpenError::sqlite(path, source);
     let hard = connection

@@ -1,5 +1,5 @@
-//! Moving a table of the head into segments, sorted by partition. It never waits for a high watermark or a throttle, because a full
-//! head blocks all writes.
+//! Moving a table of the head into segments, sorted by partition. A flush never waits for a high
+//! watermark or a throttle, because a full head blocks all writes.
 
 use super::state::Rewriter;
 use crate::store::append::Run;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-/// A topic with this fraction of a flush gets its own segment.
+/// A topic with at least `1 / BUSY_FRACTION` of a full head table gets its own segment.
 const BUSY_FRACTION: u64 = 8;
 
 impl Rewriter {
@@ -108,8 +108,8 @@ impl Rewriter {
     }
 }
 
-/// Takes a table's rows out of a log's head, and returns the parts of `extents` that hold them. Since the copy was made, the rows may
-/// have been trimmed, truncated or moved, but not replaced.
+/// Removes a table's rows from a log's head, and returns the parts of `extents` that hold them.
+/// Since the copy was made, the rows may have been trimmed, truncated or moved, but not replaced.
 fn take_flushed(draft: &mut Draft<'_>, table: usize, extents: &[Extent]) -> Vec<Extent> {
     let mut rows = draft
         .rows()

@@ -1,7 +1,8 @@
-//! Returning the dead space of a migrated file before all of it is dead.
+//! Reclaiming the dead space of a migrated file before the whole file is dead.
 //!
-//! SQLite cannot shrink that file, and on a nearly full volume there is no space for a copy. So its dead rows are deleted, and holes
-//! are punched where SQLite's freelist has leaf pages, whose content SQLite never reads (<https://sqlite.org/fileformat2.html>).
+//! SQLite cannot shrink that file, and on a nearly full volume there is no space for a copy. So its
+//! dead rows are deleted, and holes are punched where SQLite's freelist has leaf pages, whose
+//! content SQLite never reads (<https://sqlite.org/fileformat2.html>).
 
 use crate::store::catalog;
 use crate::store::error::{StoreError, io_error, is_corruption, is_passing};
@@ -12,7 +13,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-/// Bytes of rows that one transaction deletes. Its journal may be as large.
+/// Maximum bytes of rows that one transaction deletes. Its journal may be just as large.
 const DELETED_BYTES_MAX: i64 = 8 << 20;
 
 /// A walk along the freelist. Freed pages are added at its front.
@@ -20,7 +21,8 @@ const DELETED_BYTES_MAX: i64 = 8 << 20;
 pub(super) struct Holes {
     /// The trunk page to visit next; 0 between walks.
     next: u32,
-    /// The first trunk of this walk, and that of the one before, behind which everything is punched.
+    /// `first` is the first trunk page of this walk. `last` is that of the previous walk, after
+    /// which all pages are already punched.
     first: u32,
     last: u32,
     has_walked: bool,
@@ -40,7 +42,8 @@ impl Holes {
         // Rows are deleted only between walks, so that the list does not change during one.
         if self.next == 0 && self.has_walked {
             let snapshot = sql.unchecked_transaction()?;
-            // The rows of an extent that corruption hides would be deleted.
+            // Verify first. Otherwise the rows of an extent that is hidden by corruption would be
+            // deleted.
             catalog::verify_live_bytes(&snapshot, MIGRATED)?;
             let extents = catalog::extents_in(&snapshot, MIGRATED, usize::MAX)?;
             drop(snapshot);
@@ -89,7 +92,7 @@ impl Holes {
         None
     }
 
-    /// Punches the leaves of the next trunk.
+    /// Punches holes for the leaf pages of the next trunk page.
     fn walk(&mut self, file: &File) -> io::Result<()> {
         let number = |bytes: &[u8]| u32::from_be_bytes(bytes[..4].try_into().expect("four bytes"));
         let mut header = [0; 100];
@@ -126,7 +129,8 @@ impl Holes {
     }
 }
 
-/// Deletes some rows outside the sorted ranges of ids. Returns whether there were any.
+/// Deletes a limited number of rows outside `live`, a sorted list of id ranges. Returns whether it
+/// deleted any.
 fn delete_dead(
     file: &Connection,
     live: &[(i64, i64)],

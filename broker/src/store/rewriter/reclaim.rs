@@ -1,5 +1,6 @@
-//! Returning the space of deleted batches: their extents are removed, empty segments are deleted, and segments that are mostly
-//! dead are rewritten. Rewriting also re-encrypts, and empties a migrated file.
+//! Reclaiming the space of deleted batches: their extents are removed, empty segments are deleted,
+//! and segments that are mostly dead are rewritten. Rewriting also re-encrypts batches and empties
+//! a migrated file.
 
 use super::holes::Holes;
 use super::rewrite::Rewrite;
@@ -16,20 +17,22 @@ use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// Extents that one transaction removes or moves, so that writes get in between.
+/// Maximum number of extents that one transaction removes or moves, so that writes can run in
+/// between.
 const EXTENTS_MAX: usize = 2_000;
-/// Files that are deleted in one step.
+/// Maximum number of files that one step deletes.
 const DELETIONS_MAX: usize = 8;
-/// A segment that has held deleted batches for this long is rewritten however few they are.
+/// A segment that has held deleted batches for this long is rewritten, however few they are.
 const DEAD_SECONDS_MAX: i64 = 24 * 3_600;
-/// Pause before a segment that could not be rewritten is tried again.
+/// Pause before retrying a segment that could not be rewritten.
 const RETRY_PAUSE: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(super) struct Reclaim {
     /// The segment that is being rewritten, as it was last seen.
     source: Option<Entry>,
-    /// The live bytes of segments that are half dead, and since when they have had that many.
+    /// For each segment that is at least half dead: its live bytes, and when that number last
+    /// changed.
     shrinking: HashMap<i64, (u64, Instant)>,
     postponed: HashMap<i64, Instant>,
     holes: Holes,
@@ -40,8 +43,8 @@ impl Reclaim {
         self.source.is_none()
     }
 
-    /// Removes some dead extents and empty segments, and chooses a segment to rewrite among those that have not shrunk for the time
-    /// `settled`. Returns whether it changed anything.
+    /// Removes some dead extents and empty segments, and chooses a segment to rewrite among those
+    /// that have not shrunk for the duration `settled`. Returns whether it changed anything.
     pub(super) fn delete(
         &mut self,
         rewriter: &mut Rewriter,
@@ -106,7 +109,7 @@ impl Reclaim {
                 && !self.postponed.contains_key(&entry.id)
                 && (entry.id == MIGRATED || (is_due && fits))
         };
-        // The least copying for the most space first.
+        // Prefer the segment that frees the most space for the least copying.
         entries
             .iter()
             .filter(is_due)
@@ -128,7 +131,7 @@ impl Reclaim {
         if let Err(error) = &copied {
             rewriter.shared.corruption.note(error);
         }
-        // A migrated file takes hours, and other segments must not wait for it.
+        // Rewriting a migrated file takes hours, and other segments must not wait for it.
         if !matches!(copied, Ok(Progress::Some)) || source.id == MIGRATED {
             self.source = None;
         }
@@ -228,7 +231,8 @@ impl Rewriter {
             log_start..extent.end,
             (Columns::All, bytes_max),
         )? {
-            // The new extent's timestamps come from these rows, and would give a corrupt one a valid checksum.
+            // Verify each row. The new extent's timestamps come from these rows, so a corrupt
+            // timestamp would otherwise get a valid checksum.
             rewrite.rows.push(match row.open(partition, sealer) {
                 Ok(batch) if sealer.is_stale(row.seal) => Row::new(partition, &batch, sealer),
                 // A migrated file did not record producers' timestamps.
@@ -248,7 +252,7 @@ impl Rewriter {
         Ok(rewrite)
     }
 
-    /// Returns the part of an extent from the start of a batch on.
+    /// Returns the part of an extent that begins at `from`, which must be the start of a batch.
     fn rest(
         &self,
         partition: TopicPartition,
@@ -305,7 +309,8 @@ impl Rewriter {
         })
     }
 
-    /// Removes some extents below log starts, and narrows those that hold one. Returns whether there may be more.
+    /// Removes some extents below their log start, and narrows the extents that contain a log
+    /// start. Returns whether there may be more.
     fn remove_trimmed(&mut self) -> Result<bool, StoreError> {
         let mut waiting = self
             .turns
@@ -323,7 +328,8 @@ impl Rewriter {
             rewrite.old = catalog::extents(&self.sql, part.id, 0..part.log_start, budget)?;
             budget -= rewrite.old.len();
             let mut is_finished = budget > 0;
-            // The batch that holds the log start stays whole. If it is unreadable, so does its extent.
+            // The batch that contains the log start is kept whole. If it is unreadable, its whole
+            // extent is kept.
             if let Some(last) = rewrite.old.pop_if(|last| last.end > part.log_start)
                 && let Ok(Some((rest, reaches_start))) =
                     self.narrow(partition, &last, part.log_start)
@@ -355,7 +361,8 @@ impl Rewriter {
         applied.map(|()| has_more)
     }
 
-    /// Returns an extent without some of its batches below the log start, and whether those were all; `None` if it has none.
+    /// Removes some of an extent's batches below the log start. Returns the narrowed extent and
+    /// whether all such batches were removed, or `None` if there are none.
     fn narrow(
         &self,
         partition: TopicPartition,
@@ -378,7 +385,7 @@ impl Rewriter {
         Ok((start > extent.start).then_some((rest, bytes < bytes_max)))
     }
 
-    /// Ends all appending to a segment. Returns whether it has extents.
+    /// Closes a segment for appending. Returns whether it has extents.
     pub(super) fn close(&mut self, id: i64) -> Result<bool, StoreError> {
         self.flushed.close(id);
         self.rewritten.close(id);
@@ -388,7 +395,7 @@ impl Rewriter {
         })
     }
 
-    /// Deletes those of some segments that are still empty. Returns whether there were any.
+    /// Deletes the segments in `ids` that are still empty. Returns whether it deleted any.
     fn delete_segments(&mut self, ids: Vec<i64>) -> Result<bool, StoreError> {
         let mut deleted = Vec::new();
         for id in ids {

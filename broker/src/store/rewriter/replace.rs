@@ -16,7 +16,8 @@ use tokio::sync::oneshot;
 /// Changes to one log, all or none of which are applied.
 pub(in crate::store) struct Replace {
     pub(in crate::store) partition: TopicPartition,
-    /// A gap cannot be truncated in the middle, so a restart must know that all of it is committed.
+    /// A gap left by compaction cannot be truncated in the middle, so after a restart the whole gap
+    /// must be known to be committed.
     pub(in crate::store) high_watermark: Offset,
     pub(in crate::store) changes: Vec<(Header, Option<Row>)>,
     pub(in crate::store) clean: Option<Clean>,
@@ -24,7 +25,8 @@ pub(in crate::store) struct Replace {
 }
 
 impl Rewriter {
-    /// Applies the changes, unless one of the old batches is gone or different. Returns whether it did.
+    /// Applies the changes, unless one of the old batches was deleted or changed. Returns whether
+    /// it applied them.
     pub(super) fn replace(&mut self, replace: &Replace) -> Result<bool, StoreError> {
         let partition = replace.partition;
         let found = self
@@ -66,7 +68,8 @@ impl Rewriter {
         })
     }
 
-    /// Fills a rewrite of the range from the first change to the last; `None` if the log has other batches there.
+    /// Fills in a rewrite of the range from the first change to the last. Returns `None` if the log
+    /// has different batches in that range.
     fn plan(&self, mut rewrite: Rewrite, changes: &Changes) -> Result<Option<Rewrite>, StoreError> {
         let (Some((first, _)), Some((last, _))) = (changes.first(), changes.last()) else {
             return Ok(Some(rewrite));

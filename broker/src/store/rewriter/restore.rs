@@ -17,7 +17,7 @@ pub(in crate::store) struct Restore {
     pub(in crate::store) rows: Vec<Row>,
     /// As in [`super::Replace`].
     pub(in crate::store) high_watermark: Offset,
-    /// Whether the rows may have records that compaction had removed here.
+    /// Whether the rows may contain records that compaction had already removed from this replica.
     pub(in crate::store) resets_compaction: bool,
 }
 

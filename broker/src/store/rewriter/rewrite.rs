@@ -1,4 +1,5 @@
-//! The one way in which batches in segments change: a range of a log is written again, and its extents are swapped.
+//! The only way in which batches in segments change: a range of a log is rewritten, and its extents
+//! are swapped.
 
 use super::state::Rewriter;
 use crate::store::append::Run;
@@ -14,9 +15,10 @@ use std::collections::BTreeMap;
 pub(super) struct Rewrite {
     pub(super) partition: TopicPartition,
     pub(super) part: i64,
-    /// Consecutive extents that go.
+    /// The consecutive extents to remove.
     pub(super) old: Vec<Extent>,
-    /// What takes their place: the parts of them that stay where they are, and after [`Rewriter::write`] the copies.
+    /// The replacement extents: the parts of `old` that stay in place and, after
+    /// [`Rewriter::write`], the copies.
     pub(super) new: Vec<Extent>,
     /// The batches to be written.
     pub(super) rows: Vec<Row>,
@@ -51,7 +53,8 @@ impl Rewrite {
 }
 
 impl Rewriter {
-    /// Writes and syncs the batches of some rewrites. Returns what the catalog must record, whether or not they are installed.
+    /// Writes and syncs the batches of some rewrites. Returns the segment usage, which the catalog
+    /// must record whether or not the rewrites are installed.
     pub(super) fn write(&mut self, rewrites: &mut [Rewrite]) -> Result<Vec<Usage>, StoreError> {
         let mut topics = BTreeMap::new();
         for rewrite in rewrites.iter().filter(|rewrite| !rewrite.rows.is_empty()) {
@@ -98,7 +101,7 @@ impl Rewriter {
         })
     }
 
-    /// Returns whether a topic has enough bytes here for segments of its own.
+    /// Returns whether a topic is large enough on this broker to get its own segments.
     fn is_large(&self, topic: TopicId) -> bool {
         let all = TopicPartition {
             topic,

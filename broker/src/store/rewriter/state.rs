@@ -1,4 +1,4 @@
-//! What the rewriter owns.
+//! The rewriter's state.
 
 use crate::store::append::Appender;
 use crate::store::catalog;
@@ -15,7 +15,7 @@ pub(in crate::store) struct Rewriter {
     pub(in crate::store) shared: Arc<Shared>,
     pub(in crate::store) turns: Arc<Turns>,
     pub(in crate::store) space: Arc<Space>,
-    /// Reads the catalog.
+    /// A connection for reading the catalog.
     pub(in crate::store) sql: Connection,
     /// Segments for the head's batches.
     pub(in crate::store) flushed: Appender,
@@ -23,17 +23,18 @@ pub(in crate::store) struct Rewriter {
     pub(in crate::store) rewritten: Appender,
     /// Whether the head is to be flushed although it is not full.
     pub(in crate::store) must_flush: bool,
-    /// Whether segments are rewritten for any space that can be gained, until there is none.
+    /// Whether segments are rewritten for any space that can be reclaimed, until none is left.
     pub(in crate::store) vacuums: bool,
 }
 
 impl Rewriter {
-    /// Returns whether so many bytes can be copied without taking the space that commits need.
+    /// Returns whether `bytes` can be copied without using the disk space that commits need.
     pub(super) fn has_space(&self, bytes: u64) -> bool {
         self.space.free_bytes() >= bytes.saturating_add(self.shared.tuning.spare_bytes())
     }
 
-    /// Opens the segments for an append of `bytes`, to the flushed or the rewritten batches.
+    /// Opens the segments for an append of `bytes`. `is_flush` selects the appender for flushed
+    /// batches instead of the one for rewritten batches.
     pub(super) fn prepare(
         &mut self,
         is_flush: bool,
