@@ -1,4 +1,5 @@
-//! The listener for programs that speak Kafka's protocol: the same topics and records as for everybody else.
+//! The Kafka protocol listener. Kafka clients share the same topics and records as all other
+//! clients.
 
 mod admin;
 pub(crate) mod fetch;
@@ -46,24 +47,25 @@ use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-/// Requests of one connection that wait for their answers. Clients send five at most.
+/// The maximum number of requests in flight per connection. Clients send at most five.
 const UNANSWERED_MAX: usize = 32;
 /// How long a new connection waits for a starting broker to learn the grants.
 const START_WAIT: Duration = Duration::from_secs(10);
 
-/// An answer, or none where none is expected.
+/// A future that yields the response, or `None` if the client expects none.
 type Answer = BoxFuture<'static, Option<BytesMut>>;
-/// The answer to a request that has begun, or why the connection is closed.
+/// The pending response to a request that has started, or the reason to close the connection.
 type Begun = Result<Answer, Ended>;
-/// An answer, or one with records, which has reserved its memory.
+/// An ordinary response, or a response with records that has already reserved its memory.
 type Reply = Either<Answer, BoxFuture<'static, Pieces>>;
 
-/// What all connections share.
+/// The state that all connections of a listener share.
 #[derive(Clone)]
 pub(crate) struct Kafka {
     service: Service,
     started: Instant,
-    /// What clients take for the only broker, where they reach one address only.
+    /// On the outside port, for clients that can reach only one address, the node that is presented
+    /// as the only broker.
     outside: Option<Node>,
     /// Whether `Metadata` requests create the topics that they name.
     auto_creates_topics: bool,
@@ -95,17 +97,18 @@ impl Kafka {
             .is_ok()
     }
 
-    /// Accepts until cancelled.
+    /// Accepts connections until cancelled.
     ///
     /// # Errors
-    /// Never.
+    /// Never fails.
     pub(crate) async fn serve(
         self,
         listener: TcpListener,
         encryption: Encryption,
         cancel: CancellationToken,
     ) -> anyhow::Result<()> {
-        // Wanted from now on; until all brokers can read them, batches are converted, and large ones refused.
+        // Request this feature level now. Until all brokers can read Kafka batches, batches are
+        // converted and large ones are rejected.
         self.service.reaches(LARGE_KAFKA_LEVEL);
 
         let mut admission = Admission::new(Port::Kafka);
@@ -120,7 +123,7 @@ impl Kafka {
                 if !kafka.can_check_tokens().await {
                     return;
                 }
-                // Most connections are idle, and should cost little.
+                // Box the future, because most connections are idle and should use little memory.
                 Box::pin(Conversation::run(kafka, via, stream, admitted.connection())).await;
             }));
         }
@@ -164,7 +167,7 @@ impl From<Malformed> for Ended {
     }
 }
 
-/// One connection.
+/// The state of one Kafka connection.
 struct Conversation {
     kafka: Kafka,
     cx: Context,
@@ -172,14 +175,14 @@ struct Conversation {
     login_deadline: Option<tokio::time::Instant>,
     /// Whether the next frame is a SASL message and not a request.
     expects_raw_sasl: bool,
-    /// What the client calls itself.
+    /// The client id from the request header.
     client: String,
-    /// Outside: what tells when the records that came last for a partition have their answer, and of which batch the producer must
-    /// send again first.
+    /// Used on the outside port only. For each partition, a channel that completes when the latest
+    /// produce has its response. It yields the batch that the producer must resend first, if any.
     lines: HashMap<TopicPartition, oneshot::Receiver<Option<Producer>>>,
     producing: Producing,
     throttle: Throttle,
-    /// What the connection has done in a group.
+    /// The connection's group membership state.
     member: Arc<groups::MemberState>,
 }
 
@@ -215,7 +218,7 @@ impl Conversation {
         }
     }
 
-    /// Begins requests in their order and answers them in their order; several are under way at a time.
+    /// Starts requests in order and responds in the same order. Several requests can be in flight.
     async fn converse(&mut self, stream: Socket, connection: &Connection) -> Result<(), Ended> {
         let (reader, mut writer) = tokio::io::split(stream);
         let mut frames = Frames::new(reader, self.kafka.service.memory.clone());
@@ -236,7 +239,8 @@ impl Conversation {
                 return Err(Ended::CutOff);
             }
 
-            // Requests keep running while the client is slow to read: a suspended one could hold up the store for everybody.
+            // Requests keep running while the client is slow to read, because a suspended request
+            // could block the store for all clients.
             tokio::select! {
                 Some(answer) = answers.next(), if !answers.is_empty() => {
                     if let Some(answer) = answer {
@@ -267,7 +271,8 @@ impl Conversation {
         }
     }
 
-    /// Waits for a response, and then exchanges the memory of its request for its own.
+    /// Waits for a response, and then replaces the request's memory lease with one for the
+    /// response.
     fn respond(
         &self,
         reply: Reply,
@@ -290,7 +295,8 @@ impl Conversation {
         }
     }
 
-    /// Does what must be done in the order of requests, and returns the rest as a future.
+    /// Performs the part of a request that must happen in request order, and returns the rest as a
+    /// future.
     async fn begin(&mut self, frame: &[u8]) -> Result<Reply, Ended> {
         if std::mem::take(&mut self.expects_raw_sasl) {
             return self.authenticate_raw(frame).map(Either::Left);
@@ -364,19 +370,20 @@ impl Conversation {
         Ok(Either::Left(answer))
     }
 
-    /// Returns what a response that outlives this call needs.
+    /// Returns owned copies of the service and context, for a response future that outlives this
+    /// call.
     fn caller(&self) -> (Service, Context) {
         (self.kafka.service.clone(), self.cx.clone())
     }
 }
 
-/// Returns an answer that is written at once.
+/// Returns a response that is written immediately.
 fn now(mut to: Writer, write: impl FnOnce(&mut Writer)) -> Answer {
     write(&mut to);
     std::future::ready(Some(to.finish())).boxed()
 }
 
-/// Returns an answer that is complete when `written` returns its writer.
+/// Returns a response that is complete when `written` returns its writer.
 fn deferred(written: impl Future<Output = Writer> + Send + 'static) -> Answer {
     written.map(|to| Some(to.finish())).boxed()
 }
@@ -387,16 +394,16 @@ fn topic_code(error: &ServiceError) -> Code {
         401 | 403 => Code::TopicAuthorizationFailed,
         404 => Code::UnknownTopicOrPartition,
         500 => Code::KafkaStorageError,
-        // Clients do not retry it, and show its message.
+        // Clients do not retry this code, and they display its message.
         _ if error.is(ExtendedCode::QuotaExceeded) => Code::PolicyViolation,
         _ => Code::NotLeaderOrFollower,
     }
 }
 
-/// Reads a list of topics with what becomes of each partition.
+/// The topics of a request, with a value for each partition.
 type Topics<'a, T> = Vec<(&'a str, Vec<(i32, T)>)>;
 
-/// Answers each partition of each topic by itself.
+/// Maps each partition of each topic to its own result.
 fn each<T, A>(
     topics: Topics<'_, T>,
     mut answer: impl FnMut(&str, i32, T) -> A,
@@ -410,7 +417,7 @@ fn each<T, A>(
     answered.collect()
 }
 
-/// Returns what an option of the protocol may be at most.
+/// Converts a protocol field in milliseconds to a duration between zero and `most`.
 fn millis(ms: i32, most: Duration) -> Duration {
     Duration::from_millis(u64::try_from(ms).unwrap_or(0)).min(most)
 }

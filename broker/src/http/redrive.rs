@@ -126,6 +126,6 @@ fn write_entry(
     write_value(out, redriven);
     let start = out.len();
     write_record(out, *partition, &letter.record(), Layout::Document);
-    // The record's members continue the same object.
+    // Replace the record's opening brace with a comma, so that its fields continue this object.
     out[start] = b',';
 }

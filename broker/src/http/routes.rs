@@ -10,7 +10,8 @@ macro_rules! router {
     ($base:expr; $($($handler:ident)::+),* $(,)?) => { $base$(.routes(routes!($($handler)::+)))* };
 }
 
-/// Returns every route with its description, except those that serve the description.
+/// Returns every route with its OpenAPI description, except the routes that serve the
+/// documentation.
 pub(super) fn all() -> OpenApiRouter<App> {
     with_administration(data())
 }

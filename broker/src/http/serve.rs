@@ -1,4 +1,5 @@
-//! What every route needs: the request and its parameters, and the forms of responses and errors.
+//! Shared support for all routes: requests and their parameters, and the formats of responses and
+//! errors.
 
 pub(crate) mod call;
 pub(crate) mod cluster_id;
@@ -22,18 +23,18 @@ use pubsub_core::limits::{EVENT_STREAMS_MAX, STREAMS_MAX};
 use std::ops::Deref;
 use std::sync::Arc;
 
-/// What every handler has at hand; cloning is cheap.
+/// The state that all handlers share. Cloning is cheap.
 #[derive(Clone)]
 pub(crate) struct App(Arc<AppState>);
 
 /// See [`App`].
 pub(crate) struct AppState {
     service: Service,
-    /// Counts requests.
+    /// Request metrics.
     pub(crate) requests: requests::Requests,
-    /// Streams of events that are open.
+    /// The open streams of cluster events.
     pub(crate) event_streams: slots::Slots,
-    /// Streams of records that are open.
+    /// The open streams of records.
     pub(crate) record_streams: slots::Slots,
 }
 
@@ -59,7 +60,6 @@ impl FromRef<App> for Memory {
 }
 
 impl App {
-    /// Makes what the handlers of a broker share.
     pub(crate) fn new(service: Service) -> Self {
         Self(Arc::new(AppState {
             service,

@@ -1,5 +1,6 @@
-//! The console, a page for people, from files inside the program. It uses the API as any other client does, by relative URLs, so
-//! that it works through forwarded ports and behind a path.
+//! Serves the web console from files embedded in the program. The console uses the API like any
+//! other client, through relative URLs, so that it works through forwarded ports and under a path
+//! prefix.
 
 mod login;
 
@@ -59,7 +60,7 @@ const FILES: &[(&str, &[u8])] = files![
 /// A file as it is served.
 struct Served {
     media_type: &'static str,
-    /// Names the content: browsers ask again with it, and are told that nothing changed.
+    /// A hash of the content, with which browsers revalidate their cached copy.
     etag: HeaderValue,
     content: &'static [u8],
 }
@@ -95,7 +96,8 @@ impl Served {
     }
 }
 
-/// Returns the routes of the console. They are no part of the API, and lie at the root alone.
+/// Returns the routes of the console. They are not part of the API, and are mounted only at the
+/// root.
 pub(super) fn routes() -> Router<App> {
     Router::new()
         .route("/", any(front))
@@ -105,7 +107,7 @@ pub(super) fn routes() -> Router<App> {
         .merge(login::routes())
 }
 
-/// Sends browsers to the console; programs are told that there is nothing.
+/// Redirects browsers to the console. Other clients get 404.
 async fn front(method: Method, uri: Uri, headers: HeaderMap) -> Response {
     if matches!(method, Method::GET | Method::HEAD) && accepts(&headers, "text/html") {
         ([(header::VARY, "accept")], redirect("ui/")).into_response()
@@ -146,8 +148,9 @@ async fn file(
     }
 }
 
-/// Returns the page's place under the broker's own address if the browser came by `localhost`. Other brokers know the page by
-/// that address alone, and it is to go on through them.
+/// Returns the console's URL under the broker's advertised address if the browser used `localhost`.
+/// Other brokers accept the page only from that address, and the page must be able to fail over to
+/// them.
 fn address_for(headers: &HeaderMap, api_base: &str) -> Option<String> {
     let port = headers
         .get(header::HOST)?
@@ -191,21 +194,22 @@ fn serve(app: &App, name: &str, headers: &HeaderMap) -> Response {
     (common, [(header::CONTENT_TYPE, *media_type)], *content).into_response()
 }
 
-/// What the page may do: run and show these files. Nobody may frame it.
+/// The Content Security Policy: the page may load only the console's own files, and may not be
+/// framed.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'; connect-src 'self'";
 
-/// Returns that, and that the page may ask the cluster's brokers.
+/// Returns `POLICY`, extended to let the page connect to the cluster's brokers.
 fn policy(app: &App) -> String {
     let mut policy = POLICY.to_owned();
     let image = app.current_image();
     for broker in image.iter().flat_map(|image| image.brokers.values()) {
-        // What is no plain address would be read as something else here.
+        // An address with other characters could be misread as policy syntax.
         let plain = |byte: u8| byte.is_ascii_alphanumeric() || b":/.-[]".contains(&byte);
         if broker.api_base.bytes().all(plain) {
             policy.push(' ');
             policy.push_str(broker.api_base.trim_end_matches('/'));
-            // With its slash it stands for everything below.
+            // With a trailing slash, the source matches every path below it.
             policy.push('/');
         }
     }
@@ -219,7 +223,7 @@ mod tests {
     use async_compression::tokio::bufread::GzipEncoder;
     use tokio::io::AsyncReadExt;
 
-    /// Leaves room for readable code and for growth, but not for a bundled framework.
+    /// Leaves space for readable code and for growth, but not for a bundled framework.
     const COMPRESSED_BYTES_MAX: usize = 150_000;
 
     #[tokio::test]

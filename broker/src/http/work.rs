@@ -1,4 +1,5 @@
-//! `POST /take` and `POST /ack`: workers of a group that take single records, and say what became of them.
+//! `POST /take` and `POST /ack`: a group's workers take individual records and report their
+//! outcomes.
 
 mod given;
 pub(crate) mod jobs;

@@ -25,16 +25,17 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Bounds of a request's timeout. Clients send 0 when they do not want to wait for a change to spread, and still expect its result.
+/// The bounds of a request's timeout. Clients send 0 when they do not want to wait for a change to
+/// propagate, but they still expect its result.
 const TIMEOUT_MIN: Duration = Duration::from_secs(5);
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
-/// Topics of a request, and partitions of each, that are changed concurrently.
+/// The number of topics of a request, and of partitions per topic, that are changed concurrently.
 const AT_ONCE: usize = 16;
 
 /// An error code with its message.
 type Refused = (Code, Arc<str>);
 
-/// What a request needs after it has been read.
+/// The context in which a decoded admin request runs.
 struct Admin {
     service: Service,
     cx: Context,
@@ -42,7 +43,7 @@ struct Admin {
 }
 
 impl Conversation {
-    /// Begins one of this module's requests.
+    /// Starts an admin request.
     pub(super) fn admin_request(
         &self,
         api: Api,
@@ -81,7 +82,8 @@ type PartitionChange<T> =
     for<'a> fn(&'a Admin, &'a Topic, (u32, &'a PartitionEntry), T) -> BoxFuture<'a, Outcome>;
 
 impl Admin {
-    /// Changes each partition by itself, since each has its own result. `action` is for the audit log.
+    /// Changes each partition separately, because each has its own result. `action` is for the
+    /// audit log.
     async fn change_partitions<T: Send + 'static>(
         &self,
         topics: Vec<OfTopic<T>>,
@@ -131,7 +133,8 @@ impl Admin {
     }
 }
 
-/// Returns the results in order. Each future is created when its turn comes.
+/// Runs up to `AT_ONCE` futures concurrently, and returns their results in order. Each future is
+/// created only when it is about to run.
 async fn concurrently<F: Future>(all: impl Iterator<Item = F>) -> Vec<F::Output> {
     futures::stream::iter(all).buffered(AT_ONCE).collect().await
 }

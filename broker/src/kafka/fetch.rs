@@ -22,7 +22,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A partition that may be read, or why not.
+/// A partition that the client may read, or the error code.
 pub(crate) type ResolvedPartition = Result<(Topic, TopicPartition), Code>;
 
 pub(super) fn place_in(
@@ -41,7 +41,8 @@ impl Conversation {
         place_in(self.kafka.service.topic_to_read(&self.cx, name), index)
     }
 
-    /// Returns what answers once there is enough to read, or the client's time is over.
+    /// Returns a reply that completes once there is enough to read, or the client's wait time
+    /// expires.
     pub(super) fn fetch(
         &self,
         request: &mut Reader<'_>,
@@ -113,8 +114,9 @@ impl Conversation {
     }
 }
 
-/// Returns one result for each wanted partition. Clients that may reach any broker are served `only_here`; the others have been
-/// told of no epoch, which some take for the first one.
+/// Returns one result for each wanted partition. `only_here` is set for clients that can reach
+/// every broker. For the other clients the leader epoch is ignored, because they were not given one
+/// and some treat that as the first epoch.
 pub(crate) async fn fetched(
     service: &Service,
     cx: &Context,
@@ -166,7 +168,8 @@ pub(crate) async fn fetched(
     )
 }
 
-/// Converts the batches of a page, while `left` bytes of the response last.
+/// Converts the batches of a page to Kafka's format, until the `left` bytes remaining in the
+/// response are used up.
 fn converted(cursor: &Cursor, page: &Page, isolation: Isolation, left: &mut usize) -> Fetched {
     if let Err(code) = check_epoch(cursor.leader_epoch, page.leader_epoch) {
         return refused(code);
@@ -178,7 +181,7 @@ fn converted(cursor: &Cursor, page: &Page, isolation: Isolation, left: &mut usiz
     };
     let (mut batches, mut bytes, mut end) = (Vec::new(), 0, 0);
     for batch in page.batches.iter().filter(|_| code == Code::None) {
-        // Batches that were compressed for HTTP grow many times.
+        // Batches that were compressed for HTTP grow many times larger when they are converted.
         if bytes >= cursor.bytes_max.min(*left) {
             break;
         }

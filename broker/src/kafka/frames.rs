@@ -9,11 +9,12 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::{Instant, timeout_at};
 
-/// Bytes of the length that precedes each request.
+/// The size of the length prefix of each request.
 const PREFIX_BYTES: usize = 4;
-/// Requests up to this length need no budget, so that logins and heartbeats never wait for one.
+/// Requests up to this length need no memory budget, so that logins and heartbeats never wait for
+/// memory.
 const UNCHARGED_BYTES_MAX: usize = 4 << 10;
-/// Longest request before authentication: a token and the fields around it.
+/// The maximum length of a request before authentication: a token and the fields around it.
 const LOGIN_BYTES_MAX: usize = 2 * TOKEN_BYTES_MAX;
 
 /// Why no request could be read.
@@ -35,17 +36,17 @@ pub(super) enum FrameError {
     Broken(#[from] std::io::Error),
 }
 
-/// A request, and the budget that it holds until its response is ready.
+/// A request, and the memory lease that it holds until its response is ready.
 pub(super) type Frame = (BytesMut, RequestLease);
 
-/// The requests of one connection.
+/// Reads the requests of one connection.
 pub(super) struct Frames<R> {
     reader: R,
     memory: Memory,
     input: BytesMut,
-    /// The budget of the request that is arriving.
+    /// The memory lease of the request that is being read.
     lease: Option<RequestLease>,
-    /// When that request must be complete.
+    /// The deadline for reading the rest of that request.
     deadline: Option<Instant>,
 }
 
@@ -60,20 +61,22 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         }
     }
 
-    /// Returns the next request, or `None` at the end. `login_deadline` is set until the connection has authenticated.
+    /// Returns the next request, or `None` at the end of the stream. `login_deadline` is set until
+    /// the connection has authenticated.
     ///
     /// # Errors
-    /// See [`FrameError`]; the connection must be closed.
+    /// See [`FrameError`]. The connection must be closed.
     ///
     /// # Cancel safety
-    /// What was read and reserved is kept for the next call.
+    /// Bytes that were read and memory that was reserved are kept for the next call.
     pub(super) async fn next(
         &mut self,
         login_deadline: Option<Instant>,
     ) -> Result<Option<Frame>, FrameError> {
         match login_deadline {
             None => self.read(true).await,
-            // A timeout does not fire while there is always a request to read.
+            // Check explicitly, because `timeout_at` never fires while requests are always ready to
+            // read.
             Some(deadline) if deadline <= Instant::now() => Err(FrameError::LoginTimeout),
             Some(deadline) => timeout_at(deadline, self.read(false))
                 .await
@@ -81,13 +84,14 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         }
     }
 
-    /// Waits for the start of the next request, and returns its API key, or −1 if its length is invalid; `None` at the end.
+    /// Waits for the start of the next request, and returns its API key, or −1 if its length is
+    /// invalid. Returns `None` at the end of the stream.
     ///
     /// # Errors
-    /// As [`Frames::next`].
+    /// See [`Frames::next`].
     ///
     /// # Cancel safety
-    /// As [`Frames::next`].
+    /// See [`Frames::next`].
     pub(super) async fn next_api(&mut self) -> Result<Option<i16>, FrameError> {
         if self.input.is_empty() && self.reader.read_buf(&mut self.input).await? == 0 {
             return Ok(None);
@@ -103,12 +107,12 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         Ok(Some((&self.input[PREFIX_BYTES..]).get_i16()))
     }
 
-    /// Returns whether a request is arriving that has its budget already.
+    /// Returns whether a partially read request already holds a memory lease.
     pub(super) fn holds_memory(&self) -> bool {
         self.lease.is_some()
     }
 
-    /// Makes the timeout of a request start again when reading continues.
+    /// Restarts the current request's timeout when reading resumes.
     pub(super) fn restart_timeout(&mut self) {
         self.deadline = None;
     }
@@ -128,7 +132,8 @@ impl<R: AsyncRead + Unpin> Frames<R> {
             (true, _) => return Err(FrameError::TooLong(claimed)),
         };
         if let (Some(share), None) = (share, &self.lease) {
-            // Nothing is read meanwhile, so the wait does not count against the client.
+            // Nothing is read while waiting for memory, so the wait does not count toward the
+            // client's timeout.
             self.deadline = None;
             self.lease = Some(self.memory.admit(share, claimed).await);
         }
@@ -136,9 +141,10 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         self.deadline = None;
         self.input.advance(PREFIX_BYTES);
         let frame = self.input.split_to(length);
-        // What is left would keep the request's allocation alive.
+        // Copy the remaining input, which would otherwise keep the request's allocation alive.
         self.input = BytesMut::from(&self.input[..]);
-        // Small fetches wait for records for a long time, and are bounded per connection.
+        // Only large requests keep their lease. Small fetches can wait a long time for records, and
+        // their number is bounded per connection.
         Ok(Some((
             frame,
             self.lease
@@ -148,7 +154,7 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         )))
     }
 
-    /// Reads until the input has at least so many bytes.
+    /// Reads until the input holds at least `bytes` bytes.
     async fn fill(&mut self, bytes: usize) -> Result<(), FrameError> {
         while let Some(missing @ 1..) = bytes.checked_sub(self.input.len()) {
             let timeout = Duration::from_millis(BODY_TIMEOUT_MS);

@@ -1,4 +1,5 @@
-//! Groups of Kafka's clients: the same members, coordinators and offsets as everybody else's.
+//! Consumer groups of Kafka clients. They share members, coordinators and offsets with all other
+//! clients.
 
 mod classic;
 mod consumer;
@@ -73,7 +74,7 @@ pub(super) fn member(named: &groups::Member<'_>) -> Member {
 }
 
 impl Conversation {
-    /// Begins a request about groups.
+    /// Starts a group request.
     pub(super) fn group_request(
         &self,
         api: Api,
@@ -131,7 +132,8 @@ impl Conversation {
             let leader = service
                 .find_coordinator(&self.cx, key, asked.transactions)
                 .map_err(|refused| (member_code(&refused), refused.to_string()))?;
-            // Any broker will do for a group's members, but the coordinator need not forward.
+            // Any broker can serve a group's members, but the coordinator is preferred because it
+            // need not forward requests.
             let any = || {
                 leader
                     .and_then(|leader| nodes.get(&leader))

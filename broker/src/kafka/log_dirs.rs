@@ -1,4 +1,5 @@
-//! How much room the replicas of this broker take, by which Kafka's interfaces see that it is there.
+//! `DescribeLogDirs`: the disk space that this broker's replicas use. Kafka UIs use it to see that
+//! the broker is present.
 
 use super::{Begun, Conversation, deferred};
 use pubsub_core::kafka::Code;
@@ -7,7 +8,7 @@ use pubsub_core::kafka::codec::{Reader, Writer};
 use std::collections::BTreeMap;
 
 impl Conversation {
-    /// Returns what answers with the sizes of the replicas here.
+    /// Starts a response with the sizes of this broker's replicas.
     pub(super) fn log_dirs(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
         let wanted = admin::describe_log_dirs(request)?;
         let wanted: Option<BTreeMap<String, Vec<i32>>> = wanted.map(|all| {

@@ -1,4 +1,4 @@
-//! `Metadata`: the brokers, topics and leaders, and the creation of topics that clients ask about.
+//! `Metadata`: the brokers, topics and leaders, and the automatic creation of requested topics.
 
 use super::{Begun, Conversation, Ended, Kafka, deferred, now, outside, topic_code};
 use crate::service::Service;
@@ -37,7 +37,8 @@ impl Conversation {
     pub(super) async fn metadata(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
         self.kafka.know_all().await;
         let (wanted, options) = requests::metadata(request, v)?;
-        // An empty response would tell the client that there are no topics. It tries another broker instead.
+        // An empty response would mean that there are no topics. Closing the connection makes the
+        // client try another broker instead.
         let image = self
             .kafka
             .service
@@ -98,7 +99,7 @@ impl Kafka {
         let image = self.service.current_image();
         let is_alive = |id: BrokerId| image.as_ref().is_some_and(|image| image.is_alive(id));
         let known = self.service.kafka_addresses();
-        // Clients need at least one broker to ask again.
+        // Clients need at least one broker to send their retry to.
         let has_live = known.keys().copied().any(is_alive);
         let is_listed = |id| include_fenced || is_alive(id) || (!has_live && id == self.service.id);
         let node = |(id, address): (BrokerId, String)| {
@@ -120,7 +121,8 @@ impl Kafka {
             .collect()
     }
 
-    /// Returns the broker that clients are to send changes to. It must be one that they can reach, and any broker forwards them.
+    /// Returns the broker to report as the controller, to which clients send changes. It must be
+    /// one that they can reach. Any broker forwards changes to the real controller.
     pub(super) fn controller_among(&self, nodes: &Nodes) -> i32 {
         let mut choices = self
             .service
@@ -190,7 +192,8 @@ impl Kafka {
                     partition,
                 })
         });
-        // A client that is turned away still needs the response, which lists the other brokers.
+        // A client that is being disconnected still needs the response, which lists the other
+        // brokers.
         let _ = self.service.require_contact(cx, partitions);
 
         let mut metadata = Metadata {
@@ -206,7 +209,7 @@ impl Kafka {
         metadata
     }
 
-    /// Returns why a topic that the caller may know of does not exist.
+    /// Returns the error code for a missing topic that the caller is allowed to see.
     fn missing_code(&self, cx: &Context, name: &str, options: MetadataOptions) -> Code {
         if TopicName::try_from(name).is_err() {
             Code::InvalidTopic

@@ -1,4 +1,4 @@
-//! `GET /poll`: what a reader has not read yet, as soon as there is something.
+//! `GET /poll`: returns a consumer's unread records as soon as there are any.
 
 use crate::http::read::json::{Layout, write_record, write_value};
 use crate::http::serve::leased::leased;
@@ -125,7 +125,8 @@ fn wanted(call: &Call) -> ServiceResult<PollOptions> {
     })
 }
 
-/// Writes the answer, straight from frames. Returns it with the bytes of its records.
+/// Writes the response directly from the record frames. Also returns the size of its records in
+/// bytes.
 fn respond(topic: &Topic, me: BrokerId, filled: Filled, wanted: &PollOptions) -> (Response, usize) {
     let Filled {
         pages,
@@ -166,8 +167,8 @@ fn capacity(pages: &[(Cursor, Page)], (records_max, bytes_max): (u32, usize)) ->
     256 + 128 * pages.len() + (written * (bytes / records.max(1) + 80)).min(bytes_max)
 }
 
-/// Appends a [`Polled`] of at most so many records and about so many bytes, but one record at least. Returns the bytes of those
-/// records.
+/// Appends a [`Polled`] with at most `records_max` records and about `bytes_max` bytes, but at
+/// least one record if there is one. Returns the size of those records in bytes.
 pub(crate) fn write_polled(
     out: &mut Vec<u8>,
     topic: &str,

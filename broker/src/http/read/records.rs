@@ -1,4 +1,5 @@
-//! `GET /topics/{topic}/records`: a partition by offset or time, without a reader's position. Brokers read pages here too.
+//! `GET /topics/{topic}/records`: reads a partition by offset or time, without a committed offset.
+//! Brokers also read pages through this route.
 
 use crate::http::read::json::{Layout, write_record};
 use crate::http::read::poll::{page_headers, write_polled};
@@ -25,7 +26,7 @@ use pubsub_core::wire::error::{ErrorCode, Problem};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How the answer is written.
+/// The format of the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Form {
     Json,
@@ -55,10 +56,10 @@ fn accepts_large(headers: &HeaderMap) -> bool {
         .contains(LARGE_BATCH_MEDIA_TYPE)
 }
 
-/// Ends a page before its first large batch, which the reader would take for a corrupt one.
+/// Ends a page before its first large batch, which the client would treat as corrupt.
 ///
 /// # Errors
-/// 413 if the page starts with it.
+/// 413 if the page starts with a large batch.
 fn stop_at_large_batch(topic: &Topic, page: &mut Page) -> ServiceResult<()> {
     let Some(index) = page.batches.iter().position(Batch::is_large) else {
         return Ok(());
@@ -77,14 +78,14 @@ fn stop_at_large_batch(topic: &Topic, page: &mut Page) -> ServiceResult<()> {
     Err(ServiceError::new(ErrorCode::RecordTooLarge, detail).partition(partition))
 }
 
-/// What is asked for.
+/// The options of a read request.
 struct ReadOptions {
     partition: Option<u32>,
     from: Start,
     records_max: u32,
     bytes_max: usize,
     until: Instant,
-    /// Only from this broker's own replica.
+    /// Whether to read only from this broker's own replica.
     local: bool,
 }
 
@@ -187,7 +188,8 @@ fn wanted(call: &Call) -> ServiceResult<ReadOptions> {
     })
 }
 
-/// Returns the response, and the bytes of the records that it has as JSON. Whole batches were counted when they were read.
+/// Returns the response, and the size in bytes of the records that it contains as JSON. Whole
+/// batches were already counted when they were read.
 fn respond(
     topic: &Topic,
     cursor: Cursor,
@@ -216,7 +218,7 @@ fn respond(
             }
             NDJSON
         }
-        // Streams are answered before a page is read.
+        // Requests for event streams were handled before any page was read.
         Form::Events | Form::Json => {
             let (replica, limits) = (page.replica, (wanted.records_max, wanted.bytes_max));
             delivered = write_polled(

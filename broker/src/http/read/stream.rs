@@ -1,7 +1,9 @@
-//! A topic followed live as server-sent events: `GET /topics/{topic}/stream`, and `/records` for who accepts events.
+//! Streams a topic live as server-sent events: `GET /topics/{topic}/stream`, and `/records` for
+//! clients that accept events.
 //!
-//! A stream of a group is a member that polls: it joins, renews and commits as long-polling consumers do. Any broker
-//! serves it, reading from wherever the replicas are, so that a client can go on at any other.
+//! A group's stream is a polling member: it joins, renews its membership and commits as
+//! long-polling consumers do. Any broker can serve it by reading from local or remote replicas, so
+//! a client can resume on any other broker.
 
 mod write;
 
@@ -27,7 +29,7 @@ use pubsub_core::wire::error::Problem;
 use std::convert::Infallible;
 use tokio::time::Instant;
 
-/// Records of one piece.
+/// The number of records in one chunk of a stream.
 const RECORDS: u32 = 500;
 
 /// Streams a topic's records.
@@ -89,17 +91,17 @@ async fn answer(app: App, name: String, call: Call) -> ServiceResult<Response> {
     if let Some(partition) = wanted.only {
         topic.partition(partition)?;
     }
-    // A look at the headers must not fence the member whose stream is open.
+    // A HEAD request must not fence the member whose stream is open.
     if call.method == Method::HEAD {
         return Ok(events(Body::empty()));
     }
     open(app, topic, wanted, call).await
 }
 
-/// Follows one partition without a position.
+/// Streams one partition without a committed offset.
 ///
 /// # Errors
-/// 422 for a `Last-Event-ID` that is none; 503 if too many streams are open.
+/// 422 for an invalid `Last-Event-ID`, 503 if too many streams are open.
 pub(super) async fn follow(
     app: App,
     topic: Topic,
@@ -172,7 +174,7 @@ async fn open(
     )))
 }
 
-/// Returns the next events, as soon as there are any; `None` when the broker stops.
+/// Returns the next events as soon as there are any, or `None` when the broker stops.
 async fn piece(follower: &mut Follower) -> ServiceResult<Option<Pieces>> {
     while let Some(event) = follower.next().await? {
         let Follower {
@@ -204,7 +206,8 @@ async fn piece(follower: &mut Follower) -> ServiceResult<Option<Pieces>> {
 /// Reads `Last-Event-ID`.
 ///
 /// # Errors
-/// 422 if it is none of ours: a client that silently began elsewhere would miss records, or get them twice.
+/// 422 if it is not a valid event id. A client that silently started elsewhere would miss records
+/// or get them twice.
 fn resumed(headers: &HeaderMap) -> ServiceResult<Option<EventId>> {
     let Some(last) = headers.get("last-event-id").filter(|last| !last.is_empty()) else {
         return Ok(None);
@@ -279,7 +282,7 @@ mod tests {
     use pubsub_core::ids::TopicId;
     use uuid::Uuid;
 
-    /// Ids as we write them, as somebody could have meant them, and any bytes that a header may hold.
+    /// Generates valid ids, plausible but malformed ids, and any bytes that a header may hold.
     fn ids() -> impl Strategy<Value = Vec<u8>> {
         prop_oneof![
             "([0-9]{1,3}:-?[0-9]{1,3},?){0,6}(@[0-9a-g]{0,9})?",

@@ -1,4 +1,5 @@
-//! A request as handlers take it: its head at once, its body when they ask for it.
+//! Request extractors for handlers. The head is available immediately, and the body is read on
+//! demand.
 
 use crate::auth::Principal;
 use crate::http::serve::encoding::decoded;
@@ -21,7 +22,7 @@ use serde_json::{Map, Value};
 use std::convert::Infallible;
 use std::time::Duration;
 
-/// The named parts of a request's path.
+/// The path parameters of a request.
 pub(crate) struct Segments<T>(pub(crate) T);
 
 impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for Segments<T> {
@@ -39,15 +40,13 @@ impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for Segment
     }
 }
 
-/// One request.
+/// A request whose body has not been read yet.
 pub(crate) struct Call {
-    /// Its method.
     pub(crate) method: Method,
-    /// Its target, as it came in.
+    /// The request target, as received.
     pub(crate) uri: Uri,
-    /// Its headers.
     pub(crate) headers: HeaderMap,
-    /// Who sent it.
+    /// The request context, including the principal.
     pub(crate) cx: Context,
     body: Body,
     memory: Memory,
@@ -55,22 +54,20 @@ pub(crate) struct Call {
 
 /// A request whose body has arrived.
 pub(crate) struct Whole {
-    /// Its target, as it came in.
+    /// The request target, as received.
     pub(crate) uri: Uri,
-    /// Its headers.
     pub(crate) headers: HeaderMap,
-    /// Who sent it.
+    /// The request context, including the principal.
     pub(crate) cx: Context,
-    /// Its body.
     pub(crate) body: Bytes,
     /// The memory of the body, released with the request.
     pub(crate) _lease: RequestLease,
 }
 
-/// Leases memory for what a body becomes when it is read.
+/// Reserves memory for the data that is decoded from a body.
 ///
 /// # Errors
-/// 503 while there is none.
+/// 503 if the memory is not available.
 pub(crate) fn hold(memory: &Memory, bytes: usize) -> ServiceResult<RequestLease> {
     let mut lease = RequestLease::default();
     if memory.try_grow(&mut lease, bytes) {
@@ -103,7 +100,7 @@ where
 }
 
 impl Call {
-    /// Takes a request apart. Its body will need some of `memory`.
+    /// Splits a request into its parts. Its body will be charged to `memory`.
     pub(crate) fn of(request: Request, memory: &Memory) -> Self {
         let (mut head, body) = request.into_parts();
         // A request that nothing has authenticated has no permissions.
@@ -111,7 +108,8 @@ impl Call {
             head.extensions
                 .remove()
                 .unwrap_or(Context::new(Principal::Undecided, "http", None));
-        // Below a nested router the target lacks its prefix; what is passed on needs none, the routes are the same.
+        // Under a nested router the URI lacks its `/v1` prefix. Forwarded requests don't need it,
+        // because the routes are the same.
         Self {
             method: head.method,
             uri: head.uri,
@@ -122,16 +120,16 @@ impl Call {
         }
     }
 
-    /// Returns its query parameters.
+    /// Returns the query parameters.
     pub(crate) fn query(&self) -> Query<'_> {
         Query::parse(self.uri.query())
     }
 
-    /// Waits for the body, and decompresses it if need be.
+    /// Reads the body, and decompresses it if necessary.
     ///
     /// # Errors
-    /// 413 past the limit; 415 for a compression that is not read; 422 when it breaks off or takes too long; 503 while the
-    /// broker holds too many.
+    /// 413 if the body exceeds the limit, 415 for an unsupported encoding, 422 if it is incomplete
+    /// or takes too long, and 503 while the broker's memory for requests is full.
     pub(crate) async fn body(mut self) -> ServiceResult<Whole> {
         let broken = |msg: &str| ServiceError::field("body_incomplete", &["body"], msg);
         let compressed = self.headers.contains_key(header::CONTENT_ENCODING);
@@ -161,15 +159,15 @@ impl Call {
 }
 
 impl Whole {
-    /// Returns its query parameters.
+    /// Returns the query parameters.
     pub(crate) fn query(&self) -> Query<'_> {
         Query::parse(self.uri.query())
     }
 
-    /// Reads the body as JSON.
+    /// Parses the body as JSON.
     ///
     /// # Errors
-    /// 422 with the place of the fault.
+    /// 422 with the location of the error.
     pub(crate) fn json<T: DeserializeOwned>(&self) -> ServiceResult<T> {
         let body = without_mark(&self.body);
         if body
@@ -200,11 +198,12 @@ impl Whole {
     }
 }
 
-/// What to tell those whose JSON was sent as `curl -d` sends anything.
+/// The error message for a body that is not a JSON object and has the default content type of
+/// `curl -d`.
 const FORM: &str = "the body is a form (the default content type of `curl -d`); send a JSON object: -H \
     'content-type: application/json' -d '{…}'";
 
-/// Whether a body is said to be a form.
+/// Returns whether the content type is that of a form.
 fn is_form(headers: &HeaderMap) -> bool {
     let media = headers
         .get(header::CONTENT_TYPE)
@@ -215,7 +214,7 @@ fn is_form(headers: &HeaderMap) -> bool {
         .starts_with(b"application/x-www-form-urlencoded")
 }
 
-/// Returns whether a client takes answers of that media type.
+/// Returns whether the client accepts responses of this media type.
 pub(crate) fn accepts(headers: &HeaderMap, media: &str) -> bool {
     header_text(headers, header::ACCEPT).contains(media)
 }
@@ -228,20 +227,20 @@ pub(crate) fn header_text(headers: &HeaderMap, name: impl AsHeaderName) -> &str 
         .unwrap_or_default()
 }
 
-/// Returns a text without the mark that Windows programs begin theirs with.
+/// Strips the UTF-8 byte order mark that Windows programs put at the start of a text.
 pub(crate) fn without_mark(text: &[u8]) -> &[u8] {
     text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text)
 }
 
-/// What came of a body.
+/// The result of reading a body.
 enum Gathered {
     Whole(Bytes, RequestLease),
     TooLarge,
     NoRoom,
 }
 
-/// Collects a body. Some of what is too much is read all the same: a sender that is cut off while it still writes would see
-/// a broken connection instead of the answer.
+/// Collects a body. Part of a rejected body is still read and discarded, because a client that is
+/// disconnected while it is writing would see a broken connection instead of the response.
 async fn collect(mut body: Body, memory: &Memory) -> Result<Gathered, axum::Error> {
     let (mut whole, mut lease) = (BytesMut::new(), RequestLease::default());
     let (mut length, mut refused) = (0, None);

@@ -8,10 +8,11 @@ use pubsub_core::wire::client::CLUSTER_ID_HEADER;
 use pubsub_core::wire::error::ErrorCode;
 use uuid::Uuid;
 
-/// Rejects a request that is meant for another cluster than `own`.
+/// Rejects a request that is meant for a cluster other than `own`.
 ///
 /// # Errors
-/// 409 for another cluster, 503 while this broker has joined none, 422 for a malformed id. Nothing was done.
+/// 409 for another cluster, 503 while this broker has not joined a cluster, 422 for a malformed id.
+/// Nothing was changed.
 pub(crate) fn check(headers: &HeaderMap, own: Option<ClusterId>) -> ServiceResult<()> {
     let Some(value) = headers.get(CLUSTER_ID_HEADER) else {
         return Ok(());

@@ -1,4 +1,5 @@
-//! Bodies that come compressed, as `Content-Encoding` says: read as what they hold, within the limits of any other body.
+//! Decompresses request bodies according to `Content-Encoding`. The decompressed body has the same
+//! limits as any other.
 
 use crate::service::error::{ServiceError, ServiceResult};
 use async_compression::tokio::bufread::{GzipDecoder, ZstdDecoder};
@@ -9,13 +10,13 @@ use pubsub_core::wire::error::ErrorCode;
 use std::io::Error;
 use tokio_util::io::{ReaderStream, StreamReader};
 
-/// Bytes that are decompressed at a time.
+/// The number of bytes that are decompressed at a time.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// Returns a body that gives what was compressed, and takes the header back that said so.
+/// Returns a body that decompresses `body`, and removes the `Content-Encoding` header.
 ///
 /// # Errors
-/// 415 for an encoding that is not read.
+/// 415 for an unsupported encoding.
 pub(crate) fn decoded(body: Body, headers: &mut HeaderMap) -> ServiceResult<Body> {
     let Some(encoding) = headers.remove(header::CONTENT_ENCODING) else {
         return Ok(body);

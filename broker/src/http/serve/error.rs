@@ -33,7 +33,7 @@ impl IntoResponse for ServiceError {
     }
 }
 
-/// No route has that path.
+/// Returns the error for a path that matches no route.
 pub(crate) async fn no_route(method: Method, uri: Uri) -> ServiceError {
     let path: String = uri.path().chars().take(200).collect();
     ServiceError::new(
@@ -42,7 +42,7 @@ pub(crate) async fn no_route(method: Method, uri: Uri) -> ServiceError {
     )
 }
 
-/// The route does not take that method.
+/// Returns the error for a method that the route does not support.
 pub(crate) async fn no_method(method: Method, uri: Uri) -> ServiceError {
     let path: String = uri.path().chars().take(200).collect();
     ServiceError::new(
@@ -51,7 +51,7 @@ pub(crate) async fn no_method(method: Method, uri: Uri) -> ServiceError {
     )
 }
 
-/// What clients are told after a handler panicked.
+/// Returns the response for a request whose handler panicked.
 pub(crate) fn panicked(_: Box<dyn std::any::Any + Send + 'static>) -> Response {
     ServiceError::new(
         ErrorCode::Internal,

@@ -1,4 +1,4 @@
-//! JSON of requests as values, with the place of what is wrong.
+//! Deserializes request JSON, and reports the location of errors.
 
 use crate::http::serve::names::not_known;
 use crate::service::error::{ServiceError, ServiceResult, UNKNOWN_FIELD};
@@ -8,7 +8,7 @@ use serde_path_to_error::Segment;
 use std::fmt;
 use std::marker::PhantomData;
 
-/// A list of at most so many items: reading stops at the first one too many.
+/// A list of at most `MOST` items. Parsing stops at the first item over the limit.
 pub(crate) struct AtMost<T, const MOST: usize>(pub(crate) Vec<T>);
 
 impl<'de, T: Deserialize<'de>, const MOST: usize> Deserialize<'de> for AtMost<T, MOST> {
@@ -41,14 +41,14 @@ impl<'de, T: Deserialize<'de>, const MOST: usize> Visitor<'de> for AtMostVisitor
     }
 }
 
-/// Turns serde_json's error into a fault with its place.
+/// Converts a `serde_json` error into a validation error with its location.
 pub(crate) fn json_fault(error: &serde_json::Error, at: &[&str]) -> ServiceError {
     let text = error.to_string();
     if error.is_syntax() || error.is_eof() {
         return ServiceError::field("json_invalid", at, format!("JSON decode error: {text}"));
     }
     if let Some(names) = text.strip_prefix("unknown field `") {
-        // The field, and then those that are known, between commas.
+        // The message lists the unknown field and then the known ones, each in backticks.
         let mut names = names.split('`').step_by(2);
         let field = names.next().unwrap_or_default();
         let known: Vec<&str> = names.filter(|name| !name.contains(' ')).collect();
@@ -73,10 +73,11 @@ pub(crate) fn json_fault(error: &serde_json::Error, at: &[&str]) -> ServiceError
     }
 }
 
-/// Reads a value whose place in the request is `at`, from text or from a value that is read already.
+/// Deserializes a value from text or from an already parsed value. `at` is its location in the
+/// request.
 ///
 /// # Errors
-/// 422 with the place of the fault, down to the innermost field.
+/// 422 with the location of the error, down to the innermost field.
 pub(crate) fn read_value<'de, T, D>(from: D, at: &[&str]) -> ServiceResult<T>
 where
     T: Deserialize<'de>,

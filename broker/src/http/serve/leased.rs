@@ -12,7 +12,7 @@ use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-/// Marks a response that has its lease.
+/// Marks a response that already holds a memory lease.
 #[derive(Clone, Copy)]
 struct HasLease;
 
@@ -32,7 +32,8 @@ pub(crate) fn unleased_bytes(response: &Response) -> Option<usize> {
     (length > PIECE_BYTES && response.extensions().get::<HasLease>().is_none()).then_some(length)
 }
 
-/// Gives such a response a lease. Without memory, a request that changed nothing gets 503 instead.
+/// Adds a lease to a large response that has none. If no memory is available, a read-only request
+/// gets 503 instead.
 pub(crate) async fn lease_late(
     memory: &Memory,
     connection: &Connection,

@@ -1,9 +1,9 @@
-//! Names that are not known, and the ones that were probably meant.
+//! Suggests the intended name for an unknown one.
 
-/// Least similarity of two names of which one may be a slip of the other.
+/// The minimum Jaro-Winkler similarity at which a name counts as a possible typo of another.
 const SIMILAR: f64 = 0.8;
 
-/// Says that a name is none of those known, and which was probably meant.
+/// Returns the error message for an unknown name, with the name that was probably meant.
 pub(crate) fn not_known<'a>(
     what: &str,
     name: &str,
@@ -18,7 +18,7 @@ pub(crate) fn not_known<'a>(
     }
 }
 
-/// Returns the known name that is most like another one, if any is.
+/// Returns the known name that is most similar to `name`, if any is similar enough.
 pub(crate) fn nearest<'a>(
     name: &str,
     known: impl Iterator<Item = &'a str> + Clone,

@@ -1,9 +1,10 @@
-//! Pages in browsers: one from elsewhere changes nothing here unless `PUBSUB_CORS_ORIGINS` names its origin. CORS alone does
-//! not see to that: it hides answers, and browsers send what looks like a form without asking first.
+//! Protection against cross-site requests. A web page from another origin can change nothing unless
+//! `PUBSUB_CORS_ORIGINS` lists that origin. CORS alone does not ensure this: it only hides
+//! responses, and browsers send form-like requests without a preflight.
 //!
-//! Pages can't set `Origin`, `Host` or `Sec-Fetch-Site`, and other headers than a form's only after the broker allowed them,
-//! which it does for named origins and other brokers alone. So what proxies add may be believed. Requests between brokers have no
-//! `Origin`.
+//! Pages can't set `Origin`, `Host` or `Sec-Fetch-Site`. They can set headers beyond those of a
+//! form only if the broker allows it, which it does only for listed origins and other brokers. So
+//! the headers that proxies add can be trusted. Requests between brokers have no `Origin`.
 
 mod brokers;
 
@@ -20,20 +21,20 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Whose pages may change something.
+/// The origins whose pages may make changes.
 #[derive(Clone, Debug, Default)]
 pub struct Origins {
-    /// Origins that are allowed by name; `*` is any.
+    /// The explicitly allowed origins. `*` allows any origin.
     pub named: Vec<String>,
-    /// URL that the broker gives as its own.
+    /// The broker's advertised URL.
     pub api_base: String,
-    /// Whether only programs of this machine reach the broker.
+    /// Whether the broker is reachable only from this machine.
     pub on_loopback: bool,
     /// The committed metadata, which names the other brokers.
     pub images: Option<watch::Receiver<Option<Arc<Image>>>>,
 }
 
-/// Refuses changes for pages from elsewhere.
+/// Rejects changes requested by pages from foreign origins.
 pub(crate) async fn refuse_foreign(
     State(origins): State<Arc<Origins>>,
     request: Request,
@@ -68,7 +69,7 @@ pub(crate) async fn refuse_foreign(
 }
 
 impl Origins {
-    /// Returns whether the page that sent a request is the broker's own, or is named.
+    /// Returns whether the page that sent a request is the broker's own, or has an allowed origin.
     fn allow(&self, uri: &Uri, headers: &HeaderMap) -> bool {
         let text = |name: &str| header_text(headers, name);
         let origin = text("origin");
@@ -81,7 +82,8 @@ impl Origins {
         }
         let host = host_of(uri, headers);
         if self.on_loopback && fits(origin, host) && !self.is_local_name(host) {
-            // Somebody's name that leads to this machine: to the browser his page and the broker are one site.
+            // DNS rebinding: a foreign name resolves to this machine, so the browser treats that
+            // site's page and the broker as the same origin.
             return false;
         }
         match text("sec-fetch-site") {
@@ -122,7 +124,7 @@ fn host_of<'a>(uri: &'a Uri, headers: &'a HeaderMap) -> &'a str {
         .map_or_else(|| header_text(headers, header::HOST), Authority::as_str)
 }
 
-/// Returns whether an origin is at a host; ports that follow from the scheme may be left out.
+/// Returns whether an origin has this host and port. The scheme's default port may be omitted.
 fn fits(origin: &str, host: &str) -> bool {
     let Some((scheme, at)) = origin.split_once("://") else {
         return false;
@@ -132,7 +134,8 @@ fn fits(origin: &str, host: &str) -> bool {
     !host.is_empty() && bare(at) == bare(host)
 }
 
-/// Returns what the first of several proxies said: it is the one that the browser asked.
+/// Returns the first entry of a proxy header. It comes from the proxy that the browser connected
+/// to.
 fn first(list: &str) -> &str {
     list.split(',').next().unwrap_or_default().trim()
 }
@@ -184,8 +187,8 @@ mod tests {
         .allow(&Uri::from_static("/admin/topics"), &pairs.collect())
     }
 
-    /// Headers of one request of a page, and whether it may change something on a broker that others reach too, and on one
-    /// that only this machine reaches.
+    /// The headers of a page's request, whether it may make changes on a broker that other machines
+    /// can reach, and whether it may on a loopback-only broker.
     type Case = (&'static [(&'static str, &'static str)], bool, bool);
 
     #[test]
@@ -226,7 +229,7 @@ mod tests {
                 true,
                 true,
             ),
-            // The browser's word decides.
+            // `Sec-Fetch-Site` takes precedence.
             (
                 &[
                     ("origin", OWN),
@@ -263,7 +266,7 @@ mod tests {
                 true,
                 true,
             ),
-            // Proxies that change the host say what it was.
+            // Proxies that change the host report the original one.
             (&[("origin", APP), ("host", "upstream")], false, false),
             (
                 &[
@@ -300,7 +303,8 @@ mod tests {
                 true,
                 true,
             ),
-            // A name that leads here may be the attacker's; the broker's own is not.
+            // A name that resolves to this machine may be an attacker's, unless it is the broker's
+            // own.
             (&[("origin", EVIL), ("host", "evil.example")], true, false),
             (
                 &[

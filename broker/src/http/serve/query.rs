@@ -1,4 +1,5 @@
-//! Query parameters: read without a detour through maps, checked one by one, faults listed together.
+//! Query parameters. They are parsed without building a map and validated one by one, and all
+//! errors are reported together.
 
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::offsets::parse_start;
@@ -10,14 +11,14 @@ use std::str::FromStr;
 
 const RECORDS_DEFAULT: u32 = 100;
 
-/// The parameters of one request, and what was wrong with those looked at so far.
+/// The query parameters of one request, and the validation errors found so far.
 pub(crate) struct Query<'a> {
     pairs: Vec<(Cow<'a, str>, Cow<'a, str>)>,
     faults: Vec<FieldError>,
 }
 
 impl<'a> Query<'a> {
-    /// Splits the part of a URI behind its question mark.
+    /// Parses the query string of a URI.
     pub(crate) fn parse(text: Option<&'a str>) -> Self {
         let pieces = text
             .unwrap_or_default()
@@ -60,7 +61,7 @@ impl<'a> Query<'a> {
             .filter(|value| !value.is_empty())
     }
 
-    /// Notes a fault of a parameter.
+    /// Records a validation error for a parameter.
     pub(crate) fn fault(&mut self, kind: &str, name: &str, msg: impl Into<String>) {
         let loc = vec!["query".to_owned(), name.to_owned()];
         self.faults.push(FieldError {
@@ -70,7 +71,7 @@ impl<'a> Query<'a> {
         });
     }
 
-    /// Returns a parameter's text, or notes that it is missing.
+    /// Returns a parameter's text, or records an error if it is missing.
     pub(crate) fn required(&mut self, name: &str) -> &str {
         if self.text(name).is_none() {
             self.fault("missing", name, format!("add ?{name}=…"));
@@ -78,7 +79,7 @@ impl<'a> Query<'a> {
         self.text(name).unwrap_or_default()
     }
 
-    /// Returns a parameter made by its type's checked constructor.
+    /// Returns a parameter, validated by its type's checked constructor.
     pub(crate) fn checked<T>(&mut self, name: &str) -> Option<T>
     where
         T: for<'t> TryFrom<&'t str, Error = pubsub_core::ids::InvalidName>,
@@ -118,7 +119,8 @@ impl<'a> Query<'a> {
         }
     }
 
-    /// Returns the value of the choice that a parameter names. Any other text is a fault, with `msg`.
+    /// Returns the value of the choice that a parameter names. For any other text, records an error
+    /// with `msg`.
     pub(crate) fn choice<T: Copy>(
         &mut self,
         name: &str,
@@ -156,10 +158,10 @@ impl<'a> Query<'a> {
         })
     }
 
-    /// Ends the reading.
+    /// Finishes validation.
     ///
     /// # Errors
-    /// 422 with every fault noted.
+    /// 422 with all recorded errors.
     pub(crate) fn finish(self) -> ServiceResult<()> {
         if self.faults.is_empty() {
             Ok(())
@@ -169,7 +171,8 @@ impl<'a> Query<'a> {
     }
 }
 
-/// Undoes percent and plus encoding; bytes that make no UTF-8 are replaced, so that names with them are refused later.
+/// Decodes percent and plus encoding. Invalid UTF-8 is replaced, so that names that contain it are
+/// rejected later.
 pub(crate) fn decode(text: &str) -> Cow<'_, str> {
     if !text.bytes().any(|byte| byte == b'%' || byte == b'+') {
         return Cow::Borrowed(text);
@@ -177,7 +180,7 @@ pub(crate) fn decode(text: &str) -> Cow<'_, str> {
     Cow::Owned(String::from_utf8_lossy(&percent_decode(&text.replace('+', " "))).into_owned())
 }
 
-/// Undoes percent-encoding. A percent sign that starts no escape stands for itself.
+/// Decodes percent-encoding. A percent sign that starts no valid escape is kept as is.
 pub(crate) fn percent_decode(text: &str) -> Vec<u8> {
     let bytes = text.as_bytes();
     let mut out = Vec::with_capacity(bytes.len());

@@ -30,7 +30,6 @@ pub(crate) struct Requests {
 }
 
 impl Requests {
-    /// Makes counters at zero.
     pub(crate) fn new() -> Self {
         let total = Family::default();
         let buckets = || {
@@ -59,7 +58,8 @@ impl Requests {
         }
     }
 
-    /// Notes one answer. Routes are patterns, so that names in paths make no new series.
+    /// Records one response. `route` is the path template, so that names in paths create no new
+    /// series.
     pub(crate) fn note(
         &self,
         method: &Method,
@@ -89,7 +89,7 @@ impl Requests {
             .inc();
     }
 
-    /// Writes them in Prometheus' text format.
+    /// Writes the metrics in the Prometheus text format.
     pub(crate) fn write(&self, out: &mut String) {
         prometheus_client::encoding::text::encode(out, &self.registry)
             .expect("writing to memory can't fail");

@@ -1,4 +1,4 @@
-//! Slots of streams that are open: each holds a connection, so that a broker has so many and no more.
+//! Limits the number of open streams per broker, because each one holds a connection.
 
 use crate::service::error::{ServiceError, ServiceResult};
 use pubsub_core::limits::STALLED_MS_MAX;
@@ -7,12 +7,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How long who finds no slot is to stay away, milliseconds.
+/// The retry delay for a client that finds no free slot, in milliseconds.
 const COME_BACK_MS: u64 = 5_000;
-/// How long a client may take nothing until somebody else may have its slot. Streams that are read give a sign of life far more often.
+/// How long a client may read nothing before its slot can be given to another. Streams that are
+/// being read send keep-alives far more often.
 const STALLED: Duration = Duration::from_millis(STALLED_MS_MAX as u64);
 
-/// The slots for one kind of streams; cloning shares them.
+/// The slots for one kind of stream. Clones share them.
 #[derive(Clone)]
 pub(crate) struct Slots {
     open: Arc<Mutex<Open>>,
@@ -20,21 +21,21 @@ pub(crate) struct Slots {
     what: &'static str,
 }
 
-/// When each open stream was read last, by a number of its own.
+/// When each open stream was last read, by slot number.
 #[derive(Default)]
 struct Open {
     read_at: BTreeMap<u64, Instant>,
     next: u64,
 }
 
-/// The slot of a stream until it is dropped, or given to somebody else because nobody read the stream.
+/// A stream's slot. It is released when dropped, or reassigned if the stream is not being read.
 pub(crate) struct Slot {
     slots: Slots,
     number: u64,
 }
 
 impl Slots {
-    /// Makes `most` slots for `what`.
+    /// Creates `most` slots. `what` names the kind of stream in error messages.
     pub(crate) fn new(most: usize, what: &'static str) -> Self {
         Self {
             open: Arc::default(),
@@ -47,10 +48,10 @@ impl Slots {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes a slot.
+    /// Acquires a slot.
     ///
     /// # Errors
-    /// 503 when all are taken.
+    /// 503 if all slots are in use.
     pub(crate) fn enter(&self) -> ServiceResult<Slot> {
         let mut open = self.open();
         if open.read_at.len() >= self.most {
@@ -76,14 +77,15 @@ impl Slots {
         })
     }
 
-    /// Returns how many slots are taken.
+    /// Returns the number of slots in use.
     pub(crate) fn taken(&self) -> usize {
         self.open().read_at.len()
     }
 }
 
 impl Slot {
-    /// Notes that the stream is read. Returns whether it still has its slot; without, it is to end.
+    /// Records that the stream is being read. Returns whether it still has its slot. If not, the
+    /// stream must end.
     pub(crate) fn keep(&self) -> bool {
         self.slots
             .open()

@@ -1,4 +1,4 @@
-//! Answers that are server-sent events, and refusals that browsers get over.
+//! Server-sent event responses, and errors in a form that browsers retry.
 
 use crate::http::serve::call::header_text;
 use crate::service::error::{ServiceError, ServiceResult};
@@ -6,10 +6,10 @@ use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 
-/// How long a browser is to wait, where the refusal does not say.
+/// The reconnect delay for a browser if the error specifies none.
 const COME_BACK_MS: u64 = 2_000;
 
-/// Answers with events.
+/// Returns an event stream response with this body.
 pub(crate) fn events(body: Body) -> Response {
     let headers = [
         (
@@ -17,7 +17,7 @@ pub(crate) fn events(body: Body) -> Response {
             HeaderValue::from_static("text/event-stream"),
         ),
         (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
-        // Proxies that gather answers would hold events back.
+        // Proxies that buffer responses would delay events.
         (
             header::HeaderName::from_static("x-accel-buffering"),
             HeaderValue::from_static("no"),
@@ -26,13 +26,15 @@ pub(crate) fn events(body: Body) -> Response {
     (headers, body).into_response()
 }
 
-/// Returns whether `EventSource` of a browser asks. It gives up for good after a refusal, also after one that passes.
+/// Returns whether the request comes from a browser's `EventSource`, which never retries after an
+/// error status, even a transient one.
 pub(crate) fn is_event_source(headers: &HeaderMap) -> bool {
     let starts = |name, with| header_text(headers, name).starts_with(with);
     starts(header::ACCEPT, "text/event-stream") && starts(header::USER_AGENT, "Mozilla/")
 }
 
-/// Turns a refusal that passes by itself into a stream that tells the reason, ends, and has the browser come back.
+/// Converts a transient error into a stream that reports the error, ends, and makes the browser
+/// reconnect.
 pub(crate) fn or_come_back(
     is_event_source: bool,
     answer: ServiceResult<Response>,

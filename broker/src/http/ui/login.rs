@@ -16,9 +16,9 @@ use http::header::SET_COOKIE;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// The cookie that holds a login until the provider sends the browser back.
+/// The cookie that holds a login attempt until the provider redirects the browser back.
 const ATTEMPT_COOKIE: &str = "pubsub_login";
-/// How long a user may take at the provider.
+/// How long a user may take to log in at the provider.
 const ATTEMPT_LIFE: Duration = Duration::from_secs(15 * 60);
 
 pub(super) fn routes() -> Router<App> {
@@ -46,7 +46,8 @@ async fn start(State(app): State<App>, route: MatchedPath, call: Call) -> Servic
     Ok(([(SET_COOKIE, cookie)], Json(json!({ "url": url }))).into_response())
 }
 
-/// The page calls this, not the provider's redirect, which would come without `SameSite=Strict` cookies.
+/// Completes a login. The page calls this route itself, because the provider's redirect would
+/// arrive without `SameSite=Strict` cookies.
 async fn finish(
     State(app): State<App>,
     route: MatchedPath,

@@ -15,11 +15,11 @@ fn write(out: &mut Vec<u8>, job: &Job) {
     write_value(out, attempt);
     let start = out.len();
     write_record(out, receipt.partition, &job.record(), Layout::Document);
-    // The record's members go on in the same object.
+    // Replace the record's opening brace with a comma, so that its fields continue this object.
     out[start] = b',';
 }
 
-/// Writes the whole answer, a [`pubsub_core::wire::work::Taken`].
+/// Writes the whole response, a [`pubsub_core::wire::work::Taken`].
 pub(super) fn answer(
     me: BrokerId,
     Delivery {

@@ -1,4 +1,4 @@
-//! How a group takes single records of a topic.
+//! The route that changes a group's work queue settings for a topic.
 
 use crate::http::serve::{App, Call, Segments};
 use crate::service::error::ServiceResult;

@@ -54,7 +54,7 @@ impl Conversation {
         let (service, cx) = self.caller();
         Ok(deferred(async move {
             let acls = match service.grants(&cx).await {
-                // MirrorMaker 2 takes this code as a reason to copy no ACLs.
+                // MirrorMaker 2 skips copying ACLs when it gets this code.
                 _ if !service.access().requires_token() => Err((
                     Code::SecurityDisabled,
                     "this cluster does not enforce grants".into(),

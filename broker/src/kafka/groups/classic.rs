@@ -1,7 +1,8 @@
 //! The classic group protocol.
 //!
-//! With Kafka's standard assignors, the coordinator assigns the partitions, so that HTTP consumers can share the group. No member is
-//! told to lead, and only those whose share changes join again. With any other assignor, a member assigns, as in Kafka.
+//! With Kafka's standard assignors, the coordinator assigns the partitions, so that HTTP consumers
+//! can share the group. No member is made the group leader, and only members whose assignment
+//! changes rejoin. With any other assignor, a member assigns the partitions, as in Kafka.
 
 use super::super::{Begun, Conversation, deferred, now};
 use super::{member, member_code, outcome};
@@ -18,11 +19,11 @@ use pubsub_core::kafka::groups::{self, JoinGroup, Joined, SyncGroup};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-/// What a connection has done in a group.
+/// The group membership state of a connection.
 #[derive(Default)]
 pub(in crate::kafka) struct MemberState {
     has_been_member: AtomicBool,
-    /// The member id that it was last given, until a join with that id has succeeded.
+    /// The member id that was last issued on this connection, until a join with that id succeeds.
     issued: Mutex<Option<ConsumerId>>,
 }
 
@@ -133,8 +134,9 @@ impl Conversation {
         let ((service, cx), state) = (self.caller(), Arc::clone(&self.member));
         Ok(deferred(async move {
             let code = match outcome(service.heartbeat(&cx, &member).await) {
-                // librdkafka ignores that error here, and reads on until its session ends. After this one it gives its
-                // partitions up, and is refused when it joins again.
+                // librdkafka ignores an authorization error here, and keeps reading until its
+                // session ends. After `UnknownMemberId` it releases its partitions, and is rejected
+                // when it rejoins.
                 Code::GroupAuthorizationFailed
                     if state.has_been_member.swap(false, Ordering::Relaxed) =>
                 {
@@ -187,7 +189,8 @@ impl Conversation {
     }
 }
 
-/// Joins as the member's assignor suggests. A group that already has members keeps its way, if the member can follow it.
+/// Joins with assignment by the coordinator or by a member, depending on the member's assignor. A
+/// group that already has members keeps its mode, if the new member supports it.
 async fn join_either(
     service: &Service,
     cx: &Context,

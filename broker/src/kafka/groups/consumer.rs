@@ -11,7 +11,8 @@ use pubsub_core::kafka::Code;
 use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::kafka::groups::consumer::{self, Assigned};
 
-/// How often members send heartbeats, and how often while they wait for a partition, ms.
+/// The heartbeat interval in milliseconds. `WAITING_INTERVAL_MS` applies while a member waits for a
+/// partition.
 const INTERVAL_MS: i32 = 3_000;
 const WAITING_INTERVAL_MS: i32 = 500;
 
@@ -113,7 +114,7 @@ impl Conversation {
 fn refusal(refused: &Refused) -> (Code, String) {
     let code = match refused {
         Refused::Member(MemberError::Coordinator(GroupError::Fenced)) => Code::FencedMemberEpoch,
-        // As Kafka refuses a group of another type.
+        // Kafka returns this code for a group of another type.
         Refused::Member(MemberError::Coordinator(
             GroupError::ClientAssigned | GroupError::Works | GroupError::Paused,
         )) => Code::GroupIdNotFound,

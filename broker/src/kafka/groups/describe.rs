@@ -12,7 +12,8 @@ use pubsub_core::kafka::{Api, Code};
 use pubsub_core::wire::error::ErrorCode;
 
 impl Conversation {
-    /// Clients ask every broker and merge the lists. On the outside port they know only one.
+    /// Lists groups. Clients query every broker and merge the lists. On the outside port they know
+    /// only one broker, so it lists all groups.
     pub(super) fn list_groups(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
         let (filter, all) = (Filter::read(request, v)?, self.kafka.outside.is_some());
         let (service, cx) = self.caller();

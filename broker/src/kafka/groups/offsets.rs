@@ -12,7 +12,7 @@ use pubsub_core::kafka::groups::Places;
 use pubsub_core::kafka::groups::offsets::{self, Committed, Positions, Wanted};
 use std::collections::BTreeMap;
 
-/// Groups of one `OffsetFetch` request that are looked up at a time.
+/// The maximum number of groups of one `OffsetFetch` request that are looked up concurrently.
 const LOOKUPS_MAX: usize = 32;
 
 impl Conversation {
@@ -91,7 +91,8 @@ pub(in crate::kafka) fn with_codes<T, C>(places: &Places<T>, codes: Vec<C>) -> P
     places.iter().map(of_topic).collect()
 }
 
-/// With `stable`, an offset that an incomplete transaction has committed is an error, after which the client asks again.
+/// Returns a group's committed offsets. With `stable`, an offset that an incomplete transaction has
+/// committed is an error, which the client retries.
 async fn positions(service: &Service, cx: &Context, asked: Wanted, stable: bool) -> Positions {
     // Version 1 has no error code for the group, and a missing partition would read as "no offset".
     let refused = |code| {

@@ -1,4 +1,4 @@
-//! Events as text.
+//! Formats server-sent events.
 
 use crate::http::read::json::{Layout, write_record};
 use crate::service::error::ServiceError;
@@ -12,9 +12,10 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::io::Write;
 
-/// When a client comes back after its connection broke, milliseconds.
+/// How long a client waits before it reconnects, in milliseconds.
 const RETRY_MS: u32 = 500;
-/// The same for one whose name another one has: two clients of one name would take turns all the time.
+/// The reconnect delay for a client that was fenced by another with the same name. It is longer
+/// because the two would otherwise displace each other constantly.
 const RETRY_FENCED_MS: u32 = 5_000;
 
 /// Writes an event.
@@ -26,7 +27,7 @@ fn event(kind: &str, stream: &Stream, data: &impl Serialize) -> Vec<u8> {
 fn id_line(stream: &Stream) -> String {
     let mut id = String::new();
     stream.write_id(&mut id);
-    // An empty id would take the client's back.
+    // An empty id would reset the client's last event id.
     if id.is_empty() {
         id
     } else {
@@ -34,18 +35,18 @@ fn id_line(stream: &Stream) -> String {
     }
 }
 
-/// Tells a client where it is without an event, and when to come back: one whose connection breaks before the first
-/// record misses nothing.
+/// Sends the client's position and reconnect delay without an event. If the connection breaks
+/// before the first record, the client then misses nothing.
 pub(super) fn place_mark(stream: &Stream) -> Vec<u8> {
     format!("retry: {RETRY_MS}\n{}\n", id_line(stream)).into_bytes()
 }
 
-/// Tells a client to come back at once: this broker stops.
+/// Asks the client to reconnect promptly, because this broker is stopping.
 pub(super) fn come_back() -> Vec<u8> {
     format!("retry: {RETRY_MS}\n\n").into_bytes()
 }
 
-/// Tells a client why its stream ends, and when to come back.
+/// Writes an `error` event with the reason why the stream ends, and the reconnect delay.
 pub(super) fn failed(error: &ServiceError) -> Vec<u8> {
     let problem = serde_json::to_string(&error.0).expect("a problem has only string keys");
     let retry = if error.code() == ErrorCode::MemberFenced {
@@ -56,7 +57,7 @@ pub(super) fn failed(error: &ServiceError) -> Vec<u8> {
     format!("retry: {retry}\nevent: error\ndata: {problem}\n\n").into_bytes()
 }
 
-/// Tells a member which partitions it reads.
+/// Writes a `rebalance` event with the partitions that a member reads.
 pub(super) fn rebalance(topic: &str, stream: &Stream, change: Rebalanced) -> Vec<u8> {
     let partitions = stream.cursors().into_iter();
     let data = StreamRebalance {
@@ -75,7 +76,7 @@ pub(super) fn rebalance(topic: &str, stream: &Stream, change: Rebalanced) -> Vec
     event("rebalance", stream, &data)
 }
 
-/// Tells a client how far it is.
+/// Writes a `control` event with the client's offsets and lag.
 pub(super) fn control(
     topic: &str,
     stream: &Stream,
@@ -108,8 +109,9 @@ pub(super) fn control(
     event("control", stream, &data)
 }
 
-/// Writes the records of pages, at most so many and about so many bytes but one at least, and notes them in the stream.
-/// Returns the events, and the bytes of their records.
+/// Writes the records of `pages` as events, and advances the stream past them. Writes at most
+/// `records_max` records and about `bytes_max` bytes, but at least one record if there is one.
+/// Returns the events, and the size of their records in bytes.
 pub(super) fn records(
     stream: &mut Stream,
     pages: &[(Cursor, Page)],

@@ -1,12 +1,16 @@
-//! Pages that another broker of this cluster serves. The console goes on through any broker once the one that it came from
-//! is gone; to a browser each broker is an origin of its own (for `pubsub local`, another port of this machine).
+//! Requests from pages that another broker of this cluster serves. The console fails over to any
+//! broker when the one that served it is down. To a browser, each broker is a separate origin (with
+//! `pubsub local`, another port on this machine).
 //!
-//! Such a page may read answers and change something, as the broker's own page may, if both brokers are where the committed
-//! metadata has them. Whoever gets an address in there runs a broker and needs no page to do harm; what discovery and
-//! gossip say is not enough. Three cases stay foreign:
-//! - an address with a path, since its origin belongs to other programs too;
-//! - a request that reached this broker by another name than its own (a forwarded port, a name of somebody else's);
-//! - this broker's own address: the browser itself says whether that page is its own.
+//! Such a page may read responses and make changes, like the broker's own page, if both brokers are
+//! at their addresses in the committed metadata. Anyone who can get an address into the metadata
+//! runs a broker, and needs no page to do harm. Addresses from discovery or gossip are not enough.
+//! Three cases remain foreign:
+//! - an address with a path, because other programs share its origin;
+//! - a request that reached this broker under a name other than its own (a forwarded port, or a
+//!   foreign name);
+//! - this broker's own address, because the browser itself reports whether that page has the same
+//!   origin.
 
 use super::{Origins, fits};
 use axum::extract::Request;
@@ -15,10 +19,11 @@ use axum::response::{IntoResponse, Response};
 use http::{HeaderName, HeaderValue, Method, StatusCode, header};
 use pubsub_core::wire::client::{BROKER_HEADER, REQUEST_ID_HEADER};
 
-/// Headers that the console sends beyond those of a form, and methods beyond a form's.
+/// The headers and methods that preflight responses allow, because the console uses more than a
+/// form can.
 const HEADERS_TAKEN: &str = "content-type, last-event-id";
 const METHODS_TAKEN: &str = "GET, POST, PATCH, DELETE";
-/// How long browsers may remember that, seconds.
+/// How long browsers may cache a preflight response, in seconds.
 const REMEMBERED_SECONDS: &str = "600";
 
 impl Origins {
@@ -38,7 +43,7 @@ impl Origins {
     }
 }
 
-/// Whether an origin is all of what lies at an address.
+/// Returns whether `api_base` is exactly `origin`, with no path.
 fn serves(api_base: &str, origin: &str) -> bool {
     let Some((scheme, host)) = api_base.trim_end_matches('/').split_once("://") else {
         return false;
@@ -46,9 +51,10 @@ fn serves(api_base: &str, origin: &str) -> bool {
     origin.split_once("://").is_some_and(|(of, _)| of == scheme) && fits(origin, host)
 }
 
-/// Answers such a page, and lets its browser show it the answer.
+/// Handles a request from another broker's page, and adds the CORS headers that let the page read
+/// the response.
 pub(crate) async fn answer(origin: HeaderValue, request: Request, next: Next) -> Response {
-    // What the browser asks before it sends what no form could.
+    // A CORS preflight request.
     let asks = *request.method() == Method::OPTIONS
         && request
             .headers()
