@@ -1,4 +1,4 @@
-//! What a client shows brokers to be let in.
+//! The credentials with which a client authenticates to brokers.
 
 use crate::peer_auth::PeerSecret;
 use crate::ticket;
@@ -9,28 +9,31 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// Where a pod finds the token of its service account that is meant for Pubsub.
+/// The path of a pod's service account token that is issued for Pubsub.
 pub const TOKEN_FILE: &str = "/var/run/secrets/pubsub.dev/token";
-/// The token that every pod has. It opens the Kubernetes API too, so it is shown only to those who ask, inside of the cluster.
+/// The path of every pod's default service account token. This token is also valid for the
+/// Kubernetes API, so it is sent only to brokers inside the Kubernetes cluster, and only when they
+/// require authentication.
 const POD_TOKEN_FILE: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
-/// How long a token is used until it is read or made again: Kubernetes renews files long before their tokens end.
+/// How long a token is cached before it is reread or reissued. Kubernetes renews token files long
+/// before the tokens expire.
 const KEPT: Duration = Duration::from_secs(10);
 const TICKET_LIFE: Duration = Duration::from_secs(600);
 
-/// What a client shows to be let in. It is never printed.
+/// The credentials with which a client authenticates. They are never printed.
 #[derive(Clone, Default)]
 pub enum Credentials {
-    /// Nothing: for clusters that ask nobody.
+    /// No credentials, for clusters that do not require authentication.
     #[default]
     None,
-    /// A token.
+    /// A bearer token.
     Token(String),
-    /// A file with a token, which may change.
+    /// A file that contains a token, which may be rotated.
     File(PathBuf),
-    /// The cluster's secret: everything is allowed.
+    /// The cluster secret, which grants all permissions.
     Secret(PeerSecret),
-    /// The token that every pod has for the Kubernetes API, in this file. It is shown only to brokers in the same Kubernetes cluster
-    /// that ask who is there.
+    /// The file with a pod's default token for the Kubernetes API. The token is sent only to
+    /// brokers in the same Kubernetes cluster, and only when they require authentication.
     Pod(PathBuf),
 }
 
@@ -46,8 +49,13 @@ impl std::fmt::Debug for Credentials {
 }
 
 impl Credentials {
-    /// Returns what the environment has: `PUBSUB_TOKEN`; the secret in a pod of the cluster itself, whose holder may do everything anyway;
-    /// the file that `PUBSUB_TOKEN_FILE` names, or the one in other pods; the token that every pod has, unless that variable is empty.
+    /// Returns the first of these credentials that the environment provides:
+    ///
+    /// 1. `PUBSUB_TOKEN`.
+    /// 2. `PUBSUB_CLUSTER_SECRET`, which is set in the cluster's own pods. Its holder has all
+    ///    permissions anyway.
+    /// 3. The file that `PUBSUB_TOKEN_FILE` names, or else the pod's token file for Pubsub.
+    /// 4. The pod's default service account token, unless `PUBSUB_TOKEN_FILE` is set but empty.
     pub fn from_environment() -> Self {
         let set = |name| {
             std::env::var(name)
@@ -73,7 +81,8 @@ impl Credentials {
             .unwrap_or_default()
     }
 
-    /// Returns what is wrong with them, for people: a broker would only say that there is no token.
+    /// Returns a message for the user if the credentials are unusable. A broker would only report
+    /// that the token is missing.
     pub fn fault(&self) -> Option<String> {
         match self {
             Self::Token(token) if !token.trim().bytes().all(|byte| byte.is_ascii_graphic()) => {
@@ -90,7 +99,7 @@ impl Credentials {
         }
     }
 
-    /// Returns why the broker at `url` does not get the pod's token, if there is one and it is withheld.
+    /// Returns an explanation if the pod's token is withheld from the broker at `url`.
     pub(crate) fn withheld_from(&self, url: &str) -> Option<String> {
         (matches!(self, Self::Pod(_)) && !is_inside(url)).then(|| {
             format!(
@@ -104,7 +113,7 @@ impl Credentials {
         match self {
             Self::None => None,
             Self::Token(token) => Some(token.clone()),
-            // A broker says what is wrong with a request without one.
+            // If the file is unreadable, send no token and let the broker report the error.
             Self::File(file) | Self::Pod(file) => std::fs::read_to_string(file).ok(),
             Self::Secret(secret) => {
                 Some(ticket::issue(secret, Subject::Administrator, TICKET_LIFE))
@@ -113,25 +122,26 @@ impl Credentials {
     }
 }
 
-/// Returns whether an address is a name that only the DNS of a Kubernetes cluster knows.
+/// Returns whether a URL's host is a name that only a Kubernetes cluster's DNS resolves.
 fn is_inside(url: &str) -> bool {
     let host = reqwest::Url::parse(url)
         .ok()
         .and_then(|url| Some(url.domain()?.to_owned()));
     host.is_some_and(
         |host| match host.split('.').collect::<Vec<_>>().as_slice() {
-            // Any other SERVICE.NAMESPACE could be a public domain. The default namespace is no top-level domain.
+            // Any other SERVICE.NAMESPACE could be a public domain. The default namespace,
+            // `pubsub`, is not a top-level domain.
             [_] | [_, "pubsub"] => true,
             labels => labels.contains(&"svc"),
         },
     )
 }
 
-/// The header that is sent now; clones share it.
+/// The cached `Authorization` header. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Bearer {
     shown: Arc<Mutex<Option<Shown>>>,
-    /// A broker asked who is there.
+    /// Whether a broker has required authentication.
     asked: Arc<AtomicBool>,
 }
 
@@ -142,14 +152,16 @@ struct Shown {
 }
 
 impl Bearer {
-    /// Notes that the broker at `url` lets nobody in without a token; returns whether there is one for it.
+    /// Records that the broker at `url` requires a token. Returns whether the pod's token can be
+    /// sent to that broker.
     pub(crate) fn ask(&self, credentials: &Credentials, url: &str) -> bool {
         let has_one = matches!(credentials, Credentials::Pod(_)) && is_inside(url);
         self.asked.fetch_or(has_one, Ordering::Relaxed);
         has_one
     }
 
-    /// Returns the value of `Authorization` for the broker at `url`, if there is anything to show.
+    /// Returns the `Authorization` header value for the broker at `url`, if there are credentials
+    /// to send.
     pub(crate) fn value(&self, credentials: &Credentials, url: &str) -> Option<HeaderValue> {
         match credentials {
             Credentials::None => return None,

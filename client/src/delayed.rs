@@ -6,15 +6,16 @@ use pubsub_core::wire::delayed::{DelayedCancelled, DelayedList};
 use reqwest::Method;
 use std::time::Duration;
 
-/// Timeout of one attempt: longer than a broker waits for a failover, and for a large cancellation.
+/// The timeout of one attempt. It is longer than a broker waits for a failover or for a large
+/// cancellation.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Admin {
-    /// Returns up to `limit` (at most 1,000) pending records of a topic, soonest first. `after` is [`DelayedList::next`] of the
-    /// previous page.
+    /// Returns up to `limit` (at most 1,000) pending records of a topic, soonest first. `after` is
+    /// [`DelayedList::next`] of the previous page.
     ///
     /// # Errors
-    /// `TOPIC_NOT_FOUND`, and see [`CallError`].
+    /// `TOPIC_NOT_FOUND`; otherwise see [`CallError`].
     pub async fn list_delayed(
         &self,
         topic: &str,
@@ -30,7 +31,7 @@ impl Admin {
     /// Returns the number of a topic's pending records.
     ///
     /// # Errors
-    /// As [`Admin::list_delayed`].
+    /// See [`Admin::list_delayed`].
     pub async fn count_delayed(&self, topic: &str) -> Result<u64, CallError> {
         Ok(self.list_delayed(topic, 0, None).await?.count)
     }
@@ -38,8 +39,9 @@ impl Admin {
     /// Cancels the pending records of one delayed publish.
     ///
     /// # Errors
-    /// `DELAYED_RECORD_NOT_FOUND` with status 404 if there are none, and see [`CallError`]. A request whose response is lost is not
-    /// repeated, because the repeat could not tell cancelled records from delivered ones.
+    /// `DELAYED_RECORD_NOT_FOUND` with status 404 if there are none; otherwise see [`CallError`]. A
+    /// request whose response is lost is not retried, because the retry could not distinguish
+    /// cancelled records from delivered ones.
     pub async fn cancel_delayed(
         &self,
         topic: &str,
@@ -53,7 +55,8 @@ impl Admin {
     /// Cancels all pending records of a topic.
     ///
     /// # Errors
-    /// `TOPIC_NOT_FOUND`, and see [`CallError`]. A request whose response is lost is not repeated.
+    /// `TOPIC_NOT_FOUND`; otherwise see [`CallError`]. A request whose response is lost is not
+    /// retried.
     pub async fn cancel_all_delayed(&self, topic: &str) -> Result<DelayedCancelled, CallError> {
         self.transport.json(cancel(path(topic))).await
     }

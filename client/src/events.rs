@@ -1,7 +1,8 @@
-//! What happens in the cluster, followed live (`GET /admin/events`).
+//! The live stream of cluster events (`GET /admin/events`).
 //!
-//! Each broker tells what it saw itself, and numbers that on its own. A stream that breaks is opened again where it was,
-//! at the same broker if that can be reached; at another one it begins anew, which is told ([`Observed::Reset`]).
+//! Each broker reports the events that it observed, with its own event ids. A broken stream resumes
+//! at the same position if the same broker is reachable. On another broker the stream restarts,
+//! which is reported as [`Observed::Reset`].
 
 use crate::transport::{CallError, Request, Transport};
 use pubsub_core::wire::admin::ClusterEvent;
@@ -9,23 +10,25 @@ use reqwest::header::HeaderValue;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Brokers show that they live each five seconds; one that is silent for so long is given up.
+/// Brokers send a keep-alive every five seconds. The connection is dropped if nothing arrives for
+/// this long.
 const SILENCE_MAX: Duration = Duration::from_secs(12);
-/// A stream that ends sooner is one of a broker that is stopping: it would end as soon there the next time.
+/// If a stream ends sooner than this, its broker is assumed to be shutting down, and a new stream
+/// from it would end just as soon.
 const LIFE_MIN: Duration = Duration::from_secs(1);
-/// Longest line of a stream, bytes; what is longer is no event.
+/// The maximum length of a line, in bytes. A longer line cannot be an event.
 const LINE_BYTES_MAX: usize = 1 << 20;
 
-/// What a stream tells.
+/// An item of an event stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Observed {
-    /// Something happened.
+    /// A cluster event.
     Event(ClusterEvent),
-    /// Events may be missing before the next one: look at everything anew.
+    /// Events may have been missed before the next one. The caller should reload all state.
     Reset,
 }
 
-/// A stream of events that survives its broker.
+/// A stream of events that reconnects when its broker fails.
 #[derive(Debug)]
 pub struct EventStream {
     transport: Transport,
@@ -50,15 +53,15 @@ impl EventStream {
         }
     }
 
-    /// Returns where the stream is: what `after` takes it from there, at the same broker.
+    /// Returns the stream's position. Passing it as `after` resumes the stream on the same broker.
     pub fn last_id(&self) -> Option<&str> {
         self.last_id.as_deref()
     }
 
-    /// Waits for the next event; opens the stream (again) if need be.
+    /// Waits for the next event, and opens or reopens the stream if necessary.
     ///
     /// # Errors
-    /// See [`CallError`]: no broker serves the stream. It may be tried again.
+    /// Returns a [`CallError`] if no broker serves the stream. The call can be retried.
     ///
     /// # Cancel safety
     /// Dropping the future loses no event.
@@ -78,7 +81,7 @@ impl EventStream {
                 if message.event == "reset" {
                     return Ok(Observed::Reset);
                 }
-                // What a newer broker sends beside events is passed over.
+                // Ignore messages that are not events, which a newer broker may send.
                 if let Ok(event) = serde_json::from_str(&message.data) {
                     return Ok(Observed::Event(event));
                 }
@@ -91,7 +94,7 @@ impl EventStream {
                     if life < LIFE_MIN {
                         self.transport.pass_over(&broker).await;
                     } else {
-                        // Its ids mean something to that broker only, so it is asked first.
+                        // Event ids are valid only on that broker, so try it first.
                         self.transport.prefer(&broker);
                     }
                 }
@@ -123,7 +126,8 @@ struct Message {
     data: String,
 }
 
-/// Cuts a stream into messages (the event stream format of the HTML standard, as far as brokers use it).
+/// Splits a stream into messages. It implements the subset of the HTML standard's event stream
+/// format that brokers use.
 #[derive(Debug, Default)]
 struct Lines {
     bytes: Vec<u8>,
@@ -131,13 +135,13 @@ struct Lines {
 }
 
 impl Lines {
-    /// Adds what came; returns false if it can't be an event stream.
+    /// Appends a received chunk. Returns false if the data cannot be an event stream.
     fn take(&mut self, chunk: &[u8]) -> bool {
         self.bytes.extend_from_slice(chunk);
         self.bytes.len() <= LINE_BYTES_MAX || self.bytes.contains(&b'\n')
     }
 
-    /// Returns the next whole message, one that only says where the stream is included.
+    /// Returns the next complete message, which may consist of only an id.
     fn message(&mut self) -> Option<Message> {
         while let Some(end) = self.bytes.iter().position(|byte| *byte == b'\n') {
             let line: Vec<u8> = self.bytes.drain(..=end).collect();
@@ -160,7 +164,7 @@ impl Lines {
                     self.message.data.push('\n');
                     self.message.data.push_str(value);
                 }
-                // Comments and times to wait.
+                // Ignore comments and `retry` fields.
                 _ => {}
             }
         }

@@ -1,4 +1,4 @@
-//! Grants, and what verifies the tokens of service accounts.
+//! Grants, and the keys that verify service account tokens.
 
 use crate::admin::Admin;
 use crate::transport::{CallError, Request, segment};
@@ -15,7 +15,7 @@ impl Admin {
         self.transport.json(Request::get("/admin/grants")).await
     }
 
-    /// Creates a grant, or replaces the one of that name.
+    /// Creates a grant, or replaces the grant with that name.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -30,7 +30,7 @@ impl Admin {
             .await
     }
 
-    /// Returns what was last given to [`Admin::set_account_keys`], if anything.
+    /// Returns the keys that were last set with [`Admin::set_account_keys`], if any.
     ///
     /// # Errors
     /// See [`CallError`].

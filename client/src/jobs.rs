@@ -6,11 +6,12 @@ use pubsub_core::wire::work::{JobList, JobState, LagTotal, Retried, RetryRequest
 use reqwest::Method;
 
 impl Admin {
-    /// Returns one page of a work queue's open jobs, optionally only those in one state. `limit` is 100 by default and at most
-    /// 1000. `after` is [`JobList::next`] of the previous page.
+    /// Returns one page of a work queue's open jobs, optionally only those in one state. `limit`
+    /// defaults to 100, and its maximum is 1,000. `after` is [`JobList::next`] of the previous
+    /// page.
     ///
     /// # Errors
-    /// `GROUP_NOT_FOUND`, `TOPIC_NOT_FOUND`, and see [`CallError`].
+    /// `GROUP_NOT_FOUND` or `TOPIC_NOT_FOUND`; otherwise see [`CallError`].
     pub async fn jobs(
         &self,
         group: &str,
@@ -27,11 +28,11 @@ impl Admin {
         self.transport.json(request).await
     }
 
-    /// Ends the backoff of waiting jobs. If a lost response makes the client repeat the request, a job that has failed again in
-    /// between is retried early once more.
+    /// Ends the backoff of waiting jobs. If a lost response makes the client repeat the request, a
+    /// job that has failed again in between is retried early once more.
     ///
     /// # Errors
-    /// `GROUP_NOT_FOUND`, `TOPIC_NOT_FOUND`, `PARTITION_NOT_FOUND`, and see [`CallError`].
+    /// `GROUP_NOT_FOUND`, `TOPIC_NOT_FOUND` or `PARTITION_NOT_FOUND`; otherwise see [`CallError`].
     pub async fn retry_jobs(
         &self,
         group: &str,
@@ -46,7 +47,7 @@ impl Admin {
     /// Returns a group's lag over all partitions of a topic. The group need not exist.
     ///
     /// # Errors
-    /// `TOPIC_NOT_FOUND`, and see [`CallError`]. It fails rather than leave out a partition.
+    /// `TOPIC_NOT_FOUND`; otherwise see [`CallError`]. The call fails rather than omit a partition.
     pub async fn group_lag(&self, group: &str, topic: &str) -> Result<LagTotal, CallError> {
         let request = Request::get(format!("/groups/{}/lag", segment(group))).query("topic", topic);
         self.transport.json(request).await

@@ -1,4 +1,4 @@
-//! Asking a broker that is about to be stopped whether the others can do without it.
+//! Asks a broker that is about to be stopped whether the cluster can safely continue without it.
 
 use crate::peer_auth::{PEER_AUTH_HEADER, PeerSecret, UNSIGNED};
 use crate::transport::{CallError, ConnectError, Request, Transport, TransportConfig};
@@ -9,10 +9,10 @@ use reqwest::header::HeaderValue;
 use std::time::Duration;
 
 const PATH: &str = "/internal/leave";
-/// How long one answer may take: the broker asks the others first.
+/// The timeout of one request. The broker queries the other brokers before it responds.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The way to that one broker.
+/// The connections to the broker that is about to be stopped.
 #[derive(Debug)]
 pub struct Leaving {
     clients: Transport,
@@ -21,7 +21,8 @@ pub struct Leaving {
 }
 
 impl Leaving {
-    /// Names the broker by its listener for clients and by the one for other brokers, where requests are signed.
+    /// Creates the connections from the addresses of the broker's client listener and peer
+    /// listener. Requests to the peer listener are signed.
     ///
     /// # Errors
     /// See [`ConnectError`].
@@ -34,16 +35,19 @@ impl Leaving {
         })
     }
 
-    /// Says that the broker is about to be stopped, and returns whether that should be done now. Tries once.
+    /// Announces that the broker is about to be stopped, and returns whether it should be stopped
+    /// now. Makes only one attempt.
     ///
     /// # Errors
-    /// When the broker does not answer, or serves no clients any more.
+    /// Fails if the broker does not respond or no longer serves clients.
     ///
     /// # Cancel safety
-    /// The broker takes itself for one that is about to be stopped for half a minute.
+    /// Once it has received the request, the broker considers itself about to be stopped for 30
+    /// seconds.
     pub async fn ask(&self, request: LeaveRequest) -> Result<Advice, CallError> {
         let once = |request: Request| request.deadline(Duration::ZERO).patience(ANSWER_TIMEOUT);
-        // The other listener has a thread of its own, and may answer when this one hangs.
+        // Check the client listener first. The peer listener has its own thread, and may respond
+        // even if the client listener hangs.
         self.clients.send(once(Request::get("/livez"))).await?;
         let body = Bytes::from(serde_json::to_vec(&request).expect("plain data"));
         let signature = self

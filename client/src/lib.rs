@@ -73,7 +73,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// Makes a client of at least one broker's address, with the default time limits. Nothing is sent yet.
+    /// Creates a client from one or more broker addresses, with the default timeouts. No request is
+    /// sent yet.
     ///
     /// # Errors
     /// See [`ConnectError`].
@@ -81,7 +82,7 @@ impl Client {
         Self::with_config(brokers, TransportConfig::default())
     }
 
-    /// As [`Client::new`], with other time limits or with certificates.
+    /// Like [`Client::new`], with custom timeouts or certificates.
     ///
     /// # Errors
     /// See [`ConnectError`].
@@ -94,27 +95,28 @@ impl Client {
         })
     }
 
-    /// Returns a client that shares connections but asks only the broker at this address.
+    /// Returns a client that shares this client's connections but uses only the broker at this
+    /// address.
     ///
     /// # Errors
-    /// When it is no broker's address.
+    /// Fails if the address is invalid.
     pub fn only(&self, broker: &str) -> Result<Self, InvalidBroker> {
         Ok(Self {
             transport: self.transport.only(broker)?,
         })
     }
 
-    /// Returns what sends the requests.
+    /// Returns the transport that sends the requests.
     pub fn transport(&self) -> &Transport {
         &self.transport
     }
 
-    /// Returns the calls that look at the cluster and manage it.
+    /// Returns the admin API, which inspects and manages the cluster.
     pub fn admin(&self) -> Admin {
         Admin::new(self.transport.clone())
     }
 
-    /// Returns one partition of a topic as the batches that brokers store.
+    /// Returns a handle that reads and appends the stored batches of one partition.
     pub fn partition_log(&self, topic: &str, partition: u32) -> PartitionLog {
         PartitionLog::new(self.transport.fork(), topic, partition)
     }
@@ -124,7 +126,7 @@ impl Client {
         Producer::new(self.transport.fork(), topic, ProducerConfig::default())
     }
 
-    /// Returns a producer that publishes as `config` says.
+    /// Returns a producer with a custom configuration.
     pub fn producer_with(&self, topic: &str, config: ProducerConfig) -> Producer {
         Producer::new(self.transport.fork(), topic, config)
     }
@@ -140,19 +142,20 @@ impl Client {
     /// See [`ConsumeError`].
     ///
     /// # Cancel safety
-    /// Dropping the future may leave a membership behind, which ends with its session.
+    /// Dropping the future may leave a group membership behind until its session expires.
     pub async fn consumer(&self, config: ConsumerConfig) -> Result<Consumer, ConsumeError> {
         Consumer::subscribe(self.transport.fork(), config).await
     }
 
-    /// Takes single records of a topic for a group and calls `handler` for each, for ever, as [`WorkConfig::new`] says.
-    /// [`Client::worker`] has options, and can be stopped.
+    /// Consumes a topic as a group's work queue, and calls `handler` for each record. Runs forever,
+    /// with the defaults of [`WorkConfig::new`]. Use [`Client::worker`] to set options or to stop
+    /// the worker.
     ///
     /// # Errors
-    /// As [`Worker::run`], and for a group's name that no broker takes.
+    /// See [`Worker::run`]. Also fails if the group name is invalid.
     ///
     /// # Cancel safety
-    /// As [`Worker::run`].
+    /// See [`Worker::run`].
     pub async fn work<F: Future<Output = Result<(), Failed>>>(
         &self,
         topic: &str,
@@ -163,10 +166,10 @@ impl Client {
         Ok(worker.run(std::future::pending::<()>(), handler).await?)
     }
 
-    /// Returns a worker that takes single records. Nothing is sent yet.
+    /// Returns a worker that takes individual records from a work queue. No request is sent yet.
     ///
     /// # Errors
-    /// For names that no broker takes.
+    /// Fails if a name in `config` is invalid.
     pub fn worker(&self, config: WorkConfig) -> Result<Worker, InvalidName> {
         Worker::new(self.transport.fork(), config)
     }

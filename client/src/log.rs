@@ -1,4 +1,5 @@
-//! One partition as record batches, whole as they are stored: for programs that copy topics.
+//! Reads and appends whole record batches of one partition in their stored format, for programs
+//! that copy topics.
 
 use crate::transport::{CallError, Request, Transport, segment};
 use pubsub_core::ids::Offset;
@@ -13,19 +14,20 @@ use reqwest::Method;
 use reqwest::header::HeaderValue;
 use std::time::Duration;
 
-/// How long a broker may wait for records that were promised, but are not on it yet.
+/// How long a broker may wait for requested records that are not yet available on it.
 const WAIT_MS: u64 = 1_000;
-/// How long a batch may take to be acknowledged.
+/// The timeout for the acknowledgment of a batch.
 const ACK: Duration = Duration::from_secs(30);
 
 /// Committed batches of a partition.
 #[derive(Clone, Debug)]
 pub struct BatchPage {
-    /// Oldest first. The first may begin before what was asked for, and the last end behind `high_watermark`.
+    /// The batches, oldest first. The first may start before the requested offset, and the last may
+    /// end after `high_watermark`.
     pub batches: Vec<Batch>,
-    /// Records below it are committed.
+    /// The high watermark. Records below it are committed.
     pub high_watermark: Offset,
-    /// Offset of the next record to be appended, as far as the replica that answered knows.
+    /// The offset of the next record to be appended, according to the responding replica.
     pub log_end: Offset,
 }
 
@@ -46,8 +48,8 @@ impl PartitionLog {
         }
     }
 
-    /// Returns batches from an offset on, `None`: from the first that is kept; about 4 MiB, or one large record. Where one broker's copy is
-    /// damaged, the others are asked.
+    /// Returns about 4 MiB of batches, or one large record, starting at `from`. `None` starts at
+    /// the oldest retained record. If one broker's replica is corrupt, the other brokers are tried.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -110,14 +112,14 @@ impl PartitionLog {
         })
     }
 
-    /// Publishes a batch to where the log ends, which must be at `expected`. With an idempotent producer in the batch it is stored
-    /// once, however often it has to be sent.
+    /// Appends a batch to the log, which must end at `expected`. If the batch names an idempotent
+    /// producer, it is stored only once even if it is retried.
     ///
     /// # Errors
-    /// `UNEXPECTED_END` if the log ends elsewhere, and whatever [`CallError`] tells.
+    /// `UNEXPECTED_END` if the log ends elsewhere; otherwise see [`CallError`].
     ///
     /// # Cancel safety
-    /// Dropping the future does not take back a batch that was sent.
+    /// Dropping the future does not cancel a batch that was already sent.
     pub async fn append(
         &self,
         batch: &Batch,

@@ -9,11 +9,12 @@ use pubsub_core::wire::client::ReadRecord;
 use pubsub_core::wire::error::{ErrorCode, ExtendedCode, Problem};
 
 impl Client {
-    /// Returns the newest committed record with a key in a compacted topic, or `None` if there is none or the key was deleted.
+    /// Returns the newest committed record with a key in a compacted topic, or `None` if there is
+    /// none or the key was deleted.
     ///
     /// # Errors
-    /// `CONFLICT` if the topic is not compacted, `VALIDATION_FAILED` for a key of more than 8,192 bytes, `ROUTE_NOT_FOUND` from
-    /// brokers before 0.3.0, and see [`CallError`].
+    /// `CONFLICT` if the topic is not compacted, `VALIDATION_FAILED` for a key of more than 8,192
+    /// bytes, `ROUTE_NOT_FOUND` from brokers before 0.3.0; otherwise see [`CallError`].
     ///
     /// # Cancel safety
     /// May be dropped at any time.
@@ -22,7 +23,8 @@ impl Client {
         topic: &str,
         key: impl AsRef<[u8]>,
     ) -> Result<Option<ReadRecord>, CallError> {
-        // A much longer key does not fit into a URL, so no broker could report this.
+        // Check the length here, because a much longer key would not fit into a URL and no broker
+        // could report the error.
         check_key(key.as_ref()).map_err(|detail| CallError::Refused {
             broker: String::new(),
             problem: Box::new(Problem::new(ErrorCode::ValidationFailed, detail)),

@@ -1,9 +1,10 @@
-//! Authentication between the processes of one cluster: every request on a peer listener carries an HMAC.
+//! Authentication between the processes of one cluster: every request on a peer listener carries an
+//! HMAC.
 //!
-//! A signature covers method, path and body, each with its length in front, so that no two requests have the same
-//! signed bytes. It does not cover time: a request that is sent again is told apart by what it says (epochs, offsets,
-//! the receiver's id), because the network may repeat requests in any case. What nobody else is to read is encrypted besides
-//! ([`crate::peer_tls`]).
+//! A signature covers the method, path and body. Each is prefixed with its length, so that
+//! different requests never have the same signed bytes. It does not cover a timestamp: the network
+//! may repeat requests anyway, so a replayed request is recognized by its content (epochs, offsets,
+//! the receiver's id). Confidential data is also encrypted (see [`crate::peer_tls`]).
 
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
@@ -12,18 +13,18 @@ use std::fmt::Write;
 /// The header that carries the signature, as lower-case hexadecimal digits.
 pub const PEER_AUTH_HEADER: &str = "x-pubsub-auth";
 
-/// The header's value where the cluster has no secret: pages in a browser can't send it, so that they can't reach a
-/// peer listener on loopback.
+/// The header's value if the cluster has no secret. Web pages cannot send this header, so they
+/// cannot reach a peer listener on loopback.
 pub const UNSIGNED: &str = "unsigned";
 
-/// Fewest bytes of a cluster secret: below it, guessing becomes thinkable.
+/// The minimum length of a cluster secret. A shorter secret might be guessed.
 pub const SECRET_BYTES_MIN: usize = 16;
 
 /// The secret that all processes of one cluster share. It is never printed.
 #[derive(Clone)]
 pub struct PeerSecret {
     keyed: Hmac<Sha256>,
-    /// Another one that is accepted, while the cluster changes from one to the other.
+    /// A second secret that is also accepted during a rotation.
     other: Option<Box<Hmac<Sha256>>>,
 }
 
@@ -33,19 +34,20 @@ impl std::fmt::Debug for PeerSecret {
     }
 }
 
-/// Why a text can't be a cluster secret.
+/// The error for a cluster secret that is too short.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a cluster secret needs at least {SECRET_BYTES_MIN} bytes, this one has {given_bytes}")]
 pub struct SecretTooShort {
-    /// Bytes of the refused text.
+    /// The length of the rejected secret, in bytes.
     pub given_bytes: usize,
 }
 
 impl PeerSecret {
-    /// Makes a secret of a text, usually the value of `PUBSUB_CLUSTER_SECRET`; white space around it is not part of it.
+    /// Creates a secret from a string, usually the value of `PUBSUB_CLUSTER_SECRET`. Surrounding
+    /// whitespace is ignored.
     ///
     /// # Errors
-    /// [`SecretTooShort`] when fewer than [`SECRET_BYTES_MIN`] bytes are left.
+    /// [`SecretTooShort`] if fewer than [`SECRET_BYTES_MIN`] bytes remain.
     pub fn new(text: &str) -> Result<Self, SecretTooShort> {
         Ok(Self {
             keyed: keyed(text)?,
@@ -53,10 +55,11 @@ impl PeerSecret {
         })
     }
 
-    /// Accepts what another secret signed, too: so the processes of a cluster can change theirs one after the other.
+    /// Also accepts signatures made with a second secret, so that a cluster's processes can rotate
+    /// the secret one at a time.
     ///
     /// # Errors
-    /// As [`PeerSecret::new`].
+    /// See [`PeerSecret::new`].
     pub fn accepting(self, other: &str) -> Result<Self, SecretTooShort> {
         Ok(Self {
             other: Some(Box::new(keyed(other)?)),
@@ -64,7 +67,7 @@ impl PeerSecret {
         })
     }
 
-    /// Returns a secret for one purpose, which only those can make who have this one.
+    /// Derives a secret for one purpose. Only holders of this secret can compute it.
     pub fn derived(&self, purpose: &str, challenge: &str) -> Self {
         let derive = |key: &Hmac<Sha256>| {
             keyed(&signature(key, purpose, challenge, b"")).expect("64 digits are enough")
@@ -75,7 +78,8 @@ impl PeerSecret {
         }
     }
 
-    /// Returns 32 secret bytes for one purpose, and after them those of the other secret that is accepted.
+    /// Derives a 32-byte seed for one purpose from each accepted secret, starting with the primary
+    /// one.
     pub(crate) fn seeds(&self, purpose: &str) -> Vec<[u8; 32]> {
         let seed = |key: &Hmac<Sha256>| fed(key, purpose, "", b"").finalize().into_bytes().into();
         std::iter::once(&self.keyed)
@@ -84,12 +88,13 @@ impl PeerSecret {
             .collect()
     }
 
-    /// Returns the value of [`PEER_AUTH_HEADER`] for a request. `path` is path and query as they are sent.
+    /// Returns the value of [`PEER_AUTH_HEADER`] for a request. `path` is the path and query
+    /// exactly as they are sent.
     pub fn sign(&self, method: &str, path: &str, body: &[u8]) -> String {
         signature(&self.keyed, method, path, body)
     }
 
-    /// Returns whether `header` is the signature of the request; how long it takes tells nothing about the right one.
+    /// Returns whether `header` is the request's signature. The comparison takes constant time.
     pub fn verify(&self, method: &str, path: &str, body: &[u8], header: &str) -> bool {
         let Some(tag) = unhex(header.trim()) else {
             return false;
@@ -219,7 +224,7 @@ mod tests {
 
     #[test]
     fn the_signature_is_the_published_construction() {
-        // Fixed on purpose: processes of two releases must agree on it.
+        // Hard-coded on purpose: processes of different releases must compute the same signature.
         let secret = PeerSecret::new("0123456789abcdef").unwrap();
         assert_eq!(
             secret.sign("POST", "/internal/messages", b"{}"),

@@ -1,5 +1,6 @@
-//! Encryption between the processes of one cluster: TLS 1.3 with a bare key that follows from the cluster's secret (RFC 7250).
-//! Nobody issues it, and it never ends. Processes of the former release know none, and are spoken to in clear text.
+//! Encryption between the processes of one cluster: TLS 1.3 with a raw public key (RFC 7250) that
+//! is derived from the cluster secret. The key needs no issuer and never expires. Processes of the
+//! previous release do not support it, so connections to them use plaintext.
 
 use crate::peer_auth::PeerSecret;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -18,16 +19,18 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// The first byte of every TLS connection, and of no HTTP request.
+/// The first byte of every TLS connection. No HTTP request starts with it.
 pub const TLS_FIRST_BYTE: u8 = 0x16;
-/// For how long a process that knows no encryption is not offered any.
+/// How long plaintext is used for a process that does not support encryption, before TLS is tried
+/// again.
 const CLEAR_FOR: Duration = Duration::from_secs(5);
-/// What stands before the 32 bytes of an Ed25519 key in PKCS #8.
+/// The PKCS #8 prefix before the 32 bytes of an Ed25519 key.
 const PKCS8_HEAD: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];
 
-/// How a process of a cluster encrypts what it says to the others. Clones share what they learn.
+/// The TLS configuration for connections between a cluster's processes. Clones share the list of
+/// plaintext peers.
 #[derive(Clone, Debug)]
 pub struct PeerTls(Arc<Inner>);
 
@@ -35,14 +38,15 @@ pub struct PeerTls(Arc<Inner>);
 struct Inner {
     server: Arc<ServerConfig>,
     client: ClientConfig,
-    /// Who answered in clear text, and when.
+    /// The peers that responded in plaintext, and when.
     clear: Mutex<HashMap<String, Instant>>,
-    /// Nobody is spoken to in clear text.
+    /// Whether the fallback to plaintext is disabled.
     only: bool,
 }
 
 impl PeerTls {
-    /// Makes the keys of this secret. With `only`, nobody is spoken to in clear text, whatever he answers.
+    /// Derives the keys from the secret. If `only` is set, plaintext is never used, regardless of
+    /// how a peer responds.
     pub fn new(secret: &PeerSecret, only: bool) -> Self {
         let keys: Vec<Arc<CertifiedKey>> = secret.seeds("TLS").iter().map(certified).collect();
         let provider = Arc::new(ring::default_provider());
@@ -75,17 +79,18 @@ impl PeerTls {
         }))
     }
 
-    /// Returns what connections of other processes are accepted with.
+    /// Returns the TLS configuration for incoming connections.
     pub fn server(&self) -> Arc<ServerConfig> {
         self.0.server.clone()
     }
 
-    /// Returns what connections to other processes are made with.
+    /// Returns the TLS configuration for outgoing connections.
     pub fn client(&self) -> ClientConfig {
         self.0.client.clone()
     }
 
-    /// Returns the address at which the process at `base` is asked encrypted; `None` if it has just answered in clear text.
+    /// Returns the `https://` URL of the process at `base`, or `None` if that process recently
+    /// responded in plaintext.
     pub fn encrypted(&self, base: &str) -> Option<String> {
         let clear = self.0.clear.lock().expect("no holder of this lock panics");
         let recently = clear
@@ -94,8 +99,9 @@ impl PeerTls {
         (!recently).then(|| base.replacen("http://", "https://", 1))
     }
 
-    /// Returns whether the process at `base` is to be asked as its address says, because it does not know this encryption. Then
-    /// nothing was sent to it yet.
+    /// Returns whether `error` shows that the process at `base` does not support this encryption,
+    /// so that the caller should use `base` unchanged. In that case the request has not been sent
+    /// yet.
     pub fn unknown_to(&self, base: &str, error: &(dyn std::error::Error + 'static)) -> bool {
         let unknown = !self.0.only
             && matches!(
@@ -116,7 +122,8 @@ impl PeerTls {
         unknown
     }
 
-    /// Offers encryption again to whoever is at `base` next.
+    /// Forgets that the process at `base` uses plaintext, so that the next connection tries TLS
+    /// again.
     pub fn forget(&self, base: &str) {
         self.0
             .clear
@@ -126,7 +133,7 @@ impl PeerTls {
     }
 }
 
-/// Returns whether a connection failed because the other process has another secret.
+/// Returns whether a connection failed because the other process has a different secret.
 pub fn is_other_secret(error: &(dyn std::error::Error + 'static)) -> bool {
     matches!(
         tls_error(error),
@@ -140,7 +147,8 @@ fn tls_error<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Err
         if let Some(found) = error.downcast_ref::<Error>() {
             return Some(found);
         }
-        // An IO error names as its source what the one inside has for a source, not that one itself.
+        // `io::Error::source` skips the wrapped error and returns that error's source, so use
+        // `get_ref`.
         cause = match error
             .downcast_ref::<std::io::Error>()
             .and_then(std::io::Error::get_ref)

@@ -1,8 +1,9 @@
-//! Publishing: one record, several at once, or a stream of them that is collected into batches.
+//! Publishes a single record, several records at once, or a stream of records that is collected
+//! into batches.
 //!
-//! Producers are idempotent unless told otherwise: a record whose answer was lost is sent again and stored once.
-//! Every failure says whether the record may have been taken all the same ([`PublishError::Unknown`]) or certainly was
-//! not ([`PublishError::No`]).
+//! Producers are idempotent by default: if a response is lost, the record is sent again and stored
+//! only once. Every failure reports whether the record may have been stored anyway
+//! ([`PublishError::Unknown`]) or definitely was not ([`PublishError::No`]).
 
 mod batch;
 mod dedup;
@@ -32,41 +33,47 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How much longer than the broker's own limit an answer is waited for: its way, and one hop between brokers.
+/// The response timeout exceeds the broker's own timeout by this much, to allow for the network and
+/// one hop between brokers.
 const ANSWER_SLACK: Duration = Duration::from_secs(2);
 
 /// How records are published.
 #[derive(Clone, Debug)]
 pub struct ProducerConfig {
-    /// What a broker waits for before it answers.
+    /// What a broker waits for before it acknowledges a publish.
     pub acks: Acks,
-    /// The partition; without one the broker chooses by key.
+    /// The partition to publish to. If `None`, the partition is chosen by key.
     pub partition: Option<u32>,
-    /// How long the leader waits for its followers before it says that the outcome is not known.
+    /// How long the leader waits for its followers before it reports an unknown outcome.
     pub commit_timeout: Duration,
-    /// Publishes again when the outcome of a try is not known, and has brokers store every record once all the same
-    /// (KIP-98). Needs [`Acks::All`]: with others a leader may lose what it acknowledged, and this setting does nothing.
-    /// The producer then chooses partitions itself and has one request a partition under way.
+    /// Whether to retry attempts whose outcome is unknown, while brokers ensure that every record
+    /// is stored only once (KIP-98). An idempotent producer chooses partitions itself, and has one
+    /// request in flight per partition.
+    ///
+    /// Requires [`Acks::All`]. At other levels a leader may lose acknowledged records, and this
+    /// setting has no effect.
     pub idempotent: bool,
-    /// The same without the help of brokers, for a producer that is not idempotent: no record is lost, but one may be there
-    /// twice.
+    /// Whether a producer that is not idempotent retries attempts whose outcome is unknown. No
+    /// record is then lost, but a record may be stored twice.
     pub retry_unknown: bool,
-    /// Has a batch producer refuse every later record once a batch failed, so that none overtakes it.
+    /// Whether a batch producer rejects all later records once a batch has failed, so that no
+    /// record overtakes the failed batch.
     pub halt_on_failure: bool,
     /// The delay before the records can be read, up to 30 days; less than 1 ms is no delay. A delay needs [`Acks::All`]. An
     /// idempotent producer then generates an idempotency key for each request, if the cluster supports them.
     pub delay: Option<Duration>,
-    /// For how long tries may begin, counted from the publish, or from when the oldest record of a batch was accepted: to learn
-    /// the topic's number of partitions, and to wait for records before it, is part of it. `None` is the transport's own
-    /// deadline.
+    /// How long new attempts may start, counted from the publish call, or from when the oldest
+    /// record of a batch was accepted. This includes the time spent looking up the topic's
+    /// partition count and waiting for earlier records. `None` uses the transport's deadline.
     pub deadline: Option<Duration>,
-    /// How long the first record of a batch waits for company.
+    /// How long the first record of a batch waits for more records.
     pub linger: Duration,
-    /// Most records of one batch.
+    /// The maximum number of records in a batch.
     pub batch_records_max: usize,
-    /// Most bytes of one batch; one record always fits.
+    /// The maximum size of a batch, in bytes. A batch can always hold one record.
     pub batch_bytes_max: usize,
-    /// Bytes that were accepted and not yet delivered; past it sending waits.
+    /// The maximum size of the records that are accepted but not yet delivered, in bytes. At this
+    /// limit, sending waits.
     pub buffer_bytes_max: u32,
 }
 
@@ -89,45 +96,48 @@ impl Default for ProducerConfig {
     }
 }
 
-/// What became of a record that was published.
+/// The result of publishing a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Delivery {
-    /// Where it is. Of a delayed record neither partition nor offset is known yet: both are 0.
+    /// The record's partition and offset. Both are 0 for a delayed record, because they are not
+    /// known yet.
     pub placed: Placed,
-    /// Of a delayed record: nobody can read it before this time, ms since 1970.
+    /// For a delayed record, the earliest time at which it can be read, in milliseconds since 1970.
     pub due_ms: Option<i64>,
-    /// How many tries failed before.
+    /// The number of attempts that failed before this one succeeded.
     pub retries: u32,
-    /// Whether one of them may have taken it as well, so that it is there twice. Never of an idempotent producer.
+    /// Whether a failed attempt may also have stored the record, creating a duplicate. Always false
+    /// for an idempotent producer.
     pub perhaps_twice: bool,
 }
 
 impl Delivery {
-    /// Returns whether a retry may have stored the record twice: the standard name of [`Delivery::perhaps_twice`].
+    /// Returns whether a retry may have stored the record twice. This is the standard name of
+    /// [`Delivery::perhaps_twice`].
     pub fn possibly_duplicated(&self) -> bool {
         self.perhaps_twice
     }
 }
 
-/// Why a record is not known to be published.
+/// Why a publish failed or has an unknown outcome.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum PublishError {
-    /// It certainly was not published.
+    /// The record was definitely not published.
     #[error("not published: {0}")]
     No(#[source] CallError),
-    /// It may or may not have been published.
+    /// The record may or may not have been published.
     #[error("possibly published: {0}")]
     Unknown(#[source] CallError),
-    /// It was not sent: larger than its topic accepts.
+    /// The record was not sent, because it is larger than its topic accepts.
     #[error(
         "not published: the record has {bytes} bytes of key, headers and value, the limit is {RECORD_BYTES_MAX} \
          or the topic's max_record_bytes"
     )]
     TooLarge {
-        /// Bytes of key, headers and value.
+        /// The size of the key, headers and value, in bytes.
         bytes: usize,
     },
-    /// The batch producer ended before it sent the record.
+    /// The batch producer stopped before it sent the record.
     #[error("not published: the producer was closed")]
     Closed,
 }
@@ -161,11 +171,11 @@ pub struct Producer {
     transport: Transport,
     topic: String,
     config: ProducerConfig,
-    /// Of an idempotent producer.
+    /// The sequence state per partition. Set only for an idempotent producer.
     lanes: Option<Arc<Lanes>>,
-    /// The due time that is sent instead of the configured delay, ms since 1970.
+    /// The due time that is sent instead of the configured delay, in milliseconds since 1970.
     deliver_at_ms: Option<u128>,
-    /// When the cluster last refused a generated idempotency key.
+    /// When the cluster last rejected a generated idempotency key.
     key_refused_at: Arc<Mutex<Option<Instant>>>,
 }
 
@@ -189,7 +199,8 @@ impl Producer {
         &self.config
     }
 
-    /// Publishes one record and waits as [`ProducerConfig::acks`] says.
+    /// Publishes one record and waits for the acknowledgment that [`ProducerConfig::acks`]
+    /// specifies.
     ///
     /// # Errors
     /// See [`PublishError`].
@@ -254,12 +265,13 @@ impl Producer {
         })
     }
 
-    /// Publishes records in one request, all or none of those of one partition; the answer has their order. Several records for
-    /// one partition may have 4 MiB together.
+    /// Publishes several records, and returns their deliveries in the same order. The records of
+    /// one partition are sent in one request and stored atomically. Several records for one
+    /// partition may total up to 4 MiB.
     ///
     /// # Errors
-    /// See [`PublishError`]. Records that go to several partitions may be published in part
-    /// ([`PublishError::Unknown`]).
+    /// See [`PublishError`]. If the records go to several partitions, only some may have been
+    /// published ([`PublishError::Unknown`]).
     ///
     /// # Cancel safety
     /// Dropping the future leaves the outcome unknown.
@@ -299,7 +311,7 @@ impl Producer {
                 .send_many(Some(partition), begun, share)
                 .await
                 .map_err(|error| match error {
-                    // Of the records as a whole, "not published" is not true.
+                    // Some of the records were published, so "not published" would be wrong.
                     PublishError::No(error) if done > 0 => PublishError::Unknown(error),
                     other => other,
                 })?;
@@ -310,7 +322,8 @@ impl Producer {
         Ok(deliveries.into_iter().flatten().collect())
     }
 
-    /// Refuses a record that is too large, without sending it. For one above the default limit, it asks for the topic's limit.
+    /// Rejects a record that is too large, without sending it. If the record exceeds the default
+    /// limit, looks up the topic's limit.
     async fn check(&self, record: &NewRecord, begun: Instant) -> Result<(), PublishError> {
         let Err(RecordError::TooLarge { bytes }) = record.check() else {
             return Ok(());
@@ -318,7 +331,8 @@ impl Producer {
         if bytes > LARGE_RECORD_BYTES_MAX {
             return Err(PublishError::TooLarge { bytes });
         }
-        // Otherwise the broker decides, or the publish fails for the same reason.
+        // If the lookup fails, send the record anyway. Either the broker checks the size, or the
+        // publish fails for the same reason.
         let Ok(topic) = self.describe(begun).await else {
             return Ok(());
         };
@@ -330,7 +344,7 @@ impl Producer {
         }
     }
 
-    /// Returns for how long tries may still begin of a publish that has `begun`.
+    /// Returns how long new attempts may still start for a publish that started at `begun`.
     fn left(&self, begun: Instant) -> Duration {
         let deadline = self
             .config
@@ -339,7 +353,7 @@ impl Producer {
         deadline.saturating_sub(begun.elapsed())
     }
 
-    /// Returns how many partitions the topic has, asking if that is not known or old.
+    /// Returns the topic's partition count, and fetches it if it is unknown or stale.
     async fn partitions(&self, lanes: &Lanes, begun: Instant) -> Result<u32, PublishError> {
         match lanes.partitions() {
             Some(known) if !known.is_old => Ok(known.partitions),
@@ -348,7 +362,7 @@ impl Producer {
         }
     }
 
-    /// Asks how many partitions the topic has.
+    /// Fetches and caches the topic's partition count and partitioner.
     async fn learn(&self, lanes: &Lanes, begun: Instant) -> Result<u32, PublishError> {
         let topic = self.describe(begun).await?;
         lanes.learn_partitioner(topic.config.partitioner);
@@ -407,7 +421,7 @@ impl Producer {
             .collect())
     }
 
-    /// Sends records, those of an idempotent producer under the next sequence of their partition.
+    /// Sends records. An idempotent producer assigns them their partition's next sequence number.
     async fn send(
         &self,
         partition: Option<u32>,
@@ -453,7 +467,7 @@ impl Producer {
             }
             Err(error) => {
                 let code = error.code();
-                // A topic whose partitioner was changed reports an invalid partition.
+                // If the topic's partitioner was changed, the broker reports an invalid partition.
                 if matches!(
                     code,
                     Some(
@@ -465,8 +479,9 @@ impl Producer {
                     lanes.learn(None);
                 }
                 let error = PublishError::from(error);
-                // A gap that no broker was talked out of would be there for the next records too: they begin anew.
-                // So they do after a sequence that the log holds, under which they could be taken for duplicates.
+                // After these two errors, the next records start a new epoch. A sequence gap that
+                // persisted through the retries would affect them too. With a sequence that the log
+                // already holds, they could be mistaken for duplicates.
                 let is_usable = !matches!(
                     code,
                     Some(ErrorCode::OutOfOrder | ErrorCode::DuplicateSequence)

@@ -6,11 +6,13 @@ use pubsub_core::wire::purge::{PurgeRequest, Purged};
 use reqwest::Method;
 
 impl Admin {
-    /// Deletes all records of a topic, or those before an offset or a time. The topic keeps its settings and groups.
+    /// Deletes all records of a topic, or those before an offset or a time. The topic keeps its
+    /// settings and groups.
     ///
     /// # Errors
-    /// `TOPIC_NOT_FOUND`, `PARTITION_NOT_FOUND`, `OFFSET_OUT_OF_RANGE`, and see [`CallError`]. A purge of all records is not
-    /// repeated if its outcome is unknown, because the repeat would delete newer records too.
+    /// `TOPIC_NOT_FOUND`, `PARTITION_NOT_FOUND` or `OFFSET_OUT_OF_RANGE`; otherwise see
+    /// [`CallError`]. A purge of all records is not retried if its outcome is unknown, because the
+    /// retry would delete newer records too.
     pub async fn purge_topic(
         &self,
         name: &str,

@@ -21,7 +21,7 @@ impl Admin {
     /// Starts a rebalance, unless one is running, and returns without waiting for it.
     ///
     /// # Errors
-    /// `UNAVAILABLE` until all brokers are upgraded, and see [`CallError`].
+    /// `UNAVAILABLE` until all brokers are upgraded; otherwise see [`CallError`].
     pub async fn rebalance(&self) -> Result<RebalancePlan, CallError> {
         self.transport
             .json(self.change(Method::POST, PATH.to_owned()))
@@ -38,10 +38,10 @@ impl Admin {
             .await
     }
 
-    /// Lets rebalances move the partitions of a topic that were placed manually.
+    /// Allows rebalances to move a topic's manually placed partitions.
     ///
     /// # Errors
-    /// `TOPIC_NOT_FOUND`, and see [`CallError`].
+    /// `TOPIC_NOT_FOUND`; otherwise see [`CallError`].
     pub async fn unpin(&self, topic: &str) -> Result<TopicDescription, CallError> {
         self.transport
             .json(self.change(
@@ -51,10 +51,12 @@ impl Admin {
             .await
     }
 
-    /// Removes a drained and stopped broker from the cluster's metadata. Succeeds if the broker is unknown.
+    /// Removes a drained and stopped broker from the cluster's metadata. Succeeds if the broker is
+    /// unknown.
     ///
     /// # Errors
-    /// `CONFLICT` if it is a voter, is not drained, or still runs; and see [`CallError`].
+    /// `CONFLICT` if the broker is a voter, is not drained, or is still running; otherwise see
+    /// [`CallError`].
     pub async fn forget_broker(&self, broker: BrokerId) -> Result<BrokerForgotten, CallError> {
         self.transport
             .json(self.change(Method::DELETE, format!("/admin/brokers/{broker}")))

@@ -1,4 +1,4 @@
-//! Records on their way to a topic.
+//! Records to be published.
 
 use crate::trace::TraceContext;
 use base64::Engine;
@@ -12,18 +12,18 @@ use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-/// Why something can't be a record.
+/// Why a record is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum RecordError {
-    /// Not JSON, or a value that JSON has no form for.
+    /// The text is not JSON, or the value cannot be represented in JSON.
     #[error("the value is not JSON: {0}")]
     NotJson(#[source] serde_json::Error),
-    /// Larger than the default limit of a topic.
+    /// The record exceeds a topic's default size limit.
     #[error(
         "the record is too large: it has {bytes} bytes, and the default limit is {RECORD_BYTES_MAX} bytes"
     )]
     TooLarge {
-        /// Bytes of key, headers and value.
+        /// The size of the key, headers and value, in bytes.
         bytes: usize,
     },
 }
@@ -54,17 +54,17 @@ pub(crate) struct Bodies<'a> {
 }
 
 impl NewRecord {
-    /// Makes a record of any value that can be written as JSON.
+    /// Creates a record from any value that can be serialized as JSON.
     ///
     /// # Errors
-    /// [`RecordError::NotJson`] for maps whose keys are no text.
+    /// [`RecordError::NotJson`] for maps whose keys are not strings.
     pub fn json(value: &impl Serialize) -> Result<Self, RecordError> {
         let value = serde_json::value::to_raw_value(value).map_err(RecordError::NotJson)?;
         Ok(Self::of(value))
     }
 
-    /// Makes a record of JSON text, which is published as it is. Only line ends and indentation are left out, so that readers
-    /// can have a record on one line.
+    /// Creates a record from JSON text. The text is published unchanged, except that line breaks
+    /// and indentation are removed so that consumers can print the record on one line.
     ///
     /// # Errors
     /// [`RecordError::NotJson`].
@@ -74,14 +74,15 @@ impl NewRecord {
         if !value.get().contains(['\n', '\r']) {
             return Ok(Self::of(value));
         }
-        // No string of JSON holds a line end, so what surrounds one is white space between tokens.
+        // A JSON string cannot contain a raw line break, so any whitespace around a line break is
+        // between tokens.
         let line: String = value.get().split(['\n', '\r']).map(str::trim).collect();
         Ok(Self::of(
             RawValue::from_string(line).map_err(RecordError::NotJson)?,
         ))
     }
 
-    /// Creates a record of JSON text that keeps its line breaks.
+    /// Creates a record from JSON text, keeping its line breaks.
     ///
     /// # Errors
     /// [`RecordError::NotJson`].
@@ -91,7 +92,7 @@ impl NewRecord {
             .map_err(RecordError::NotJson)
     }
 
-    /// Makes a record whose value is bytes that need not be text.
+    /// Creates a record whose value is arbitrary bytes.
     pub fn binary(value: &[u8]) -> Self {
         Self {
             value_encoding: Some(Encoding::Base64),
@@ -109,12 +110,12 @@ impl NewRecord {
         }
     }
 
-    /// Makes a record whose value is a string.
+    /// Creates a record whose value is a string.
     pub fn text(text: &str) -> Self {
         Self::json(&text).expect("text can always be written as JSON")
     }
 
-    /// Sets the key: records of one key stay in order, in one partition.
+    /// Sets the key. Records with the same key go to the same partition and stay in order.
     #[must_use]
     pub fn key(self, key: impl Into<String>) -> Self {
         self.binary_key(key.into())
@@ -150,10 +151,10 @@ impl NewRecord {
         Ok(self)
     }
 
-    /// Sets the headers to the JSON object that `text` holds, which is published as it is.
+    /// Sets the headers to the JSON object in `text`, which is published unchanged.
     ///
     /// # Errors
-    /// [`RecordError::NotJson`], also for JSON that is no object.
+    /// [`RecordError::NotJson`] if the text is not a JSON object.
     pub fn headers_text(mut self, text: &str) -> Result<Self, RecordError> {
         let headers: BTreeMap<Cow<'_, str>, IgnoredAny> =
             serde_json::from_str(text).map_err(RecordError::NotJson)?;
@@ -162,8 +163,9 @@ impl NewRecord {
         Ok(self)
     }
 
-    /// Adds the headers `traceparent` and `tracestate`; call it after setting the other headers. It leaves a record unchanged if
-    /// it has a `traceparent`, is the copy of a Kafka record, or would exceed the default size limit only because of them.
+    /// Adds the `traceparent` and `tracestate` headers. Call it after setting the other headers.
+    /// The record is left unchanged if it already has a `traceparent`, is a copy of a Kafka record,
+    /// or would exceed the default size limit only because of the added headers.
     #[must_use]
     pub fn trace_context(mut self, context: &TraceContext) -> Self {
         let added = context
@@ -178,8 +180,9 @@ impl NewRecord {
         self
     }
 
-    /// Makes the record the copy of a Kafka record. Brokers before 0.3.0 reject it, and so does a producer with a delay. In
-    /// [`crate::producer::Producer::publish_many`], either all records are such copies or none.
+    /// Marks the record as a copy of a Kafka record. Brokers before 0.3.0 reject such a record, and
+    /// so does a producer with a delay. In [`crate::producer::Producer::publish_many`], either all
+    /// records or none must be such copies.
     #[must_use]
     pub fn kafka_form(mut self, form: KafkaForm) -> Self {
         self.kafka = Some(Box::new(form));
@@ -190,12 +193,13 @@ impl NewRecord {
         self.kafka.is_some()
     }
 
-    /// Returns the bytes of key, headers and value as brokers store them: JSON as its text, with the quotes of a string.
+    /// Returns the size of the key, headers and value as brokers store them, in bytes. JSON counts
+    /// as its text, including the quotes of a string.
     pub fn bytes(&self) -> usize {
         let value = self.value.get();
         let value = match self.value_encoding {
             None => value.len(),
-            // Four digits are three bytes.
+            // Four base64 characters encode three bytes.
             Some(Encoding::Base64) => value.trim_matches(['"', '=']).len() * 3 / 4,
         };
         self.key.as_ref().map_or(0, Vec::len)

@@ -6,23 +6,25 @@ use pubsub_core::limits::REDRIVE_STEP_LETTERS;
 use pubsub_core::wire::redrive::{DeadLetterId, DeadLetterPage, RedriveRequest, Redriven};
 use reqwest::Method;
 
-/// Which page of a queue's dead letters to list. The default is the first 100 that have not been redriven.
+/// Selects a page of a queue's dead letters. The default is the first 100 that have not been
+/// redriven.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DeadLetterQuery {
-    /// Whether to include those that have been redriven.
+    /// Whether to include dead letters that have been redriven.
     pub include_redriven: bool,
-    /// The most to return, up to 1000.
+    /// The maximum number of dead letters to return, up to 1000.
     pub limit: Option<u32>,
     /// The [`DeadLetterPage::next`] of the previous page.
     pub after: Option<String>,
 }
 
 impl Admin {
-    /// Returns one page of the dead letters of a group's queue on `topic`. A page can be empty although more follow.
+    /// Returns one page of the dead letters of a group's queue on `topic`. A page can be empty
+    /// although more follow.
     ///
     /// # Errors
-    /// `GROUP_NOT_FOUND`, `TOPIC_NOT_FOUND`, and see [`CallError`].
+    /// `GROUP_NOT_FOUND` or `TOPIC_NOT_FOUND`; otherwise see [`CallError`].
     pub async fn dead_letters(
         &self,
         group: &str,
@@ -37,20 +39,22 @@ impl Admin {
         self.transport.json(request).await
     }
 
-    /// Returns all dead letters of a group's queue on `topic` to that group. Jobs that fail again meanwhile are not included.
+    /// Redrives all dead letters of a group's queue on `topic`, so that the group processes them
+    /// again. Jobs that fail again meanwhile are not included.
     ///
     /// # Errors
-    /// `GROUP_NOT_FOUND`, `TOPIC_NOT_FOUND`, `CONFLICT` for a compacted topic, and see [`CallError`]. Some jobs may have been
-    /// returned. Calling it again returns only the others, also after the future was dropped.
+    /// `GROUP_NOT_FOUND`, `TOPIC_NOT_FOUND`, or `CONFLICT` for a compacted topic; otherwise see
+    /// [`CallError`]. After an error, or if the future is dropped, some jobs may already have been
+    /// redriven. Another call redrives only the rest.
     pub async fn redrive(&self, group: &str, topic: &str) -> Result<Redriven, CallError> {
         self.redrive_to_end(group, RedriveRequest::new(topic, None))
             .await
     }
 
-    /// As [`Admin::redrive`], for any number of selected dead letters.
+    /// Like [`Admin::redrive`], for any number of selected dead letters.
     ///
     /// # Errors
-    /// As [`Admin::redrive`].
+    /// See [`Admin::redrive`].
     pub async fn redrive_selected(
         &self,
         group: &str,

@@ -1,21 +1,22 @@
-//! Waiting between tries: jittered exponential backoff with a cap and a deadline, the one helper for all retries.
+//! Jittered exponential backoff with a cap and a deadline. All retries use this helper.
 
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long to wait between tries, and for how long to go on trying.
+/// How long to wait between attempts, and how long to keep retrying.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RetryPolicy {
-    /// Upper end of the first wait.
+    /// The upper bound of the first wait.
     pub first: Duration,
-    /// Upper end of every later wait; the waits double until they reach it.
+    /// The upper bound of all later waits. The waits double until they reach it.
     pub cap: Duration,
-    /// No try begins later than this after the first one.
+    /// No attempt starts later than this after the first one.
     pub deadline: Duration,
 }
 
 impl Default for RetryPolicy {
-    /// Begins at 50 ms, waits at most 1 s, gives up after 30 s: longer than an election and a session time-out together.
+    /// Starts at 50 ms, waits at most 1 s, and gives up after 30 s, which exceeds an election plus
+    /// a session timeout.
     fn default() -> Self {
         Self {
             first: Duration::from_millis(50),
@@ -31,14 +32,14 @@ impl RetryPolicy {
         Self { deadline, ..self }
     }
 
-    /// Returns the upper end of the wait before retry number `retry`, counted from 0.
+    /// Returns the upper bound of the wait before retry number `retry`, counted from 0.
     pub fn ceiling(&self, retry: u32) -> Duration {
         let factor = 1_u32.checked_shl(retry).unwrap_or(u32::MAX);
         self.first.saturating_mul(factor).min(self.cap)
     }
 }
 
-/// The tries of one operation under a [`RetryPolicy`].
+/// Tracks the attempts of one operation under a [`RetryPolicy`].
 #[derive(Debug)]
 pub struct Backoff {
     policy: RetryPolicy,
@@ -66,21 +67,23 @@ impl Backoff {
         self.started.elapsed()
     }
 
-    /// Returns the time that is left; zero once the deadline is over.
+    /// Returns the time until the deadline, or zero if it has passed.
     pub fn left(&self) -> Duration {
         self.policy.deadline.saturating_sub(self.elapsed())
     }
 
-    /// Begins a new round after progress: waits are short again and the deadline counts from now.
+    /// Resets the backoff after progress. Waits are short again, and the deadline counts from now.
     pub fn reset(&mut self) {
         self.started = Instant::now();
         self.retries = 0;
     }
 
-    /// Grants one more try and returns how long to wait before it, or `None` when it would begin after the deadline.
+    /// Counts one more retry and returns how long to wait before it. Returns `None` if the retry
+    /// would start after the deadline.
     ///
-    /// The wait is random in the upper half of its range, so that many clients that lost the same broker do not come
-    /// back together; `at_least` is what a broker asked for (`Retry-After`), and is honoured up to the deadline.
+    /// The wait is random within the upper half of its range, so that clients that lost the same
+    /// broker do not all retry at once. `at_least` is the delay that a broker requested
+    /// (`Retry-After`), and is honored up to the deadline.
     pub fn next_wait(&mut self, at_least: Duration) -> Option<Duration> {
         let ceiling = self.policy.ceiling(self.retries);
         let wait = rand::random_range(ceiling / 2..=ceiling).max(at_least);
@@ -91,10 +94,11 @@ impl Backoff {
         Some(wait)
     }
 
-    /// Waits before one more try; returns `false` without waiting when it would begin after the deadline.
+    /// Waits before the next attempt. Returns `false` without waiting if that attempt would start
+    /// after the deadline.
     ///
     /// # Cancel safety
-    /// Dropping the future forfeits only the wait.
+    /// Dropping the future only cancels the wait.
     pub async fn wait(&mut self, at_least: Duration) -> bool {
         match self.next_wait(at_least) {
             Some(wait) => {

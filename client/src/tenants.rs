@@ -7,7 +7,8 @@ use reqwest::Method;
 use serde_json::Value;
 
 impl Admin {
-    /// Returns tenants with their usage, sorted by name: all for a caller that may monitor, otherwise its own.
+    /// Returns tenants with their usage, sorted by name. A caller with permission to monitor gets
+    /// all tenants, and other callers get only their own.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -18,15 +19,16 @@ impl Admin {
     /// Returns one tenant with its usage.
     ///
     /// # Errors
-    /// `TENANT_NOT_FOUND` with status 404, and see [`CallError`].
+    /// `TENANT_NOT_FOUND` with status 404; otherwise see [`CallError`].
     pub async fn tenant(&self, name: &str) -> Result<TenantDescription, CallError> {
         self.transport.json(Request::get(path(name))).await
     }
 
-    /// Creates a tenant, or replaces the one of that name.
+    /// Creates a tenant, or replaces the tenant with that name.
     ///
     /// # Errors
-    /// `CONFLICT` if the prefix does not fit other tenants or existing topics, and see [`CallError`].
+    /// `CONFLICT` if the prefix conflicts with other tenants or existing topics; otherwise see
+    /// [`CallError`].
     pub async fn set_tenant(
         &self,
         name: &str,
@@ -40,7 +42,7 @@ impl Admin {
     /// Deletes a tenant. Its topics and groups remain.
     ///
     /// # Errors
-    /// `TENANT_NOT_FOUND` with status 404, and see [`CallError`].
+    /// `TENANT_NOT_FOUND` with status 404; otherwise see [`CallError`].
     pub async fn delete_tenant(&self, name: &str) -> Result<(), CallError> {
         self.transport
             .json::<Value>(self.change(Method::DELETE, path(name)))

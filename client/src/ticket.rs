@@ -1,4 +1,5 @@
-//! Tickets: tokens of a few hours at most, that any process of the cluster can check, because they are signed with its secret.
+//! Tickets: short-lived tokens that are signed with the cluster secret, so that any process of the
+//! cluster can verify them.
 
 use crate::peer_auth::PeerSecret;
 use base64::Engine;
@@ -8,25 +9,28 @@ use pubsub_core::access::{Identity, Subject};
 use serde::{Deserialize, Serialize};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// What every ticket begins with.
+/// The prefix of every ticket.
 pub const TICKET_PREFIX: &str = "pstt_";
-/// Longest life of a ticket.
+/// The maximum lifetime of a ticket.
 pub const TICKET_LIFE_MAX: Duration = Duration::from_secs(12 * 3_600);
-/// What no request signs.
+/// The method name in a ticket's signature. No request uses it, so a request's signature cannot
+/// pass as a ticket's.
 const METHOD: &str = "TICKET";
 
-/// What a ticket says.
+/// The contents of a ticket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Claims {
-    /// Whom it is for.
+    /// The identity that the ticket authenticates.
     pub subject: Identity,
-    /// When it expires, in milliseconds since 1970.
+    /// When the ticket expires, in milliseconds since 1970.
     pub expires_ms: i64,
-    /// The fingerprint of the key that signed the token that was shown for it. It is valid only while that key is listed.
+    /// The fingerprint of the key that signed the token that was exchanged for this ticket. The
+    /// ticket is valid only while that key is listed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// The service account token that was shown for it. It is revoked with that token.
+    /// The service account token that was exchanged for this ticket. Revoking that token also
+    /// revokes the ticket.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account: Option<AccountToken>,
 }
@@ -55,18 +59,19 @@ impl Claims {
     }
 }
 
-/// Makes a ticket for somebody. It lasts [`TICKET_LIFE_MAX`] at most.
+/// Issues a ticket for `subject`. It is valid for at most [`TICKET_LIFE_MAX`].
 pub fn issue(secret: &PeerSecret, subject: Subject, life: Duration) -> String {
     Claims::new(subject.into(), life).sign(secret)
 }
 
-/// Returns whom a ticket is for and when it ends, ms since 1970; `None` if this cluster did not sign it, or it is an OIDC user's.
+/// Returns a ticket's subject and its expiry time, in milliseconds since 1970. Returns `None` if
+/// this cluster did not sign the ticket, or if it belongs to an OIDC user.
 pub fn read(secret: &PeerSecret, ticket: &str) -> Option<(Subject, i64)> {
     claims(secret, ticket)
         .and_then(|claims| Some((claims.subject.into_subject()?, claims.expires_ms)))
 }
 
-/// Returns all that a ticket says; `None` if this cluster did not sign it.
+/// Returns all claims of a ticket, or `None` if this cluster did not sign it.
 pub fn claims(secret: &PeerSecret, ticket: &str) -> Option<Claims> {
     let (text, signature) = ticket.strip_prefix(TICKET_PREFIX)?.split_once('.')?;
     if !secret.verify(METHOD, "", text.as_bytes(), signature) {
@@ -102,7 +107,7 @@ mod tests {
         for at in TICKET_PREFIX.len()..ticket.len() {
             let mut changed = ticket.clone().into_bytes();
             changed[at] = if changed[at] == b'A' { b'B' } else { b'A' };
-            // Hexadecimal digits are read in either case.
+            // Hexadecimal digits are case-insensitive.
             let changed = String::from_utf8(changed).unwrap();
             assert!(
                 changed.eq_ignore_ascii_case(&ticket) || read(&secret, &changed).is_none(),

@@ -34,7 +34,7 @@ impl TraceContext {
             .filter(is_usable)
             .map(str::to_owned);
         let valid = Some(traceparent.trim()).filter(|text| is_traceparent(text))?;
-        // Whoever passes on a later version must reduce it to the version that they know.
+        // A later version must be downgraded to the supported version before it is propagated.
         Some(Self {
             parent: format!("00{}", valid.get(2..TRACEPARENT_BYTES)?),
             state,

@@ -8,10 +8,11 @@ use pubsub_core::wire::transactions::{
 use reqwest::Method;
 
 impl Admin {
-    /// Returns the incomplete and the hanging transactions; with a topic, only those that write to it.
+    /// Returns the incomplete and the hanging transactions. If `topic` is set, returns only those
+    /// that write to it.
     ///
     /// # Errors
-    /// `TOPIC_NOT_FOUND`, and see [`CallError`].
+    /// `TOPIC_NOT_FOUND`; otherwise see [`CallError`].
     pub async fn transactions(&self, topic: Option<&str>) -> Result<TransactionList, CallError> {
         self.transport
             .json(Request::get("/admin/transactions").query_opt("topic", topic))
@@ -21,8 +22,8 @@ impl Admin {
     /// Aborts the open transaction of a transactional id, as its timeout would.
     ///
     /// # Errors
-    /// `CONFLICT` if none is open, and see [`CallError`]. A request whose response is lost is not repeated, because the repeat could
-    /// abort the next transaction.
+    /// `CONFLICT` if no transaction is open; otherwise see [`CallError`]. A request whose response
+    /// is lost is not retried, because the retry could abort the next transaction.
     pub async fn abort_transaction(
         &self,
         transactional_id: &str,
@@ -36,7 +37,7 @@ impl Admin {
     /// Aborts a transaction that [`TransactionList::hanging`] lists.
     ///
     /// # Errors
-    /// `CONFLICT` if it is not open any more, and see [`CallError`].
+    /// `CONFLICT` if the transaction is no longer open; otherwise see [`CallError`].
     pub async fn abort_hanging_transaction(
         &self,
         request: &AbortHangingRequest,

@@ -1,11 +1,14 @@
-//! One request to whichever broker answers: rotation, retries, time limits, request ids, and outcomes told apart.
+//! Sends a request to any available broker. Handles failover, retries, timeouts and request ids,
+//! and classifies the outcome.
 //!
-//! The order of things: a try goes to the broker that answered last. Brokers that can't be reached or can't serve now
-//! are passed over at once; only after each was tried is there a wait ([`crate::retry`]). A try whose outcome is not
-//! known (the connection broke after the request was sent, or a broker says so) is repeated only if the request is
+//! An attempt goes to the broker that responded last. If that broker is unreachable or unavailable,
+//! the next one is tried immediately. The client backs off only after it has tried every broker
+//! (see [`crate::retry`]). An attempt has an unknown outcome if the connection broke after the
+//! request was sent, or if a broker reports so. Such an attempt is retried only if the request is
 //! [`Effect::Repeatable`].
 //!
-//! Addresses that brokers report are used only while they lead to the same cluster as the addresses that the user gave.
+//! Addresses that brokers report are used only while they lead to the same cluster as the addresses
+//! that the user gave.
 
 mod answer;
 mod cluster;
@@ -41,20 +44,24 @@ use verdict::{Failure, Verdict, judge};
 /// How a client reaches its brokers.
 #[derive(Clone, Debug)]
 pub struct TransportConfig {
-    /// Longest wait for a TCP (and TLS) connection.
+    /// The timeout for establishing a TCP connection, including the TLS handshake.
     pub connect_timeout: Duration,
-    /// Longest wait for one answer that is no long-poll, from the first byte sent to the last one received.
+    /// The timeout for one response other than a long-poll, from the first byte sent to the last
+    /// byte received.
     pub answer_timeout: Duration,
-    /// Between tries.
+    /// The backoff between attempts, and their deadline.
     pub retry: RetryPolicy,
-    /// Certificates (PEM) of the authorities that `https://` brokers are checked against; none: those of the system.
+    /// The CA certificates (PEM) for verifying `https://` brokers. If empty, the system's
+    /// certificates are used.
     pub ca_pem: Vec<Vec<u8>>,
-    /// What brokers are shown to let the client in; by default what the environment has.
+    /// The credentials that authenticate the client. By default they come from the environment.
     pub credentials: Credentials,
-    /// Whether nothing is sent in clear text to brokers that are known by the cluster's secret.
+    /// Whether to disable the fallback to plaintext for brokers that are verified with the cluster
+    /// secret.
     pub encrypted_only: bool,
-    /// Told within a second when a request has to wait because no broker answers, and when one does again. For people: a
-    /// program sees it in the outcome.
+    /// A callback that is called within a second when a request has to wait because no broker
+    /// responds, and again when one does. It is meant for messages to the user. Programs should
+    /// check the request's result instead.
     pub notice: Option<fn(&Notice)>,
 }
 
@@ -84,18 +91,18 @@ impl Default for TransportConfig {
     }
 }
 
-/// What a broker answered to a request that it accepted.
+/// A broker's response to a successful request.
 #[derive(Clone, Debug)]
 pub struct Answer {
-    /// Address of the broker that was asked.
+    /// The address of the broker that received the request.
     pub broker: String,
-    /// Headers of the answer.
+    /// The response headers.
     pub headers: HeaderMap,
-    /// Body of the answer.
+    /// The response body.
     pub body: Bytes,
-    /// How many tries failed before this one.
+    /// The number of attempts that failed before this one.
     pub retries: u32,
-    /// How many of them may have been carried out all the same.
+    /// The number of failed attempts that may have been applied anyway.
     pub unknown_tries: u32,
 }
 
@@ -103,7 +110,7 @@ pub struct Answer {
 pub type Response = Answer;
 
 impl Answer {
-    /// Reads the body as JSON.
+    /// Parses the body as JSON.
     ///
     /// # Errors
     /// [`CallError::Malformed`].
@@ -114,53 +121,53 @@ impl Answer {
         })
     }
 
-    /// Returns a header's text, if it is there.
+    /// Returns a header's value as text, if the header is present.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name).and_then(|value| value.to_str().ok())
     }
 }
 
-/// Why a request got no answer that the caller asked for.
+/// Why a request failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum CallError {
-    /// A broker said no, and asking again would not help. Nothing was done.
+    /// A broker rejected the request, and retrying would not help. Nothing was changed.
     #[error("{} ({})", problem.detail, problem.code_name())]
     Refused {
-        /// Address of the broker.
+        /// The address of the broker.
         broker: String,
-        /// Its reasons.
+        /// The error that the broker returned.
         problem: Box<Problem>,
     },
-    /// No broker took the request before the deadline. Nothing was done.
+    /// No broker accepted the request before the deadline. Nothing was changed.
     #[error("no broker accepted the request in {tries} attempts within {:.1} s; last error: {last}", waited.as_secs_f64())]
     Unavailable {
-        /// How many tries were made.
+        /// The number of attempts.
         tries: u32,
-        /// For how long.
+        /// The total duration of the attempts.
         waited: Duration,
-        /// What went wrong in the last one.
+        /// The error of the last attempt.
         last: String,
     },
-    /// The request may or may not have been carried out.
+    /// The request may or may not have been applied.
     #[error("the outcome of the request is unknown: {last} (request id {request_id})")]
     Unknown {
-        /// What went wrong.
+        /// The error of the last attempt.
         last: String,
-        /// Under which brokers' logs name it.
+        /// The id that identifies the request in the brokers' logs.
         request_id: String,
     },
-    /// A broker's answer is not what this client understands; the request was carried out.
+    /// The request was applied, but this client cannot parse the broker's response.
     #[error("the response from {broker} is malformed: {reason}")]
     Malformed {
-        /// Address of the broker.
+        /// The address of the broker.
         broker: String,
-        /// What is wrong with it.
+        /// What is wrong with the response.
         reason: String,
     },
 }
 
 impl CallError {
-    /// Returns the problem if a broker refused.
+    /// Returns the error details if a broker rejected the request.
     pub fn problem(&self) -> Option<&Problem> {
         match self {
             Self::Refused { problem, .. } => Some(problem),
@@ -168,19 +175,19 @@ impl CallError {
         }
     }
 
-    /// Returns why, if a broker refused.
+    /// Returns the error code if a broker rejected the request.
     pub fn code(&self) -> Option<ErrorCode> {
         self.problem().map(|problem| problem.code)
     }
 }
 
-/// Why a client could not be made.
+/// Why a client could not be created.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
     /// See [`InvalidBroker`].
     #[error(transparent)]
     Broker(#[from] InvalidBroker),
-    /// A certificate of an authority can't be read, or the HTTP client can't be set up.
+    /// A CA certificate can't be read, or the HTTP client can't be set up.
     #[error("can't set up the HTTP client")]
     Http(#[source] reqwest::Error),
 }
@@ -189,7 +196,8 @@ pub enum ConnectError {
 #[derive(Clone, Debug)]
 pub struct Transport {
     connections: Connections,
-    /// Encrypted addresses were given, so those that brokers name are asked so, too.
+    /// Whether `https://` addresses were given. If so, addresses that brokers report are also
+    /// contacted over HTTPS.
     secured: bool,
     book: Arc<Mutex<Book>>,
     cluster: Arc<Mutex<Cluster>>,
@@ -211,9 +219,9 @@ struct Book {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reach {
     One,
-    /// The given ones, and those that were learned so far.
+    /// The given brokers, and those that were discovered so far.
     Known,
-    /// The same, and it keeps that list current.
+    /// Like `Known`, but the transport also refreshes the list of brokers.
     Discovers,
 }
 
@@ -234,7 +242,7 @@ impl RequestIds {
 }
 
 impl Transport {
-    /// Makes a transport to the brokers at `urls`; nothing is sent yet.
+    /// Creates a transport to the brokers at `urls`. No request is sent yet.
     ///
     /// # Errors
     /// See [`ConnectError`].
@@ -264,7 +272,8 @@ impl Transport {
         })
     }
 
-    /// Returns a transport that shares connections and known addresses, picks a broker on its own, and discovers the others.
+    /// Returns a transport that shares this one's connections and known addresses, but selects its
+    /// broker independently and discovers the other brokers.
     #[must_use]
     pub fn fork(&self) -> Self {
         let book = self
@@ -284,7 +293,7 @@ impl Transport {
         }
     }
 
-    /// Returns a transport that shares connections but asks only the broker at `url`.
+    /// Returns a transport that shares this one's connections but uses only the broker at `url`.
     ///
     /// # Errors
     /// See [`InvalidBroker`].
@@ -311,7 +320,7 @@ impl Transport {
         &self.config
     }
 
-    /// Returns the addresses known now, learned ones included.
+    /// Returns the currently known addresses, including discovered ones.
     pub fn brokers(&self) -> Vec<String> {
         self.with_book(|book| book.urls())
     }
@@ -325,7 +334,8 @@ impl Transport {
         self.with_cluster(|cluster| cluster.learn(urls));
     }
 
-    /// Returns how to ask a broker whose address another one named: a token that came encrypted must not go on in clear text.
+    /// Returns the URL to use for an address that a broker reported. A client that was configured
+    /// with HTTPS keeps using it, so that its token is not sent in plaintext.
     fn named(&self, url: &str) -> Option<String> {
         let url = base_url(url).ok()?;
         Some(if self.secured {
@@ -335,43 +345,44 @@ impl Transport {
         })
     }
 
-    /// Asks the broker at `url` first from now on, if it is known.
+    /// Tries the broker at `url` first from now on, if it is known.
     pub fn prefer(&self, url: &str) {
         self.with_book(|book| book.prefer(url));
     }
 
-    /// Asks another broker than the one at `url` next.
+    /// Sends the next attempt to a broker other than the one at `url`.
     pub fn avoid(&self, url: &str) {
         self.with_book(|book| book.failed(url, Instant::now()));
     }
 
-    /// As [`Transport::avoid`], with a pause: there may be no other broker.
+    /// Like [`Transport::avoid`], but also pauses, because there may be no other broker.
     ///
     /// # Cancel safety
-    /// Dropping the future forfeits only the pause.
+    /// Dropping the future only cancels the pause.
     pub(crate) async fn pass_over(&self, url: &str) {
         self.avoid(url);
         tokio::time::sleep(self.config.retry.first).await;
     }
 
-    /// Sends a request and reads the answer's body as JSON.
+    /// Sends a request and parses the response body as JSON.
     ///
     /// # Errors
     /// See [`CallError`].
     ///
     /// # Cancel safety
-    /// As [`Transport::send`].
+    /// See [`Transport::send`].
     pub async fn json<T: DeserializeOwned>(&self, request: Request) -> Result<T, CallError> {
         self.send(request).await?.json()
     }
 
-    /// Sends a request to one broker after the other until one answers.
+    /// Sends a request to one broker after another until one responds.
     ///
     /// # Errors
-    /// See [`CallError`]: each variant says whether anything was done.
+    /// See [`CallError`]. Each variant documents whether the request was applied.
     ///
     /// # Cancel safety
-    /// Dropping the future does not take back a request that was sent: whether it was carried out is then not known.
+    /// Dropping the future does not cancel a request that was already sent. It is then unknown
+    /// whether the request was applied.
     pub async fn send(&self, request: Request) -> Result<Answer, CallError> {
         let progress = Progress::default();
         let answer = self
@@ -399,7 +410,8 @@ impl Transport {
             Backoff::start(policy.within(request.deadline.unwrap_or(policy.deadline)));
         let request_id = self.ids.next();
         let (mut tries, mut unknown_tries, mut round) = (0_u32, 0_u32, 0_usize);
-        // What the last broker that was reached refuses to do, if another one might have done it.
+        // The rejection from the last broker that was reached, if another broker might accept the
+        // request.
         let mut refusal = None;
         let mut last = String::new();
         loop {
@@ -431,7 +443,7 @@ impl Transport {
                         request_id,
                     });
                 }
-                // What only reads has no outcome.
+                // A read changes nothing, so its outcome cannot be ambiguous.
                 Verdict::Unknown if request.method == Method::GET => {}
                 Verdict::Unknown if request.effect == Effect::Once => {
                     return Err(CallError::Unknown {
@@ -473,7 +485,8 @@ impl Transport {
         }
     }
 
-    /// Keeps the failure to report. Behind a tunnel no learned address is reachable, and that must not hide the real cause.
+    /// Updates the failure that will be reported. Behind a tunnel, no discovered address is
+    /// reachable, and those failures must not hide the real cause.
     fn note_failure(&self, last: &mut String, broker: &str, failure: &Failure) {
         let is_noise = matches!(failure.verdict, Verdict::Unreached)
             && self.with_cluster(|cluster| cluster.is_learned(broker));
@@ -513,7 +526,7 @@ impl Transport {
         Err(self.rejected(broker, status, problem_of(status, &headers, &body)))
     }
 
-    /// Returns what an error response means, and follows its hint to the leader.
+    /// Classifies an error response, and follows its leader hint.
     fn rejected(&self, broker: &str, status: StatusCode, mut problem: Problem) -> Failure {
         if problem.code == ErrorCode::NotLeader
             && let Some(leader) = problem

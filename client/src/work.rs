@@ -33,36 +33,40 @@ use reqwest::Method;
 use run::Run;
 use std::time::Duration;
 
-/// How much longer than it may wait for records an answer is waited for. What is taken for a client that has gone is given back.
+/// The response timeout exceeds the wait for records by this much. Records that are taken for a
+/// disconnected client are released.
 const ANSWER_SLACK: Duration = Duration::from_secs(5);
 
-/// Why a worker ended.
+/// Why a worker failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum WorkError {
-    /// A group's name that no broker takes.
+    /// The group name is invalid.
     #[error(transparent)]
     Name(#[from] InvalidName),
-    /// No broker answered at the start, or one refused.
+    /// No broker responded at startup, or a broker rejected a request.
     #[error(transparent)]
     Call(#[from] CallError),
 }
 
-/// What became of records, by the receipts with which they came.
+/// The outcomes of records, each identified by the receipt that came with it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verdicts {
-    /// Finished for good.
+    /// Records that were processed successfully and are acknowledged.
     pub done: Vec<String>,
-    /// Failed: to be handed out again later.
+    /// Records that failed and are to be redelivered later.
     pub retry: Vec<String>,
-    /// Hopeless: to be set aside at once.
+    /// Records that failed permanently and are to be dead-lettered immediately.
     pub dead: Vec<String>,
-    /// Still worked on: their time begins anew.
+    /// Records that are still being processed. Their acknowledgment timeout restarts.
     pub renew: Vec<String>,
-    /// Not begun: they come again at once, and it was no try.
+    /// Records that were not started. They are redelivered immediately, and the attempt does not
+    /// count.
     pub back: Vec<String>,
-    /// Why, for `retry` and `dead`; the first 256 bytes are kept with a dead letter.
+    /// The failure reason for `retry` and `dead`. The first 256 bytes are stored with a dead
+    /// letter.
     pub reason: Option<String>,
-    /// For `retry`: when to hand out again, a day at most; else after 1 s, and four times as long after each further failure.
+    /// The delay before the records in `retry` are redelivered, at most one day. The default is 1
+    /// s, multiplied by four after each further failure.
     pub delay: Option<Duration>,
 }
 
@@ -70,7 +74,7 @@ pub struct Verdicts {
 pub type Acknowledgements = Verdicts;
 
 impl Verdicts {
-    /// Returns whether they are about no record.
+    /// Returns whether all lists of receipts are empty.
     pub fn is_empty(&self) -> bool {
         [&self.done, &self.retry, &self.dead, &self.renew, &self.back]
             .iter()
@@ -83,7 +87,8 @@ impl Verdicts {
     }
 }
 
-/// Takes records of one topic for one group. Made by [`crate::Client::worker`]; cloning is cheap.
+/// Takes records of one topic for one group. Created by [`crate::Client::worker`]. Cloning is
+/// cheap.
 #[derive(Clone, Debug)]
 pub struct Worker {
     transport: Transport,
@@ -94,7 +99,7 @@ pub struct Worker {
 }
 
 impl Worker {
-    /// Checks the names.
+    /// Creates a worker. Fails if the group or consumer id is invalid.
     pub(crate) fn new(transport: Transport, config: WorkConfig) -> Result<Self, InvalidName> {
         let group = GroupId::try_from(config.group.as_str())?;
         let consumer = config
@@ -111,8 +116,9 @@ impl Worker {
         })
     }
 
-    /// Limits how long [`Worker::run`] waits for running handlers after it was told to stop. When the period ends, their
-    /// futures are dropped and their records are released without counting the attempt. By default it waits until they return.
+    /// Limits how long [`Worker::run`] waits for running handlers after a stop request. When the
+    /// period ends, their futures are dropped and their records are released without counting the
+    /// attempt. By default, the worker waits until they return.
     #[must_use]
     pub fn with_grace_period(self, period: Duration) -> Self {
         Self {
@@ -121,17 +127,20 @@ impl Worker {
         }
     }
 
-    /// Takes up to `records_max` records that no other worker of the group has, and says what became of former ones.
+    /// Takes up to `records_max` records that no other worker of the group holds, and reports the
+    /// outcomes of earlier records.
     ///
-    /// It waits for a record, at most [`WorkConfig::wait`]. Records come one at a time for each key, and alone if a worker
-    /// fell silent over them. [`Taken::refused`] lists receipts of `verdicts` that held no more.
+    /// Waits at most [`WorkConfig::wait`] for a record. Records with the same key are delivered one
+    /// at a time. A record whose previous worker timed out is delivered alone. [`Taken::refused`]
+    /// lists the receipts in `verdicts` that had expired.
     ///
     /// # Errors
-    /// `CONFLICT` if members of the group read the topic in order, and whatever [`CallError`] tells. What became of the
-    /// verdicts is then not known; saying them again is harmless.
+    /// `CONFLICT` if members of the group consume the topic in order; otherwise see [`CallError`].
+    /// It is then unknown whether the verdicts were applied. Sending them again is harmless.
     ///
     /// # Cancel safety
-    /// Records that come too late for this are given back, or come again when their time is up.
+    /// Records that arrive after the future is dropped are released, or are redelivered when their
+    /// acknowledgment timeout expires.
     pub async fn take(&self, records_max: u32, verdicts: &Verdicts) -> Result<Taken, CallError> {
         self.take_within(self.config.wait, records_max, verdicts)
             .await?
@@ -173,14 +182,16 @@ impl Worker {
         self.transport.send(request).await
     }
 
-    /// Says what became of records.
+    /// Reports the outcomes of records.
     ///
     /// # Errors
-    /// `RECEIPT_EXPIRED` if some were handed out again, or set aside, before this came: `refused` of
-    /// [`CallError::problem`] lists them, and the others are done. Else whatever [`CallError`] tells.
+    /// `RECEIPT_EXPIRED` if some records had already been redelivered or dead-lettered. The
+    /// `refused` field of [`CallError::problem`] lists them, and the other verdicts were applied.
+    /// Otherwise see [`CallError`].
     ///
     /// # Cancel safety
-    /// Dropping the future leaves it unknown whether it was done; saying it again is harmless.
+    /// If the future is dropped, it is unknown whether the verdicts were applied. Sending them
+    /// again is harmless.
     pub async fn ack(&self, verdicts: &Verdicts) -> Result<Acked, CallError> {
         self.transport.json(self.acknowledgement(verdicts)).await
     }
@@ -209,23 +220,28 @@ impl Worker {
         Request::new(Method::POST, "/ack").json(&body)
     }
 
-    /// Takes records and calls `handler` for each, [`WorkConfig::at_once`] at a time, until `stop` completes.
+    /// Takes records and calls `handler` for each, [`WorkConfig::at_once`] at a time, until `stop`
+    /// completes.
     ///
-    /// `Ok` finishes a record; [`Failed`] has it come again, or sets it aside. While the handler runs, the record is kept from
-    /// other workers for up to [`WorkConfig::work_max`]. Handlers that run when `stop` completes are waited for, and
-    /// what was not begun is given back. An outage of the brokers is waited for once one has answered.
+    /// Returning `Ok` acknowledges the record. Returning [`Failed`] redelivers or dead-letters it.
+    /// While the handler runs, the record is reserved for this worker for up to
+    /// [`WorkConfig::work_max`]. When `stop` completes, the worker waits for running handlers and
+    /// releases the records that it has not started. Once any broker has responded, the worker
+    /// waits out broker outages.
     ///
-    /// A handler that panics fails only its record, with the panic's message as the reason. [`Worker::with_grace_period`]
-    /// limits the wait for running handlers.
+    /// A handler that panics fails only its record, with the panic's message as the reason.
+    /// [`Worker::with_grace_period`] limits the wait for running handlers.
     ///
-    /// All handlers run in the task that polls this future: those that compute for long should spawn tasks of their own.
+    /// All handlers run in the task that polls this future, so handlers with long computations
+    /// should spawn their own tasks.
     ///
     /// # Errors
-    /// When no broker answers at the start, or one refuses: the topic does not exist, or members of the group read it in
-    /// order. Running handlers are waited for first.
+    /// Fails if no broker responds at startup, or if a broker rejects a request because the topic
+    /// does not exist or members of the group consume it in order. Running handlers finish first.
     ///
     /// # Cancel safety
-    /// Dropping the future drops running handlers. Their records come again once the group's `ack_wait_ms` is over.
+    /// Dropping the future drops running handlers. Their records are redelivered after the group's
+    /// `ack_wait_ms`.
     pub async fn run<T, F: Future<Output = Result<(), Failed>>>(
         &self,
         stop: impl Future<Output = T>,

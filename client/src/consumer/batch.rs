@@ -1,32 +1,32 @@
-//! What a consumer gives to its caller.
+//! The batch of records that a consumer returns to its caller.
 
 use crate::transport::Answer;
 use pubsub_core::ids::{BrokerId, Offset};
 use pubsub_core::wire::client::{Polled, ReadRecord};
 
-/// What one poll brought.
+/// The result of one poll.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
-    /// Records of one partition, in order of offset; empty when none came in time.
+    /// Records of one partition, in offset order. Empty if none arrived in time.
     pub records: Vec<ReadRecord>,
-    /// The partition that was asked for; `None` for a standby without any.
+    /// The partition that was polled. `None` for a standby, which has no partitions.
     pub partition: Option<u32>,
-    /// Who answered.
+    /// The replica that served the poll.
     pub replica: Option<BrokerId>,
-    /// Address of the broker that was asked.
+    /// The address of the broker that received the request.
     pub broker: String,
-    /// Records of the partition that can be read but have not been yet.
+    /// The number of readable records in the partition that have not been read yet.
     pub lag: u64,
-    /// Offset that is read next.
+    /// The offset that is read next.
     pub next_offset: Offset,
-    /// Last record that the group has finished, as the broker knew it (−1: none).
+    /// The group's committed offset, as known to the broker (−1: none).
     pub committed: i64,
-    /// Tries that failed before one was answered.
+    /// The number of attempts that failed before one succeeded.
     pub retries: u32,
 }
 
 impl Batch {
-    /// Makes a batch of what is handed out of an answer.
+    /// Creates a batch from the part of a response that is returned to the caller.
     pub(super) fn of(partition: u32, polled: Polled, answer: &Answer) -> Self {
         Self {
             records: polled.records,

@@ -1,4 +1,4 @@
-//! What a consumer reads, as whom, and from where.
+//! The consumer's configuration: topic, identity and start position.
 
 use pubsub_core::ids::Offset;
 use pubsub_core::limits::POLL_RECORDS_MAX;
@@ -7,53 +7,61 @@ use std::time::Duration;
 /// Where reading begins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Start {
-    /// Behind the last committed record; at the first one if none was committed.
+    /// After the last committed record, or at the first record if none was committed.
     #[default]
     Committed,
-    /// At the oldest record that is kept.
+    /// At the oldest retained record.
     Earliest,
     /// At the next record to be published.
     Latest,
     /// At this offset, in every partition.
     Offset(Offset),
-    /// At the first record that is not older, milliseconds since 1970; at the next one to be published if all are.
+    /// At the first record at or after this time, in milliseconds since 1970. If all records are
+    /// older, at the next record to be published.
     Timestamp(i64),
 }
 
 /// How a topic is consumed.
 #[derive(Clone, Debug)]
 pub struct ConsumerConfig {
-    /// The topic.
+    /// The name of the topic to consume.
     pub topic: String,
-    /// The group that shares its partitions; without one every partition is read.
+    /// The consumer group, whose members share the topic's partitions. Without a group, every
+    /// partition is read.
     pub group: Option<String>,
-    /// Who reads. A group's member without a name is given one that no other has. Of two consumers with one name the later
-    /// one takes over, and the former ends with [`super::ConsumeError::TakenOver`].
+    /// The consumer id. A group member without an id gets a unique one. If two consumers have the
+    /// same id, the later one takes over, and the earlier one fails with
+    /// [`super::ConsumeError::TakenOver`].
     pub consumer: Option<String>,
-    /// Without a group: read only these partitions; empty for all.
+    /// The partitions that a consumer without a group reads. Empty means all.
     pub partitions: Vec<u32>,
-    /// Where reading begins; with a group only in partitions where it has no position. At [`Start::Latest`] or a time,
-    /// partitions that no broker serves just then are taken up later, unless there are no others.
+    /// Where reading begins. With a group, this applies only to partitions without a committed
+    /// offset. With [`Start::Latest`] or a timestamp, partitions that are currently unavailable are
+    /// started later, unless no partition is available.
     pub start: Start,
-    /// Commits where a group's member begins while the group has no position: whoever takes over before anything was finished
-    /// then begins there too. `false` is for reading again what a group has finished: `start` counts wherever the group is.
+    /// Whether a group member commits its start position if the group has no committed offset. A
+    /// member that takes over before any record is committed then starts at the same position. Set
+    /// this to `false` to reread records that the group has committed: `start` then applies
+    /// regardless of the group's offsets.
     pub commit_start: bool,
-    /// Broker that records should come from, if it holds the partition.
+    /// The broker to read from, if it has a replica of the partition.
     pub prefer_replica: Option<u32>,
-    /// Most records of one poll, at most [`POLL_RECORDS_MAX`].
+    /// The maximum number of records per poll, up to [`POLL_RECORDS_MAX`].
     pub max_records: u32,
-    /// Longest wait of one poll for records; shorter if a group's session asks for it.
+    /// The maximum time that one poll waits for records. It is shortened if the group's session
+    /// timeout requires it.
     pub wait: Duration,
-    /// For how long the caller may work on what one poll brought before others may take its partitions. So long the group's
-    /// session is renewed in the background.
+    /// How long the caller may process the result of one poll before other members may take over
+    /// its partitions. During this time, the group session is renewed in the background.
     pub work_max: Duration,
-    /// Waits as a spare while every partition has another member, and takes over when one becomes free. `false` fails with
-    /// [`super::ConsumeError::Busy`] instead.
+    /// Whether to wait as a standby while other members own all partitions, and take over when a
+    /// partition becomes free. If `false`, the consumer fails with [`super::ConsumeError::Busy`]
+    /// instead.
     pub standby: bool,
 }
 
 impl ConsumerConfig {
-    /// Reads every partition from its start, on nobody's behalf.
+    /// Reads every partition from its start, without a group or a consumer id.
     pub fn anonymous(topic: &str) -> Self {
         Self {
             topic: topic.to_owned(),
@@ -70,7 +78,7 @@ impl ConsumerConfig {
         }
     }
 
-    /// Reads as one of a group's workers, behind what the group has committed.
+    /// Reads as a member of a group, starting after the group's committed offsets.
     pub fn worker(topic: &str, group: &str) -> Self {
         Self {
             group: Some(group.to_owned()),
@@ -78,7 +86,7 @@ impl ConsumerConfig {
         }
     }
 
-    /// As [`ConsumerConfig::worker`], under a name that no other worker of the group has.
+    /// Like [`ConsumerConfig::worker`], with a consumer id, which must be unique in the group.
     pub fn group(topic: &str, group: &str, consumer: &str) -> Self {
         Self {
             consumer: Some(consumer.to_owned()),

@@ -1,34 +1,37 @@
-//! Why a consumer has no records, or could not commit.
+//! The errors of a consumer.
 
 use crate::transport::CallError;
 use pubsub_core::ids::InvalidName;
 use pubsub_core::wire::error::ErrorCode;
 
-/// Why there are no records.
+/// Why a consumer could not subscribe, poll or commit.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ConsumeError {
-    /// A group or consumer id that no broker takes.
+    /// The group id or consumer id is invalid.
     #[error(transparent)]
     Name(#[from] InvalidName),
-    /// Every partition has another consumer of the group.
+    /// Other members of the group own all partitions.
     #[error("every partition of the topic already has a consumer in this group")]
     Busy,
-    /// The membership ended, or another consumer took the partition over. Records may be read by others again.
+    /// The membership has expired, or another consumer has taken over the partition. Other
+    /// consumers may read the same records again.
     #[error("this consumer does not own partition {partition} any longer")]
     Fenced {
-        /// The partition.
+        /// The partition that this consumer no longer owns.
         partition: u32,
     },
-    /// Another consumer of this one's name reads in its place. This one has ended: every further call fails like this.
+    /// Another consumer with the same id has taken over. Every further call on this consumer fails
+    /// with this error.
     #[error("another consumer with the same id has taken over in the group")]
     TakenOver,
-    /// A request failed; the consumer keeps its place, so the call can be made again.
+    /// A request failed. The consumer keeps its position, so the call can be retried.
     #[error(transparent)]
     Call(CallError),
 }
 
 impl ConsumeError {
-    /// Returns whether a broker said no: what concerns other partitions may be done all the same.
+    /// Returns whether a broker rejected the request. Requests for other partitions may still
+    /// succeed.
     pub fn is_refusal(&self) -> bool {
         match self {
             Self::Busy | Self::Fenced { .. } => true,

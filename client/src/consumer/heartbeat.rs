@@ -1,4 +1,4 @@
-//! Renewing a group's session while the caller works on what it was given.
+//! Renews a group session while the caller processes records.
 
 use super::{ConsumeError, Consumer};
 use crate::transport::{Request, Transport};
@@ -7,8 +7,8 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
-/// One task for as long as a consumer lives, woken by its own timer. One that began with each piece of work could wait for
-/// ever behind a caller that does not let go of its thread.
+/// One background task for the consumer's lifetime, woken by its own timer. A task that was spawned
+/// for each batch might never run if the caller blocks its thread.
 #[derive(Debug)]
 pub(super) struct Heartbeat {
     work: Arc<Mutex<Work>>,
@@ -18,17 +18,19 @@ pub(super) struct Heartbeat {
 
 #[derive(Debug)]
 struct Work {
-    /// Renews the session; `None` while the consumer is no member.
+    /// The request that renews the session. `None` while the consumer is not a member.
     renewal: Option<Request>,
-    /// When the caller was last given something.
+    /// When the caller last received a batch.
     since: Instant,
     max: Duration,
-    /// Another consumer has this one's name: nothing is sent under it any more.
+    /// Whether another consumer has taken over the consumer id. No more requests are sent under
+    /// that id.
     taken_over: bool,
 }
 
 impl Heartbeat {
-    /// Is silent until the consumer is a member; each piece of work may then take up to `work_max`.
+    /// Creates a heartbeat that is idle until the consumer is a member. Processing a batch may then
+    /// take up to `work_max`.
     pub(super) fn new(work_max: Duration) -> Self {
         let work = Work {
             renewal: None,
@@ -43,7 +45,7 @@ impl Heartbeat {
         }
     }
 
-    /// Sends `renewal` three times a session from now on.
+    /// Starts sending `renewal` three times per session timeout.
     pub(super) fn keep(&mut self, transport: &Transport, renewal: Request, session: Duration) {
         let every = session / 3;
         self.work().renewal = Some(renewal.patience(every).deadline(Duration::ZERO));
@@ -65,29 +67,29 @@ impl Heartbeat {
                         lock(&work).taken_over = true;
                         return;
                     }
-                    // If the membership has ended otherwise, the next poll finds out.
+                    // If the membership has ended for another reason, the next poll detects it.
                 }
             }
         });
     }
 
-    /// The caller has something to work on, from now on.
+    /// Records that the caller starts processing a batch now.
     pub(super) fn work_begins(&self) {
         self.work().since = Instant::now();
     }
 
-    /// The consumer is no member any more.
+    /// Stops renewing the session, because the consumer is no longer a member.
     pub(super) fn stop(&self) {
         self.work().renewal = None;
     }
 
-    /// Another consumer has this one's name.
+    /// Stops permanently, because another consumer has taken over the consumer id.
     pub(super) fn end(&mut self) {
         self.work().taken_over = true;
         self.task = JoinSet::new();
     }
 
-    /// Returns whether another consumer has this one's name.
+    /// Returns whether another consumer has taken over the consumer id.
     pub(super) fn has_ended(&self) -> bool {
         self.work().taken_over
     }
@@ -98,7 +100,8 @@ impl Heartbeat {
 }
 
 impl Consumer {
-    /// Reports progress on the current batch: [`super::ConsumerConfig::work_max`] counts from now again.
+    /// Reports progress on the current batch, which restarts the
+    /// [`super::ConsumerConfig::work_max`] timer.
     pub fn keep_alive(&self) {
         self.heartbeat.work_begins();
     }

@@ -1,4 +1,4 @@
-//! The requests of a consumer that are on their way.
+//! A consumer's requests in flight.
 
 use crate::transport::{Answer, CallError, Request, Transport};
 use pubsub_core::ids::Offset;
@@ -7,40 +7,41 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// What came of a request.
+/// A completed request.
 pub(super) enum Done {
-    /// Records of a partition, perhaps.
+    /// A poll of one partition.
     Polled {
-        /// The partition.
+        /// The partition that was polled.
         partition: u32,
-        /// The offset that was asked for.
+        /// The offset that was requested.
         from: Offset,
-        /// When.
+        /// When the request was started.
         asked_at: Instant,
-        /// The answer.
+        /// The response, or the error.
         result: Result<Answer, CallError>,
     },
-    /// Of a reader without a group: which partitions there are by now.
+    /// The topic's current partitions, for a consumer without a group.
     SubscriptionPolled(Result<Subscribed, CallError>),
 }
 
-/// Tasks of their own: an answer that came in time must not be late because the caller was busy.
+/// The requests in flight. Each runs in its own task, so that a timely response does not time out
+/// while the caller is busy.
 #[derive(Default)]
 pub(super) struct InFlight {
     tasks: JoinSet<Done>,
-    /// Partitions that are asked for records.
+    /// The partitions that have a poll in flight.
     polled: Vec<u32>,
-    /// Whether a look at the partitions is under way.
+    /// Whether a request for the list of partitions is scheduled or in flight.
     polls_subscription: bool,
 }
 
 impl InFlight {
-    /// Returns whether a partition is being asked.
+    /// Returns whether a partition has a poll in flight.
     pub(super) fn polls(&self, partition: u32) -> bool {
         self.polled.contains(&partition)
     }
 
-    /// Asks a partition for records from an offset on.
+    /// Starts a poll of a partition from the offset `from`.
     pub(super) fn poll(
         &mut self,
         transport: &Transport,
@@ -61,7 +62,7 @@ impl InFlight {
         });
     }
 
-    /// Asks after a while which partitions there are, unless that is under way.
+    /// Requests the list of partitions after a delay, unless such a request is already pending.
     pub(super) fn poll_subscription(
         &mut self,
         transport: &Transport,
@@ -78,7 +79,7 @@ impl InFlight {
         });
     }
 
-    /// Waits for the next outcome; `None` if nothing is on its way.
+    /// Waits for the next request to complete. Returns `None` if no request is in flight.
     ///
     /// # Cancel safety
     /// Safe: the outcome is returned by the next call.

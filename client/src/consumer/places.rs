@@ -1,29 +1,31 @@
-//! Where a consumer is in each partition, and where it takes up one that it is given. Pure: what a configured start means
-//! now is found out by the caller.
+//! Tracks a consumer's position in each partition, and decides where a newly assigned partition
+//! starts. The module is pure: the caller resolves a configured start to an offset.
 //!
-//! A partition that comes back is read on from where this consumer was, as long as the group's position is the one that it
-//! knows, or asked for: a renewed membership jumps over no record that nobody has read. If somebody else moved the group,
-//! that counts.
+//! If a partition is assigned again, the consumer continues at its previous position, provided that
+//! the group's committed offset is the one that it last saw or tried to commit. A renewed
+//! membership therefore skips no unread record. If another client has changed the committed offset,
+//! that offset applies.
 
 use super::config::{ConsumerConfig, Start};
 use pubsub_core::ids::{Offset, TopicId};
 use pubsub_core::wire::client::{ReadRecord, SubscribedPartition};
 use std::collections::BTreeMap;
 
-/// A place in one partition.
+/// The consumer's position in one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Position {
-    /// The record to be handed out next.
+    /// The offset of the next record to return to the caller.
     next: Offset,
-    /// The last one that was handed out.
+    /// The offset of the last record that was returned to the caller.
     finished: Option<Offset>,
-    /// The last one that the group has finished, as last known (−1: none).
+    /// The group's last known committed offset (−1: none).
     committed: i64,
-    /// The last offset that this consumer asked to commit, unless that was refused: it may be committed.
+    /// The last offset that this consumer tried to commit, unless the commit was rejected. It may
+    /// have been committed.
     tried: Option<i64>,
-    /// Where uncommitted work begins.
+    /// The first offset that is not committed.
     start: Offset,
-    /// Whether the start is to be committed although nothing was finished.
+    /// Whether the start position must be committed even though no record was processed.
     keep: bool,
 }
 
@@ -46,21 +48,22 @@ impl Position {
     }
 }
 
-/// Where a partition that was just given is taken up.
+/// Where reading starts in a newly assigned partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Beginning {
-    /// Where this consumer was.
+    /// At this consumer's previous position.
     Kept,
     /// At an offset.
     At(Offset),
-    /// At the partition's end for readers.
+    /// At the end of the partition's readable records.
     Latest,
-    /// At the first record since a time, milliseconds since 1970.
+    /// At the first record at or after a time, in milliseconds since 1970.
     Since(i64),
 }
 
 impl Beginning {
-    /// Returns what it means for a reader who is to miss nothing that came since a time, milliseconds since 1970.
+    /// Replaces `Latest` with the time `since`, in milliseconds since 1970, so that a consumer that
+    /// starts late misses no record published after that time.
     pub(super) fn late(self, since: Option<i64>) -> Self {
         match (self, since) {
             (Self::Latest, Some(ms)) => Self::Since(ms),
@@ -69,7 +72,7 @@ impl Beginning {
     }
 }
 
-/// All places of one consumer.
+/// A consumer's positions in all partitions.
 #[derive(Debug)]
 pub(super) struct Places {
     topic: Option<TopicId>,
@@ -90,9 +93,9 @@ impl Places {
         }
     }
 
-    /// Takes note of the topic's identity. Returns true if it is another one than before: the topic was deleted and made
-    /// again. Then no place means anything any more, and all records are newer than this consumer, whose configured start no
-    /// longer counts.
+    /// Records the topic's id, and returns true if it has changed because the topic was deleted and
+    /// recreated. In that case all positions are discarded. The configured start no longer applies
+    /// either, because all records are newer than this consumer.
     pub(super) fn is_other_topic(&mut self, id: Option<TopicId>) -> bool {
         let before = self.topic;
         self.topic = id.or(before);
@@ -104,7 +107,8 @@ impl Places {
         other
     }
 
-    /// Returns where a partition that was just given is taken up; `first` says that the consumer has just subscribed.
+    /// Returns where reading starts in a newly assigned partition. `first` is true if the consumer
+    /// has just subscribed.
     pub(super) fn beginning(&self, given: &SubscribedPartition, first: bool) -> Beginning {
         let place = self.by_partition.get(&given.partition);
         let known = |place: &Position| {
@@ -113,7 +117,7 @@ impl Places {
         if place.is_some_and(|place| !self.grouped || known(place)) {
             return Beginning::Kept;
         }
-        // A group goes on where it is, unless this is to read again.
+        // A group resumes at its committed offset, unless the consumer is configured to reread.
         let first = first && (!self.keeps_starts() || has_no_position(given));
         let open = place.is_none() && (first || (self.grouped && has_no_position(given)));
         match self.start {
@@ -126,7 +130,8 @@ impl Places {
             | Start::Timestamp(_)
             | Start::Offset(_)
             | Start::Earliest => {
-                // What is in a partition that was added is newer than a reader without a group.
+                // Without a group, read an added partition from 0: all its records are newer than
+                // the consumer.
                 Beginning::At(if first || self.grouped {
                     behind(given.committed)
                 } else {
@@ -136,12 +141,14 @@ impl Places {
         }
     }
 
-    /// Whether this is a group's member that begins where the group is, and sees to it that others do.
+    /// Returns whether this is a group member that starts at the group's committed offsets and
+    /// commits its start position for other members.
     fn keeps_starts(&self) -> bool {
         self.grouped && self.commit_start
     }
 
-    /// Returns where the group goes on in a partition that was just given, if a start was configured and does not count.
+    /// Returns the offset at which the group resumes in a newly assigned partition, if that
+    /// overrides a configured start.
     pub(super) fn resumes(&self, given: &SubscribedPartition) -> Option<Offset> {
         let new = !self.by_partition.contains_key(&given.partition);
         let passed_over =
@@ -149,7 +156,7 @@ impl Places {
         (new && passed_over).then(|| behind(given.committed))
     }
 
-    /// Takes a partition up, `at` an offset or where this consumer was.
+    /// Starts reading a partition at the offset `at`, or else at this consumer's previous position.
     pub(super) fn begin(&mut self, given: &SubscribedPartition, at: Option<Offset>) {
         let committed = given.committed;
         let keeps_starts = self.keeps_starts();
@@ -158,10 +165,11 @@ impl Places {
         if at.is_some() {
             *place = fresh;
         } else if place.committed != committed {
-            // The answer to a commit was lost.
+            // The response to a commit was lost.
             place.committed(committed);
         }
-        // Such a start means something else later on, or counts no more, and must be the same for a member that takes over.
+        // A member that takes over later would resolve these starts differently or ignore them, so
+        // they must be committed.
         let moves = matches!(
             self.start,
             Start::Latest | Start::Timestamp(_) | Start::Offset(_)
@@ -169,7 +177,8 @@ impl Places {
         place.keep = keeps_starts && moves && has_no_position(given);
     }
 
-    /// Returns the starts that are to be committed: partition and the offset before (−1: none).
+    /// Returns the start positions that must be committed, as the partition and the offset before
+    /// the start (−1: none).
     pub(super) fn unkept_starts(&self) -> Vec<(u32, i64)> {
         let unkept = self.by_partition.iter().filter(|(_, place)| place.keep);
         unkept
@@ -177,7 +186,7 @@ impl Places {
             .collect()
     }
 
-    /// Takes note that a start can't be committed.
+    /// Records that a partition's start position cannot be committed.
     pub(super) fn forget_start(&mut self, partition: u32) {
         if let Some(place) = self.by_partition.get_mut(&partition) {
             place.keep = false;
@@ -191,7 +200,8 @@ impl Places {
             .map_or(0, |place| place.next)
     }
 
-    /// Takes what was read from [`Self::next`] on, and returns what of it is handed out: each record once, in order.
+    /// Advances the position over records that were read from [`Self::next`]. Returns the records
+    /// for the caller, in order and without duplicates.
     pub(super) fn hand_out(
         &mut self,
         partition: u32,
@@ -210,12 +220,13 @@ impl Places {
             }
             fresh
         });
-        // Compaction and retention leave offsets without records behind; the broker says where the next ones are.
+        // Compaction and retention leave gaps in the offsets. The broker reports where the next
+        // records are.
         place.next = place.next.max(next_offset);
         records
     }
 
-    /// Reads on from `offset`.
+    /// Continues reading from `offset`.
     pub(super) fn seek(&mut self, partition: u32, offset: Offset) {
         let place = self
             .by_partition
@@ -229,7 +240,8 @@ impl Places {
         };
     }
 
-    /// Returns what was handed out and is not committed: partition and last record.
+    /// Returns each partition that has returned but uncommitted records, with the offset of the
+    /// last such record.
     pub(super) fn due(&self) -> Vec<(u32, i64)> {
         let finished = |place: &Position| {
             place
@@ -243,21 +255,22 @@ impl Places {
             .collect()
     }
 
-    /// Takes note that a commit is about to be asked for.
+    /// Records that a commit is about to be sent.
     pub(super) fn committing(&mut self, partition: u32, offset: i64) {
         if let Some(place) = self.by_partition.get_mut(&partition) {
             place.tried = Some(offset);
         }
     }
 
-    /// Takes note that it was made.
+    /// Records that a commit has succeeded.
     pub(super) fn committed(&mut self, partition: u32, offset: i64) {
         if let Some(place) = self.by_partition.get_mut(&partition) {
             place.committed(offset);
         }
     }
 
-    /// Takes note that it was refused: the partition is another's. What is not committed is read again, there or here.
+    /// Records that a commit was rejected because another consumer owns the partition. Uncommitted
+    /// records are read again, by that consumer or by this one.
     pub(super) fn fenced(&mut self, partition: u32) {
         if let Some(place) = self.by_partition.get_mut(&partition) {
             *place = Position {
@@ -268,12 +281,13 @@ impl Places {
     }
 }
 
-/// Whether nobody has said where the group is. An older broker doesn't tell of positions before the first record.
+/// Returns whether the group has no committed offset. Older brokers do not report a position that
+/// was committed before the first record.
 fn has_no_position(given: &SubscribedPartition) -> bool {
     given.committed < 0 && !given.has_position
 }
 
-/// Returns the offset behind one (−1: none).
+/// Returns the offset after `offset`, which is −1 for none.
 fn behind(offset: i64) -> Offset {
     u64::try_from(offset.saturating_add(1)).unwrap_or_default()
 }
@@ -289,7 +303,8 @@ mod tests {
     const FIRST: bool = true;
     const RENEWED: bool = false;
 
-    /// A partition of which `committed` was finished; −1: nobody has said where the group is.
+    /// A partition with the committed offset `committed`. −1 means that the group has no committed
+    /// offset.
     fn given(committed: i64) -> SubscribedPartition {
         SubscribedPartition {
             partition: 0,
@@ -300,7 +315,7 @@ mod tests {
         }
     }
 
-    /// A partition that somebody began to read at its first record.
+    /// A partition in which the group has committed a start at the first record.
     fn begun() -> SubscribedPartition {
         SubscribedPartition {
             has_position: true,
@@ -322,7 +337,8 @@ mod tests {
         })
     }
 
-    /// A member that was given a partition of which `committed` was finished, and has handed out the records below `end`.
+    /// A member that was assigned a partition with the committed offset `committed`, and has
+    /// returned the records below `end`.
     fn reading(committed: i64, end: Offset) -> Places {
         let mut places = member(Start::Committed);
         places.begin(&given(committed), Some(behind(committed)));

@@ -1,4 +1,4 @@
-//! Who reads, and the requests that are made in its name.
+//! A consumer's identity, and the requests that carry it.
 
 use super::ConsumerConfig;
 use crate::transport::Request;
@@ -8,26 +8,26 @@ use pubsub_core::wire::client::{
 };
 use reqwest::Method;
 
-/// Characters of the host's name in a name that is made up.
+/// The maximum number of characters of the host name in a generated consumer id.
 const HOST_CHARS_MAX: usize = 64;
 
-/// A reader as brokers know it.
+/// A consumer's identity, as brokers know it.
 #[derive(Clone, Debug)]
 pub(super) struct Reader {
     topic: String,
     group: Option<GroupId>,
     consumer: Option<ConsumerId>,
-    /// Of a group's member: tells it from another one of its name.
+    /// Distinguishes a group member from another one with the same consumer id.
     instance: Option<String>,
     standby: bool,
-    /// Without a group: what is read; empty for all.
+    /// The partitions that a consumer without a group reads. Empty means all.
     partitions: Vec<u32>,
-    /// As the coordinator told it last; `None` while this is no member.
+    /// The epoch that the coordinator last returned. `None` while the consumer is not a member.
     pub(super) member_epoch: Option<u64>,
 }
 
 impl Reader {
-    /// Checks the names; a group's member without one is given one that no other has.
+    /// Validates the ids. A group member without a consumer id gets a unique one.
     pub(super) fn of(config: &ConsumerConfig) -> Result<Self, InvalidName> {
         let group = config.group.as_deref().map(GroupId::try_from).transpose()?;
         let consumer = config
@@ -47,17 +47,17 @@ impl Reader {
         })
     }
 
-    /// Returns the partitions that are read of those that are given.
+    /// Selects the partitions to read from a subscription response.
     pub(super) fn wanted(&self, subscribed: &Subscribed) -> Vec<SubscribedPartition> {
         let given = &subscribed.partitions;
         let only: &[u32] = match self.partitions.as_slice() {
             _ if self.group.is_some() => return given.clone(),
-            // An older broker names none.
+            // Older brokers do not list partitions.
             [] if given.is_empty() => &[0],
             [] => return given.clone(),
             only => only,
         };
-        // One that does not exist is asked for all the same: brokers say so.
+        // A partition that does not exist is still polled, so that the brokers report the error.
         let unknown = |partition| SubscribedPartition {
             partition,
             start_offset: subscribed.start_offset,
@@ -76,8 +76,8 @@ impl Reader {
             .collect()
     }
 
-    /// Asks for a membership, or for its renewal. Of a member that does not say which partitions it has it renews the
-    /// session and nothing else.
+    /// Builds the request that joins the group or renews the membership. If a member omits `owned`,
+    /// the request only renews its session.
     pub(super) fn subscription(&self, owned: Option<Vec<u32>>) -> Request {
         Request::new(Method::POST, "/subscribe").json(&SubscribeRequest {
             topic: self.topic.clone(),
@@ -91,7 +91,7 @@ impl Reader {
         })
     }
 
-    /// Asks for records of a partition.
+    /// Builds the request that polls a partition.
     pub(super) fn poll(&self, partition: u32) -> Request {
         Request::get("/poll")
             .query("topic", &self.topic)
@@ -102,7 +102,7 @@ impl Reader {
             .query_opt("instance", self.instance.as_ref())
     }
 
-    /// Commits the last finished record of a partition (−1: none).
+    /// Builds the request that commits the last processed record of a partition (−1: none).
     pub(super) fn commit(&self, partition: u32, offset: i64) -> Request {
         Request::new(Method::POST, "/commit").json(&CommitRequest {
             topic: self.topic.clone(),
@@ -116,7 +116,7 @@ impl Reader {
         })
     }
 
-    /// Leaves the group; `None` without one.
+    /// Builds the request that leaves the group. Returns `None` if there is no group.
     pub(super) fn unsubscription(&self) -> Option<Request> {
         let body = UnsubscribeRequest {
             topic: self.topic.clone(),
@@ -128,7 +128,8 @@ impl Reader {
     }
 }
 
-/// Returns a name that tells a person where its consumer runs: host, process, and eight random characters.
+/// Generates a consumer id that shows where the consumer runs: the host name, the process id and
+/// eight random characters.
 fn made_up_name() -> String {
     let host = hostname::get().unwrap_or_default();
     let valid = |c: &char| c.is_ascii_alphanumeric() || "._-".contains(*c);

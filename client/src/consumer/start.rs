@@ -1,4 +1,4 @@
-//! What a beginning means now: the offset that a broker says it is.
+//! Resolves a start position to an offset by querying a broker.
 
 use super::places::Beginning;
 use crate::transport::{CallError, Request, Transport, segment};
@@ -6,7 +6,7 @@ use pubsub_core::ids::Offset;
 use pubsub_core::wire::client::Polled;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Returns the time by this machine's clock, milliseconds since 1970.
+/// Returns this machine's current time, in milliseconds since 1970.
 pub(super) fn now_ms() -> i64 {
     let now = SystemTime::now()
         .duration_since(UNIX_EPOCH)
@@ -14,11 +14,11 @@ pub(super) fn now_ms() -> i64 {
     i64::try_from(now.as_millis()).unwrap_or(i64::MAX)
 }
 
-/// Returns the offset at which a partition is taken up; `None` for where the consumer was. Tries may begin for as long as
-/// `deadline` says.
+/// Returns the offset at which reading starts in a partition, or `None` to keep the consumer's
+/// previous position. New attempts may start until `deadline` has elapsed.
 ///
 /// # Errors
-/// See [`CallError`]; nothing is changed.
+/// See [`CallError`]. Nothing is changed.
 pub(super) async fn find(
     transport: &Transport,
     (topic, partition): (&str, u32),

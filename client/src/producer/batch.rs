@@ -1,8 +1,9 @@
-//! A producer that collects records into batches: as many as wait while the batch before is on its way.
+//! A producer that collects records into batches. A batch holds the records that accumulate while
+//! the previous batch is in flight.
 //!
-//! Records of one lane (a given partition, or all that leave the choice to the broker) are sent in order, one batch at a
-//! time: a batch that overtook another would change the order of records, and a failed one could not be repeated in its
-//! place.
+//! A lane is either one partition, or all records whose partition the broker chooses. The records
+//! of a lane are sent in order, one batch at a time. Otherwise a batch could overtake another and
+//! reorder records, and a failed batch could not be retried in its original position.
 
 use super::lanes::Lanes;
 use super::{Delivery, Producer, PublishError};
@@ -18,10 +19,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::Instant;
 
-/// Most batches on their way at once, over all lanes.
+/// The maximum number of batches in flight, across all lanes.
 const BATCHES_IN_FLIGHT_MAX: usize = 16;
 
-/// Some partition, or the broker's choice.
+/// A partition, or `None` if the broker chooses the partition.
 type LaneId = Option<u32>;
 
 struct Item {
@@ -32,10 +33,10 @@ struct Item {
     _room: OwnedSemaphorePermit,
 }
 
-/// Collects records into batches and publishes them in order. Needs a Tokio runtime.
+/// Collects records into batches and publishes them in order. Requires a Tokio runtime.
 ///
-/// Records that were accepted are delivered even if the producer is dropped, as long as the runtime lives;
-/// [`BatchProducer::close`] waits for it.
+/// Accepted records are delivered even if the producer is dropped, as long as the runtime is
+/// running. [`BatchProducer::close`] waits for their delivery.
 #[derive(Debug)]
 pub struct BatchProducer {
     inbox: mpsc::Sender<Item>,
@@ -45,7 +46,7 @@ pub struct BatchProducer {
     task: JoinHandle<()>,
 }
 
-/// The outcome of one record, to come: a future.
+/// A future that resolves to the outcome of publishing one record.
 #[derive(Debug)]
 pub struct Ticket {
     outcome: oneshot::Receiver<Result<Delivery, PublishError>>,
@@ -80,21 +81,21 @@ impl BatchProducer {
     /// Accepts a record for the configured partition, waiting while the buffer is full.
     ///
     /// # Errors
-    /// [`PublishError::TooLarge`] and [`PublishError::Closed`]; everything else is told by the ticket.
+    /// [`PublishError::TooLarge`] or [`PublishError::Closed`]. The ticket reports all other errors.
     ///
     /// # Cancel safety
-    /// If the future is dropped before it is done, the record was not accepted.
+    /// If the future is dropped before it completes, the record was not accepted.
     pub async fn send(&self, record: NewRecord) -> Result<Ticket, PublishError> {
         self.send_to(self.producer.config().partition, record).await
     }
 
-    /// As [`BatchProducer::send`], for a partition of the caller's choice.
+    /// Like [`BatchProducer::send`], for a partition of the caller's choice.
     ///
     /// # Errors
-    /// As [`BatchProducer::send`].
+    /// See [`BatchProducer::send`].
     ///
     /// # Cancel safety
-    /// As [`BatchProducer::send`].
+    /// See [`BatchProducer::send`].
     pub async fn send_to(
         &self,
         partition: Option<u32>,
@@ -124,13 +125,14 @@ impl BatchProducer {
         Ok(Ticket { outcome })
     }
 
-    /// Waits until every accepted record was delivered or has failed; the tickets tell which.
+    /// Waits until every accepted record has been delivered or has failed. The tickets report the
+    /// outcomes.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the delivery.
     pub async fn close(self) {
         drop(self.inbox);
-        // The task ends by itself; if it panicked, the tickets say so.
+        // The task exits by itself. If it panicked, the tickets report an error.
         let _ = self.task.await;
     }
 }
@@ -138,7 +140,7 @@ impl BatchProducer {
 #[derive(Default)]
 struct Lane {
     waiting: VecDeque<Item>,
-    /// When the batch left that is on its way.
+    /// When the batch in flight was sent, if there is one.
     busy_since: Option<Instant>,
 }
 
@@ -147,12 +149,12 @@ struct Collector {
     lanes: BTreeMap<LaneId, Lane>,
     in_flight: JoinSet<(LaneId, bool)>,
     halted: bool,
-    /// Of an idempotent producer: where records without a key go until the next batch leaves for there, as long as no
-    /// other batch is on its way there.
+    /// The partition to which an idempotent producer assigns records without a key. It is used
+    /// until its next batch is sent, provided that it has no other batch in flight.
     keyless: LaneId,
-    /// Records that wait, in order, for the number of partitions: without it their lane is not known.
+    /// Records, in order, whose lane cannot be determined until the partition count is known.
     unplaced: Vec<Item>,
-    /// Asks for that number; one at a time.
+    /// The request for the partition count. At most one is in flight.
     lookup: JoinSet<Result<u32, PublishError>>,
 }
 
@@ -194,13 +196,14 @@ impl Collector {
         }
     }
 
-    /// Puts a record into its lane. An idempotent producer must know which that is, and may have to ask first.
+    /// Adds a record to its lane. An idempotent producer chooses the partition itself, and may
+    /// first have to fetch the partition count.
     fn take(&mut self, item: Item) {
         let lane = item.lane.or(self.producer.config.partition);
         let (None, Some(lanes)) = (lane, &self.producer.lanes) else {
             return self.enqueue(lane, item);
         };
-        // None overtakes those that wait.
+        // A record must not overtake the records that are already waiting.
         let known = lanes.partitions().filter(|_| self.unplaced.is_empty());
         if known.is_none_or(|known| known.is_old) && self.lookup.is_empty() {
             let (producer, lanes, begun) = (self.producer.clone(), Arc::clone(lanes), item.arrived);
@@ -220,7 +223,8 @@ impl Collector {
         self.enqueue(lane, item);
     }
 
-    /// Chooses the partition of a record without a key: that of the one before if it is free, else the next free one.
+    /// Chooses the partition of a record without a key: the previous such record's partition if it
+    /// has no batch in flight, or else the next partition without one.
     fn choose_keyless(&self, lanes: &Lanes, partitions: u32) -> u32 {
         let busy_since = |partition: &u32| self.lanes.get(&Some(*partition))?.busy_since;
         let turns = (0..partitions).map(|_| lanes.choose(None, partitions));
@@ -229,8 +233,9 @@ impl Collector {
             .into_iter()
             .chain(turns)
             .find(|partition| busy_since(partition).is_none());
-        // With none free, the batch that left last: one that left long ago may be for a partition without a leader, and
-        // what waits behind it would miss its deadline.
+        // If all partitions are busy, choose the one whose batch was sent last. A batch that was
+        // sent long ago may be for a leaderless partition, and records queued behind it would miss
+        // their deadline.
         free.or_else(|| (0..partitions).max_by_key(busy_since))
             .unwrap_or_default()
     }
@@ -239,12 +244,13 @@ impl Collector {
         self.lanes.entry(lane).or_default().waiting.push_back(item);
     }
 
-    /// Goes on with the records that waited for the number of partitions, or fails all of them.
+    /// Assigns the records that were waiting for the partition count to their lanes, or fails them
+    /// all if the lookup failed.
     fn learned(&mut self, learned: Result<u32, PublishError>) {
         let waited = std::mem::take(&mut self.unplaced);
         match learned {
             Ok(_) => waited.into_iter().for_each(|item| self.take(item)),
-            // An old number is used on.
+            // Keep using the stale count.
             Err(_) if waited.is_empty() => {}
             Err(error) => {
                 fail(waited, &error);
@@ -275,7 +281,7 @@ impl Collector {
         self.lanes.retain(|_, lane| lane.busy_since.is_some());
     }
 
-    /// Sends what is due and returns when the next batch will be.
+    /// Sends the batches that are due, and returns when the next batch is due.
     fn dispatch(&mut self, closing: bool) -> Option<Instant> {
         let free = BATCHES_IN_FLIGHT_MAX.saturating_sub(self.in_flight.len());
         if free == 0 {
@@ -295,7 +301,8 @@ impl Collector {
                 next_due = Some(next_due.map_or(due, |earliest: Instant| earliest.min(due)));
             }
         }
-        // Who waited longest goes first: by id, the last partitions would get no turn while the first ones are busy.
+        // Send the longest-waiting lane first. In id order, the last partitions would starve while
+        // the first ones are busy.
         ready.sort_unstable();
         for (_, id) in ready.into_iter().take(free) {
             self.send_batch(id, now);
@@ -326,15 +333,16 @@ impl Collector {
     }
 }
 
-/// Takes the oldest items up to both limits, but never none.
+/// Takes the oldest items up to both limits, but always at least one.
 fn take(waiting: &mut VecDeque<Item>, records_max: usize, bytes_max: usize) -> Vec<Item> {
     let mut bytes = 0;
     let mut count = 0;
     for item in waiting.iter().take(records_max.max(1)) {
         bytes += item.record.bytes();
-        // Brokers store copies of Kafka records in batches of their own.
+        // Brokers store copies of Kafka records in separate batches.
         let is_same_kind = item.record.has_kafka_form() == waiting[0].record.has_kafka_form();
-        // With others, a large record could exceed the size of a batch.
+        // A large record is sent alone, because together with others it could exceed the maximum
+        // batch size.
         let has_large = item.record.bytes().max(waiting[0].record.bytes()) > RECORD_BYTES_MAX;
         if !is_same_kind || ((bytes > bytes_max || has_large) && count > 0) {
             break;
@@ -344,7 +352,7 @@ fn take(waiting: &mut VecDeque<Item>, records_max: usize, bytes_max: usize) -> V
     waiting.drain(..count).collect()
 }
 
-/// Returns whether the batch was delivered.
+/// Sends a batch and resolves its tickets. Returns whether the batch was delivered.
 async fn deliver(producer: &Producer, partition: LaneId, batch: Vec<Item>) -> bool {
     let oldest = batch.first().map_or_else(Instant::now, |item| item.arrived);
     match producer
@@ -353,7 +361,7 @@ async fn deliver(producer: &Producer, partition: LaneId, batch: Vec<Item>) -> bo
     {
         Ok(deliveries) => {
             for (item, delivery) in batch.into_iter().zip(deliveries) {
-                // Who dropped the ticket does not want to know.
+                // The caller may have dropped the ticket because it does not need the result.
                 let _ = item.outcome.send(Ok(delivery));
             }
             true
@@ -367,7 +375,7 @@ async fn deliver(producer: &Producer, partition: LaneId, batch: Vec<Item>) -> bo
 
 fn fail(items: impl IntoIterator<Item = Item>, error: &PublishError) {
     for item in items {
-        // As above.
+        // The caller may have dropped the ticket.
         let _ = item.outcome.send(Err(error.clone()));
     }
 }
@@ -379,7 +387,8 @@ mod tests {
     use crate::transport::{Transport, TransportConfig};
     use std::time::Duration;
 
-    /// A collector for a topic of that many partitions. Its batches stay on their way: no test here lets them run.
+    /// Returns a collector for a topic with this many partitions. Its batches stay in flight,
+    /// because these tests never let the send tasks run.
     fn collector(partitions: u32) -> Collector {
         let transport =
             Transport::new(&["http://127.0.0.1:1"], TransportConfig::default()).unwrap();

@@ -12,15 +12,16 @@ use std::time::Duration;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-/// For this long after a cluster has refused a generated key, delayed publishes are sent without one.
+/// After a cluster has rejected a generated key, delayed publishes are sent without a key for this
+/// long.
 const UPGRADE_CHECK_EVERY: Duration = Duration::from_secs(60);
 
-/// Names one publish within its topic: 1 to 255 visible ASCII characters.
+/// Identifies one publish within its topic. It consists of 1 to 255 visible ASCII characters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct IdempotencyKey(HeaderValue);
 
-/// Why a text is not an [`IdempotencyKey`].
+/// Why a string is not a valid [`IdempotencyKey`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 #[non_exhaustive]
@@ -41,11 +42,12 @@ impl FromStr for IdempotencyKey {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Deduplicated {
-    /// One for each record, in order. For a duplicate, they are those of the first publish.
+    /// One delivery per record, in order. For a duplicate, these are the deliveries of the first
+    /// publish.
     pub deliveries: Vec<Delivery>,
     /// Whether an earlier call, or an earlier attempt of this one, had already stored all records.
     pub duplicate: bool,
-    /// Of delayed records: the id with which they can be cancelled.
+    /// For delayed records, the id with which they can be cancelled.
     pub delay_id: Option<String>,
 }
 
@@ -57,12 +59,14 @@ struct Outcome {
 }
 
 impl Producer {
-    /// Publishes records in one request, unless they were published with this key within the topic's `dedup_window_ms`. Attempts
-    /// whose outcome is unknown are retried, so the producer's deadline should be shorter than that window.
+    /// Publishes records in one request, unless they were published with this key within the
+    /// topic's `dedup_window_ms`. Attempts whose outcome is unknown are retried, so the producer's
+    /// deadline should be shorter than that window.
     ///
     /// # Errors
-    /// See [`PublishError`]. The key with other records is refused with `IDEMPOTENCY_KEY_REUSED`, and brokers before 0.3.0 refuse
-    /// every key. After any error, the same call can be made again.
+    /// See [`PublishError`]. Reusing the key for different records fails with
+    /// `IDEMPOTENCY_KEY_REUSED`, and brokers before 0.3.0 reject every key. After any error, the
+    /// same call can be retried.
     ///
     /// # Cancel safety
     /// Dropping the future leaves the outcome unknown.
@@ -107,8 +111,9 @@ impl Producer {
         })
     }
 
-    /// Sends a delayed publish of an idempotent producer, which cannot have a sequence. Returns `None`, and has published nothing,
-    /// for any other publish, and if the cluster does not support idempotency keys.
+    /// Sends an idempotent producer's delayed publish with a generated key, because a delayed
+    /// publish cannot have a sequence number. Returns `None` without publishing anything for any
+    /// other publish, or if the cluster does not support idempotency keys.
     pub(super) async fn send_with_generated_key(
         &self,
         request: &Request,
@@ -142,7 +147,7 @@ impl Producer {
         key: &IdempotencyKey,
         begun: Instant,
     ) -> Result<Answer, CallError> {
-        // A broker that would ignore the header rejects the parameter.
+        // An older broker would ignore the header, but it rejects the `dedup` parameter.
         let request = request
             .header(IDEMPOTENCY_KEY_HEADER, key.0.clone())
             .query("dedup", true);
@@ -162,7 +167,8 @@ impl Producer {
     }
 }
 
-/// Returns whether a publish was refused by a broker of 0.2.0, or by a cluster that is not fully upgraded.
+/// Returns whether a publish was rejected by a 0.2.0 broker, or by a cluster that is not fully
+/// upgraded.
 fn lacks_deduplication(problem: &Problem) -> bool {
     let names_parameter = matches!(&problem.detail, Detail::Fields(fields) if fields.iter().any(|field| field.loc == ["query", "dedup"]));
     names_parameter || problem.code == ErrorCode::Unsupported

@@ -13,16 +13,17 @@ use tokio::time::Instant;
 pub enum Due {
     /// This long after they are stored, but at least 1 ms.
     After(Duration),
-    /// At this time, or at once if it has passed. Brokers before 0.3.0 refuse it.
+    /// At this time, or immediately if it has passed. Brokers before 0.3.0 reject this variant.
     At(SystemTime),
 }
 
 impl Producer {
-    /// Publishes records in one request, to be delivered when they are due. The result has the id that
-    /// [`crate::admin::Admin::cancel_delayed`] takes. `due` replaces [`super::ProducerConfig::delay`].
+    /// Publishes records in one request, to be delivered when they are due. The result has the id
+    /// that [`crate::admin::Admin::cancel_delayed`] takes. `due` replaces
+    /// [`super::ProducerConfig::delay`].
     ///
     /// # Errors
-    /// As [`Producer::publish_many`].
+    /// See [`Producer::publish_many`].
     ///
     /// # Cancel safety
     /// Dropping the future leaves the outcome unknown.
@@ -58,7 +59,8 @@ impl Producer {
         Ok(answer.json()?)
     }
 
-    /// Returns a producer that shares this one's connections, and whose records are all due as given.
+    /// Returns a producer that shares this producer's connections and applies `due` to all its
+    /// records.
     #[must_use]
     pub fn with_due(&self, due: Due) -> Self {
         let (delay, deliver_at_ms) = match due {
@@ -78,7 +80,8 @@ impl Producer {
         producer
     }
 
-    /// Starts a producer that collects records into batches for this one; call it within a Tokio runtime.
+    /// Converts this producer into one that collects records into batches. Must be called within a
+    /// Tokio runtime.
     pub fn into_batch_producer(self) -> BatchProducer {
         BatchProducer::start(self)
     }

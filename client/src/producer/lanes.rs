@@ -1,7 +1,8 @@
-//! What makes a producer idempotent: its id, and for each partition the sequence that comes next.
+//! The state of an idempotent producer: its id, and the next sequence number of each partition.
 //!
-//! One request a partition is under way at a time. It is sent again under its sequence until its outcome is known; if that
-//! never comes, the lane begins anew with a higher epoch, which also fences what may still be under way.
+//! Each partition has at most one request in flight. The request is retried with the same sequence
+//! number until its outcome is known. If the outcome stays unknown, the lane restarts with a higher
+//! epoch, which also fences any request that is still in flight.
 
 use pubsub_core::record::Producer as Sequence;
 use pubsub_core::wire::admin::Partitioner;
@@ -13,15 +14,15 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-/// How long a topic's number of partitions is taken for granted. It may have grown, and a key's records must go where
-/// everybody else's go.
+/// How long a topic's partition count is cached. The count may grow, and a key's records must go to
+/// the same partition as those of other producers.
 const PARTITIONS_TRUSTED: Duration = Duration::from_secs(60);
 
-/// One partition as the producer sees it.
+/// The producer's sequence state for one partition.
 #[derive(Debug)]
 pub(super) struct Lane {
     next: Sequence,
-    /// A request was sent and nothing is known of it.
+    /// Whether a request was sent whose outcome is unknown.
     uncertain: bool,
 }
 
@@ -54,37 +55,37 @@ impl Lane {
                 },
             };
         }
-        // Until the outcome is told: a caller that goes away in between never tells it.
+        // Stays set until the outcome is recorded, which never happens if the caller is cancelled.
         self.uncertain = true;
         self.next
     }
 
-    /// Takes note that the records were stored.
+    /// Advances the sequence after the records were stored.
     pub(super) fn stored(&mut self, count: u32) {
         self.next.first_sequence += count;
         self.uncertain = false;
     }
 
-    /// Takes note that they certainly were not.
+    /// Marks the records as definitely not stored, so that their sequence is reused.
     pub(super) fn refused(&mut self) {
         self.uncertain = false;
     }
 }
 
-/// How many partitions a topic has, as far as a producer knows.
+/// A topic's cached partition count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Known {
     pub(super) partitions: u32,
-    /// Whether it is time to ask again.
+    /// Whether the count is stale and should be fetched again.
     pub(super) is_old: bool,
 }
 
-/// All partitions of one producer and topic.
+/// The lanes of one producer, for all partitions of its topic.
 #[derive(Debug)]
 pub(super) struct Lanes {
     id: Uuid,
     by_partition: Mutex<BTreeMap<u32, Arc<tokio::sync::Mutex<Lane>>>>,
-    /// How many partitions the topic has, and since when that is trusted; `None` until it was asked for.
+    /// The topic's partition count, and when it was cached. `None` until it has been fetched.
     partitions: Mutex<Option<(u32, Instant)>>,
     partitioner: Mutex<Partitioner>,
     turn: AtomicU32,
@@ -101,7 +102,7 @@ impl Lanes {
         }
     }
 
-    /// Returns a partition's lane once nobody else uses it.
+    /// Waits for exclusive access to a partition's lane.
     ///
     /// # Cancel safety
     /// Safe.
@@ -117,8 +118,9 @@ impl Lanes {
         lane.lock_owned().await
     }
 
-    /// Returns how many partitions the topic has, if that was learned. Of those who ask for an old number one is told that it
-    /// is old: the others go on with it meanwhile, and so does everybody if asking again fails.
+    /// Returns the topic's cached partition count, if any. A stale count is reported as stale to
+    /// only one caller, which refreshes it. The other callers keep using it meanwhile, and all
+    /// callers do if the refresh fails.
     pub(super) fn partitions(&self) -> Option<Known> {
         let mut known = self
             .partitions
@@ -135,7 +137,7 @@ impl Lanes {
         })
     }
 
-    /// Learns how many partitions the topic has; `None` forgets it.
+    /// Caches the topic's partition count. `None` clears the cache.
     pub(super) fn learn(&self, partitions: Option<u32>) {
         *self
             .partitions
@@ -159,7 +161,7 @@ impl Lanes {
             .expect("no code panics while it holds the partitioner") = partitioner;
     }
 
-    /// Chooses one of `partitions`: by key, or the one whose turn it is.
+    /// Chooses one of `partitions` by key, or round-robin if there is no key.
     pub(super) fn choose(&self, key: Option<&[u8]>, partitions: u32) -> u32 {
         match key {
             Some(key) => self.partitioner().partition(key, partitions),

@@ -1,7 +1,8 @@
-//! Spans that follow OpenTelemetry's semantic conventions for messaging, made by the global tracer provider.
+//! Spans that follow OpenTelemetry's semantic conventions for messaging, created by the global
+//! tracer provider.
 //!
-//! Records always carry W3C Trace Context, whichever propagator the application has configured: brokers and the other clients
-//! know no other format.
+//! Records always carry W3C Trace Context, whichever propagator the application has configured,
+//! because brokers and the other clients support no other format.
 
 use crate::record::NewRecord;
 use crate::trace::TraceContext;
@@ -20,7 +21,8 @@ const LINKS_MAX: usize = 128;
 pub(crate) struct Span(Context);
 
 impl Span {
-    /// Starts the span of a publish, and returns the records with its context. It links to those that have their own.
+    /// Starts the span of a publish, and returns the records with the span's context added. Records
+    /// that already have a context keep it, and the span links to them.
     pub(crate) fn send<'a>(topic: &str, records: &'a [NewRecord]) -> (Self, Cow<'a, [NewRecord]>) {
         let own = records.iter().take(LINKS_MAX).filter_map(own_context);
         let links: Vec<Link> = own.map(Link::with_context).collect();
@@ -65,7 +67,8 @@ impl Span {
         }
     }
 
-    /// Starts the span of one attempt. It continues the record's trace, and links to that and to the worker's current span.
+    /// Starts the span of one attempt. The span continues the record's trace, and links to the
+    /// record's context and to the worker's current span.
     pub(crate) fn process(topic: &str, group: &str, taken: &TakenRecord) -> Self {
         let TakenRecord {
             record, attempt, ..

@@ -1,16 +1,18 @@
-//! Reading answers: whole bodies within a bound, and why a request was refused.
+//! Reads response bodies up to a size limit, and parses error responses.
 
 use bytes::{Bytes, BytesMut};
 use pubsub_core::wire::error::{ErrorCode, Problem};
 use reqwest::StatusCode;
 use reqwest::header::{HeaderMap, RETRY_AFTER};
 
-/// Largest answer that is read, bytes: several times the largest poll answer as JSON.
+/// The maximum size of a response, in bytes. It is several times the size of the largest JSON poll
+/// response.
 pub const ANSWER_BYTES_MAX: usize = 64 << 20;
-/// Characters shown of an error answer that is no problem body.
+/// The maximum number of characters shown of an error response that is not a problem body.
 const FOREIGN_TEXT_MAX: usize = 200;
 
-/// Reads an error answer; one that is no problem body comes from something between client and broker.
+/// Parses an error response. A response without a problem body comes from an intermediary, such as
+/// a proxy.
 pub(super) fn problem_of(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Problem {
     let mut problem = serde_json::from_slice(body).unwrap_or_else(|_| {
         let text: String = String::from_utf8_lossy(body)
@@ -37,7 +39,7 @@ pub(super) fn problem_of(status: StatusCode, headers: &HeaderMap, body: &[u8]) -
     problem
 }
 
-/// Reads a whole body; `None` for one that is too large.
+/// Reads a whole body. Returns `None` if it is too large.
 pub(super) async fn read_body(
     mut response: reqwest::Response,
 ) -> Result<Option<Bytes>, reqwest::Error> {

@@ -1,7 +1,9 @@
-//! Which cluster a client belongs to, and which addresses are known to lead there. Pure: time is an argument.
+//! Tracks which cluster a client belongs to, and which addresses are known to lead to it. The
+//! module is pure: time is an argument.
 //!
-//! An address is either given by the user or learned from a broker. Given addresses define the cluster. A learned address may
-//! lead anywhere, for example when the cluster is behind a tunnel, so it is verified before it is used.
+//! An address is either given by the user or learned from a broker. Given addresses define the
+//! cluster. A learned address may lead anywhere, for example when the cluster is behind a tunnel,
+//! so it is verified before it is used.
 
 use crate::brokers::BROKERS_MAX;
 use pubsub_core::ids::ClusterId;
@@ -10,11 +12,12 @@ use tokio::time::Instant;
 
 /// Brokers before 0.3.0 do not check the cluster id of a request, so their addresses are verified again after this idle time.
 const VERIFIED_FOR: Duration = Duration::from_secs(5);
-/// How often the list of brokers is fetched: brokers are added and replaced.
+/// How often the list of brokers is fetched, because brokers are added and replaced.
 const DISCOVER_EVERY: Duration = Duration::from_secs(300);
-/// The same for brokers before 0.3.0, where that is the only way to notice that the cluster was recreated.
+/// How often the list is fetched from brokers before 0.3.0. With them, this is the only way to
+/// notice that the cluster was recreated.
 const DISCOVER_OLDER_EVERY: Duration = Duration::from_secs(30);
-/// The wait after a failure to fetch it.
+/// The delay after a failure to fetch the list of brokers.
 const DISCOVER_RETRY: Duration = Duration::from_secs(10);
 
 /// The cluster that a broker reports; `None` for a server that reports none.
@@ -37,7 +40,7 @@ pub(super) enum Trust {
 #[derive(Debug)]
 pub(super) struct Cluster {
     given: Vec<String>,
-    /// `None` until a given address has reported it.
+    /// The cluster's identity. `None` until a given address has reported it.
     identity: Option<Identity>,
     learned: Vec<Learned>,
     /// Changes whenever the list of learned addresses does.
@@ -150,7 +153,8 @@ impl Cluster {
         }
     }
 
-    /// Accepts the cluster that a given address reports. Returns the previous one if it was replaced.
+    /// Adopts the identity that a given address reports. Returns the previous identity if it was
+    /// replaced.
     pub(super) fn adopt(&mut self, identity: Identity) -> Option<Identity> {
         let replaced = self
             .identity
@@ -162,7 +166,8 @@ impl Cluster {
         Some(replaced)
     }
 
-    /// Records that a learned address responded as a broker of `identity`; `enforced` if it checks the ids of requests.
+    /// Records that a learned address responded as a broker of `identity`. `enforced` is true if
+    /// the broker checks the cluster id of requests.
     pub(super) fn verified(&mut self, url: &str, identity: Identity, enforced: bool, now: Instant) {
         if self.identity == Some(identity) {
             self.set(
@@ -176,7 +181,8 @@ impl Cluster {
         }
     }
 
-    /// Records a response without a cluster id. It extends the proof of an older broker, and ends that of a newer one.
+    /// Records a response without a cluster id. This renews the verification of an older broker,
+    /// and invalidates that of a newer one.
     pub(super) fn responded_without_id(&mut self, url: &str, now: Instant) {
         let Some(learned) = self.learned.iter_mut().find(|learned| learned.url == url) else {
             return;
@@ -194,7 +200,8 @@ impl Cluster {
             .is_some_and(|before| before != Proof::Foreign)
     }
 
-    /// Records that a connection failed: another process may listen at the address next.
+    /// Records that a connection failed. The address must be checked again, because a different
+    /// process may listen there next.
     pub(super) fn disconnected(&mut self, url: &str) {
         if self.given.iter().any(|given| given == url) {
             self.discover_at = None;
@@ -207,7 +214,8 @@ impl Cluster {
         }
     }
 
-    /// Returns whether the caller should fetch the list of brokers now; other callers then do not.
+    /// Returns whether the caller should fetch the list of brokers now. Only one of several
+    /// concurrent callers gets `true`.
     pub(super) fn begin_discovery(&mut self, now: Instant) -> bool {
         let is_due = self.discover_at.is_none_or(|at| at <= now);
         if is_due {

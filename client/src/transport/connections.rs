@@ -1,4 +1,5 @@
-//! Sends one request to one broker: what it is signed and encrypted with, and what a failure on the way means.
+//! Sends one request to one broker, with authentication and encryption, and classifies network
+//! failures.
 
 use super::{ConnectError, Failure, Request, TransportConfig, Verdict};
 use crate::credentials::{Bearer, Credentials};
@@ -13,15 +14,17 @@ use std::time::Duration;
 #[derive(Clone, Debug)]
 pub(super) struct Connections {
     http: reqwest::Client,
-    /// For whoever has the cluster's secret: brokers are known by it, whatever certificates they have for others.
+    /// The HTTP client for holders of the cluster secret. It verifies brokers with that secret,
+    /// regardless of the certificates that they present to other clients.
     cluster: Option<(PeerTls, reqwest::Client)>,
     bearer: Bearer,
 }
 
 impl Connections {
-    /// Makes none yet; `secured` says whether certificates will have to be checked.
+    /// Creates the HTTP clients without connecting. `secured` is true if certificates will have to
+    /// be verified.
     pub(super) fn new(config: &TransportConfig, secured: bool) -> Result<Self, ConnectError> {
-        // Fails only if a provider was installed before, and then that one serves as well.
+        // This fails only if a provider is already installed, which works just as well.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let mut authorities = Vec::new();
         for pem in &config.ca_pem {
@@ -29,7 +32,8 @@ impl Connections {
                 .extend(reqwest::Certificate::from_pem_bundle(pem).map_err(ConnectError::Http)?);
         }
         let builder = reqwest::Client::builder();
-        // An image without any certificates has no store that could be opened, and needs none for plain HTTP.
+        // A container image may have no certificate store to open, and plain HTTP does not need
+        // one.
         let builder = if secured && authorities.is_empty() {
             builder
         } else {
@@ -60,7 +64,7 @@ impl Connections {
         })
     }
 
-    /// Sends a request and waits for the head of the answer; the whole exchange takes `within` at most.
+    /// Sends a request and waits for the response headers. `within` limits the whole exchange.
     pub(super) async fn send(
         &self,
         config: &TransportConfig,
@@ -112,9 +116,10 @@ impl Connections {
     }
 }
 
-/// What a try means that broke off on the way.
+/// Classifies an attempt that failed with a network error.
 pub(super) fn lost(broker: &str, error: &reqwest::Error) -> Failure {
-    // Without a connection nothing was sent; everything later may have reached the broker.
+    // Without a connection, nothing was sent. After any later error, the request may have reached
+    // the broker.
     let verdict = if error.is_connect() || error.is_builder() {
         Verdict::Unreached
     } else {
@@ -126,7 +131,7 @@ pub(super) fn lost(broker: &str, error: &reqwest::Error) -> Failure {
     }
 }
 
-/// Says in one line what went wrong on the way; the innermost cause is what helps.
+/// Describes a network error in one line, using the innermost cause, which is the most helpful.
 fn describe(broker: &str, error: &reqwest::Error) -> String {
     let mut cause: &dyn std::error::Error = error;
     while let Some(source) = cause.source() {

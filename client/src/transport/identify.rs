@@ -18,7 +18,7 @@ const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// What a broker reports about its cluster.
 struct Identified {
     identity: Identity,
-    /// Whether it rejects requests for other clusters.
+    /// Whether the broker rejects requests for other clusters.
     enforced: bool,
     brokers: Vec<String>,
 }
@@ -39,9 +39,11 @@ struct Metadata {
 }
 
 impl Transport {
-    /// Learns the cluster's id and brokers now, from the first given address that responds. Returns whether one did.
+    /// Fetches the cluster's id and brokers now, from the first given address that responds.
+    /// Returns whether any address responded.
     ///
-    /// Producers, consumers and workers do this with their first request. Call it to survive the loss of a broker before then.
+    /// Producers, consumers and workers do this with their first request. Call this method to
+    /// survive the loss of a broker before then.
     ///
     /// # Cancel safety
     /// Safe: it only reads.
@@ -54,7 +56,8 @@ impl Transport {
         false
     }
 
-    /// As [`Transport::only`], for an address that a broker reported: requests fail if it leads to another cluster.
+    /// Like [`Transport::only`], for an address that a broker reported. Requests fail if the
+    /// address leads to another cluster.
     ///
     /// # Errors
     /// See [`InvalidBroker`].
@@ -71,7 +74,8 @@ impl Transport {
         )
     }
 
-    /// Calls `handler` in addition to logging when an address turns out to lead to another cluster. The first handler stays.
+    /// Calls `handler`, in addition to logging, when an address turns out to lead to another
+    /// cluster. Only the first handler that is set is used.
     pub fn on_warning(&self, handler: fn(&str)) {
         self.warning_handler.get_or_init(|| handler);
     }
@@ -114,7 +118,8 @@ impl Transport {
         }
     }
 
-    /// Sends a request to one broker, unless that belongs to another cluster, and waits for the head of the response.
+    /// Sends a request to one broker and waits for the response headers. Fails if the broker
+    /// belongs to another cluster.
     pub(super) async fn exchange(
         &self,
         broker: &str,
@@ -164,7 +169,7 @@ impl Transport {
                     cluster.verified(broker, expected, true, Instant::now())
                 });
             }
-            // It has rejected the request.
+            // The broker belongs to another cluster and has rejected the request.
             (Some(Some(expected)), reported) => {
                 return Err(unreached(self.foreign(broker, reported, Some(expected))));
             }
@@ -206,7 +211,7 @@ impl Transport {
         let list: BrokerList = serde_json::from_slice(&list).unwrap_or_default();
         let identity = match header {
             Some(id) => Some(id),
-            // Brokers before 0.3.0 report the id only here.
+            // Brokers before 0.3.0 report the cluster id only in `/metadata`.
             None => {
                 let (_, metadata) = self.fetch(broker, "/metadata", within).await?;
                 serde_json::from_slice::<Metadata>(&metadata)
@@ -226,7 +231,8 @@ impl Transport {
         })
     }
 
-    /// Returns the cluster id header and the body of a route, which a proxy may hide.
+    /// Fetches a route and returns the cluster id header and the body. A 404 is not an error,
+    /// because a proxy may hide the route.
     async fn fetch(
         &self,
         broker: &str,

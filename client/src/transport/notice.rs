@@ -1,4 +1,5 @@
-//! Telling a person that no broker answers while a request is still tried, and that one answers again.
+//! Notifies the user when no broker responds to a request that is still being retried, and when a
+//! broker responds again.
 
 use super::CallError;
 use std::pin::pin;
@@ -6,27 +7,28 @@ use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A request that has no answer after this long is told of.
+/// A request is reported if it has no response after this long.
 const TOLD_AFTER: Duration = Duration::from_millis(800);
-/// Slow answers are told of less and less often, up to this wait: some brokers are slow all the time.
+/// The threshold for reporting a slow response doubles up to this limit, because some brokers are
+/// always slow.
 const SLOW_TOLD_AFTER_MAX: Duration = Duration::from_secs(30);
 
-/// What [`super::TransportConfig::notice`] is told.
+/// The argument of the [`super::TransportConfig::notice`] callback.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {
-    /// A request has no response yet, and is tried on.
+    /// A request has no response yet and is still being attempted.
     Waiting {
-        /// What went wrong last.
+        /// The most recent error.
         last: String,
     },
-    /// After that, a broker answered.
+    /// A broker has responded after a `Waiting` notice.
     Answered {
-        /// Its address.
+        /// The address of the broker.
         broker: String,
     },
 }
 
-/// How far a request is.
+/// A request's current broker and most recent error.
 #[derive(Debug, Default)]
 pub(super) struct Progress(Mutex<Asked>);
 
@@ -37,12 +39,12 @@ struct Asked {
 }
 
 impl Progress {
-    /// Takes note of the broker that is asked now.
+    /// Records the broker of the current attempt.
     pub(super) fn asks(&self, broker: &str) {
         broker.clone_into(&mut self.lock().broker);
     }
 
-    /// Takes note of why it did not answer.
+    /// Records why an attempt failed.
     pub(super) fn failed(&self, what: &str) {
         self.lock().failure = Some(what.to_owned());
     }
@@ -52,13 +54,13 @@ impl Progress {
     }
 }
 
-/// What was told of all requests of a client, so that each trouble is told once.
+/// The notification state of all requests of a client, so that each outage is reported only once.
 #[derive(Debug)]
 pub(super) struct Told(Mutex<State>);
 
 #[derive(Debug)]
 struct State {
-    /// Since when brokers are said not to answer.
+    /// When the current outage was reported, if there is one.
     since: Option<Instant>,
     slow_after: Duration,
 }
@@ -73,8 +75,8 @@ impl Default for Told {
 }
 
 impl Told {
-    /// Waits for a request's outcome, and has `tell` told if that takes long. A request that `waits` by its nature is told of
-    /// only once a try has failed.
+    /// Waits for a request's outcome, and calls `tell` if that takes long. If `waits` is set, as
+    /// for a long-poll, the request is reported only after an attempt has failed.
     pub(super) async fn watch<T>(
         &self,
         tell: fn(&Notice),
@@ -106,7 +108,7 @@ impl Told {
         outcome
     }
 
-    /// Returns what to tell of a request that waits, unless brokers are said not to answer already.
+    /// Returns the notice for a waiting request, unless an outage has already been reported.
     fn waiting(&self, asked: Asked) -> Option<Notice> {
         let mut state = self.lock();
         if state.since.is_some() {
@@ -120,7 +122,8 @@ impl Told {
         Some(Notice::Waiting { last })
     }
 
-    /// Returns whether an answer is news: to a request that had to wait, or that was made since others wait.
+    /// Returns whether a response ends the reported outage. It does if its request had to wait, or
+    /// started after the outage was reported.
     fn answered(&self, begun: Instant, waited: bool) -> bool {
         let mut state = self.lock();
         let is_news = state.since.is_some_and(|since| waited || begun >= since);

@@ -1,4 +1,5 @@
-//! Answers that go on: their head is waited for, their body is read as it comes.
+//! Streaming responses. The transport waits for the headers, and the caller reads the body as it
+//! arrives.
 
 use super::notice::Progress;
 use super::{CallError, Failure, Request, Transport, Verdict, problem_of, read_body};
@@ -6,14 +7,15 @@ use crate::retry::Backoff;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Longest life of one stream; brokers end theirs sooner.
+/// The maximum lifetime of a stream. Brokers close their streams sooner.
 const LIFE: Duration = Duration::from_secs(3_600);
 
 impl Transport {
-    /// Asks one broker after the other until one begins to answer; returns who that is, and its answer.
+    /// Tries one broker after another until one starts to respond. Returns that broker's address
+    /// and its response.
     ///
     /// # Errors
-    /// See [`CallError`]; the request only reads, so nothing was done.
+    /// See [`CallError`]. The request only reads, so nothing was changed.
     ///
     /// # Cancel safety
     /// Dropping the future closes the connection.

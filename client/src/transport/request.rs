@@ -1,4 +1,4 @@
-//! A request, before it is known which broker it will go to.
+//! Builds a request independently of the broker that will receive it.
 
 use bytes::Bytes;
 use pubsub_core::wire::client::DOT_NAME_PREFIX;
@@ -7,16 +7,16 @@ use reqwest::header::{HeaderName, HeaderValue};
 use serde::Serialize;
 use std::time::Duration;
 
-/// Whether a request may be made twice.
+/// Whether a request is safe to retry when its outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Doing it twice is the same as doing it once, or the caller accepts that it may be done twice.
+    /// The request is idempotent, or the caller accepts that it may be applied twice.
     Repeatable,
-    /// A try whose outcome is not known ends the request with [`super::CallError::Unknown`].
+    /// An attempt with an unknown outcome fails the request with [`super::CallError::Unknown`].
     Once,
 }
 
-/// One request, without the broker that it will go to.
+/// A request that can be sent to any broker.
 #[derive(Clone, Debug)]
 pub struct Request {
     pub(super) method: Method,
@@ -26,13 +26,14 @@ pub struct Request {
     pub(super) body: Option<(HeaderValue, Bytes)>,
     pub(super) effect: Effect,
     pub(super) patience: Option<Duration>,
-    /// Whether brokers may hold the answer back until there is something to say, as in a long-poll.
+    /// Whether brokers may delay the response until data is available, as in a long-poll.
     pub(super) waits: bool,
     pub(super) deadline: Option<Duration>,
 }
 
 impl Request {
-    /// Makes a request; `path` begins with a slash, its variable parts have gone through [`segment`].
+    /// Creates a request. `path` must start with a slash, and its variable parts must be escaped
+    /// with [`segment`].
     pub fn new(method: Method, path: impl Into<String>) -> Self {
         Self {
             method,
@@ -47,7 +48,7 @@ impl Request {
         }
     }
 
-    /// Makes a GET request.
+    /// Creates a GET request.
     pub fn get(path: impl Into<String>) -> Self {
         Self::new(Method::GET, path)
     }
@@ -90,14 +91,15 @@ impl Request {
         self.body("application/json", Bytes::from(bytes))
     }
 
-    /// Says whether the request may be made twice; a new request is repeatable.
+    /// Sets whether the request is safe to retry. The default is repeatable.
     #[must_use]
     pub fn effect(mut self, effect: Effect) -> Self {
         self.effect = effect;
         self
     }
 
-    /// Sets the longest wait for one answer, instead of [`super::TransportConfig::answer_timeout`].
+    /// Sets the response timeout of one attempt, overriding
+    /// [`super::TransportConfig::answer_timeout`].
     #[must_use]
     pub fn patience(mut self, patience: Duration) -> Self {
         self.patience = Some(patience);
@@ -105,13 +107,15 @@ impl Request {
         self
     }
 
-    /// Sets the response timeout of one attempt: the standard name of [`Request::patience`].
+    /// Sets the response timeout of one attempt. This is the standard name of
+    /// [`Request::patience`].
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
         self.patience(timeout)
     }
 
-    /// As [`Request::patience`], for a request whose answer brokers may hold back until there is something to say.
+    /// Like [`Request::patience`], for a request whose response brokers may delay until data is
+    /// available.
     #[must_use]
     pub fn held_for(self, patience: Duration) -> Self {
         Self {
@@ -120,7 +124,8 @@ impl Request {
         }
     }
 
-    /// Sets for how long tries may begin, instead of the transport's [`crate::retry::RetryPolicy::deadline`]; zero means one try.
+    /// Sets how long new attempts may start, overriding the transport's
+    /// [`crate::retry::RetryPolicy::deadline`]. Zero means a single attempt.
     #[must_use]
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = Some(deadline);

@@ -1,29 +1,29 @@
-//! What a failed attempt means for its request.
+//! Classifies failed attempts, which determines whether a request is retried.
 
 use pubsub_core::wire::error::{ErrorCode, Problem};
 use reqwest::StatusCode;
 use std::time::Duration;
 
-/// What to do after one try that got no answer to keep.
+/// How to proceed after a failed attempt.
 #[derive(Debug)]
 pub(super) enum Verdict {
     /// The broker was not reached.
     Unreached,
-    /// Nothing was done; another broker may do it.
+    /// The request was not applied. Retry it on another broker.
     Again {
-        /// What the broker asked for.
+        /// The minimum delay that the broker requested.
         at_least: Duration,
     },
-    /// Nothing was done; the same broker will do it later.
+    /// The request was not applied. Retry it later on the same broker.
     SlowDown {
-        /// What the broker asked for.
+        /// The minimum delay that the broker requested.
         at_least: Duration,
     },
-    /// Nothing was done. This broker won't do it, but another one may.
+    /// The request was not applied. This broker rejects it, but another one may accept it.
     NotHere(Box<Problem>),
-    /// It may have been done.
+    /// The request may have been applied.
     Unknown,
-    /// Nothing was done and no try will change that.
+    /// The request was not applied, and no retry can succeed.
     No(Box<Problem>),
 }
 
@@ -33,18 +33,20 @@ pub(super) struct Failure {
     pub(super) what: String,
 }
 
-/// Decides what an answer other than success means.
+/// Classifies an error response.
 ///
-/// A broker says itself whether the outcome is known (`ambiguous`). Where it does not (another version), 5xx means not
-/// known, but for 503: a broker answers it before anything is done. A proxy also does when the connection to the broker
-/// broke after the request was sent, so that without a code of the API every 5xx means not known.
+/// A broker reports in `ambiguous` whether the outcome is unknown. If that field is missing (a
+/// different version), a 5xx status means an unknown outcome. The exceptions are 503, which a
+/// broker returns before it applies anything, and 507. However, a proxy also returns 503 if its
+/// connection to the broker broke after the request was sent. So every 5xx response without an API
+/// error code means an unknown outcome.
 pub(super) fn judge(status: StatusCode, problem: Problem) -> Verdict {
     let at_least = Duration::from_millis(problem.retry_after_ms.unwrap_or(0));
     match (status.as_u16(), problem.ambiguous) {
         (_, Some(true)) => Verdict::Unknown,
         (500.., None) if problem.code == ErrorCode::Other => Verdict::Unknown,
         (429, _) => Verdict::SlowDown { at_least },
-        // A leader that was replaced and does not know it lacks what its successor took.
+        // A deposed leader that has not noticed yet lacks the records that its successor accepted.
         (409, _) if problem.code == ErrorCode::OutOfOrder => Verdict::NotHere(Box::new(problem)),
         (503 | 421 | 425, _) | (502 | 504, Some(false)) => Verdict::Again { at_least },
         (507, _) | (500.., Some(false)) => Verdict::No(Box::new(problem)),

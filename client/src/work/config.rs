@@ -1,30 +1,32 @@
-//! What a worker takes, and how.
+//! The worker's configuration.
 
 use std::time::Duration;
 
-/// How single records of a topic are taken.
+/// How a worker takes individual records from a topic.
 #[derive(Clone, Debug)]
 pub struct WorkConfig {
-    /// The topic.
+    /// The name of the topic to take records from.
     pub topic: String,
     /// The group whose workers share the records.
     pub group: String,
-    /// Name of this worker, for people who look at the brokers' logs.
+    /// The name that identifies this worker in the brokers' logs.
     pub consumer: Option<String>,
-    /// How many records are worked on at a time.
+    /// How many records are processed concurrently.
     pub at_once: usize,
-    /// Longest wait of one request for a record, at most a minute.
+    /// How long one request waits for a record, at most one minute.
     pub wait: Duration,
-    /// For how long a handler may work on a record before others may have it. So long it is kept from them.
+    /// How long a record stays reserved while its handler runs. After that, it may be delivered to
+    /// another worker.
     pub work_max: Duration,
-    /// Ends after so many calls of the handler.
+    /// Stop after this many calls of the handler.
     pub calls_max: Option<u64>,
-    /// Ends once nothing is left: no new record, none with another worker, and none that is to be tried again.
+    /// Whether to stop once the queue is empty: there is no new record, no record held by another
+    /// worker, and no record waiting for a retry.
     pub until_empty: bool,
 }
 
 impl WorkConfig {
-    /// Works on one record after the other, for ever.
+    /// Returns a configuration that processes one record at a time and never stops.
     pub fn new(topic: &str, group: &str) -> Self {
         Self {
             topic: topic.to_owned(),

@@ -1,4 +1,4 @@
-//! Why a record was not finished.
+//! The error that a handler returns when it cannot process a record.
 
 use super::Verdicts;
 use pubsub_core::limits::WORK_REASON_BYTES_MAX;
@@ -6,10 +6,10 @@ use std::any::Any;
 use std::fmt::Display;
 use std::time::Duration;
 
-/// Why a handler did not finish a record, and what is to become of it.
+/// Why a handler failed to process a record, and what should happen to the record.
 ///
-/// Every error turns into one with `?`: the record then comes again after 1 s, and after four times as long for each further
-/// failure, until the group's `max_attempts` are used up.
+/// Any error converts to this type with `?`. The record is then redelivered after 1 s. The delay is
+/// multiplied by four after each further failure, until the group's `max_attempts` is reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failed {
     reason: String,
@@ -25,7 +25,7 @@ enum Then {
 }
 
 impl Failed {
-    /// The record comes again after `delay`, a day at most, unless this was its last try.
+    /// Redelivers the record after `delay`, at most one day, unless this was its last attempt.
     pub fn retry_after(delay: Duration, reason: impl Display) -> Self {
         Self {
             then: Then::Retry { delay: Some(delay) },
@@ -88,12 +88,12 @@ impl Failed {
         Self::from(format!("panic: {}", text.unwrap_or("no message")))
     }
 
-    /// Returns why, in at most 256 bytes: so much is kept with a dead letter.
+    /// Returns the failure reason, truncated to the 256 bytes that are stored with a dead letter.
     pub fn reason(&self) -> &str {
         &self.reason
     }
 
-    /// Returns what a broker is told of the record with this receipt.
+    /// Converts the failure to the verdict for the record with this receipt.
     pub(super) fn verdict(self, receipt: String) -> Verdicts {
         let reason = Some(self.reason).filter(|reason| !reason.is_empty());
         match self.then {
@@ -118,7 +118,7 @@ impl Failed {
 
 impl<E: Display> From<E> for Failed {
     fn from(error: E) -> Self {
-        // Of some errors this form also has the causes.
+        // For some error types, the alternate format includes the causes.
         let mut reason = format!("{error:#}");
         reason.truncate(reason.floor_char_boundary(WORK_REASON_BYTES_MAX));
         Self {

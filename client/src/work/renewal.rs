@@ -1,4 +1,4 @@
-//! Keeping a record from other workers while a handler runs.
+//! Keeps a record reserved while its handler runs.
 
 use super::{Verdicts, Worker};
 use pubsub_core::wire::error::ErrorCode;
@@ -6,20 +6,22 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// Says every so often that a record is still worked on, until it is dropped. A task of its own: the handler may hold its thread.
+/// Periodically reports that a record is still being processed, until dropped. It uses its own
+/// task, because the handler may block its thread.
 #[derive(Debug)]
 pub(super) struct Renewal {
     _task: JoinSet<()>,
 }
 
 impl Renewal {
-    /// Renews the record with this receipt `every` so often, as long as the worker allows.
+    /// Renews the record with this receipt at the interval `every`, for up to the worker's
+    /// `work_max`.
     pub(super) fn begin(worker: &Worker, receipt: &str, every: Duration) -> Self {
         let verdicts = Verdicts {
             renew: vec![receipt.to_owned()],
             ..Verdicts::default()
         };
-        // One broker that is silent must not cost the whole time.
+        // One unresponsive broker must not use up the whole interval.
         let patience = every / 2;
         let request = worker
             .acknowledgement(&verdicts)
@@ -43,7 +45,7 @@ impl Renewal {
                     tracing::warn!(%topic, %receipt, "a record that this worker is still processing may have been redelivered to another worker");
                     return;
                 }
-                // Any other failure may pass before the record's time is up.
+                // Any other failure may clear up before the record's acknowledgment timeout.
             }
             tokio::time::sleep_until(until.unwrap_or(due)).await;
             tracing::warn!(%topic, %receipt, "a handler ran longer than `work_max` allows, so its record might be redelivered");

@@ -1,4 +1,5 @@
-//! A worker at work: as many loops as records may be worked on at a time, each with one request a record.
+//! Runs a worker. There is one loop for each record that may be processed concurrently, and each
+//! loop sends one request per record.
 
 use super::renewal::Renewal;
 use super::{Failed, Taken, TakenRecord, Verdicts, WorkConfig, Worker};
@@ -14,20 +15,22 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Pause after an outage that outlasted all tries of a request.
+/// The pause after an outage that outlasted all attempts of a request.
 const PAUSE: Duration = Duration::from_secs(1);
-/// A request for records that began this recently is not given up when the worker stops: records may be on their way.
+/// When the worker stops, a request for records is not abandoned until it is this old, because
+/// records may be in flight.
 const ON_THE_WAY: Duration = Duration::from_millis(500);
-/// Longest wait for a record by a worker that ends when there is none, or has not heard from a broker yet.
+/// The maximum wait for a record if the worker stops on an empty queue, or if no broker has
+/// responded yet.
 const BRIEF_WAIT: Duration = Duration::from_secs(1);
 
-/// What the loops share.
+/// The state that the loops share.
 #[derive(Debug)]
 pub(super) struct Run<'a> {
     worker: &'a Worker,
-    /// Whether no further record is to be begun.
+    /// Whether the worker is stopping and must not start another record.
     ending: watch::Sender<bool>,
-    /// Whether a broker has answered. Until then silence is more likely a wrong address than an outage.
+    /// Whether any broker has responded. Until then, a wrong address is more likely than an outage.
     answered: AtomicBool,
     /// How many calls of the handler are left.
     calls: AtomicU64,
@@ -43,7 +46,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Works until `stop` completes, or the loops end by themselves.
+    /// Processes records until `stop` completes or the loops exit by themselves.
     pub(super) async fn until<T, F: Future<Output = Result<(), Failed>>>(
         self,
         stop: impl Future<Output = T>,
@@ -56,14 +59,16 @@ impl<'a> Run<'a> {
             std::future::pending().await
         };
         tokio::select! {
-            // In this order: a handler that has it stopped, and then lets others have their turn, is the last to begin.
+            // Poll `stop` first, so that no further handler starts after a handler has requested
+            // the stop and yielded.
             biased;
             () = stopped => Ok(()),
             outcomes = loops => outcomes.into_iter().collect(),
         }
     }
 
-    /// One loop: takes a record, has it handled, and says what became of it when it takes the next.
+    /// One loop. It takes a record, calls the handler, and reports the outcome with the request for
+    /// the next record.
     async fn work<F: Future<Output = Result<(), Failed>>>(
         &self,
         handler: &impl Fn(TakenRecord) -> F,
@@ -116,7 +121,7 @@ impl<'a> Run<'a> {
         if !verdicts.back.is_empty() {
             self.free_call();
         }
-        // After an error, the next request reports it again.
+        // If this fails, the next request carries the verdicts again.
         if self.settle(verdicts).await.is_ok() {
             *verdicts = Verdicts::default();
         }
@@ -137,7 +142,7 @@ impl<'a> Run<'a> {
         self.calls.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Takes a record; `None` if the worker is to end before there is one.
+    /// Takes a record. Returns `None` if the worker stops before the response arrives.
     async fn next(&self, verdicts: &Verdicts) -> Option<Result<Taken, CallError>> {
         let config = &self.worker.config;
         let is_brief = config.until_empty || !self.answered.load(Ordering::Relaxed);
@@ -159,7 +164,8 @@ impl<'a> Run<'a> {
                     && asked_at.elapsed() < wait / 2
                     && !*self.ending.borrow()
                 {
-                    // A broker that is stopping lets go of its workers.
+                    // A broker that is shutting down ends its long-polls early. Switch to another
+                    // one.
                     self.worker.transport.pass_over(&broker).await;
                 }
                 Ok(taken)
@@ -168,14 +174,15 @@ impl<'a> Run<'a> {
         })
     }
 
-    /// Waits until the worker is to end and no answer is on its way to a request of this time.
+    /// Waits until the worker is stopping and no response can still be in flight for a request sent
+    /// at `asked_at`.
     async fn ended_since(&self, asked_at: Instant) {
         self.ended().await;
         tokio::time::sleep_until(asked_at + ON_THE_WAY).await;
     }
 
     async fn ended(&self) {
-        // The sender lives as long as this.
+        // This cannot fail, because the sender lives as long as `self`.
         let _ = self.ending.subscribe().wait_for(|ending| *ending).await;
     }
 
@@ -186,7 +193,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Has a record handled, and returns what became of it and how long to pause.
+    /// Calls the handler for a record, and returns the outcome and how long to pause.
     async fn handle<F: Future<Output = Result<(), Failed>>>(
         &self,
         record: TakenRecord,
@@ -206,7 +213,8 @@ impl<'a> Run<'a> {
         let _renewal = Renewal::begin(self.worker, &receipt, ack_wait / 3);
         let WorkConfig { topic, group, .. } = &self.worker.config;
         let span = Span::process(topic, group, &record);
-        // The call is inside the future: a closure may panic before it returns one.
+        // Call the handler inside the future, because a closure may panic before it returns its own
+        // future.
         let handled = AssertUnwindSafe(async { handler(record).await }).catch_unwind();
         let outcome = tokio::select! {
             biased;
@@ -239,7 +247,7 @@ impl<'a> Run<'a> {
         tokio::time::sleep(period).await;
     }
 
-    /// Says what became of the last record.
+    /// Reports the outcome of the last record.
     async fn settle(&self, verdicts: &Verdicts) -> Result<(), CallError> {
         if verdicts.is_empty() {
             return Ok(());
@@ -265,7 +273,8 @@ impl<'a> Run<'a> {
     }
 }
 
-/// Whether waiting may help. Asking for records again is harmless, so an answer that was lost is only a delay.
+/// Returns whether the error is temporary. Requesting records again is harmless, so a lost response
+/// only causes a delay.
 fn passes(error: &CallError) -> bool {
     matches!(
         error,
