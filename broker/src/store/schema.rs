@@ -1,4 +1,5 @@
-//! The SQLite files: how they are opened, what they hold, and how an older schema is raised. A newer one is refused.
+//! The SQLite files: how they are opened, their schemas, and how an older schema is upgraded. A
+//! newer schema is rejected.
 
 pub(super) mod checksums;
 mod views;
@@ -9,7 +10,8 @@ use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags};
 use std::path::Path;
 
-/// The first offset that cannot be stored. The ids in a migrated file have 40 bits for it.
+/// The first offset that cannot be stored. The row ids in a migrated file have 40 bits for the
+/// offset.
 pub(crate) const OFFSET_END: u64 = 1 << 40;
 /// The segment that was `pubsub.sqlite` before its migration.
 pub(super) const MIGRATED: i64 = 0;
@@ -18,17 +20,20 @@ const SEGMENT_APPLICATION_ID: i64 = 0x5053_4253;
 const SEGMENT_VERSION: i64 = 1;
 /// The last version of `pubsub.sqlite` that held all records itself.
 const UNSEGMENTED: usize = 6;
-/// Before this version of SQLite, a checkpoint beside several connections could lose committed pages of the WAL.
+/// The minimum SQLite version. In earlier versions, a checkpoint with several open connections
+/// could lose committed pages of the WAL.
 const SQLITE_MIN: i32 = 3_051_003;
-/// Prepared statements kept by each connection; more than this module has.
+/// Capacity of each connection's prepared statement cache. It exceeds the number of statements in
+/// the store.
 const STATEMENTS_MAX: usize = 80;
 
-/// One kind of file.
+/// The application id and schema migrations of one kind of file.
 pub(crate) struct FileKind {
     application_id: i64,
-    /// One step for each version, from an empty file on.
+    /// One migration for each schema version, starting from an empty file.
     migrations: &'static [&'static str],
-    /// A file of this version or an older one is raised only to it; see [`super::migrate`].
+    /// A file of this version or older is upgraded only as far as this version; see
+    /// [`super::migrate`].
     barrier: usize,
     /// Completes the last migration.
     finish: fn(&Connection) -> rusqlite::Result<()>,
@@ -51,7 +56,8 @@ pub(super) const RECORDS_WITHOUT_CHECKSUMS: FileKind = FileKind {
     finish: |_| Ok(()),
     ..RECORDS
 };
-/// `pubsub.sqlite` one version before the last without segments: 0.2.0 creates its views when it raises the version.
+/// `pubsub.sqlite` one version before the last one without segments. Release 0.2.0 creates its
+/// views when it upgrades the schema from there.
 pub(super) const RECORDS_FOR_ROLLBACK: FileKind = FileKind {
     migrations: RECORDS.migrations.split_at(UNSEGMENTED - 1).0,
     barrier: 0,
@@ -81,31 +87,33 @@ CREATE TABLE topic_name(topic_id BLOB PRIMARY KEY, name TEXT NOT NULL) WITHOUT R
 CREATE TABLE key(seal INTEGER PRIMARY KEY, key_id TEXT NOT NULL, salt BLOB NOT NULL, check_value BLOB NOT NULL);
 ";
 
-/// What is remembered of idempotent producers: a row a batch. The table before it was never written.
+/// Adds the state of idempotent producers, with one row per batch. The table that it replaces was
+/// never written.
 const RECORDS_2: &str = "
 DROP TABLE producer;
 CREATE TABLE producer_batch(part INTEGER NOT NULL, pid BLOB NOT NULL, base_offset INTEGER NOT NULL, pepoch INTEGER NOT NULL,
     first_seq INTEGER NOT NULL, count INTEGER NOT NULL, ts INTEGER NOT NULL, PRIMARY KEY(part, pid, base_offset)) WITHOUT ROWID;
 ";
 
-/// The last start that the file took part in. Of an older file it is not known.
+/// Adds the boot count of the last startup that used the file. It is unknown for an older file.
 const RECORDS_3: &str = "
 ALTER TABLE volume ADD COLUMN boot INTEGER;
 ";
 
-/// Only views change: they show that a batch is compressed.
+/// Changes only the views, which now show whether a batch is compressed.
 const RECORDS_4: &str = "";
 
-/// A row of `part` may be behind the batches, which versions before would take for damage.
+/// Allows a row of `part` to lag behind its batches, which earlier versions would treat as
+/// corruption.
 const RECORDS_5: &str = "";
 
-/// How far logs are compacted that keep the newest record of each key.
+/// Adds the compaction progress of logs.
 const RECORDS_6: &str = "
 CREATE TABLE compaction(part INTEGER PRIMARY KEY, clean_end INTEGER NOT NULL, records INTEGER NOT NULL,
     settling_end INTEGER, settling_since INTEGER);
 ";
 
-/// The head, the catalog and transactions. Only run on a new file.
+/// Adds the head, the catalog and transactions. It runs only on a new file.
 const RECORDS_7: &str = "
 DROP TABLE batch;
 ALTER TABLE volume ADD COLUMN head INTEGER NOT NULL DEFAULT 0;
@@ -128,7 +136,7 @@ CREATE TABLE transaction_batch(part INTEGER NOT NULL, base_offset INTEGER NOT NU
     pid INTEGER NOT NULL, pepoch INTEGER NOT NULL, kind INTEGER NOT NULL, PRIMARY KEY(part, base_offset)) WITHOUT ROWID;
 ";
 
-/// Checksums, which [`checksums::add_to_records`] adds.
+/// Adds checksums. [`checksums::add_to_records`] does the work.
 const RECORDS_8: &str = "";
 
 /// A segment. The broker finds batches by their ids alone; the column `base_offset` is for the views.
@@ -149,29 +157,31 @@ CREATE TABLE accepted(one INTEGER PRIMARY KEY CHECK(one = 1), epoch INTEGER NOT 
 CREATE TABLE event(id INTEGER PRIMARY KEY AUTOINCREMENT, at_ms INTEGER NOT NULL, event TEXT NOT NULL);
 ";
 
-/// Promises name the volume of their receiver. Of an older promise it is not known: nobody else gets that epoch.
+/// Adds the storage id of the candidate that a promise was made to. It is unknown for an older
+/// promise, whose epoch is then granted to no other broker.
 const META_2: &str = "
 ALTER TABLE volume ADD COLUMN voted_storage BLOB;
 ";
 
-/// Which start the records' file had counted last when it was opened.
+/// Adds the boot count that the records file had when it was last opened.
 const META_3: &str = "
 CREATE TABLE records_file(one INTEGER PRIMARY KEY CHECK(one = 1), boot INTEGER);
 ";
 
-/// A row for each topic of the accepted image, so that a change writes what it changed. `topics` counts them; null: the image is
-/// one whole text, as it was before.
+/// Adds a row for each topic of the accepted image, so that a change writes only the affected
+/// topics. `topics` is their number, or null if the image is still stored as a single text.
 const META_4: &str = "
 CREATE TABLE topic(id BLOB PRIMARY KEY, sha256 BLOB NOT NULL, entry BLOB NOT NULL) WITHOUT ROWID;
 ALTER TABLE accepted ADD COLUMN topics INTEGER;
 ";
 
-/// Shows whether a copy of the file is intact, and which of two is newer.
+/// Adds a digest and a write counter, which show whether a copy of the file is intact, and which of
+/// the two is newer.
 const META_5: &str = "
 CREATE TABLE last_write(generation INTEGER NOT NULL, digest INTEGER NOT NULL);
 ";
 
-/// Refuses a SQLite library that is known to lose committed data.
+/// Rejects an SQLite library that is known to lose committed data.
 ///
 /// # Errors
 /// [`OpenError::OldSqlite`].
@@ -186,10 +196,11 @@ pub(crate) fn check_sqlite() -> Result<(), OpenError> {
     }
 }
 
-/// Opens a file for its one writer, making or raising its schema. A file of something else is left untouched.
+/// Opens a file for its single writer, and creates or upgrades its schema. Another application's
+/// file is left untouched.
 ///
 /// # Errors
-/// [`OpenError::NotOurs`], [`OpenError::Newer`], or SQLite's own.
+/// [`OpenError::NotOurs`], [`OpenError::Newer`], or an SQLite error.
 pub(crate) fn open_writer(path: &Path, kind: &FileKind) -> Result<Connection, OpenError> {
     let failed = |source| OpenError::sqlite(path, source);
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE
@@ -207,12 +218,13 @@ pub(crate) fn open_writer(path: &Path, kind: &FileKind) -> Result<Connection, Op
 /// Opens `pubsub.sqlite` for reading only.
 ///
 /// # Errors
-/// SQLite's own.
+/// An SQLite error.
 pub(crate) fn open_reader(path: &Path) -> Result<Connection, OpenError> {
     let open = || -> rusqlite::Result<Connection> {
         let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
         let connection = Connection::open_with_flags(path, flags)?;
-        // Not mapped into memory: there a sector that can't be read is a signal that ends the process, and no error.
+        // Do not use mmap. With it, an unreadable sector raises a signal that kills the process,
+        // instead of returning an error.
         connection.execute_batch(
             "PRAGMA busy_timeout=5000; PRAGMA cache_size=-1024; PRAGMA mmap_size=0; PRAGMA temp_store=MEMORY;",
         )?;
@@ -240,10 +252,10 @@ pub(super) fn has_checksums(records: &Connection) -> rusqlite::Result<bool> {
     )
 }
 
-/// As [`open_reader`], for a file that no broker of this process has opened.
+/// Like [`open_reader`], for a file that no broker in this process has opened.
 ///
 /// # Errors
-/// Also if it is missing, or has no segments yet.
+/// Also fails if the file is missing or has not been migrated to segments yet.
 pub(super) fn open_current(path: &Path) -> Result<Connection, OpenError> {
     let refused = |source| OpenError::Io {
         action: "read",
@@ -287,7 +299,8 @@ pub(super) fn create_segment(
         "INSERT INTO volume VALUES (?1, ?2)",
         (storage_id.0.as_bytes(), id),
     )?;
-    // Writes do not wait for a program that reads the file: they go to another segment.
+    // The busy timeout is short. If another program is reading the file, writes go to another
+    // segment instead of waiting.
     connection.execute_batch(
         "COMMIT; PRAGMA journal_mode=PERSIST; PRAGMA synchronous=FULL; PRAGMA cache_size=-2400; PRAGMA busy_timeout=20;
          PRAGMA mmap_size=0; PRAGMA temp_store=MEMORY;",
@@ -304,7 +317,8 @@ pub(super) fn finish_segment(connection: &Connection) -> rusqlite::Result<()> {
     )
 }
 
-/// Opens a segment, and checks that it is this one of this volume. It is writable so that SQLite can roll an append back.
+/// Opens a segment, and checks that its number and volume are the expected ones. The connection is
+/// writable so that SQLite can roll back an interrupted append.
 pub(super) fn open_segment(
     path: &Path,
     id: i64,
@@ -332,7 +346,8 @@ pub(super) fn open_segment(
     Ok(connection)
 }
 
-/// Returns the file's schema version (0: empty) once it is clear that the file is ours and not from the future.
+/// Checks that the file belongs to Pubsub and is not from a newer release. Returns its schema
+/// version, or 0 if it is empty.
 fn check_identity(
     connection: &Connection,
     path: &Path,
@@ -381,13 +396,15 @@ fn configure_writer(connection: &Connection) -> rusqlite::Result<()> {
     // Unlike `query_row`, this steps to the end, where the change is committed and a failed sync is reported.
     let mode: String = connection.query_one("PRAGMA journal_mode=WAL", [], |row| row.get(0))?;
     if mode != "wal" {
-        // A file system without shared memory can't hold a write-ahead log; without one readers would block the writer.
+        // A file system without shared memory can't support a write-ahead log, and without one,
+        // readers would block the writer.
         return Err(rusqlite::Error::InvalidParameterName(format!(
             "journal mode is {mode}, not wal"
         )));
     }
-    // A write-ahead log that stays allocated syncs faster. One that a long read made grow far beyond its usual size gives the
-    // room back. Who writes brings it into the file (see `checkpoint`).
+    // A write-ahead log that stays allocated syncs faster. The size limit releases the space if a
+    // long read has made the log grow far beyond its usual size. The writer runs checkpoints itself
+    // (see `checkpoint`).
     connection.execute_batch(
         "PRAGMA synchronous=FULL; PRAGMA wal_autocheckpoint=0; PRAGMA journal_size_limit=33554432;
          PRAGMA cache_size=-20480; PRAGMA busy_timeout=5000;",
@@ -400,7 +417,8 @@ fn enable_full_syncs(connection: &Connection) -> rusqlite::Result<()> {
     connection.execute_batch("PRAGMA fullfsync=ON")
 }
 
-/// Keeps statements. Without the guarantee SQLite would plan each of them anew whenever it is given other numbers.
+/// Enables the statement cache and the query planner stability guarantee (QPSG). Without QPSG,
+/// SQLite would plan a statement again whenever its bound values change.
 fn prepare_once(connection: &Connection) -> rusqlite::Result<()> {
     connection.set_prepared_statement_cache_capacity(STATEMENTS_MAX);
     connection
@@ -408,7 +426,7 @@ fn prepare_once(connection: &Connection) -> rusqlite::Result<()> {
         .map(drop)
 }
 
-/// Runs the missing migrations and, if there were any, makes the views anew; all or nothing.
+/// Runs the missing migrations and, if there were any, recreates the views, all in one transaction.
 fn migrate(connection: &mut Connection, kind: &FileKind, version: usize) -> rusqlite::Result<()> {
     let target = if (1..=kind.barrier).contains(&version) {
         kind.barrier

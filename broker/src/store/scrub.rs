@@ -1,4 +1,4 @@
-//! Reading stored data only to find corruption.
+//! Scrubbing: reading stored data only to find corruption.
 
 use super::catalog::{self, Extent};
 use super::rewriter::Request;
@@ -11,7 +11,7 @@ use rusqlite::Connection;
 use std::ops::Range;
 use tokio::sync::oneshot;
 
-/// What is verified at a time.
+/// Number of bytes that one step verifies.
 const STEP_BYTES: u64 = 1 << 20;
 
 /// The result of one step.
@@ -33,10 +33,11 @@ impl Store {
             .collect()
     }
 
-    /// Verifies the first batches of a range, and adds corrupt ones to [`Store::corruption`]. Returns `None` if there are no batches.
+    /// Verifies the first batches of a range, and adds corrupt ones to [`Store::corruption`].
+    /// Returns `None` if there are no batches.
     ///
     /// # Errors
-    /// [`StoreError::Closed`], or SQLite's own.
+    /// [`StoreError::Closed`], or an SQLite error.
     pub(crate) async fn scrub(
         &self,
         partition: TopicPartition,
@@ -70,10 +71,10 @@ impl Store {
         Ok(())
     }
 
-    /// Verifies `pubsub.sqlite` as a start does. If it is corrupt, the store stops.
+    /// Runs the startup checks on `pubsub.sqlite`. If the file is corrupt, the store stops.
     ///
     /// # Errors
-    /// [`StoreError::CorruptCatalog`], [`StoreError::Closed`], or SQLite's own.
+    /// [`StoreError::CorruptCatalog`], [`StoreError::Closed`], or an SQLite error.
     pub(crate) async fn scrub_catalog(&self) -> Result<(), StoreError> {
         let _turn = self.background_turn().await;
         let is_head_intact = self
@@ -121,7 +122,8 @@ fn step(
     };
     if let Some(Extent { segment, .. }) = extent {
         shared.segments.drop_cache(segment);
-        // A connection that is being appended to still reads a deleted file.
+        // Check explicitly, because a connection that is open for appends can still read a deleted
+        // file.
         if shared.segments.is_missing(segment) && catalog::extent_at(sql, part.id, from)? == extent
         {
             return unreadable();
@@ -148,7 +150,7 @@ fn step(
     }))
 }
 
-/// Returns whether the data of the head's batches is intact too.
+/// Verifies `pubsub.sqlite`, and returns whether the data of the head's batches is also intact.
 fn verify_catalog(shared: &Shared) -> Result<bool, StoreError> {
     let paths = &shared.segments.paths;
     let corrupt = |detail| StoreError::CorruptCatalog { detail };

@@ -1,9 +1,13 @@
-//! Encryption at rest: each batch is sealed once with AES-256-GCM before it reaches the writer.
+//! Encryption at rest: each batch is encrypted (sealed) once with AES-256-GCM before it reaches the
+//! writer.
 //!
-//! The stored bytes are `nonce (12) · ciphertext · tag (16)`. The ciphertext is bound to its place: topic id, partition,
-//! base offset, count and key id are authenticated beside it, so a batch moved to another place does not open.
-//! Every start of a broker derives an own key (HMAC-SHA-256 of a random salt) and counts nonces under it, so a nonce is
-//! never used twice, not even on a copied volume; random nonces would have to be rotated after 2^32 batches.
+//! The stored bytes are `nonce (12) · ciphertext · tag (16)`. The topic id, partition, base offset,
+//! count and key id are authenticated as associated data, so a batch that is moved elsewhere fails
+//! to decrypt.
+//!
+//! At every startup the broker derives a new key (HMAC-SHA-256 of a random salt), and uses a
+//! counter as the nonce. A nonce is therefore never reused, not even on a copied volume. With
+//! random nonces, the key would have to be rotated after 2^32 batches.
 
 use super::key_id::KeyId;
 use aes_gcm::aead::{Aead, AeadInOut, Payload};
@@ -25,7 +29,7 @@ const NONCE_BYTES: usize = 12;
 const TAG_BYTES: usize = 16;
 const CHECK_TEXT: &[u8] = b"pubsub storage key check";
 
-/// The key that a broker's records are sealed with. Never printed.
+/// The key with which a broker's records are encrypted. It is never printed.
 #[derive(Clone, PartialEq, Eq)]
 pub struct StorageKey([u8; 32]);
 
@@ -35,7 +39,7 @@ impl fmt::Debug for StorageKey {
     }
 }
 
-/// Why a text is not a storage key. Holds nothing of the text.
+/// The error for text that is not a valid storage key. It contains none of the text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "a storage key must be 32 bytes in base64 (standard or URL-safe): generate one with `openssl rand \
@@ -56,13 +60,14 @@ impl TryFrom<&str> for StorageKey {
 }
 
 impl StorageKey {
-    /// Returns the key's public name.
+    /// Returns the key's id, which is not secret.
     pub fn id(&self) -> KeyId {
         let digest = Sha256::digest(self.0);
         KeyId(digest[..8].try_into().expect("a digest of 32 bytes"))
     }
 
-    /// Returns the key of one process start, and the value that proves it without telling it.
+    /// Derives the session key for one run of the process. Also returns a check value that verifies
+    /// the key without revealing it.
     fn session(&self, salt: &[u8]) -> ([u8; 32], [u8; 32]) {
         let mac = |key: &[u8], text: &[u8]| -> [u8; 32] {
             let mut mac = <Hmac<Sha256> as KeyInit>::new_from_slice(key)
@@ -77,7 +82,7 @@ impl StorageKey {
 
 /// Returns the keyed hash of a volume's key index. Without the storage key, it cannot be used to test a guess of a record's key.
 pub(super) fn index_hasher(key: Option<&StorageKey>, storage_id: StorageId) -> Hmac<Sha256> {
-    // The salts of batches' keys have another length, so this key is none of theirs.
+    // The salts of the batch keys have a different length, so this key differs from all of them.
     let salt = [b"key index".as_slice(), storage_id.0.as_bytes()].concat();
     let (derived, _) = key.unwrap_or(&StorageKey([0; 32])).session(&salt);
     <Hmac<Sha256> as KeyInit>::new_from_slice(&derived).expect("HMAC takes keys of any length")
@@ -89,21 +94,21 @@ struct Session {
     cipher: Aes256Gcm,
 }
 
-/// Seals new batches, opens stored ones. Shared by all threads.
+/// Encrypts new batches and decrypts stored ones. Shared by all threads.
 pub(crate) struct Sealer {
     sessions: BTreeMap<i64, Session>,
-    /// Row of `key` under which this process seals; `None`: it stores plaintext.
+    /// The row of the table `key` with which this process encrypts; `None` if it stores plaintext.
     active: Option<i64>,
     nonces: AtomicU64,
 }
 
-/// Why a stored batch could not be opened.
+/// The error for a stored batch that could not be decrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Unopened;
 
 impl Sealer {
-    /// Derives the keys of earlier starts from the given storage keys. Also returns the seals that none of them opens, each with the
-    /// id of its key.
+    /// Derives the session keys of earlier runs from the given storage keys. Also returns the seals
+    /// (rows of the table `key`) that match none of the given keys, each with its key id.
     pub(super) fn load<'a>(
         connection: &Connection,
         keys: impl Iterator<Item = &'a StorageKey> + Clone,
@@ -156,7 +161,8 @@ impl Sealer {
         self.key_of(self.active).map(|id| id.to_string())
     }
 
-    /// Returns whether a batch is to be encrypted again. Without a current key, none is decrypted.
+    /// Returns whether a batch must be re-encrypted with the current key. Without a current key,
+    /// batches stay as they are.
     pub(super) fn is_stale(&self, seal: Option<i64>) -> bool {
         self.is_sealing() && self.key_of(seal) != self.key_of(self.active)
     }
@@ -175,17 +181,18 @@ impl Sealer {
         self.sessions.insert(seal, Session { key_id, cipher });
     }
 
-    /// Returns whether new batches are sealed.
+    /// Returns whether new batches are encrypted.
     pub(crate) fn is_sealing(&self) -> bool {
         self.active.is_some()
     }
 
-    /// Returns what is stored of a batch, and the `key` row it is sealed under.
+    /// Returns the bytes to store for a batch, and the row of the table `key` with which they are
+    /// encrypted.
     pub(crate) fn seal(&self, partition: TopicPartition, batch: &Batch) -> (Bytes, Option<i64>) {
         self.seal_bytes(partition, batch.base_offset(), batch.count(), batch.bytes())
     }
 
-    /// As [`Sealer::seal`], for any bytes that are bound to a place.
+    /// Like [`Sealer::seal`], for arbitrary bytes that are bound to a partition, offset and count.
     pub(super) fn seal_bytes(
         &self,
         partition: TopicPartition,
@@ -215,7 +222,7 @@ impl Sealer {
         (stored.into(), Some(seal))
     }
 
-    /// Returns the bytes of the batch that [`Sealer::seal`] made `stored` of.
+    /// Decrypts `stored`, the output of [`Sealer::seal`], and returns the bytes of the batch.
     pub(crate) fn open_batch(
         &self,
         partition: TopicPartition,

@@ -1,7 +1,8 @@
 //! Segment files, and the connections to them.
 //!
-//! A segment has a rollback journal, which does not copy appended pages, and under which readers and the writer exclude each other.
-//! Within this process they therefore share one connection per segment, and hold it only to copy rows.
+//! A segment has a rollback journal, which does not copy appended pages. In that mode, readers and
+//! the writer exclude each other. Within this process they therefore share one connection per
+//! segment, and hold it only to copy rows.
 
 use super::catalog::Extent;
 use super::error::{StoreError, io_error, is_passing};
@@ -15,9 +16,9 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-/// Segments that stay open although nobody uses them.
+/// Maximum number of unused segments that stay open.
 const IDLE_MAX: usize = 64;
-/// Bytes of batches whose sizes are read to split an extent.
+/// Maximum total size of the batches whose sizes are read to split an extent, in bytes.
 const MEASURED_BYTES_MAX: u64 = 32 << 20;
 
 /// One segment, which is opened at its first use.
@@ -30,7 +31,7 @@ impl SegmentFile {
     }
 }
 
-/// What is read of each batch.
+/// Which columns of each batch to read.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Columns {
     Header,
@@ -98,15 +99,16 @@ impl Segments {
             .is_ok_and(|exists| !exists)
     }
 
-    /// Makes the next read of a segment go to its file.
+    /// Drops a segment's page cache, so that the next read goes to its file.
     pub(super) fn drop_cache(&self, id: i64) {
         let file = self.file(id);
         let mut slot = file.lock();
-        // With a third holder, it may be open for appends.
+        // A third reference means that the segment may be open for appends, so its connection must
+        // stay open.
         if Arc::strong_count(&file) == 2 {
             *slot = None;
         } else if let Some(sql) = &*slot {
-            // A failure only keeps the cache.
+            // A failure only means that the cache is kept.
             let _ = sql.execute_batch("PRAGMA shrink_memory");
         }
     }
@@ -124,7 +126,7 @@ impl Segments {
 
     /// Deletes a segment that has no extents. Its space is free once the readers that have it open are done.
     pub(super) fn delete(&self, id: i64) -> std::io::Result<()> {
-        // The file first: without its journal it could be torn.
+        // Delete the file first, because it could be torn without its journal.
         for path in [self.paths.segment(id), self.paths.segment_journal(id)] {
             match std::fs::remove_file(path) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
@@ -140,10 +142,11 @@ impl Segments {
         Ok(())
     }
 
-    /// Returns the batches of an extent that overlap `wanted`, up to the one that reaches `bytes_max`, or up to an unreadable one.
+    /// Returns the batches of an extent that overlap `wanted`. Stops after the batch that reaches
+    /// `bytes_max`, or before an unreadable one.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] if the first one is missing or unreadable.
+    /// [`StoreError::Corrupt`] if the first batch is missing or unreadable.
     pub(super) fn rows(
         &self,
         partition: TopicPartition,
@@ -167,7 +170,7 @@ impl Segments {
             Err(error) if is_passing(&error) && path.exists() => return Err(error.into()),
             Err(error) => format!("it can't be read from {}: {error}", path.display()),
         };
-        // SQLite does not say which row it could not read.
+        // SQLite does not report which row it could not read.
         let holder = || {
             self.rows(partition, extent, wanted.clone(), (Columns::Header, 1))
                 .ok()?
@@ -227,7 +230,7 @@ impl Segments {
         if end < side.end {
             bytes = bytes.max(extent.estimated(side).bytes);
         }
-        // An extent without bytes would let its segment pass for empty.
+        // An extent of zero bytes would make its segment appear empty.
         let rest = extent.bytes.saturating_sub(bytes).max(1);
         let (left, right) = if reads_left {
             (bytes, rest)

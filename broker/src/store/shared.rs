@@ -1,4 +1,4 @@
-//! What the writer, the rewriter and the readers share.
+//! State shared by the writer, the rewriter and the readers.
 
 use super::catalog::{self, Extent};
 use super::corruption::Corruption;
@@ -17,16 +17,17 @@ pub(super) struct Shared {
     pub(super) sealer: Sealer,
     pub(super) segments: Segments,
     pub(super) tuning: Tuning,
-    /// Changed after each commit, so the catalog may be newer than this, but never older.
+    /// Updated after each commit, so the catalog may be newer than this, but never older.
     logs: RwLock<Logs>,
-    /// Raised before a truncation is committed, and again once `logs` shows it. Offsets are reused after one, so a reader must not
-    /// join what it read before to what it reads after.
+    /// Incremented before a truncation is committed, and again once `logs` reflects it. Offsets are
+    /// reused after a truncation, so a reader must not combine batches read before it with batches
+    /// read after it.
     pub(super) truncations: AtomicU64,
     pub(super) counts: Counts,
     pub(super) corruption: Corruption,
 }
 
-/// Figures for [`super::StoreStats`].
+/// Counters for [`super::StoreStats`].
 #[derive(Debug, Default)]
 pub(super) struct Counts {
     pub(super) commits: AtomicU64,
@@ -74,7 +75,8 @@ impl Shared {
         verified
     }
 
-    /// Has the extents of a segment checked and repaired. A file that is too short lacks their last batches.
+    /// Marks the extents of a segment to be checked and repaired. It marks the last offset of each,
+    /// because a file that is too short lacks their last batches.
     pub(super) fn suspect_segment(&self, sql: &Connection, segment: i64) -> rusqlite::Result<()> {
         for (partition, extent) in catalog::extents_in(sql, segment, usize::MAX)?
             .into_iter()

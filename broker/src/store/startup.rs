@@ -21,13 +21,14 @@ use std::sync::atomic::Ordering;
 use std::thread::{Builder, JoinHandle, Thread};
 use tokio::sync::{mpsc, watch};
 
-/// Requests that wait for the rewriter. Compaction and repair send one at a time.
+/// Capacity of the rewriter's request queue. Compaction and repair each send one request at a time.
 const REQUESTS_MAX: usize = 4;
 
-/// Reads the logs, and checks that the keys open them.
+/// Reads the logs, and checks that the given keys can decrypt them.
 ///
 /// # Errors
-/// [`OpenError::KeyUnknown`] when batches need a key that is not given, and see [`recover::check_segments`].
+/// [`OpenError::KeyUnknown`] if batches need a key that is not given; see also
+/// [`recover::check_segments`].
 pub(super) fn load(
     records: &Connection,
     segments: Segments,
@@ -102,18 +103,18 @@ fn remove_free_pages(records: &Connection, found: &mut Found) -> rusqlite::Resul
     checkpoint::keep_log_on_close(records, true)
 }
 
-/// The ways to the two threads.
+/// Handles to the writer and rewriter threads.
 #[derive(Clone)]
 pub(super) struct Threads {
     pub(super) jobs: mpsc::Sender<Job>,
     pub(super) requests: mpsc::Sender<Request>,
     pub(super) rewriter: Thread,
     pub(super) turns: Arc<Turns>,
-    /// Why they ended.
+    /// The reason why the threads exited.
     pub(super) ended: watch::Receiver<Option<Arc<StoreError>>>,
 }
 
-/// What the threads need.
+/// The state needed to start the threads.
 pub(super) struct Launch {
     pub(super) committer: Committer,
     pub(super) shared: Arc<Shared>,
@@ -136,7 +137,8 @@ impl Launch {
         let (jobs, queue) = mpsc::channel(STORE_QUEUE_MAX);
         let (requests, inbox) = mpsc::channel(REQUESTS_MAX);
         let (end, ended) = watch::channel(None);
-        // Only segments are re-encrypted.
+        // Only segments are re-encrypted, so batches with a stale key must first be flushed from
+        // the head.
         let must_flush = shared
             .logs()
             .values()

@@ -1,4 +1,4 @@
-//! The store against real files in a temporary directory.
+//! Tests of the store against real files in a temporary directory.
 #![allow(clippy::unwrap_used)]
 
 mod damage;
@@ -74,7 +74,8 @@ fn open_small(config: StoreConfig) -> Result<Opened, OpenError> {
 }
 
 impl Store {
-    /// Repairs an offset from another replica with these batches, and returns whether that worked.
+    /// Repairs an offset, using `other` as the other replica's batches. Returns whether the repair
+    /// succeeded.
     async fn repair_from(
         &self,
         partition: TopicPartition,
@@ -117,7 +118,7 @@ fn with_key(dir: &Path, new: &str) -> StoreConfig {
     }
 }
 
-/// A batch of `count` records at `base`, each value telling its offset.
+/// A batch of `count` records at `base`. Each value contains its record's offset.
 fn batch(base: Offset, count: u64, epoch: u32) -> Batch {
     let mut builder = BatchBuilder::new();
     for offset in base..base + count {
@@ -142,7 +143,7 @@ fn large(base: Offset, bytes: usize) -> Batch {
         .unwrap()
 }
 
-/// As [`batch`], of one of three idempotent producers; sequences and offsets are alike.
+/// Like [`batch`], but from one of three idempotent producers. Sequence numbers equal offsets.
 fn produced(base: Offset, count: u64, epoch: u32) -> Batch {
     let mut builder = BatchBuilder::new();
     let id = uuid::Uuid::from_u128(u128::from(base % 3) + 1);
@@ -216,7 +217,7 @@ impl WithoutBatches for ReplicaWrite {
     }
 }
 
-/// Writes and waits for the sync; the error is why the writer ended.
+/// Writes and waits for the sync. On failure, returns the reason why the writer exited.
 async fn write(store: &Store, writes: Vec<ReplicaWrite>) -> Result<(), Arc<StoreError>> {
     let (tx, rx) = oneshot::channel();
     let done = move |id| tx.send(id).unwrap();

@@ -15,14 +15,14 @@ use std::sync::Arc;
 
 static NO_ROWS: VecDeque<Arc<HeadRow>> = VecDeque::new();
 
-/// How a log changes: its head loses `skip` rows at the front, and gains `added`.
+/// A change to a log: its head loses `skip` rows at the front, and gains `added`.
 pub(super) struct Change {
     pub(super) part: Part,
     pub(super) skip: usize,
     pub(super) added: Vec<Arc<HeadRow>>,
 }
 
-/// A log as it will be.
+/// The state that a log will have after the commit.
 pub(super) struct Draft<'a> {
     pub(super) partition: TopicPartition,
     pub(super) part: Part,
@@ -49,14 +49,16 @@ impl Draft<'_> {
         self.old.range(self.skip..).chain(&self.added)
     }
 
-    /// Takes all rows out of the head. Those that stay go back into `added`.
+    /// Removes all rows from the head and returns them. The caller puts the rows to keep back into
+    /// `added`.
     pub(super) fn take_rows(&mut self) -> Vec<Arc<HeadRow>> {
         let rows = self.rows().cloned().collect();
         (self.skip, self.added) = (self.old.len(), Vec::new());
         rows
     }
 
-    /// Takes the first rows out of the head, which an earlier transaction wrote.
+    /// Removes the first `count` rows from the head. They must have been written by an earlier
+    /// transaction.
     pub(super) fn skip_rows(&mut self, count: usize) {
         self.skip += count;
     }
@@ -125,7 +127,8 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    /// Returns the draft of a stored log. Unless it is put back, all changes to it are lost, so that only an error may come between.
+    /// Takes the draft of a stored log. The caller must put it back unless an error occurs, or all
+    /// changes to it are lost.
     pub(super) fn take(&mut self, partition: TopicPartition) -> Option<Draft<'a>> {
         self.drafts.remove(&partition).unwrap_or_else(|| {
             let log = self.logs.get(&partition)?;
@@ -143,7 +146,8 @@ impl<'a> Transaction<'a> {
         self.drafts.insert(partition, draft);
     }
 
-    /// Changes a log and saves it, unless it was deleted or has started over since it had this id. Returns whether it did.
+    /// Changes a log and saves it, unless the log was deleted or reset and no longer has the id
+    /// `part`. Returns whether it changed the log.
     pub(super) fn edit(
         &mut self,
         partition: TopicPartition,
@@ -153,7 +157,7 @@ impl<'a> Transaction<'a> {
         let mut draft = self.take(partition);
         let mut is_edited = false;
         if let Some(draft) = draft.as_mut().filter(|draft| draft.part.id == part) {
-            // While the rows that hold its producers' changes are still there.
+            // Save first, while the head rows that hold the producer changes still exist.
             if draft.part.is_unsaved {
                 draft.save(self.sql)?;
             }
@@ -166,7 +170,7 @@ impl<'a> Transaction<'a> {
         Ok(is_edited)
     }
 
-    /// Saves every log of this transaction, and the given ones, whose row is behind.
+    /// Saves the outdated rows of the logs in this transaction and of the logs in `others`.
     pub(super) fn save_all(
         &mut self,
         others: impl Iterator<Item = TopicPartition>,
@@ -190,8 +194,8 @@ impl<'a> Transaction<'a> {
         Ok(())
     }
 
-    /// Writes the new batches of prepared topics straight into segments. Their older batches in the head go along, because the head
-    /// must be the end of each log.
+    /// Writes the new batches of prepared topics directly into segments. Their older batches in the
+    /// head are moved too, because the head must be the end of each log.
     pub(super) fn bypass_head(
         &mut self,
         appender: &mut Appender,
@@ -226,8 +230,8 @@ impl<'a> Transaction<'a> {
             .try_for_each(|usage| catalog::record(self.sql, usage))?)
     }
 
-    /// Inserts the new head rows, in the order of their ids so that SQLite appends them, and stores the file's digest if there
-    /// are any or the transaction `has_written`. Returns the changes to the logs.
+    /// Inserts the new head rows in id order, so that SQLite appends them. Stores the file's digest
+    /// if there are new rows or `has_written` is set. Returns the changes to the logs.
     pub(super) fn finish(
         &mut self,
         has_written: bool,

@@ -1,4 +1,4 @@
-//! What is remembered of transactions: a row for each of their batches that still matters.
+//! The stored state of transactions: one row for each transactional batch that is still relevant.
 
 use super::numbers::{integer, unsigned};
 use super::schema::OFFSET_END;
@@ -7,7 +7,7 @@ use pubsub_core::partition::{ReplicaWrite, TransactionBatch};
 use pubsub_core::record::transaction::{Part, ProducerEpoch};
 use rusqlite::{Connection, params};
 
-/// By their number in the column `kind`.
+/// Indexed by the value of the column `kind`.
 const PARTS: [Part; 3] = [Part::Records, Part::Commit, Part::Abort];
 
 /// Applies a write, which appends the batches `added`, to a log that started at `log_start`.

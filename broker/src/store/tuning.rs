@@ -1,10 +1,10 @@
-//! The sizes that govern the head, segments and rewrites. All follow from the size of a segment, so that tests can shrink them
-//! together.
+//! The sizes that govern the head, segments and rewrites. All are derived from the segment size, so
+//! that tests can shrink them together.
 
 use std::time::Duration;
 
 const SEGMENT_BYTES: u64 = 64 << 20;
-/// Makes segments small, so that tests roll them constantly.
+/// An environment variable that makes segments small, so that tests roll them constantly.
 const SEGMENT_BYTES_VARIABLE: &str = "PUBSUB_TEST_SEGMENT_BYTES";
 
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +33,7 @@ impl Tuning {
         self.segment_bytes / 64
     }
 
-    /// What a rewrite copies between two pauses.
+    /// Number of bytes that a rewrite copies between two pauses.
     pub(super) fn step_bytes(self) -> u64 {
         self.segment_bytes / 16
     }
@@ -43,8 +43,9 @@ impl Tuning {
         self.segment_bytes / 4
     }
 
-    /// Returns whether a topic's share of a commit goes straight into a segment. That takes five more syncs, so slow disks need
-    /// more bytes to gain from it, and it costs a page of the catalog for each partition.
+    /// Returns whether a topic's share of a commit goes directly into a segment. A direct write
+    /// takes five more syncs, so on slow disks it pays off only for more bytes. It also costs a
+    /// catalog page for each partition.
     pub(super) fn is_direct(self, bytes: u64, partitions: u64, sync: Duration) -> bool {
         let least = self.segment_bytes / 256;
         let slowness = u64::try_from(sync.as_micros() / 400)
@@ -53,7 +54,7 @@ impl Tuning {
         bytes >= least * slowness && bytes >= least / 8 * partitions
     }
 
-    /// Returns a background interval, shortened as much as the segments are.
+    /// Returns a background interval, scaled down by the same factor as the segment size.
     pub(super) fn scaled(self, interval: Duration) -> Duration {
         let ratio = u32::try_from(SEGMENT_BYTES / self.segment_bytes).unwrap_or(u32::MAX);
         (interval / ratio).max(Duration::from_millis(50))

@@ -1,4 +1,4 @@
-//! The data directory: who may use it, what lies in it, how much room is left.
+//! The data directory: its lock, its files and its free space.
 
 use super::OpenError;
 use std::collections::BTreeSet;
@@ -7,14 +7,15 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Bytes of the file that is given up to write promises when the disk is full.
+/// Size of the ballast file, in bytes. The file reserves space, and is deleted so that election
+/// state can be written when the disk is full.
 const BALLAST_BYTES: u64 = 1 << 20;
-/// How old a look at the free space may be.
+/// Maximum age of a measurement of the free space.
 const SPACE_AGE_MAX: Duration = Duration::from_millis(250);
 
-/// `f_type` of every file system that a program serves.
+/// The `f_type` of all FUSE file systems.
 const FUSE: i128 = 0x6573_5546;
-/// Those of them that are known to keep their files on other machines.
+/// FUSE file systems that are known to store their files on other machines.
 const NETWORK_FUSE: [&str; 29] = [
     "sshfs",
     "s3fs",
@@ -47,7 +48,7 @@ const NETWORK_FUSE: [&str; 29] = [
     "vmhgfs-fuse",
 ];
 
-/// Where everything lies.
+/// The paths of a volume's files.
 #[derive(Clone, Debug)]
 pub(crate) struct Paths {
     pub(crate) dir: PathBuf,
@@ -106,10 +107,11 @@ pub(super) fn suffixed(path: &Path, suffix: &str) -> PathBuf {
     PathBuf::from(name)
 }
 
-/// The suffixes of a database in WAL mode. The database comes first: without its log it could be torn.
+/// The file suffixes of a database in WAL mode, in deletion order. The database comes first,
+/// because it could be torn without its log.
 pub(super) const SQLITE_FILES: &[&str] = &["", "-wal", "-shm"];
 
-/// Removes the files with these suffixes that exist, in order.
+/// Removes the files with these suffixes in order, skipping those that do not exist.
 pub(super) fn remove(path: &Path, suffixes: &[&str]) -> Result<(), OpenError> {
     let mut existing = suffixes
         .iter()
@@ -126,16 +128,16 @@ pub(super) fn io(action: &'static str, path: &Path) -> impl FnOnce(std::io::Erro
     }
 }
 
-/// Exclusive use of a data directory; ends when dropped, or with the process.
+/// An exclusive lock on a data directory. It is released when dropped, or when the process exits.
 #[derive(Debug)]
 pub(crate) struct VolumeLock {
     _file: File,
 }
 
-/// Makes the directory if need be and takes it for this process.
+/// Creates the directory if necessary, and locks it for this process.
 ///
 /// # Errors
-/// [`OpenError::Locked`], [`OpenError::NetworkFileSystem`], or the operating system's own.
+/// [`OpenError::Locked`], [`OpenError::NetworkFileSystem`], or an operating system error.
 pub(crate) fn take(paths: &Paths) -> Result<VolumeLock, OpenError> {
     let missing = paths
         .dir
@@ -151,7 +153,7 @@ pub(crate) fn take(paths: &Paths) -> Result<VolumeLock, OpenError> {
     let magic = i128::from(file_system.f_type);
     let kind = if magic & 0xffff_ffff == FUSE {
         let device = rustix::fs::stat(&paths.dir).map_err(stat_failed)?.st_dev;
-        // Where the mounts are not told, such a file system is taken like a local one.
+        // If the mount table is unavailable, a FUSE file system is treated as local.
         let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
         network_fuse(
             &mounts,
@@ -191,8 +193,8 @@ pub(crate) fn take(paths: &Paths) -> Result<VolumeLock, OpenError> {
     }
 }
 
-/// Returns the name of a file system that is served by another machine. `magic` is `f_type`, whose width and sign differ
-/// between platforms; only its lower 32 bits count.
+/// Returns the file system's name if it is a network file system. `magic` is `f_type`, whose width
+/// and sign differ between platforms; only its lower 32 bits are used.
 fn network_file_system(magic: i128) -> Option<&'static str> {
     match magic & 0xffff_ffff {
         0x6969 => Some("nfs"),
@@ -217,13 +219,15 @@ fn macos_network_file_system(file_system: &rustix::fs::StatFs) -> Option<&'stati
         .find(|known| known.as_bytes() == name)
 }
 
-/// Returns the name of a FUSE file system whose files lie on another machine, as far as its mount tells. `device` is what
-/// `mounts`, the text of `/proc/self/mountinfo`, calls it by. Many are local: those that encrypt, join or convert.
+/// Returns the name of a FUSE file system if its mount entry shows that it is remote. `mounts` is
+/// the text of `/proc/self/mountinfo`, and `device` identifies the file system in it. Many FUSE
+/// file systems are local, such as those that encrypt, merge or convert.
 fn network_fuse(mounts: &str, device: &str) -> Option<&'static str> {
     let mount = mounts
         .lines()
         .rfind(|line| line.split(' ').nth(2) == Some(device))?;
-    // Behind the dash: type, source, options. Programs that give no type of their own often name themselves as the source.
+    // The fields after the dash are type, source and options. Programs that do not set their own
+    // type often give their name as the source.
     let (_, told) = mount.split_once(" - ")?;
     let mut told = told.split(' ');
     let kind = told.next()?.trim_start_matches("fuse.");
@@ -244,15 +248,16 @@ fn network_fuse(mounts: &str, device: &str) -> Option<&'static str> {
     }
 }
 
-/// Syncs the directory, so that files just made in it survive a crash.
+/// Syncs the directory, so that newly created files in it survive a crash.
 ///
 /// # Errors
-/// The operating system's own.
+/// An operating system error.
 pub(super) fn sync_directory(dir: &Path) -> std::io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Makes sure that the ballast is there. A disk too full for it is no error: there is nothing to give up then.
+/// Creates the ballast file if it is missing. A disk that is too full for it is not an error; there
+/// is then no reserve to release.
 pub(crate) fn lay_ballast(paths: &Paths) {
     if has_ballast(paths) {
         return;
@@ -260,40 +265,42 @@ pub(crate) fn lay_ballast(paths: &Paths) {
     let bytes = vec![0xb5; usize::try_from(BALLAST_BYTES).expect("one MiB")];
     if let Err(error) = std::fs::write(&paths.ballast, bytes) {
         tracing::warn!(%error, path = %paths.ballast.display(), "no disk space for the ballast file (the reserve for a full disk)");
-        // A part of it would be of no use; what can't be removed either is seen by the next start.
+        // A partial file is useless. If it can't be removed, the next startup detects it.
         let _ = std::fs::remove_file(&paths.ballast);
     }
 }
 
-/// Returns whether the ballast is there, whole.
+/// Returns whether the ballast file exists with its full size.
 pub(crate) fn has_ballast(paths: &Paths) -> bool {
     std::fs::metadata(&paths.ballast).is_ok_and(|found| found.len() == BALLAST_BYTES)
 }
 
-/// Gives up the ballast. Returns whether there was any.
+/// Deletes the ballast file. Returns whether it existed.
 pub(crate) fn drop_ballast(paths: &Paths) -> bool {
     std::fs::remove_file(&paths.ballast).is_ok()
 }
 
-/// Watches the room that is left.
+/// Tracks the free disk space.
 #[derive(Debug)]
 pub(crate) struct Space {
     dir: PathBuf,
     started: Instant,
-    /// When the file system was last asked, ms after `started`.
+    /// When the file system was last queried, in milliseconds after `started`.
     asked: AtomicU64,
     free: AtomicU64,
     total: AtomicU64,
-    /// Bytes inside `pubsub.sqlite` that the head has left; SQLite fills them before it grows the file.
+    /// Bytes of free pages that the head has left in `pubsub.sqlite`. SQLite reuses them before it
+    /// grows the file.
     reusable: AtomicU64,
     /// Whether the head is full and cannot be flushed.
     pub(super) is_backlogged: AtomicBool,
-    /// Whether that is for lack of space.
+    /// Whether the head is full and cannot be flushed for lack of disk space.
     is_blocked: AtomicBool,
     free_bytes_min: Option<u64>,
 }
 
-/// What is refused below, unless configured: 5 % of the file system, but at least this.
+/// The default free-space threshold for rejecting records is 5 % of the file system, but at least
+/// this many bytes.
 const FREE_BYTES_MIN: u64 = 256 << 20;
 /// The last part of the reserve, which not even group state may use: deletions and the metadata need it.
 const RESERVE_KEPT_BYTES: u64 = 16 << 20;
@@ -316,7 +323,7 @@ impl Space {
     }
 
     fn ask(&self) {
-        // A file system that can't be asked will tell by failing the next write.
+        // If the query fails, the next write will report the problem.
         if let Ok(stat) = rustix::fs::statvfs(&self.dir) {
             self.free.store(
                 stat.f_bavail.saturating_mul(stat.f_frsize),
@@ -352,7 +359,7 @@ impl Space {
         self.is_blocked.store(is_blocked, Ordering::Relaxed);
     }
 
-    /// Returns the bytes that other files may still take.
+    /// Returns the bytes available on the file system.
     pub(crate) fn free_bytes(&self) -> u64 {
         self.refresh();
         self.free.load(Ordering::Relaxed)
@@ -368,8 +375,9 @@ impl Space {
             .unwrap_or_else(|| FREE_BYTES_MIN.max(self.total_bytes() / 20))
     }
 
-    /// Returns whether new records are to be refused. Room inside the records file counts, but a quarter of the threshold
-    /// must be free beside it: the write-ahead log grows before pages are reused.
+    /// Returns whether new records must be rejected. Free pages inside the records file count as
+    /// free space. However, a quarter of the threshold must be free outside the file, because the
+    /// write-ahead log grows before pages are reused.
     pub(crate) fn is_full(&self) -> bool {
         let (free, least) = (self.free_bytes(), self.free_bytes_min());
         self.is_blocked.load(Ordering::Relaxed)
@@ -377,7 +385,7 @@ impl Space {
             || free.saturating_add(self.reusable.load(Ordering::Relaxed)) < least
     }
 
-    /// Returns whether group state may still be written, even if new records are refused.
+    /// Returns whether group state may still be written, even if new records are rejected.
     pub(crate) fn has_reserve(&self) -> bool {
         self.free_bytes() >= RESERVE_KEPT_BYTES.min(self.free_bytes_min() / 4)
     }

@@ -1,4 +1,5 @@
-//! The thread that writes new records: it takes whatever waits, commits it with one sync, and then responds in order.
+//! The thread that writes new records. It takes all queued writes, commits them with one sync, and
+//! then acknowledges them in order.
 
 use super::catalog;
 use super::committer::{Committer, Turns};
@@ -17,18 +18,19 @@ use std::thread::Thread;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 
-/// How long a full disk is waited for, so that retention or a person can free space before the process stops.
+/// How long the writer waits on a full disk, so that retention or an operator can free space before
+/// the process stops.
 const DISK_FULL_WAIT: Duration = Duration::from_secs(30);
 const DISK_FULL_PAUSE: Duration = Duration::from_millis(100);
 /// If the head was flushed within this time, its dead rows are left to the next flush.
 const BUSY_HEAD: Duration = Duration::from_secs(60);
-/// Dead head rows that are deleted with one [`Job::Save`].
+/// Maximum number of dead head rows that one [`Job::Save`] deletes.
 const DEAD_ROWS_MAX: usize = 10_000;
 
 /// Called on the writer's thread once a write is synced. Must not block.
 pub(super) type Done = Box<dyn FnOnce(WriteId) + Send>;
 
-/// What the writer is asked for, done in order.
+/// A request to the writer. Requests are processed in order.
 pub(super) enum Job {
     Write {
         id: WriteId,
@@ -36,7 +38,7 @@ pub(super) enum Job {
         done: Done,
     },
     NameTopics(Vec<(TopicId, TopicName)>),
-    /// Write the rows of replicas that are behind, and delete dead rows of the head.
+    /// Write the outdated rows of replicas, and delete dead rows of the head.
     Save(oneshot::Sender<()>),
     Close,
 }
@@ -57,10 +59,11 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// Works until [`Job::Close`] comes, all senders are gone, or something fails.
+    /// Runs until [`Job::Close`] arrives, all senders are dropped, or an error occurs.
     ///
     /// # Errors
-    /// The first failure. It is never retried: after a failed sync nobody knows what is on disk.
+    /// The first failure. It is never retried, because the state of the disk is unknown after a
+    /// failed sync.
     pub(super) fn run(&self, mut jobs: mpsc::Receiver<Job>) -> Result<(), StoreError> {
         let mut waiting = VecDeque::new();
         let mut arrived = Vec::with_capacity(STORE_QUEUE_MAX);
@@ -115,7 +118,8 @@ impl Writer {
                 Ok(head.commit(connection, catalog::register)?)
             });
             match prepared.and_then(|()| commit_group(committer, group, &direct)) {
-                // Another program is reading the segment, or only the head has space.
+                // Fall back to the head: another program is reading the segment, or only the head
+                // has space.
                 Err(error) if error.is_passing() => {}
                 result => return result,
             }
@@ -210,7 +214,8 @@ fn commit_group(
     Ok(())
 }
 
-/// Takes jobs off the front, at least one, until a transaction of them would grow the write-ahead log too much.
+/// Takes at least one job from the front of the queue, and more until their transaction would grow
+/// the write-ahead log too much.
 fn take_group(waiting: &mut VecDeque<Job>) -> Vec<Job> {
     let (mut group, mut bytes) = (Vec::new(), 0);
     while let Some(job) = waiting.pop_front() {
@@ -224,7 +229,7 @@ fn take_group(waiting: &mut VecDeque<Job>) -> Vec<Job> {
     group
 }
 
-/// Responds to a committed group in order. Returns whether the writer is to end.
+/// Acknowledges the jobs of a committed group in order. Returns whether the writer must exit.
 fn respond(group: Vec<Job>) -> bool {
     let mut ends = false;
     for job in group {
@@ -239,8 +244,9 @@ fn respond(group: Vec<Job>) -> bool {
     ends
 }
 
-/// Runs a transaction, again after a pause while the disk is full: it was rolled back before anything was synced, so unlike
-/// after a failed sync its outcome is known.
+/// Runs a transaction, and retries it after a pause while the disk is full. The retry is safe
+/// because the transaction was rolled back before anything was synced, so its outcome is known,
+/// unlike after a failed sync.
 fn with_space<T>(mut work: impl FnMut() -> Result<T, StoreError>) -> Result<T, StoreError> {
     let started = Instant::now();
     loop {

@@ -1,4 +1,5 @@
-//! What schema 8 of `pubsub.sqlite` and schema 5 of `meta.sqlite` add, and how it is removed again for a downgrade.
+//! The checksums that schema 8 of `pubsub.sqlite` and schema 5 of `meta.sqlite` add, and their
+//! removal for a downgrade.
 
 use crate::store::digest::{self, Tables};
 use crate::store::head::Head;
@@ -16,8 +17,8 @@ pub(in crate::store) const ADDED_COLUMNS: [(&str, &str); 8] = [
     ("volume", "next_head_id"),
 ];
 
-/// What the digest of `pubsub.sqlite` covers beside the head. The table `volume` is compared with `meta.sqlite` instead, and
-/// `topic_name` is only for people.
+/// The tables that the digest of `pubsub.sqlite` covers, in addition to the head. The table
+/// `volume` is compared with `meta.sqlite` instead, and `topic_name` is informational only.
 pub(in crate::store) const RECORDS_TABLES: &Tables = &[
     ("epoch", "part, leader_epoch, start_offset"),
     (
@@ -47,10 +48,11 @@ pub(in crate::store) const RECORDS_TABLES: &Tables = &[
     ),
 ];
 
-/// Those of them that a running broker reads for one replica at a time.
+/// The subset of `RECORDS_TABLES` that a running broker reads for one replica at a time.
 pub(in crate::store) const REPLICA_TABLES: &Tables = RECORDS_TABLES.split_at(3).0;
 
-/// What the digest of `meta.sqlite` covers. The image's texts have hashes of their own, and events are only for people.
+/// The tables that the digest of `meta.sqlite` covers. The image's texts have their own hashes, and
+/// events are informational only.
 pub(in crate::store) const META_TABLES: &Tables = &[
     (
         "volume",
@@ -61,7 +63,7 @@ pub(in crate::store) const META_TABLES: &Tables = &[
     ("topic", "id, sha256"),
 ];
 
-/// Raises `pubsub.sqlite` from schema 7.
+/// Upgrades `pubsub.sqlite` from schema 7.
 pub(super) fn add_to_records(sql: &Connection) -> rusqlite::Result<()> {
     add_columns(sql, &ADDED_COLUMNS)?;
     for (table, columns) in RECORDS_TABLES {
@@ -80,7 +82,7 @@ pub(super) fn add_to_records(sql: &Connection) -> rusqlite::Result<()> {
     Ok(())
 }
 
-/// Declares the current content of `pubsub.sqlite` correct.
+/// Recomputes the digest, which declares the current content of `pubsub.sqlite` correct.
 pub(in crate::store) fn reset_digest(sql: &Connection) -> rusqlite::Result<()> {
     let (head, _) = Head::load(sql, |_, _| {})?;
     head.save_digest(sql, digest::compute(sql, RECORDS_TABLES)?)

@@ -1,9 +1,11 @@
-//! Views for people: they work in the plain `sqlite3` program (3.38 or newer), on a copy or beside a running broker.
+//! Human-readable SQL views. They work in the plain `sqlite3` program (3.38 or newer), on a copy or
+//! while the broker is running.
 //!
-//! `v_records` takes the stored frames apart in SQL. Encrypted and compressed batches stay closed, and so do extents in
-//! other files: each is one row of that kind.
+//! `v_records` parses the stored frames in SQL. It does not expand encrypted batches, compressed
+//! batches or extents in other files. Each of those appears as one row with the corresponding
+//! `kind`.
 
-/// Returns the text of a UUID stored as 16 bytes in `column`.
+/// Returns an SQL expression for the text form of a UUID that is stored as 16 bytes in `column`.
 fn uuid(column: &str) -> String {
     let part = |from: u32, count: u32| format!("substr(hex({column}), {from}, {count})");
     format!(
@@ -16,9 +18,11 @@ fn uuid(column: &str) -> String {
     )
 }
 
-/// Returns the value of `bytes` little-endian bytes, the first at byte `at` of the hexadecimal text `hex`.
+/// Returns an SQL expression for the little-endian integer of `bytes` bytes that starts at byte
+/// `at` of the hexadecimal text `hex`.
 ///
-/// SQL has no function for it. `instr` finds a digit in `1…F` and says 0 for the digit 0, which is its value.
+/// SQL has no function for this. `instr` finds a digit in `1…F`, and returns 0 for the digit 0,
+/// which is its value.
 fn little_endian(hex: &str, at: u32, bytes: u32) -> String {
     let digit = |position: u32| format!("instr('123456789ABCDEF', substr({hex}, {position}, 1))");
     let byte = |index: u32| {
@@ -33,7 +37,7 @@ fn little_endian(hex: &str, at: u32, bytes: u32) -> String {
     format!("({})", (0..bytes).map(byte).collect::<Vec<_>>().join(" + "))
 }
 
-/// Returns the statements that make all views of `pubsub.sqlite` anew.
+/// Returns the statements that recreate all views of `pubsub.sqlite`.
 pub(super) fn records() -> String {
     let topic_id = uuid("p.topic_id");
     let (topic, named) = (
@@ -47,7 +51,8 @@ pub(super) fn records() -> String {
     let batches = both(
         "part, base_offset, count, leader_epoch, base_ts, max_ts, flags, seal, length(data) AS bytes, NULL AS file, data",
     );
-    // The row of a partition does not count its batches in the head, and its log end may be behind them.
+    // A partition's row does not count its batches in the head, and its log end may lag behind
+    // them.
     format!(
         "DROP VIEW IF EXISTS v_topics; DROP VIEW IF EXISTS v_partitions; DROP VIEW IF EXISTS v_batches;
 DROP VIEW IF EXISTS v_records; DROP VIEW IF EXISTS stored;
@@ -69,7 +74,8 @@ CREATE VIEW stored AS SELECT {topic} AS topic, p.no, p.hw, p.log_start, b.*
     )
 }
 
-/// Returns the statements that make the views of a segment. It does not know which of its records are committed or deleted.
+/// Returns the statements that create the views of a segment. A segment does not record which of
+/// its records are committed or deleted.
 pub(super) fn segment() -> String {
     format!(
         "CREATE VIEW stored AS SELECT p.topic, p.no, NULL AS hw, 0 AS log_start, b.*, length(b.data) AS bytes, NULL AS file
@@ -79,8 +85,12 @@ pub(super) fn segment() -> String {
     )
 }
 
-/// A batch is a header of 68 bytes and frames of 21 bytes and a body; the flag 512 only says that compaction took some of them. The inner query walks the frames of one batch and
-/// keeps where each one is and its first 21 bytes; `json_each` makes rows of that, because no join may refer to its left side.
+/// Returns the statements that create `v_batches` and `v_records` over the view `stored`.
+///
+/// A batch is a 68-byte header followed by frames, each with 21 bytes and a body. The flag 512 only
+/// means that compaction removed some frames. The inner query walks the frames of one batch, and
+/// collects the position and the first 21 bytes of each. `json_each` turns those into rows, because
+/// a join may not refer to its left side.
 fn over_stored() -> String {
     let next = format!("f.at + 4 + {}", little_endian("f.head", 0, 4));
     let length = little_endian("r.head", 0, 4);

@@ -1,7 +1,8 @@
-//! Damage to any file of a volume, running or stopped, is detected or harmless.
+//! Checks that corruption of any file of a volume, running or stopped, is either detected or
+//! harmless.
 //!
-//! The first seeds flip a bit in each column of each table, and the others damage pages and files. By default every 23rd of 700
-//! seeds runs. `PUBSUB_TEST_DAMAGE_SEEDS=0..700` runs a whole range.
+//! The first seeds flip a bit in each column of each table, and the others corrupt pages and files.
+//! By default every 23rd of 700 seeds runs. `PUBSUB_TEST_DAMAGE_SEEDS=0..700` runs a whole range.
 
 mod fixture;
 mod inflict;
@@ -18,10 +19,11 @@ use rand::{RngExt, SeedableRng};
 enum Outcome {
     /// Nothing changed, or the volume's own copies restored it.
     Harmless,
-    /// The volume is as it was after an earlier commit. Comparing the log with other replicas finds that.
+    /// The volume is in the state of an earlier commit. Comparing the log with other replicas
+    /// detects that.
     Outdated,
     Repaired,
-    /// The store stopped or did not start, and named the corruption.
+    /// The store stopped or did not start, and reported the corruption.
     Refused,
 }
 
@@ -177,7 +179,7 @@ fn passes_inspection(dir: &Path) -> bool {
     })
 }
 
-/// Checks that no answer is wrong, and that none fails after scrubbing and repairing.
+/// Checks that no query returns a wrong result, and that no query fails after scrubbing and repair.
 async fn use_and_close(opened: Opened, expected: &Expected) -> anyhow::Result<Outcome> {
     let before = answers(&opened).await;
     let healed = heal(&opened.store, expected).await;
@@ -213,7 +215,7 @@ async fn use_and_close(opened: Opened, expected: &Expected) -> anyhow::Result<Ou
     Ok(outcome)
 }
 
-/// Does what the background tasks do.
+/// Scrubs and repairs the store, as the background tasks do.
 async fn heal(store: &Store, expected: &Expected) -> anyhow::Result<Outcome> {
     store.scrub_catalog().await?;
     store.key_index().scrub().await;

@@ -1,9 +1,12 @@
-//! A power failure, a full disk or a failed sync at any step of a commit, a rewrite or a migration loses nothing acknowledged.
+//! Checks that no acknowledged write is lost by a power failure, a full disk or a failed sync at
+//! any step of a commit, a rewrite or a migration.
 //!
-//! A child process runs a workload under `faults/trace.c`, which records its file operations and injects the errors. The trace
-//! yields images of the disk at any moment, with or without the unsynced changes, and the store must recover from each.
+//! A child process runs a workload under `faults/trace.c`, which records its file operations and
+//! injects the errors. The trace yields images of the disk at any moment, with or without the
+//! unsynced changes, and the store must recover from each.
 //!
-//! By default the tests take a fixed stride through the cases. With `PUBSUB_TEST_EVERY_FAULT=1` they run all, which takes minutes.
+//! By default the tests sample the cases at a fixed stride. With `PUBSUB_TEST_EVERY_FAULT=1` they
+//! run all cases, which takes minutes.
 #![cfg(all(target_os = "linux", target_env = "gnu", target_pointer_width = "64"))]
 
 mod disk;
@@ -16,7 +19,7 @@ use std::io::Write;
 use std::process::Command;
 use workload::{Plan, State, Step, Workload};
 
-/// Only ends a test that hangs.
+/// A generous timeout that only stops a hung test.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
 fn is_exhaustive() -> bool {
@@ -32,7 +35,8 @@ struct Rig {
     workload: Workload,
     plan: Plan,
     before: Image,
-    /// Not in `/dev/shm`, which may forbid execution.
+    /// The directory of the compiled `trace.c`. It is not in `/dev/shm`, which may forbid
+    /// execution.
     library: TempDir,
 }
 
@@ -57,7 +61,7 @@ impl Rig {
         }
     }
 
-    /// Runs the workload in a child process, with some of the variables of `trace.c`.
+    /// Runs the workload in a child process. `faults` sets environment variables of `trace.c`.
     fn run(&self, faults: &[(&str, usize)]) -> Trace {
         let scratch = scratch();
         let base = scratch.path().canonicalize().unwrap();
@@ -224,15 +228,16 @@ fn story(trace: &Trace, count: usize) -> String {
     lines[lines.len().saturating_sub(40)..].join("\n")
 }
 
-/// Returns the moments before each sync, and the end. What a power failure can leave at any other moment, it can also leave at the
-/// next of these, when no less is acknowledged.
+/// Returns the points just before each sync, and the end of the trace. These suffice: any disk
+/// state that a power failure can leave at another point is also possible at the next of these
+/// points, where at least as much is acknowledged.
 fn crash_points(trace: &Trace) -> Vec<usize> {
     let is_point =
         |count: &usize| matches!(trace.events.get(*count), None | Some(Event::Sync { .. }));
     (0..=trace.events.len()).filter(is_point).collect()
 }
 
-/// Returns four cases for each moment.
+/// Returns four cases for each crash point.
 fn cases(points: impl IntoIterator<Item = usize>) -> Vec<(usize, Survivors)> {
     let seeded = |count: usize, index: u64| Survivors::Seeded(count as u64 * 2 + index);
     let survivors = |count| {
@@ -273,7 +278,8 @@ async fn power_failures(workload: Workload) {
         .into_iter()
         .step_by(stride(3))
         .collect();
-    // A killed process, after each rename and unlink, or after every change.
+    // Simulate a killed process after each rename and unlink, or in exhaustive mode after every
+    // change.
     for (index, event) in trace.events.iter().enumerate() {
         let Event::Change(change) = event else {
             continue;
@@ -417,7 +423,8 @@ async fn disk_fills(rig: &Rig, call: usize, turn: usize) {
     let Some(fault) = trace.events.iter().position(is_fault) else {
         return;
     };
-    // A start may be refused. A drain, which only tests request, does not postpone its work as the rewriter does.
+    // Startup may fail. So may a drain, which only tests request, because it does not postpone its
+    // work as the rewriter does.
     let begun = trace
         .events
         .iter()
@@ -437,7 +444,8 @@ async fn disk_fills(rig: &Rig, call: usize, turn: usize) {
     rig.assert_recovers_after(&trace, fault, turn).await;
 }
 
-/// Shows that the other tests would notice a missing sync, and that `kill -9` would not.
+/// Shows that the other tests would detect a missing sync, and that a test with `kill -9` would
+/// not.
 #[tokio::test]
 async fn a_missing_sync_is_noticed() {
     let omissions: [fn(&str, Node) -> bool; 4] = [

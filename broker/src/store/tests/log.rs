@@ -1,9 +1,11 @@
-//! The write-ahead log: it stays short whoever reads, and what goes wrong with it ends the writer.
+//! Tests that the write-ahead log stays short regardless of readers, and that its failures stop the
+//! writer.
 
 use super::*;
 use std::sync::atomic::AtomicBool;
 
-/// Returns writes of 1 MiB in all, spread over so many partitions of a topic that they go to the head.
+/// Returns writes of 1 MiB in total, spread over enough partitions of a topic that they go to the
+/// head.
 fn through_head(of: TopicPartition, base: Offset) -> Vec<ReplicaWrite> {
     (0..64)
         .map(|partition| {
@@ -16,7 +18,8 @@ fn through_head(of: TopicPartition, base: Offset) -> Vec<ReplicaWrite> {
         .collect()
 }
 
-/// Reads the file such that at each moment somebody has a view of it, none for longer than some milliseconds.
+/// Reads the file with overlapping snapshots, so that one is always open but none lasts longer than
+/// a few milliseconds.
 fn read_in_turns(file: &Path, stop: &AtomicBool) {
     let readers = [
         Connection::open(file).unwrap(),
@@ -54,7 +57,7 @@ async fn readers_that_overlap_do_not_make_the_log_grow() {
     }
     stop.store(true, Ordering::Relaxed);
     reading.join().unwrap();
-    // About 16 MiB, and as much again for each time that a reader was held up by a busy machine.
+    // Expect about 16 MiB, plus the same amount each time a busy machine delayed a reader.
     assert!(
         longest < 64 << 20,
         "{longest} bytes of log for 96 MiB of records"
@@ -97,7 +100,7 @@ async fn a_failure_while_the_log_is_brought_in_ends_the_writer() {
     }
     close(opened).await;
     let opened = open(config(dir.path())).unwrap();
-    // SQLite notices that a good part of the file is missing before it brings anything in, but not when it commits.
+    // SQLite detects that a large part of the file is missing at a checkpoint, but not at a commit.
     let file = std::fs::OpenOptions::new()
         .write(true)
         .open(dir.path().join("pubsub.sqlite"))

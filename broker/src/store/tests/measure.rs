@@ -1,4 +1,5 @@
-//! Rates of the store alone, for a look by hand: `cargo test -p pubsub-broker --lib measure -- --ignored --nocapture`.
+//! Measures the throughput of the store alone. Run it manually: `cargo test -p pubsub-broker --lib
+//! measure -- --ignored --nocapture`.
 #![allow(clippy::print_stdout)]
 
 use super::*;

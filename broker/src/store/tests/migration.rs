@@ -1,9 +1,9 @@
-//! Volumes of the releases without segments.
+//! Tests the migration of volumes from releases without segments.
 
 use super::*;
 use std::os::unix::fs::MetadataExt;
 
-/// Creates a volume of schema 6 whose replicas' rows are behind their batches, as after a crash.
+/// Creates a volume of schema 6 whose replica rows lag behind their batches, as after a crash.
 pub(super) async fn old_volume(dir: &Path, logs: &[(TopicPartition, Vec<Batch>)]) {
     close(open(config(dir)).unwrap()).await;
     let path = dir.join("pubsub.sqlite");
@@ -142,7 +142,7 @@ async fn without_space_for_a_copy_the_old_file_shrinks_while_it_is_rewritten() {
     let dir = TempDir::new().unwrap();
     let batches: Vec<_> = (0..60).map(|base| large(base, 100_000)).collect();
     old_volume(dir.path(), &[(A, batches.clone()), (B, batches.clone())]).await;
-    // An open descriptor shows what the file took when it was deleted.
+    // An open descriptor shows how much disk space the file used when it was deleted.
     let old = std::fs::File::open(dir.path().join("pubsub.sqlite")).unwrap();
     let opened = open_small(StoreConfig {
         free_bytes_min: Some(u64::MAX / 2),

@@ -1,9 +1,10 @@
-//! Any sequence of writes that a replica may issue leaves what a list of batches would hold, also after a crash.
+//! Model-based test: after any sequence of writes that a replica may issue, the store matches a
+//! simple list of batches, even after a crash.
 
 use super::*;
 use proptest::prelude::*;
 
-/// A replica as it should be.
+/// The expected state of a replica.
 #[derive(Clone, Debug, Default)]
 struct Model {
     stored: bool,
@@ -19,22 +20,23 @@ struct Model {
 enum Step {
     /// Record counts of the batches.
     Append(Vec<u64>),
-    /// Record counts of idempotent producers' batches, and one of whom all but what comes now is forgotten.
+    /// Record counts of idempotent producers' batches, and a producer whose earlier batches are
+    /// forgotten.
     Produce(Vec<u64>, u8),
-    /// Cut off that many batches, then append one of a new epoch.
+    /// Truncate this many batches, then append one in a new epoch.
     Truncate(usize),
-    /// Start again that much behind the log end.
+    /// Reset the log to start this many offsets after its end.
     Reset(u64),
-    /// Raise the log start by so many records.
+    /// Advance the log start by this many records.
     Trim(u64),
     Delete,
-    /// A batch of that many bytes, which may bypass the head.
+    /// A batch of this many bytes, which may bypass the head.
     Large(usize),
     /// Finish background work, with or without flushing the head.
     Drain(bool),
     /// Replace some batches by a gap: the index of the first, and how many.
     Compact(usize, usize),
-    /// Leave the process as it is, and go on with a copy of its files.
+    /// Simulate a crash: continue with a copy of the files, taken without closing the store.
     Crash,
     Close,
 }
@@ -56,7 +58,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 impl Model {
-    /// Makes the write that does `step`, and does it here.
+    /// Builds the write that performs `step`, and applies it to the model.
     fn plan(&mut self, partition: TopicPartition, step: &Step) -> ReplicaWrite {
         let mut write = bare(partition, 0, 0);
         match step {
@@ -246,7 +248,7 @@ async fn run(steps: Vec<(bool, Step)>, sealed: bool, segment_bytes: u64) {
         } else if let Step::Compact(first, count) = step {
             let (partition, model) = &mut models[usize::from(second)];
             let changes = model.compact(first, count);
-            // A flush that is under way may refuse it.
+            // A flush in progress may cause the compaction to be rejected.
             if opened
                 .store
                 .compact(*partition, 0, changes.clone(), None)

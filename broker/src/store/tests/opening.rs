@@ -1,4 +1,4 @@
-//! Which volumes are taken, and which are refused.
+//! Tests which volumes are accepted, and which are rejected.
 
 use super::*;
 
@@ -93,7 +93,7 @@ async fn a_file_that_is_older_than_the_other_one_is_refused() {
     for name in ["pubsub.sqlite", "meta.sqlite"] {
         let dir = TempDir::new().unwrap();
         let file = dir.path().join(name);
-        // Whole only once nothing is left in the write-ahead log beside it.
+        // The file is complete only once its write-ahead log is checkpointed.
         let content = || {
             Connection::open(&file)
                 .unwrap()

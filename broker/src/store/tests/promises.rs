@@ -1,4 +1,4 @@
-//! What `meta.sqlite` keeps.
+//! Tests the persistence of the election state in `meta.sqlite`.
 
 use super::*;
 use pubsub_core::control::Event;
@@ -112,7 +112,7 @@ async fn a_promise_passes_to_the_winner_of_its_epoch() {
         opened.meta.persist(&forgotten),
         Err(StoreError::Regress { .. })
     ));
-    // The own candidacy lost: the image of the one who won arrives.
+    // This broker lost the election, and the winner's image arrives.
     hard.voted_for = Some(voter(5));
     hard.accepted = Some(image(2, 33));
     opened.meta.persist(&hard).unwrap();
@@ -189,7 +189,7 @@ async fn topics_have_rows_of_their_own_and_only_those_that_differ_are_written() 
     };
     opened.meta.persist(&hard).unwrap();
     let file = Connection::open(dir.path().join("meta.sqlite")).unwrap();
-    // What is not written again keeps this.
+    // Mark the row. It keeps this value unless it is rewritten.
     file.execute(
         "UPDATE topic SET sha256 = x'00' WHERE id = ?1",
         [Uuid::from_u128(1).as_bytes()],
@@ -448,7 +448,7 @@ async fn a_copy_from_before_a_downgrade_never_wins() {
     let stale = std::fs::read(&paths.meta_copy).unwrap();
     downgrade(dir.path(), Release::V0_3, false).unwrap();
 
-    // What a start of 0.3.0 and one promise write.
+    // Simulate the writes of a 0.3.0 broker that starts and makes one promise.
     Connection::open(&paths.records)
         .unwrap()
         .execute_batch("UPDATE volume SET boot = 2")

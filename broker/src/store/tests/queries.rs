@@ -1,10 +1,11 @@
-//! Searches by time and counts of bytes.
+//! Tests searches by time and byte counts.
 
 use super::*;
 use pubsub_core::record::timestamps::TimeQuery;
 use pubsub_core::record::{HEADER_BYTES, Thinned};
 
-/// Returns a Kafka batch of three records that its producer stamped `ms`, and its leader much later.
+/// Returns a Kafka batch of three records with the producer timestamp `ms` and a much later append
+/// time.
 fn sent_at(base: Offset, ms: i64) -> Batch {
     let mut builder = BatchBuilder::new();
     for _ in 0..3 {

@@ -1,4 +1,4 @@
-//! Corrupt segments beside compaction, truncation, retention and appends.
+//! Tests corrupt segments in combination with compaction, truncation, retention and appends.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Which part of a log retention finds to be too much or too old.
+//! Tests which part of a log retention finds to exceed the size or age limit.
 
 use super::*;
 
@@ -31,7 +31,7 @@ async fn the_oldest_batches_go_until_the_rest_fits_and_the_newest_stays() {
     let opened = open(config(dir.path())).unwrap();
     let batches: Vec<Batch> = (0..5).map(|at| stamped(at * 2, 2, 100)).collect();
     let size = u64::try_from(batches[0].bytes().len()).unwrap();
-    // One by one, as they come: what the partition's row tells is older than the newest of them.
+    // Append the batches one by one, so that the partition's row lags behind the newest batch.
     for one in batches {
         write(&opened.store, vec![append(A, 0, vec![one])])
             .await

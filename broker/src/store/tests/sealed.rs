@@ -1,4 +1,4 @@
-//! Batches on disk that are sealed, or damaged.
+//! Tests encrypted and corrupt batches on disk.
 
 use super::*;
 

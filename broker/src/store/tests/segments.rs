@@ -1,8 +1,8 @@
-//! Batches on their way into segments, and segments on their way out.
+//! Tests moving batches into segments, and deleting segments.
 
 use super::*;
 
-/// Fills partitions in turns with batches of about 200 bytes, which go through the head.
+/// Fills the partitions in turn with batches of about 200 bytes, which go through the head.
 async fn fill(store: &Store, partitions: &[TopicPartition], offsets: std::ops::Range<Offset>) {
     for bases in offsets.collect::<Vec<_>>().chunks(2) {
         let batches = || bases.iter().map(|base| large(*base, 100)).collect();

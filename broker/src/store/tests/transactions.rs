@@ -1,4 +1,4 @@
-//! The rows of transactions follow the log.
+//! Tests that the stored rows of transactions stay consistent with the log.
 
 use super::*;
 use pubsub_core::record::transaction::{Marker, ProducerEpoch};

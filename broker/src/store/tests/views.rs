@@ -1,4 +1,5 @@
-//! What people see with a plain `sqlite3`: no function of ours is registered on these connections.
+//! Tests the views as seen from plain `sqlite3`. None of the store's SQL functions are registered
+//! on these connections.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! A volume with rows in every table, and everything that a broker can ask of it.
+//! A volume with rows in every table, and every query that a broker can run on it.
 
 use super::super::promises::{image, voter, with_topics};
 use super::super::transactions::marker;
@@ -14,10 +14,10 @@ use tokio::sync::watch;
 
 const KEYS: u64 = 12;
 
-/// The result of each question; `None` for an error.
+/// The result of each query; `None` for an error.
 pub(super) type Answers = BTreeMap<String, Option<String>>;
 
-/// What an intact volume holds after some commit.
+/// The contents of an intact volume after a commit.
 pub(super) struct Expected {
     pub(super) replicas: Vec<StoredReplica>,
     pub(super) batches: BTreeMap<TopicPartition, Vec<Batch>>,
@@ -233,7 +233,7 @@ fn last_writes() -> [ReplicaWrite; 6] {
     ]
 }
 
-/// Returns the replicas, without what depends on the time.
+/// Returns the replicas, with time-dependent values rounded so that they can be compared.
 pub(super) fn replicas(opened: &Opened) -> Vec<StoredReplica> {
     let mut replicas = opened.replicas.clone();
     for stored in replicas

@@ -1,4 +1,5 @@
-//! Seeded damage to the files of a volume. The sweep on real clusters uses this file too.
+//! Seeded corruption of the files of a volume. The corruption sweep on real clusters also uses this
+//! file.
 
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -9,7 +10,7 @@ use rusqlite::types::Value;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-/// A column that has rows.
+/// A column of a table that has rows.
 #[derive(Clone, Debug)]
 pub(super) struct Column {
     pub(super) file: String,
@@ -161,7 +162,7 @@ fn flipped(value: Value, rng: &mut StdRng) -> Value {
         }
         Value::Blob(bytes) => Value::Blob(flip(bytes)),
         Value::Integer(number) => {
-            // A plausible value is the harder case.
+            // Favor low bits, because a plausible value is harder to detect.
             let bits = *[3, 16, 64].choose(rng).unwrap();
             Value::Integer(number ^ (1 << rng.random_range(0..bits)))
         }
@@ -202,7 +203,7 @@ impl FileDamage {
         let write = |at: usize, bytes: &[u8]| file.write_all_at(bytes, at as u64).unwrap();
         match self {
             Self::FlippedBit => {
-                // Most zeros are unused space.
+                // Avoid zero bytes, because most of them are unused space.
                 let used: Vec<_> = (0..page.len())
                     .filter(|index| *index == 0 || page[*index] != 0)
                     .collect();

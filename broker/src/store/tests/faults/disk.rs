@@ -37,7 +37,7 @@ pub(super) enum Event {
         node: Node,
         caller: String,
     },
-    /// A call that needed disk space, and whether it got any.
+    /// A call that needed disk space, and whether it succeeded.
     Allocate(bool),
     /// A line from the workload.
     Note(String),
@@ -83,7 +83,7 @@ impl Change {
     }
 }
 
-/// A directory and all that a process did to it.
+/// A directory's initial contents, and all operations that a process performed on it.
 pub(super) struct Trace {
     names: BTreeMap<String, Node>,
     files: Vec<Vec<u8>>,
@@ -201,7 +201,8 @@ impl Trace {
         } else {
             0
         });
-        // The chance of an unsynced change: one for each file, and the last for the directories.
+        // The probability that an unsynced change survives: one value for each file, and a last one
+        // for the directories.
         let chance = |_| match survivors {
             Survivors::None => 0.0,
             Survivors::All => 1.0,
@@ -262,7 +263,8 @@ impl Trace {
 
     /// Returns the changes among the first `count` events, and whether each is durable by then.
     fn changes(&self, count: usize) -> impl Iterator<Item = (&Change, bool)> {
-        // Going backward, so that these hold the outcome of the next sync. Linux does not write pages again after a failed one.
+        // Iterate backward, so that these variables hold the outcome of the next sync. Linux does
+        // not write pages again after a failed sync.
         let (mut files, mut directories) = (vec![false; self.files.len()], Vec::<&str>::new());
         let mut changes = Vec::new();
         for event in self.events[..count].iter().rev() {

@@ -1,4 +1,4 @@
-//! What the traced process does, and what the store must hold after each step.
+//! The workloads of the traced process, and the expected state of the store after each step.
 
 use super::super::migration::old_volume;
 use super::super::*;
@@ -128,7 +128,8 @@ fn commits(plan: &mut Plan) {
         ..append(A, 0, vec![produced(3, 1, 1)])
     }]);
     plan.push(Step::Drain(true));
-    // Direct commits: into a new segment, and into one that has acknowledged batches, taking a batch of the head along.
+    // Direct commits: one into a new segment, and one into a segment with acknowledged batches that
+    // also moves a batch out of the head.
     plan.write([append(A, 0, larges(4..20, 500))]);
     plan.write([append(A, 0, vec![produced(20, 2, 1)])]);
     plan.write([
@@ -150,7 +151,8 @@ fn commits(plan: &mut Plan) {
             }),
         ));
     }
-    // A full segment is followed by a new one, and is deleted after a trim. The one of A is mostly dead, and is rewritten.
+    // A full segment is followed by a new one, and is deleted after a trim. The segment of A is
+    // mostly dead, and is rewritten.
     plan.write([append(B, 0, larges(4..6, 70_000))]);
     plan.write([append(B, 0, larges(6..7, 9_000))]);
     plan.write([bare(B, 6, 7), in_epoch(2, bare(A, 8, 20))]);
@@ -238,7 +240,8 @@ pub(super) fn apply(state: &mut State, write: &ReplicaWrite) {
 }
 
 impl Step {
-    /// Calls `acknowledge` as soon as the store does. The error is what [`Store::failed`] reports.
+    /// Runs the step, and calls `acknowledge` as soon as the store acknowledges it. On failure,
+    /// returns the error from [`Store::failed`].
     pub(super) async fn run(
         self,
         store: &Store,
@@ -254,7 +257,7 @@ impl Step {
                 store.write(WriteId(7), writes, done).await.is_ok() && rx.await.is_ok()
             }
             Self::Compact(partition, change) => loop {
-                // Refused while the disk is full.
+                // Retry, because a compaction is rejected while the disk is full.
                 match store
                     .compact(partition, 0, vec![(*change).clone()], None)
                     .await
