@@ -1,4 +1,5 @@
-//! A small HTTP client for tests: it keeps the whole answer, so that a failed assertion can show it.
+//! A small HTTP client for tests. It keeps the whole response, so that a failed assertion can show
+//! it.
 
 use anyhow::Context;
 use bytes::Bytes;
@@ -9,21 +10,18 @@ use std::time::Duration;
 /// Longest time that a test request may take; long polls are shorter.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(70);
 
-/// Everything that came back for one request.
+/// The complete response to one request.
 #[derive(Clone, Debug)]
 pub struct Answer {
-    /// The status code.
     pub status: u16,
-    /// The headers.
     pub headers: reqwest::header::HeaderMap,
-    /// The body.
     pub body: Bytes,
-    /// What was asked, for messages.
+    /// The request's method and URL, for failure messages.
     pub asked: String,
 }
 
 impl Answer {
-    /// Returns the body as text, whatever it is.
+    /// Returns the body as text, replacing invalid UTF-8.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
     }
@@ -46,10 +44,10 @@ impl Answer {
             .to_owned()
     }
 
-    /// Returns the JSON body of an answer that must have the status `status`.
+    /// Asserts that the response has the status `status`, and returns its JSON body.
     ///
     /// # Panics
-    /// When it has another one.
+    /// When the status differs.
     #[track_caller]
     pub fn expect(self, status: u16) -> Value {
         assert_eq!(self.status, status, "wrong status: {self}");
@@ -107,8 +105,8 @@ impl Answer {
     }
 }
 
-/// A text that a person can act on, or one of the old system's two other forms: its list of validation errors, and its
-/// object about a topic.
+/// Returns whether `detail` is a non-empty message or one of the old system's two other forms: a
+/// list of validation errors, or an object about a topic.
 fn is_detail(detail: &Value) -> bool {
     let text = |value: &Value| value.as_str().is_some_and(|text| !text.is_empty());
     match detail {
@@ -136,10 +134,10 @@ impl std::fmt::Display for Answer {
     }
 }
 
-/// What a request holds besides method and address.
+/// The headers and body of a request.
 #[derive(Clone, Debug, Default)]
 pub struct Content {
-    /// Headers, the media type among them.
+    /// The headers, including `Content-Type`.
     pub headers: Vec<(String, String)>,
     /// The body, if any.
     pub body: Option<Vec<u8>>,
@@ -154,12 +152,12 @@ impl Content {
         }
     }
 
-    /// A JSON body, sent as the very text given.
+    /// A JSON body, sent exactly as given.
     pub fn json(text: impl Into<Vec<u8>>) -> Self {
         Self::of("application/json", text)
     }
 
-    /// The same with one more header.
+    /// Adds a header.
     #[must_use]
     pub fn with(mut self, name: &str, value: &str) -> Self {
         self.headers.push((name.to_owned(), value.to_owned()));
@@ -167,10 +165,10 @@ impl Content {
     }
 }
 
-/// What is shown to the brokers whose addresses begin so.
+/// Pairs of a URL prefix and the token that is sent to the broker with that prefix.
 static TOKENS: RwLock<Vec<(String, String)>> = RwLock::new(Vec::new());
 
-/// Has all clients show a token to the broker at `base`, unless a request has one of its own.
+/// Makes all clients send `token` to the broker at `base`, unless a request has its own token.
 pub fn show(base: &str, token: &str) {
     let mut tokens = TOKENS.write().unwrap_or_else(PoisonError::into_inner);
     tokens.retain(|(other, _)| other != base);
@@ -190,10 +188,10 @@ impl Default for Http {
 }
 
 impl Http {
-    /// Makes a client with its own connections.
+    /// Creates a client with its own connection pool.
     ///
     /// # Panics
-    /// When the platform refuses to make one.
+    /// When the underlying HTTP client cannot be built.
     pub fn new() -> Self {
         // Losing the race to install the provider is fine: another test of this process did it.
         let _ = rustls::crypto::ring::default_provider().install_default();
@@ -207,10 +205,10 @@ impl Http {
         Self { client }
     }
 
-    /// Sends a request; the error tells whether the connection was refused.
+    /// Sends a request. The error shows whether the connection was refused.
     ///
     /// # Errors
-    /// When no answer came.
+    /// When no response arrives.
     pub async fn try_send(
         &self,
         method: &str,
@@ -262,7 +260,7 @@ impl Http {
     /// Sends a request.
     ///
     /// # Errors
-    /// When no answer came.
+    /// When no response arrives.
     pub async fn send(&self, method: &str, url: &str, content: Content) -> anyhow::Result<Answer> {
         self.try_send(method, url, content, REQUEST_TIMEOUT)
             .await
@@ -272,7 +270,7 @@ impl Http {
     /// Sends a GET.
     ///
     /// # Errors
-    /// When no answer came.
+    /// When no response arrives.
     pub async fn get(&self, url: &str) -> anyhow::Result<Answer> {
         self.send("GET", url, Content::default()).await
     }
@@ -280,7 +278,7 @@ impl Http {
     /// Sends a POST without a body.
     ///
     /// # Errors
-    /// When no answer came.
+    /// When no response arrives.
     pub async fn post(&self, url: &str) -> anyhow::Result<Answer> {
         self.send("POST", url, Content::default()).await
     }
@@ -288,7 +286,7 @@ impl Http {
     /// Sends a POST with a JSON body.
     ///
     /// # Errors
-    /// When no answer came.
+    /// When no response arrives.
     pub async fn post_json(&self, url: &str, body: &Value) -> anyhow::Result<Answer> {
         self.send("POST", url, Content::json(body.to_string()))
             .await
@@ -297,24 +295,24 @@ impl Http {
     /// Sends a DELETE.
     ///
     /// # Errors
-    /// When no answer came.
+    /// When no response arrives.
     pub async fn delete(&self, url: &str) -> anyhow::Result<Answer> {
         self.send("DELETE", url, Content::default()).await
     }
 
-    /// Opens a response without reading its body, for streams.
+    /// Sends a GET and returns the response without reading its body, for streams.
     ///
     /// # Errors
-    /// When no answer came.
+    /// When no response arrives.
     pub async fn open(&self, url: &str, accept: &str) -> anyhow::Result<reqwest::Response> {
         self.stream(url, Content::default().with("accept", accept))
             .await
     }
 
-    /// The same with any headers.
+    /// Like `open`, with arbitrary headers.
     ///
     /// # Errors
-    /// When no answer came.
+    /// When no response arrives.
     pub async fn stream(&self, url: &str, content: Content) -> anyhow::Result<reqwest::Response> {
         let request = self.request(reqwest::Method::GET, url, &content);
         request

@@ -209,7 +209,8 @@ impl Connection {
         ))
     }
 
-    /// Returns the records from an offset to the high watermark. They must be uncompressed, and this broker their leader.
+    /// Returns the records from an offset to the high watermark. They must be uncompressed, and
+    /// this broker must lead the partition.
     pub async fn records(
         &mut self,
         topic: &str,

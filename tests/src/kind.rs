@@ -1,5 +1,6 @@
-//! A release in a real cluster of the kind program, with the means to break it. `make kind-test` sets the cluster up; what
-//! is needed here is `kubectl`, `helm` and `docker` on the PATH, and KUBECONFIG.
+//! Helpers that run a Helm release in a real kind cluster and inject faults into it.
+//! `make kind-test` sets up the cluster. The helpers need `kubectl`, `helm` and `docker` on the
+//! `PATH`, and `KUBECONFIG` set.
 
 pub mod job;
 pub mod node;
@@ -16,10 +17,10 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-/// Longest time that a command may take that waits for nothing.
+/// The timeout for commands that do not wait for a condition.
 const COMMAND_DEADLINE: Duration = Duration::from_secs(60);
 
-/// One call of a program.
+/// One invocation of an external program.
 #[derive(Clone, Debug)]
 pub struct Call {
     program: String,
@@ -29,7 +30,7 @@ pub struct Call {
 }
 
 impl Call {
-    /// Names the program and its arguments.
+    /// Prepares a call of `program` with `arguments`.
     pub fn of<'a>(program: &str, arguments: impl IntoIterator<Item = &'a str>) -> Self {
         let arguments = arguments.into_iter().map(str::to_owned).collect();
         Self {
@@ -40,27 +41,28 @@ impl Call {
         }
     }
 
-    /// The same with a text on its standard input.
+    /// Sets the text for the program's standard input.
     #[must_use]
     pub fn with_input(mut self, text: impl Into<String>) -> Self {
         self.stdin = Some(text.into());
         self
     }
 
-    /// The same with another deadline.
+    /// Sets the timeout.
     #[must_use]
     pub fn within(mut self, deadline: Duration) -> Self {
         self.deadline = deadline;
         self
     }
 
-    /// Runs it and returns its standard output.
+    /// Runs the program and returns its standard output.
     ///
     /// # Errors
-    /// When it can't be started, fails, or does not end by the deadline; with all that it printed.
+    /// When the program can't be started, fails, or times out. The error for a failed program
+    /// includes its output.
     ///
     /// # Cancel safety
-    /// The program is killed. What it had begun may be done or not.
+    /// The program is killed. Operations that it had started may or may not take effect.
     pub async fn run(&self) -> anyhow::Result<String> {
         let shown = format!("{} {}", self.program, self.arguments.join(" "));
         let mut command = Command::new(&self.program);
@@ -73,7 +75,7 @@ impl Call {
         let mut stdin = child.stdin.take().context("a pipe was asked for")?;
         let text = self.stdin.clone().unwrap_or_default();
         let write = async move {
-            // A program that reads no input closes the pipe, and that is its affair.
+            // A program that reads no input closes the pipe, which is not an error.
             let _ = stdin.write_all(text.as_bytes()).await;
         };
         let work = async { tokio::join!(write, child.wait_with_output()).1 };
@@ -92,10 +94,10 @@ impl Call {
         Ok(printed)
     }
 
-    /// Runs it and reads its output as JSON.
+    /// Runs the program and parses its output as JSON.
     ///
     /// # Errors
-    /// Those of [`Call::run`], and when it prints something else.
+    /// As [`Call::run`], and when the output is not JSON.
     pub async fn json(&self) -> anyhow::Result<Value> {
         let printed = self.run().await?;
         serde_json::from_str(&printed)
@@ -103,12 +105,12 @@ impl Call {
     }
 }
 
-/// Names a call of `kubectl`.
+/// Prepares a call of `kubectl`.
 pub fn kubectl<'a>(arguments: impl IntoIterator<Item = &'a str>) -> Call {
     Call::of("kubectl", arguments)
 }
 
-/// Returns the file of the checkout with that path.
+/// Returns the full path of a file, given its path relative to the repository root.
 pub fn checkout(path: &str) -> String {
     let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR"))
         .parent()

@@ -1,9 +1,13 @@
-//! TCP proxies in front of the brokers' listeners, to cut links between brokers, one way or both.
+//! TCP proxies in front of the brokers' listeners, which can cut links between brokers in one or
+//! both directions.
 //!
-//! A broker advertises one address for all of its peers, so the proxy behind that address has to find out by itself who
-//! connects: it looks up which process owns the other end of the connection. A cut link carries nothing, and nothing is
-//! refused: bytes wait, as in a network that drops packets, and go on when the link is healed. Where nobody listens behind
-//! a proxy, the proxy doesn't either: callers are refused, as they would be without it, and know that nothing was sent.
+//! A broker advertises one address to all of its peers, so the proxy at that address must identify
+//! the caller itself. It looks up which process owns the other end of the connection.
+//!
+//! A cut link forwards nothing but does not refuse connections. Bytes are held, as in a network
+//! that drops packets, and are delivered when the link is healed. While a broker is not listening,
+//! its proxy does not listen either. Callers are then refused, as they would be without the proxy,
+//! and know that nothing was sent.
 
 use anyhow::Context;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -16,10 +20,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
 use tokio::sync::{Notify, oneshot, watch};
 
-/// A link from one broker to another: requests go along it, answers come back over it.
+/// A link from one broker to another. It carries the first broker's requests and their responses.
 pub type Link = (u32, u32);
 
-/// Connections that wait to be told whose they are.
+/// The maximum number of connections that wait for their caller to be identified.
 const CALLERS_MAX: usize = 4_096;
 
 #[derive(Debug, Default)]
@@ -45,7 +49,8 @@ impl Default for Proxies {
 }
 
 impl Proxies {
-    /// Makes an empty set on a runtime of its own: tests come and go, a shared cluster stays.
+    /// Creates an empty set of proxies on its own runtime, because a shared cluster outlives
+    /// individual tests.
     ///
     /// # Panics
     /// When the runtime can't be started.
@@ -72,13 +77,13 @@ impl Proxies {
     /// Starts a proxy on `listen` in front of broker `to`, whose listener is at `target`.
     ///
     /// # Errors
-    /// When the port is taken.
+    /// When the port is in use.
     pub fn add(&self, to: u32, listen: SocketAddr, target: SocketAddr) -> anyhow::Result<()> {
         let runtime = self
             .runtime
             .as_ref()
             .context("the proxies run until they are dropped")?;
-        // Nobody listens behind it yet, but a port that is taken is found out here.
+        // The broker is not listening yet, but a trial bind detects early that the port is in use.
         drop(std::net::TcpListener::bind(listen).with_context(|| format!("listen on {listen}"))?);
         let gone = Arc::new(Notify::new());
         self.doors
@@ -88,7 +93,8 @@ impl Proxies {
         let (callers, faults) = (self.callers.clone(), self.faults.subscribe());
         runtime.spawn(async move {
             while let Some(listener) = opened(listen, target).await {
-                // Word of a process before this one may come late.
+                // A notification about the broker's previous process may arrive late, so check the
+                // target before closing the listener.
                 while TcpStream::connect(target).await.is_ok() {
                     tokio::select! {
                         () = accept(&listener, to, target, &callers, &faults, &gone) => {}
@@ -100,7 +106,8 @@ impl Proxies {
         Ok(())
     }
 
-    /// Says that broker `id` was killed, so that from now on nobody is let in. It is noticed when it listens again.
+    /// Notifies the proxies that broker `id` was killed, so that they refuse connections. They
+    /// detect by themselves when it listens again.
     pub fn gone(&self, id: u32) {
         let doors = self.doors.lock().unwrap_or_else(PoisonError::into_inner);
         doors
@@ -109,7 +116,7 @@ impl Proxies {
             .for_each(|(_, gone)| gone.notify_one());
     }
 
-    /// Says which process is broker `id` now.
+    /// Records the current process id of broker `id`.
     pub fn set_process(&self, id: u32, pid: u32) {
         self.processes
             .lock()
@@ -122,7 +129,7 @@ impl Proxies {
         self.faults.send_modify(|faults| faults.cut.extend(links));
     }
 
-    /// Delays what the given links carry, in each direction, until everything is healed.
+    /// Delays the traffic of the given links, in each direction, until everything is healed.
     pub fn delay(&self, links: impl IntoIterator<Item = Link>, delay: Duration) {
         self.faults.send_modify(|faults| {
             faults
@@ -162,10 +169,11 @@ impl Drop for Proxies {
     }
 }
 
-/// Time between two looks whether anybody listens.
+/// The interval between checks whether the target is listening.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Listens once somebody listens behind; `None` if the port was taken meanwhile, after which nothing works any more.
+/// Binds `listen` once the target is listening. Returns `None` if another process has taken the
+/// port in the meantime, which the proxy cannot recover from.
 async fn opened(listen: SocketAddr, target: SocketAddr) -> Option<TcpListener> {
     while TcpStream::connect(target).await.is_err() {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -210,7 +218,8 @@ async fn accept(
     }
 }
 
-/// Carries one connection. When the target refuses it, it has ended: this connection is closed, and later ones are refused.
+/// Forwards one connection. If the target refuses it, the broker has exited, so this connection is
+/// closed and later ones are refused.
 async fn forward(
     inbound: TcpStream,
     link: Option<Link>,
@@ -224,7 +233,7 @@ async fn forward(
     let Ok(outbound) = TcpStream::connect(target).await else {
         return gone.notify_one();
     };
-    // Small messages must not wait for each other; a socket that refuses the option is about to fail anyway.
+    // Small messages must not be delayed. A socket that rejects the option is about to fail anyway.
     let _ = (inbound.set_nodelay(true), outbound.set_nodelay(true));
     let (inbound_read, inbound_write) = inbound.into_split();
     let (outbound_read, outbound_write) = outbound.into_split();
@@ -268,7 +277,7 @@ async fn wait_healed(faults: &mut watch::Receiver<Faults>, link: Option<Link>) -
         .map(|_| ())
 }
 
-/// A connection from `source` to `listen`, and who wants to know whose it is.
+/// A request to identify the broker that opened the connection from `source` to `listen`.
 #[derive(Debug)]
 struct Caller {
     source: SocketAddr,
@@ -276,8 +285,9 @@ struct Caller {
     reply: oneshot::Sender<Option<u32>>,
 }
 
-/// Finds out which broker's process holds the other end of connections. All that wait are looked up together: the kernel takes
-/// milliseconds to write its table, and a look for each connection would leave the brokers no processor in a storm of them.
+/// Determines which broker's process owns the other end of each connection. All waiting connections
+/// are looked up together, because the kernel takes milliseconds to produce its table. One lookup
+/// per connection would starve the brokers of CPU during a connection storm.
 fn identify(calls: &mpsc::Receiver<Caller>, processes: &Mutex<BTreeMap<u32, u32>>) {
     while let Ok(first) = calls.recv() {
         let callers: Vec<Caller> = std::iter::once(first).chain(calls.try_iter()).collect();
@@ -298,13 +308,14 @@ fn identify(calls: &mpsc::Receiver<Caller>, processes: &Mutex<BTreeMap<u32, u32>
         } in callers
         {
             let socket = inode(&inodes, source, listen).map(|inode| format!("socket:[{inode}]"));
-            // Nobody waits when the run is over.
+            // The receiver is gone once the run is over.
             let _ = reply.send(socket.and_then(|socket| sockets.get(&socket).copied()));
         }
     }
 }
 
-/// Reads the kernel's table of IPv4 connections: local and remote address, and the socket's inode.
+/// Parses the kernel's table of IPv4 connections into a map from local and remote address to the
+/// socket's inode.
 fn inodes(table: &str) -> HashMap<(&str, &str), &str> {
     let lines = table.lines().skip(1).filter_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
@@ -316,7 +327,8 @@ fn inodes(table: &str) -> HashMap<(&str, &str), &str> {
     lines.collect()
 }
 
-/// Finds a connection by both of its ends: connections to different places may share a local port.
+/// Finds a connection by both of its addresses, because connections to different destinations may
+/// share a local port.
 fn inode<'a>(
     inodes: &HashMap<(&str, &str), &'a str>,
     local: SocketAddr,
@@ -327,7 +339,7 @@ fn inode<'a>(
         .copied()
 }
 
-/// Returns an address as the kernel's table writes it.
+/// Formats an address as in the kernel's table.
 fn in_table(address: SocketAddr) -> Option<String> {
     let SocketAddr::V4(address) = address else {
         return None;
@@ -339,7 +351,7 @@ fn in_table(address: SocketAddr) -> Option<String> {
     ))
 }
 
-/// Returns the names of what a process has open, its sockets among them.
+/// Returns the link targets of a process's open file descriptors, including its sockets.
 fn sockets(pid: u32) -> impl Iterator<Item = String> {
     let descriptors = std::fs::read_dir(format!("/proc/{pid}/fd"))
         .into_iter()
@@ -361,7 +373,7 @@ mod tests {
     use super::*;
     use crate::cluster::ports;
 
-    /// Connects through a proxy that may not have noticed yet that somebody listens.
+    /// Connects through a proxy that may not have detected yet that its target is listening.
     async fn through(listen: SocketAddr, listener: &TcpListener) -> (TcpStream, TcpStream) {
         let mut stream = loop {
             match TcpStream::connect(listen).await {
@@ -370,7 +382,7 @@ mod tests {
             }
         };
         stream.write_all(b"hello").await.unwrap();
-        // The proxy's own look at whether anybody listens says nothing.
+        // Skip the proxy's own probe connections, which send nothing.
         loop {
             let (mut inbound, _) = listener.accept().await.unwrap();
             let mut bytes = [0; 5];
@@ -396,7 +408,8 @@ mod tests {
         through(listen, &listener).await;
     }
 
-    /// A broker's link that was taken for somebody else's was never cut: a controller meant to be deaf went on hearing.
+    /// A link that is attributed to the wrong broker is never cut, so a controller that a test
+    /// isolates would still receive messages.
     #[test]
     fn a_connection_is_told_from_another_one_with_the_same_local_port() {
         let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n\

@@ -36,11 +36,11 @@ pub fn token_of(subject: Subject) -> String {
 /// One caller of a tenant's topic. Clones share their HTTP connections.
 #[derive(Clone, Debug)]
 pub struct Team {
-    /// Where it is.
+    /// The cluster that hosts the tenant.
     pub cluster: Arc<Cluster>,
     /// The tenant's name.
     pub name: String,
-    /// Its topic, which has three replicas.
+    /// The tenant's topic, which has three replicas.
     pub topic: String,
     /// The caller's token.
     pub token: String,
@@ -107,7 +107,7 @@ impl Team {
             .await;
     }
 
-    /// Waits until every running broker describes the tenant in a way that `holds`.
+    /// Waits until `holds` is true of every running broker's description of the tenant.
     pub async fn await_description(&self, what: &str, holds: impl Fn(&Value) -> bool) {
         let (administrator, operation) = (
             self.administrator(),
@@ -147,7 +147,7 @@ impl Team {
             .await
     }
 
-    /// Publishes one record of so many bytes.
+    /// Publishes one record of the given size.
     pub async fn publish(&self, via: u32, bytes: usize) -> Answer {
         self.send(
             via,

@@ -1,4 +1,4 @@
-//! Garage, a real S3 server, on loopback, and a gate in front of it that holds or drops uploads.
+//! Garage, a real S3 server, on loopback, and a proxy in front of it that stalls or drops uploads.
 
 use crate::cluster::await_condition::eventually;
 use crate::cluster::ports;
@@ -17,7 +17,7 @@ use tokio::sync::watch;
 pub const BUCKET: &str = "backups";
 /// The access key of the tests.
 pub const KEY_ID: &str = "GK000000000000000000000001";
-/// Its secret.
+/// The secret of that access key.
 pub const SECRET_KEY: &str = "1111111111111111111111111111111111111111111111111111111111111111";
 
 /// Returns the path of the server's program, and installs it first if necessary.
@@ -34,7 +34,8 @@ pub async fn program() -> String {
         .to_owned()
 }
 
-/// Returns the configuration of a single server. It has no peers, no discovery and no trace sink, so it contacts nobody.
+/// Returns the configuration of a single server. It has no peers, no discovery and no trace sink,
+/// so it makes no outbound connections.
 pub fn config(dir: &str, rpc: SocketAddr, api: SocketAddr) -> String {
     format!(
         "metadata_dir = \"{dir}/meta\"\ndata_dir = \"{dir}/data\"\ndb_engine = \"sqlite\"\nreplication_factor = 1\n\
@@ -73,13 +74,13 @@ pub async fn set_up(garage: impl Fn(Vec<&str>) -> Call) {
 /// A server that runs until this is dropped.
 pub struct Server {
     _process: Process,
-    /// Where it serves S3.
+    /// The address of the S3 API.
     pub address: SocketAddr,
     dir: TempDir,
 }
 
 impl Server {
-    /// Starts one with an empty bucket.
+    /// Starts a server with an empty bucket.
     ///
     /// # Panics
     /// When it does not start.
@@ -120,12 +121,12 @@ impl Server {
     }
 }
 
-/// What a [`Gate`] does once its uploads are used up.
+/// What a [`Gate`] does after the allowed number of uploads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Then {
     /// Further uploads of chunks wait until the gate is opened. Other requests pass.
     Hold,
-    /// The server seems to be gone: every connection is closed.
+    /// Every connection is closed, as if the server were down.
     Fail,
 }
 
@@ -136,15 +137,15 @@ struct State {
     open: bool,
 }
 
-/// A proxy that lets a number of uploads of chunks pass.
+/// A proxy that allows a limited number of chunk uploads.
 pub struct Gate {
-    /// Where it listens.
+    /// The address that the proxy listens on.
     pub address: SocketAddr,
     state: Arc<watch::Sender<State>>,
 }
 
 impl Gate {
-    /// Starts one, which runs as long as the test's runtime.
+    /// Starts a gate, which runs as long as the test's runtime.
     ///
     /// # Panics
     /// When it cannot listen.
@@ -173,7 +174,7 @@ impl Gate {
         self.state.borrow().reached
     }
 
-    /// Lets everything pass.
+    /// Allows all requests from now on.
     pub fn open(&self) {
         self.state.send_modify(|state| state.open = true);
     }

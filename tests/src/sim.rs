@@ -1,8 +1,9 @@
-//! The seeded simulator: whole clusters of the production machines under a virtual clock, a faulty network and disks
-//! that crash, with every invariant of `docs/internals/protocol.md` checked on every step.
+//! The seeded simulator. It runs whole clusters of the production state machines with a virtual
+//! clock, a faulty network and disks that crash. Every invariant of `docs/internals/protocol.md` is
+//! checked on every step.
 //!
-//! [`run`] is a pure function of seed, scenario and weakenings. A failing run is repeated with its trace kept as text,
-//! and says with which command to repeat it.
+//! [`run`] is a pure function of seed, scenario and weakenings. A failing run is repeated to record
+//! its trace as text, and its report includes the command that reproduces it.
 
 pub mod changes;
 pub mod checks;
@@ -37,16 +38,16 @@ use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use world::{Flow, Setup, World};
 
-/// A named course of events; what it leaves open, the seed decides.
+/// A named script of events. The seed decides everything that the script leaves open.
 #[derive(Clone, Copy)]
 pub struct Scenario {
     /// As in `tests/README.md`, or the name of a fault mix.
     pub name: &'static str,
     /// Number of brokers.
     pub brokers: u32,
-    /// How many of them found the cluster and vote.
+    /// How many of the brokers are founding voters.
     pub voters: u32,
-    /// What happens.
+    /// The function that drives the run.
     pub script: fn(&mut World) -> Flow,
 }
 
@@ -60,14 +61,14 @@ impl fmt::Debug for Scenario {
     }
 }
 
-/// What a run without a violation did.
+/// The statistics of a run without a violation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// Hash of everything that happened: equal for equal seeds.
+    /// A hash of all events. Equal seeds give equal hashes.
     pub trace_hash: u64,
-    /// Inputs given to machines.
+    /// The number of inputs passed to state machines.
     pub steps: u64,
-    /// Simulated time, ms.
+    /// Simulated time, in milliseconds.
     pub simulated_ms: u64,
     /// Controller epochs.
     pub terms: u64,
@@ -85,24 +86,24 @@ pub struct Report {
     pub transactions: u64,
 }
 
-/// A broken invariant and how to see it again.
+/// A broken invariant, and the information needed to reproduce it.
 #[derive(Clone, Debug)]
 pub struct Violation {
-    /// Which invariant; `None` if a machine panicked.
+    /// The broken invariant, or `None` if a state machine panicked.
     pub invariant: Option<Invariant>,
-    /// What was seen.
+    /// A description of the violation.
     pub detail: String,
     /// The run's seed.
     pub seed: u64,
     /// The run's scenario.
     pub scenario: &'static str,
-    /// When, ms of simulated time.
+    /// The simulated time of the violation, in milliseconds.
     pub at_ms: u64,
-    /// Numbers of the random mix's faults that came before it.
+    /// The numbers of the random faults that were injected before the violation.
     pub faults: Vec<u64>,
-    /// Whether others were left out.
+    /// Whether the run skipped the other faults of the mix.
     pub left_out: bool,
-    /// The last events before it.
+    /// The last events before the violation.
     pub trace: Vec<String>,
 }
 
@@ -143,11 +144,12 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Runs one scenario under one seed, with the given rules of the machines switched off.
+/// Runs one scenario with one seed, with the given rules of the state machines disabled.
 ///
 /// # Errors
-/// The first broken invariant, or a panic of a machine, with as few of a random mix's faults as break it too, and the trace of
-/// a second, verbose run with only those.
+/// The first broken invariant, or a panic of a state machine. The faults of a random mix are shrunk
+/// to a small set that still causes the failure. The trace comes from a second, verbose run with
+/// only those faults.
 pub fn run(
     seed: u64,
     scenario: &Scenario,
@@ -156,7 +158,7 @@ pub fn run(
     run_with(seed, scenario, weakened, None)
 }
 
-/// Runs as [`run`], but of a random mix only the faults with the given numbers happen.
+/// Like [`run`], but injects only those faults of a random mix whose numbers are in `only`.
 ///
 /// # Errors
 /// As [`run`].
@@ -179,10 +181,11 @@ pub fn run_with(
     }
 }
 
-/// Runs as [`run`], but renders and hashes the text of every event: for proving that a run is reproducible.
+/// Like [`run`], but renders and hashes the text of every event, to prove that a run is
+/// reproducible.
 ///
 /// # Errors
-/// As [`run`], with nothing left out.
+/// As [`run`], without shrinking.
 pub fn run_verbose(
     seed: u64,
     scenario: &Scenario,
@@ -198,7 +201,7 @@ pub fn run_verbose(
     .once()
 }
 
-/// Runs seeds from `first` on until one shows a violation; `None` if `count` seeds show none.
+/// Runs up to `count` seeds, starting at `first`, and returns the first violation, if any.
 pub fn search(
     first: u64,
     count: u64,
@@ -217,7 +220,7 @@ pub fn search(
     })
 }
 
-/// One run to be made.
+/// The parameters of one run.
 #[derive(Clone)]
 struct Run<'a> {
     seed: u64,

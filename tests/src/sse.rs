@@ -1,4 +1,5 @@
-//! A reader of server-sent events that keeps what a browser would keep: the last id, and when to come back.
+//! A reader of server-sent events. Like a browser, it remembers the last event id and the
+//! reconnection delay.
 
 use crate::http::{Content, Http};
 use anyhow::{Context, bail};
@@ -8,9 +9,9 @@ use std::time::Duration;
 /// One event.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Event {
-    /// What `event:` said.
+    /// The value of the `event:` field.
     pub kind: String,
-    /// The last id when it came.
+    /// The last event id at the time this event arrived.
     pub id: String,
     /// Its data.
     pub data: Value,
@@ -21,17 +22,17 @@ pub struct Event {
 pub struct EventStream {
     response: reqwest::Response,
     text: String,
-    /// The last id: to come back with.
+    /// The last event id, to be sent when reconnecting.
     pub last_id: String,
-    /// When to come back, as the broker said last, milliseconds.
+    /// The reconnection delay that the broker sent last, in milliseconds.
     pub retry_ms: Option<u64>,
 }
 
 impl EventStream {
-    /// Opens a stream; `last_id` is empty the first time.
+    /// Opens a stream. `last_id` is empty on the first connection.
     ///
     /// # Errors
-    /// When the answer is no stream.
+    /// When the request fails or the status is not 200.
     pub async fn open(url: &str, last_id: &str) -> anyhow::Result<Self> {
         let mut content = Content::default().with("accept", "text/event-stream");
         if !last_id.is_empty() {
@@ -50,10 +51,10 @@ impl EventStream {
         })
     }
 
-    /// Returns the next event; `None` when the stream has ended.
+    /// Returns the next event, or `None` when the stream has ended.
     ///
     /// # Errors
-    /// When nothing came within `wait`, or the connection broke.
+    /// When no event arrives within `wait`, or the connection fails.
     pub async fn next(&mut self, wait: Duration) -> anyhow::Result<Option<Event>> {
         let next = async {
             loop {
@@ -82,10 +83,10 @@ impl EventStream {
             .context("no event in time")?
     }
 
-    /// Returns the next event of one kind, passing over others.
+    /// Returns the next event of one kind, skipping others.
     ///
     /// # Errors
-    /// As [`Self::next`], and when the stream ends before.
+    /// As [`Self::next`], and when the stream ends first.
     pub async fn next_of(&mut self, kind: &str, wait: Duration) -> anyhow::Result<Event> {
         let next = async {
             loop {

@@ -1,7 +1,9 @@
-//! Publishers, readers, members of groups and administrators at work on a cluster, each noting what it was told.
+//! Publishers, readers, group members and administrators that run against a cluster and record the
+//! responses.
 //!
-//! Each worker is a task that owns its part of the history and returns it when it is told to stop. Workers ask brokers
-//! past the proxies: a client is not cut off by what separates brokers.
+//! Each worker is a task that owns its part of the history and returns it when it is stopped.
+//! Workers connect to brokers directly, not through the proxies, so partitions between brokers do
+//! not affect them.
 
 pub mod admin;
 pub mod group;
@@ -20,7 +22,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-/// Pause after a request that failed, so that a broker that is gone doesn't make a busy loop.
+/// The pause after a failed request, so that a dead broker doesn't cause a busy loop.
 const PACE: Duration = Duration::from_millis(20);
 
 /// The time since a run began.
@@ -47,18 +49,17 @@ impl Clock {
     }
 }
 
-/// What all workers of a run share.
+/// The state shared by all workers of a run.
 #[derive(Clone, Debug)]
 pub struct Stage {
-    /// The cluster.
     pub cluster: Arc<dyn Brokers>,
-    /// Its clock.
+    /// The clock of the run.
     pub clock: Clock,
     progress: Arc<Vec<AtomicUsize>>,
 }
 
 impl Stage {
-    /// Sets the stage for so many publishers.
+    /// Creates the shared state for the given number of publishers.
     pub fn new(cluster: &Arc<impl Brokers + 'static>, publishers: usize) -> Self {
         let progress = (0..publishers).map(|_| AtomicUsize::new(0)).collect();
         let cluster: Arc<dyn Brokers> = cluster.clone();
@@ -82,17 +83,17 @@ impl Stage {
     }
 }
 
-/// Tells some workers to stop.
+/// A stop signal shared by several workers.
 #[derive(Clone, Debug, Default)]
 pub struct Stop(Arc<AtomicBool>);
 
 impl Stop {
-    /// Tells them.
+    /// Signals the workers to stop.
     pub fn stop(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
 
-    /// Returns whether they were told.
+    /// Returns whether the signal was given.
     pub fn stopped(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
@@ -101,21 +102,21 @@ impl Stop {
 /// Workers that stop together.
 #[derive(Debug, Default)]
 pub struct Crew {
-    /// Tells them to stop.
+    /// The workers' stop signal.
     pub stop: Stop,
     workers: JoinSet<History>,
 }
 
 impl Crew {
-    /// Sets one more to work.
+    /// Spawns another worker.
     pub fn add(&mut self, worker: impl Future<Output = History> + Send + 'static) {
         self.workers.spawn(worker);
     }
 
-    /// Stops all and adds what they saw to `history`.
+    /// Stops all workers and merges their observations into `history`.
     ///
     /// # Panics
-    /// When one of them panicked.
+    /// When a worker panicked.
     pub async fn finish(mut self, history: &mut History) {
         self.stop.stop();
         while let Some(seen) = self.workers.join_next().await {
@@ -124,7 +125,8 @@ impl Crew {
     }
 }
 
-/// Returns what a request for a change came to that got no answer: only what never reached a broker was surely not done.
+/// Returns the outcome of a mutating request that got no response. Only a request that never
+/// reached a broker is certain to have had no effect.
 fn unanswered<T>(error: &reqwest::Error) -> Outcome<T> {
     let why = format!("{error:?}");
     if error.is_connect() {
@@ -134,7 +136,8 @@ fn unanswered<T>(error: &reqwest::Error) -> Outcome<T> {
     }
 }
 
-/// Which broker to ask: the same one while it answers, another one after a failure, and each of them now and then.
+/// Chooses the broker for each request. It keeps the same broker while that responds, switches
+/// after a failure, and rotates periodically.
 #[derive(Debug)]
 struct Route {
     broker: u32,
@@ -142,7 +145,8 @@ struct Route {
     rng: Rng,
 }
 
-/// Answers in a row after which another broker is asked, so that all of them serve everybody.
+/// The number of consecutive responses after which a worker switches brokers, so that every broker
+/// serves every worker.
 const TURN: u32 = 64;
 
 impl Route {
@@ -163,13 +167,13 @@ impl Route {
         }
     }
 
-    /// Goes on to the next broker after a failure, and takes a breath.
+    /// Switches to the next broker after a failure, and pauses briefly.
     async fn failed(&mut self, cluster: &Arc<dyn Brokers>) {
         self.next(cluster);
         tokio::time::sleep(PACE).await;
     }
 
-    /// Goes on to the next broker in a ring, as a client does that tries each once.
+    /// Switches to the next broker in round-robin order, like a client that tries each one once.
     fn next(&mut self, cluster: &Arc<dyn Brokers>) {
         let ids = cluster.ids();
         self.broker = ids

@@ -1,7 +1,9 @@
-//! The rules that a history must obey. Pure: the same history and ending give the same violations.
+//! The rules that a history must obey. The check is pure: the same history and final state give the
+//! same violations.
 //!
-//! "Perhaps" is taken for what it is: a publish, commit or change of unknown outcome may have been done, not done, or be
-//! done later, and each of these is right. What was refused must not have been done, and what was acknowledged must.
+//! A publish, commit or change with an unknown outcome may have been applied, may never be applied,
+//! or may be applied later. All three are correct. A rejected operation must not have been applied,
+//! and an acknowledged one must have been.
 
 mod changes;
 mod groups;
@@ -14,74 +16,76 @@ use super::{Ending, History, Ms, PartitionEnding, Place, Publish, Span};
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// What must hold. The ids in brackets are those of `docs/internals/protocol.md`.
+/// The properties that must hold. The ids in parentheses refer to `docs/internals/protocol.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum Rule {
     /// An acknowledged record is at its offset, on every replica (R1).
     AcknowledgedIsKept,
-    /// A refused record is nowhere.
+    /// A rejected record is not stored anywhere.
     RefusedIsNotStored,
-    /// Every stored record was published, to that very partition.
+    /// Every stored record was published to the partition that stores it.
     NothingFromNowhere,
     /// A record that was published once, or under a sequence number, is stored once.
     StoredOnce,
-    /// No two acknowledged records have one offset (R3).
+    /// No two acknowledged records have the same offset (R3).
     OffsetGivenOnce,
-    /// Records of one publish to one partition are stored all or none, one behind the other.
+    /// The records of one publish to one partition are stored contiguously, or not at all.
     BatchIsWhole,
     /// Replicas hold the same record at the same offset (R2), from 0 on without gaps.
     ReplicasAreEqual,
-    /// What was read is what is there in the end: only committed records are read (R6).
+    /// Every record that was read is in the final log: only committed records are read (R6).
     ReadIsCommitted,
-    /// A reader gets the offset that it asked for, and then each next one (R6).
+    /// A reader gets the offset that it requested, and then consecutive offsets (R6).
     ReadInOrder,
     /// Records of one publisher are in the order in which it published them.
     PublisherOrder,
-    /// A group's position does not fall behind an acknowledged commit.
+    /// A group's committed offset never falls below an acknowledged commit.
     PositionIsKept,
-    /// A group's position is one that a member committed, of a record that exists.
+    /// A group's committed offset was committed by a member, and refers to an existing record.
     PositionIsReal,
-    /// Every record up to a group's position was given to one of its members (G2).
+    /// Every record up to a group's committed offset was delivered to one of its members (G2).
     GroupSkipsNothing,
-    /// A record that workers take one by one counts as finished only if one finished it, or it was set aside (W1).
+    /// A record of a work queue counts as finished only if a worker finished it or it was
+    /// dead-lettered (W1).
     WorkEnds,
-    /// A record that a worker finished, and was told so, is not handed out again (W2).
+    /// A record is not delivered again after the broker has confirmed that a worker finished it
+    /// (W2).
     FinishedStaysFinished,
-    /// An acknowledged change of a topic is there until it is undone, a refused one is not (M2).
+    /// An acknowledged change of a topic persists until it is undone. A rejected change has no
+    /// effect (M2).
     ChangeIsKept,
-    /// Records of a deleted topic do not come back with a new one of its name.
+    /// Records of a deleted topic do not reappear in a new topic of the same name.
     DeletedIsGone,
-    /// At most one broker says to be controller of an epoch (E1).
+    /// At most one broker claims to be the controller of an epoch (E1).
     OneController,
-    /// The metadata that a process shows never goes back (M1).
+    /// The metadata that a process reports never reverts to an older version (M1).
     MetadataGoesForward,
-    /// No broker counts a broken invariant or panics.
+    /// No broker reports a broken invariant or panics.
     NoAlarm,
-    /// No write-ahead log outgrows its bound, whoever reads.
+    /// No write-ahead log exceeds its size limit, regardless of readers.
     WriteAheadIsBounded,
-    /// A process ends only when it is told to.
+    /// A process exits only when the test stops it.
     ProcessesLive,
     /// Once faults have ended, there is a controller, every partition has a leader and all its replicas in sync (V1).
     Recovers,
-    /// The cluster serves while one broker is faulty, or all are slow.
+    /// The cluster keeps serving requests while one broker is faulty or all brokers are slow.
     ServesDuringFault,
-    /// Clients leave a faulty broker.
+    /// Clients switch away from a faulty broker.
     ClientsFollow,
-    /// Health and metrics name the faulty broker and the cause.
+    /// Health reports and metrics identify the faulty broker and the cause.
     FaultIsNamed,
 }
 
 /// A rule, and how it was broken.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Violation {
-    /// The rule.
     pub rule: Rule,
-    /// What was found.
+    /// A description of the violation.
     pub what: String,
 }
 
 impl Violation {
-    /// Says that a rule is broken.
+    /// Creates a violation of `rule`.
     pub fn of(rule: Rule, what: impl Into<String>) -> Self {
         Self {
             rule,
@@ -105,7 +109,8 @@ pub fn check(history: &History, ending: &Ending) -> Vec<Violation> {
         for (partition, end) in &topic.partitions {
             let place = Place::of(name, *partition);
             broken.extend(replicas(&place, end));
-            // Brokers copy what was given up.
+            // Dead-letter topics are written by the brokers, so the history has no publishes for
+            // them.
             if !name.ends_with(work::DEAD) {
                 broken.extend(records::check(history, &deletions, &place, end.log()));
             }
@@ -132,7 +137,7 @@ fn controllers(history: &History) -> Vec<Violation> {
     broken
 }
 
-/// Differences shown for one pair of replicas.
+/// The maximum number of differences reported for one pair of replicas.
 const SHOWN_MAX: usize = 5;
 
 fn replicas(place: &Place, end: &PartitionEnding) -> Vec<Violation> {
@@ -172,7 +177,8 @@ fn replicas(place: &Place, end: &PartitionEnding) -> Vec<Violation> {
     broken
 }
 
-/// Finds acknowledged records of partitions that are not there in the end, and that nobody deleted.
+/// Finds acknowledged records whose partition is missing from the final state although its topic
+/// was not deleted.
 fn vanished(history: &History, ending: &Ending, deletions: &Deletions<'_>) -> Vec<Violation> {
     let there = |place: &Place| {
         ending
@@ -197,18 +203,18 @@ fn vanished(history: &History, ending: &Ending, deletions: &Deletions<'_>) -> Ve
     counts.into_iter().map(say).collect()
 }
 
-/// What must have become of an acknowledged record whose topic may have been deleted.
+/// The expected final state of an acknowledged record whose topic may have been deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
-    /// Nobody deleted the topic since.
+    /// The topic was not deleted after the publish.
     Kept,
-    /// The topic was deleted since.
+    /// The topic was deleted after the publish.
     Gone,
-    /// Either is right.
+    /// The record may be either present or absent.
     Open,
 }
 
-/// Deletions of topics, refused ones left out.
+/// The topic deletions of a history, excluding rejected ones.
 struct Deletions<'a> {
     of_topic: BTreeMap<&'a str, Vec<(Span, bool)>>,
 }
@@ -224,7 +230,7 @@ impl<'a> Deletions<'a> {
             let (span, certain) = match &change.outcome {
                 super::Outcome::Refused(_) => continue,
                 super::Outcome::Acked(()) => (change.span, true),
-                // It may be done at any time from then on.
+                // The deletion may take effect at any time after it began.
                 super::Outcome::Unknown(_) => (
                     Span {
                         began: change.span.began,
@@ -241,7 +247,7 @@ impl<'a> Deletions<'a> {
         Self { of_topic }
     }
 
-    /// Whether a topic of that name was ever deleted, or perhaps.
+    /// Returns whether a topic of that name was, or may have been, deleted.
     fn any(&self, topic: &str) -> bool {
         self.of_topic.contains_key(topic)
     }

@@ -1,24 +1,24 @@
-//! How long publishers waited: the time in which nothing of theirs was acknowledged.
+//! Measures publisher pauses: periods in which none of a publisher's records was acknowledged.
 
 use super::{History, Ms};
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// Percentiles of a set of pauses, ms.
+/// Percentiles of a set of pauses, in milliseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Percentiles {
-    /// How many there were.
+    /// The number of pauses.
     pub count: usize,
-    /// Half of them are not longer.
+    /// The median.
     pub p50: Ms,
-    /// Of a hundred, 99 are not longer.
+    /// The 99th percentile.
     pub p99: Ms,
-    /// The longest.
+    /// The longest pause.
     pub max: Ms,
 }
 
 impl Percentiles {
-    /// Returns those of a set; nearest rank.
+    /// Computes the percentiles of `pauses` by the nearest-rank method.
     pub fn of(mut pauses: Vec<Ms>) -> Self {
         pauses.sort_unstable();
         let rank = |percent: usize| match pauses.len() {
@@ -34,7 +34,7 @@ impl Percentiles {
     }
 }
 
-/// Returns, for each publisher, when acknowledgements reached it, in order.
+/// Returns the times at which each publisher received acknowledgements, in order.
 pub fn acknowledgements(history: &History) -> BTreeMap<usize, Vec<Ms>> {
     let mut times: BTreeMap<usize, Vec<Ms>> = BTreeMap::new();
     for publish in history
@@ -54,7 +54,8 @@ pub fn acknowledgements(history: &History) -> BTreeMap<usize, Vec<Ms>> {
 }
 
 fn longest(times: &[Ms], from: Ms, until: Ms) -> Ms {
-    // Only what follows the fault is its doing; a pause that was under way before counts from the fault on.
+    // Only time after the fault is attributed to it. A pause that began earlier counts from the
+    // time of the fault.
     let within = times
         .iter()
         .copied()
@@ -83,7 +84,7 @@ pub fn longest_of_each(history: &History) -> BTreeMap<usize, Ms> {
         .collect()
 }
 
-/// Returns the longest time in which nobody got an acknowledgement.
+/// Returns the longest period in which no publisher got an acknowledgement.
 pub fn longest_of_all(history: &History) -> Ms {
     let mut times: Vec<Ms> = acknowledgements(history).into_values().flatten().collect();
     times.sort_unstable();
@@ -94,21 +95,21 @@ pub fn longest_of_all(history: &History) -> Ms {
         .unwrap_or_default()
 }
 
-/// What one fault cost.
+/// The pauses that one fault caused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Cost {
     /// The fault's kind.
     pub kind: String,
-    /// When it was injected.
+    /// When the fault was injected.
     pub at: Ms,
     /// Longest pause of one publisher until the next fault.
     pub worst: Ms,
-    /// Longest time in which nobody got an acknowledgement until the next fault.
+    /// The longest period before the next fault in which no publisher got an acknowledgement.
     pub service: Ms,
 }
 
-/// Returns the cost of each fault that counts, in order of time. The time from a fault to the next one that counts, or to
-/// the last acknowledgement of the run, is its own.
+/// Returns the cost of each fault that has a `kind`, in chronological order. A fault is charged
+/// with the time until the next such fault, or until the last acknowledgement of the run.
 pub fn costs(history: &History) -> Vec<Cost> {
     let each = acknowledgements(history);
     let mut all: Vec<Ms> = each.values().flatten().copied().collect();

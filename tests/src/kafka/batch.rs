@@ -37,7 +37,6 @@ impl Record {
 pub struct Fetched {
     /// The offset in its partition.
     pub offset: i64,
-    /// The record.
     pub record: Record,
 }
 
@@ -135,7 +134,7 @@ pub fn decode(mut batches: Bytes) -> anyhow::Result<(Vec<Fetched>, i64)> {
         );
         end = base_offset + i64::from(batch.get_i32()) + 1;
         let (base_ms, max_ms) = (batch.get_i64(), batch.get_i64());
-        // The producer.
+        // Skip the producer id, epoch and base sequence.
         batch.advance(14);
         for _ in 0..batch.get_i32() {
             let (_length, _attributes) = (get_varint(&mut batch), batch.get_u8());

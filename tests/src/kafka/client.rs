@@ -1,4 +1,5 @@
-//! Sends each request to the leader or coordinator that it is for, and repeats it as long as a client library would.
+//! A Kafka client that routes each request to the right leader or coordinator, and retries it as
+//! long as a client library would.
 
 use super::batch::{self, Fetched};
 use super::{Connection, is_flexible};
@@ -14,10 +15,10 @@ use tokio::time::Instant;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 const BACKOFF: Duration = Duration::from_millis(50);
-/// The codes of a failover, and `CONCURRENT_TRANSACTIONS`.
+/// The error codes that occur during a failover, and `CONCURRENT_TRANSACTIONS`.
 const RETRIABLE: [i16; 10] = [5, 6, 7, 14, 15, 16, 19, 20, 51, 78];
 
-/// Whom a request is for.
+/// The destination of a request.
 #[derive(Clone, Copy, Debug)]
 pub enum Target<'a> {
     /// The leader of a partition.
@@ -26,21 +27,21 @@ pub enum Target<'a> {
     Group(&'a str),
     /// The coordinator of a transactional id.
     Transaction(&'a str),
-    /// This broker.
+    /// The broker at this address.
     Broker(SocketAddr),
 }
 
 /// A client of a whole cluster.
 #[derive(Debug)]
 pub struct Client {
-    /// The brokers that it has heard of.
+    /// The brokers discovered so far.
     brokers: VecDeque<SocketAddr>,
     token: Option<String>,
     connections: HashMap<SocketAddr, Connection>,
 }
 
 impl Client {
-    /// Returns a client that learns of the other brokers from this one.
+    /// Returns a client that uses `address` as its bootstrap broker.
     pub fn new(address: SocketAddr, token: Option<&str>) -> Self {
         Self {
             brokers: [address].into(),
@@ -49,10 +50,11 @@ impl Client {
         }
     }
 
-    /// Sends a request until its error code is not retriable. `write` and `read` get the whole body.
+    /// Sends a request until its error code is not retriable. `write` and `read` get the whole
+    /// body.
     ///
     /// # Errors
-    /// Like every method here: there was no other outcome in a minute.
+    /// Like every method here: all attempts within a minute failed or returned a retriable code.
     pub async fn call<T>(
         &mut self,
         target: Target<'_>,
@@ -100,7 +102,7 @@ impl Client {
         Ok(response)
     }
 
-    /// Returns the broker that one of the known brokers names for a target now.
+    /// Looks up the current broker for `target` by querying one of the known brokers.
     pub async fn find(&mut self, target: Target<'_>) -> anyhow::Result<SocketAddr> {
         let (key, key_type) = match target {
             Target::Broker(address) => return Ok(address),
@@ -117,7 +119,8 @@ impl Client {
         let mut from = Reader::new(&response, false);
         let (_throttle_ms, code, message) = (from.i32()?, from.i16()?, from.nullable_string()?);
         ensure!(!RETRIABLE.contains(&code), "{message:?}");
-        // After any other error, the request itself should get the same.
+        // After any other error, send the request to the same broker, which should return the same
+        // error.
         if code == 0 {
             Ok(self.node(&mut from)?.1)
         } else {
@@ -233,7 +236,8 @@ impl Client {
         }
     }
 
-    /// Returns the error code, and a group's committed offset or −1. With `stable`, a pending one is error 88.
+    /// Returns the error code, and a group's committed offset or −1. With `stable`, a pending
+    /// offset gives error 88.
     pub async fn offset(
         &mut self,
         group: &str,
@@ -262,7 +266,8 @@ impl Client {
     }
 }
 
-/// Drops markers and aborted batches as a consumer does, by a response's list of producer ids and first offsets.
+/// Drops markers and aborted batches as a consumer does. `aborted` is the fetch response's list of
+/// producer ids and first offsets.
 fn committed(
     mut batches: Bytes,
     mut aborted: Vec<(i64, i64)>,

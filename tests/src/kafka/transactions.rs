@@ -14,24 +14,21 @@ use std::net::SocketAddr;
 pub enum Version {
     /// The producer adds partitions and groups, and keeps its epoch.
     One,
-    /// Writes add themselves, and each transaction has its own epoch.
+    /// Writes add their partitions and groups implicitly, and each transaction has its own epoch.
     Two,
 }
 
 /// An offset to commit in a transaction.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Commit<'a> {
-    /// The group.
     pub group: &'a str,
     /// The member id and generation, if the commit is to be fenced by them.
     pub member: Option<(&'a str, i32)>,
-    /// The topic.
     pub topic: &'a str,
-    /// The partition.
     pub partition: i32,
     /// The next offset to read.
     pub next: i64,
-    /// Stored with it.
+    /// The metadata stored with the offset.
     pub metadata: &'a str,
 }
 
@@ -40,11 +37,11 @@ pub struct Commit<'a> {
 pub struct Transactor {
     /// For other requests, such as [`Client::read_committed`].
     pub client: Client,
-    /// Its transactional id.
+    /// The transactional id.
     pub id: String,
-    /// Its producer id and epoch; −1 before [`Transactor::start`].
+    /// The producer id and epoch. Both are −1 before [`Transactor::start`].
     pub producer: (i64, i16),
-    /// The protocol that it speaks.
+    /// The version of the transaction protocol in use.
     pub version: Version,
     sequences: HashMap<(String, i32), i32>,
 }
@@ -64,7 +61,7 @@ impl Transactor {
     /// Starts a producer without a token, whose transactions time out after 15 minutes.
     ///
     /// # Errors
-    /// As [`Client::call`], like every method here; or the broker refused.
+    /// As [`Client::call`], like every method here. Also fails if the broker rejects the request.
     pub async fn init(address: SocketAddr, id: &str, version: Version) -> anyhow::Result<Self> {
         let mut producer = Self::new(Client::new(address, None), id, version);
         let code = producer.start(900_000).await?;

@@ -1,4 +1,4 @@
-//! Runs of the `pubsub` program inside the cluster, where names of Services and pods mean something.
+//! Runs the `pubsub` program inside the cluster, where the DNS names of Services and pods resolve.
 
 use super::objects::Namespace;
 use super::version;
@@ -8,7 +8,7 @@ use anyhow::bail;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// How long a pod may take to start and end.
+/// How long a pod may take to start and terminate.
 const DEADLINE: Duration = Duration::from_secs(90);
 
 /// The image under test.
@@ -16,7 +16,7 @@ pub fn image() -> String {
     format!("pubsub:{}", version())
 }
 
-/// What a pod of ours may do: nothing.
+/// The security context of test containers, which grants no privileges.
 fn restricted() -> Value {
     json!({"allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true, "capabilities": {"drop": ["ALL"]}})
 }
@@ -69,15 +69,16 @@ pub async fn run(
     })
 }
 
-/// Runs a program in Python inside the cluster, in a pod without any setting, and returns what it printed.
+/// Runs a Python program inside the cluster, in a pod without environment variables, and returns
+/// its output.
 ///
 /// # Errors
-/// When it fails, also with what it printed.
+/// When the program fails. The error is its output.
 pub async fn python(namespace: &Namespace, program: &str) -> Result<String, String> {
     let mut pod = pod(&unique("python"), "", &["-c", program], &[]);
     let container = &mut pod["spec"]["containers"][0];
     container["image"] = "pubsub-python:test".into();
-    // The image says where its interpreter is.
+    // Use the image's entrypoint, which is its interpreter.
     container
         .as_object_mut()
         .expect("a container")

@@ -1,17 +1,17 @@
-//! The nodes of the cluster: containers, which can be stopped.
+//! The nodes of the kind cluster. They are containers, so tests can stop them.
 
 use super::{Call, kubectl};
 use crate::cluster::await_condition::eventually;
 use anyhow::{Context, bail};
 use std::time::Duration;
 
-/// How long the cluster may take to see that a node is gone, or back.
+/// How long the cluster may take to detect that a node is down or up again.
 const NOTICE_DEADLINE: Duration = Duration::from_secs(120);
 
-/// Returns the address of the node that is never stopped.
+/// Returns the address of the control plane node, which is never stopped.
 ///
 /// # Errors
-/// When the API server names none.
+/// When the API server reports no address.
 pub async fn control_plane_address() -> anyhow::Result<String> {
     let selector = "node-role.kubernetes.io/control-plane";
     let nodes = kubectl(["get", "nodes", "-l", selector, "-o", "json"])
@@ -30,10 +30,10 @@ pub async fn control_plane_address() -> anyhow::Result<String> {
         .with_context(|| format!("no address in {addresses:?}"))
 }
 
-/// Takes a node's power away.
+/// Kills a node's container, to simulate a power failure.
 ///
 /// # Panics
-/// When it can't be stopped.
+/// When the node can't be stopped.
 pub async fn cut(node: &str) {
     Call::of("docker", ["kill", node])
         .run()
@@ -41,7 +41,7 @@ pub async fn cut(node: &str) {
         .expect("the node can be stopped");
 }
 
-/// Waits until the cluster has noticed that a node does not answer.
+/// Waits until the cluster has detected that a node is unresponsive.
 pub async fn wait_lost(node: &str) {
     wait_ready(node, "Unknown").await;
 }
@@ -58,10 +58,10 @@ pub async fn start(node: &str) {
     wait_ready(node, "True").await;
 }
 
-/// Lets no more pods onto a node: one that lived there, and has its volume there, stays pending.
+/// Cordons a node. A recreated pod whose volume is on that node stays pending.
 ///
 /// # Panics
-/// When the API server refuses.
+/// When the API server rejects the request.
 pub async fn close(node: &str) {
     kubectl(["cordon", node])
         .run()
@@ -69,10 +69,10 @@ pub async fn close(node: &str) {
         .expect("the node can be closed");
 }
 
-/// Lets pods onto a node again.
+/// Uncordons a node.
 ///
 /// # Panics
-/// When the API server refuses.
+/// When the API server rejects the request.
 pub async fn open(node: &str) {
     kubectl(["uncordon", node])
         .run()
@@ -80,10 +80,10 @@ pub async fn open(node: &str) {
         .expect("the node can be opened");
 }
 
-/// Starts whatever nodes do not run, and opens those that are closed.
+/// Starts all stopped nodes and uncordons all cordoned ones.
 ///
 /// # Panics
-/// When one can't be started.
+/// When a node can't be started.
 pub async fn start_all() {
     let names = kubectl(["get", "nodes", "-o", "name"])
         .run()

@@ -6,25 +6,25 @@ use anyhow::bail;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-/// A namespace.
+/// A Kubernetes namespace.
 #[derive(Clone, Debug)]
 pub struct Namespace {
-    /// Its name.
     pub name: String,
 }
 
 impl Namespace {
-    /// Names one without creating it.
+    /// Returns a handle to a namespace without creating it.
     pub fn named(name: &str) -> Self {
         Self {
             name: name.to_owned(),
         }
     }
 
-    /// Creates it, after the end of one of the same name. It refuses pods that are not restricted.
+    /// Creates a namespace that enforces the `restricted` Pod Security Standard. An existing
+    /// namespace of the same name is deleted first.
     ///
     /// # Panics
-    /// When it isn't created.
+    /// When the creation fails.
     pub async fn fresh(name: &str) -> Self {
         let namespace = Self::named(name);
         namespace.delete(Duration::from_secs(120)).await;
@@ -32,7 +32,7 @@ impl Namespace {
         let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": labels}});
         let create = kubectl(["create", "-f", "-"]).with_input(object.to_string());
         create.run().await.expect("the namespace is created");
-        // A pod that comes sooner than its account is refused.
+        // Pods are rejected until the default service account exists.
         eventually(
             "the namespace has its account",
             Duration::from_secs(30),
@@ -47,7 +47,7 @@ impl Namespace {
         namespace
     }
 
-    /// Names a call of `kubectl` in this namespace.
+    /// Prepares a call of `kubectl` in this namespace.
     pub fn call<'a>(&'a self, arguments: impl IntoIterator<Item = &'a str>) -> Call {
         kubectl(["-n", &self.name].into_iter().chain(arguments))
     }
@@ -55,7 +55,7 @@ impl Namespace {
     /// Applies objects.
     ///
     /// # Errors
-    /// When the API server refuses one.
+    /// When the API server rejects one of them.
     pub async fn apply(&self, objects: &Value) -> anyhow::Result<String> {
         self.call(["apply", "-f", "-"])
             .with_input(objects.to_string())
@@ -63,10 +63,10 @@ impl Namespace {
             .await
     }
 
-    /// Returns an object, e.g. of `pod/x`.
+    /// Returns the object with a name such as `pod/x`.
     ///
     /// # Errors
-    /// When there is none, or the API server does not answer.
+    /// When it does not exist, or the API server does not respond.
     pub async fn get(&self, object: &str) -> anyhow::Result<Value> {
         self.call(["get", object, "-o", "json", "--request-timeout", "10s"])
             .json()
@@ -76,7 +76,7 @@ impl Namespace {
     /// Returns all objects of a kind that a selector matches.
     ///
     /// # Errors
-    /// When the API server does not answer.
+    /// When the API server does not respond.
     pub async fn list(&self, kind: &str, selector: &str) -> anyhow::Result<Vec<Value>> {
         let call = self.call([
             "get",
@@ -95,7 +95,7 @@ impl Namespace {
         }
     }
 
-    /// Returns whether an object is there.
+    /// Returns whether an object exists.
     pub async fn has(&self, object: &str) -> bool {
         self.call(["get", object, "--ignore-not-found", "-o", "name"])
             .run()
@@ -106,7 +106,7 @@ impl Namespace {
     /// Waits as `kubectl wait` does.
     ///
     /// # Panics
-    /// When it does not come true by the deadline.
+    /// When the condition is not met by the deadline.
     pub async fn wait(&self, object: &str, condition: &str, deadline: Duration) {
         let (start, condition) = (Instant::now(), format!("--for={condition}"));
         loop {
@@ -118,7 +118,8 @@ impl Namespace {
             let Err(error) = call.within(left + Duration::from_secs(10)).run().await else {
                 return;
             };
-            // It begins with a list that may be older than the object, and ends if the object is not in it.
+            // `kubectl wait` starts from a list that may be older than the object, and fails if the
+            // object is not in that list.
             let too_early = format!("{error:#}").contains("(NotFound)") && self.has(object).await;
             assert!(
                 too_early && start.elapsed() < deadline,
@@ -127,10 +128,10 @@ impl Namespace {
         }
     }
 
-    /// Waits until a StatefulSet or Deployment is as it should be.
+    /// Waits until the rollout of a StatefulSet or Deployment is complete.
     ///
     /// # Panics
-    /// When it is not by the deadline.
+    /// When it is not complete by the deadline.
     pub async fn rolled_out(&self, object: &str, deadline: Duration) {
         let timeout = format!("{}s", deadline.as_secs());
         let call = self.call(["rollout", "status", object, "--timeout", &timeout]);
@@ -140,10 +141,10 @@ impl Namespace {
             .expect("the rollout ends");
     }
 
-    /// Deletes an object and does not wait for its end.
+    /// Deletes an object without waiting until it is gone.
     ///
     /// # Panics
-    /// When the API server refuses.
+    /// When the API server rejects the request.
     pub async fn remove(&self, object: &str) {
         let call = self.call(["delete", object, "--wait=false", "--ignore-not-found"]);
         call.run().await.expect("the object can be deleted");
@@ -165,10 +166,11 @@ impl Namespace {
         .await;
     }
 
-    /// Deletes the namespace with all that is in it, waits for its end, and returns how long that took.
+    /// Deletes the namespace and its contents, waits until it is gone, and returns how long that
+    /// took.
     ///
     /// # Panics
-    /// When it is still there at the deadline.
+    /// When it still exists at the deadline.
     pub async fn delete(&self, deadline: Duration) -> Duration {
         let start = Instant::now();
         let timeout = format!("{}s", deadline.as_secs());

@@ -1,4 +1,4 @@
-//! The first process of a pod's container, reached past Kubernetes: on the node that it runs on.
+//! Signals the first process of a pod's container directly on its node, bypassing Kubernetes.
 
 use super::Call;
 use super::objects::Namespace;
@@ -7,7 +7,7 @@ use anyhow::Context;
 /// Sends a signal, e.g. `KILL`, to the first process of a pod's first container.
 ///
 /// # Errors
-/// When the pod does not run, or its node can't be asked.
+/// When the pod is not running, or its node is unreachable.
 pub async fn signal(namespace: &Namespace, pod: &str, signal: &str) -> anyhow::Result<()> {
     let object = namespace.get(&format!("pod/{pod}")).await?;
     let node = object["spec"]["nodeName"]

@@ -1,4 +1,4 @@
-//! A release of the chart: its installation, and its brokers as the tests reach them from outside of the cluster.
+//! A release of the Helm chart: installing it, and reaching its brokers from outside the cluster.
 
 use super::objects::Namespace;
 use super::{Call, checkout, job, kubectl, node};
@@ -18,13 +18,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-/// How long a release may take to be installed, upgraded or rolled.
+/// How long an installation, upgrade or rolling restart may take.
 pub const ROLL_DEADLINE: Duration = Duration::from_secs(300);
-/// The resource definition that the chart brings.
+/// The custom resource definition that the chart installs.
 pub const CRD: &str = "customresourcedefinition/topics.pubsub.dev";
-/// What all objects of the release carry.
+/// The label selector that matches all objects of the release.
 const RELEASE_SELECTOR: &str = "app.kubernetes.io/instance=pubsub";
-/// Most brokers that a test scales to: each of them gets a door.
+/// The maximum number of brokers that a test scales to. Each gets its own NodePort Service.
 const BROKERS_MAX: u32 = 5;
 /// How long brokers may take to agree on a controller.
 const CONTROLLER_DEADLINE: Duration = Duration::from_secs(60);
@@ -32,7 +32,7 @@ const CONTROLLER_DEADLINE: Duration = Duration::from_secs(60);
 /// A release called `pubsub`.
 #[derive(Debug)]
 pub struct Release {
-    /// Where it is.
+    /// The namespace that the release is installed in.
     pub namespace: Namespace,
     brokers: AtomicU32,
     doors: BTreeMap<u32, u16>,
@@ -49,17 +49,18 @@ impl Brokers for Release {
         format!("http://{}:{}", self.address, self.doors[&id])
     }
 
-    /// A pod's process is not known outside.
+    /// A pod's process cannot be identified from outside the cluster.
     fn run_of(&self, _: u32) -> Option<u32> {
         None
     }
 }
 
 impl Release {
-    /// Installs the chart into a fresh namespace, with these further arguments of `helm`, and waits until all is ready.
+    /// Installs the chart into a fresh namespace, with additional arguments for `helm`, and waits
+    /// until everything is ready.
     ///
     /// # Panics
-    /// When it isn't installed, or not ready in time.
+    /// When the installation fails or is not ready in time.
     pub async fn install(namespace: &str, arguments: &[&str]) -> Arc<Self> {
         let namespace = Namespace::fresh(namespace).await;
         let start = Instant::now();
@@ -93,7 +94,8 @@ impl Release {
         &self.address
     }
 
-    /// Lets the tests in, which come from outside of the cluster.
+    /// Issues an administrator's ticket and makes all test clients send it, because they connect
+    /// from outside the cluster.
     ///
     /// # Panics
     /// When the release has no secret.
@@ -119,16 +121,16 @@ impl Release {
         }
     }
 
-    /// Installs it once more after it was uninstalled, beside what was left of it.
+    /// Reinstalls an uninstalled release, keeping the objects that the uninstall left behind.
     ///
     /// # Panics
-    /// When it is not ready in time.
+    /// When the release is not ready in time.
     pub async fn install_again(&self, arguments: &[&str]) {
         roll_out(&self.namespace, arguments).await;
         self.wait_ready().await;
     }
 
-    /// Returns how long it took until `kubectl` and `helm` called everything ready.
+    /// Returns how long the installation took until `kubectl` and `helm` reported everything ready.
     pub fn installed_in(&self) -> Duration {
         self.installed_in
     }
@@ -155,10 +157,10 @@ impl Release {
         )
     }
 
-    /// Upgrades it, keeps its values, and waits until all is rolled out.
+    /// Upgrades the release with `--reuse-values`, and waits until the rollout is complete.
     ///
     /// # Panics
-    /// When that fails.
+    /// When the upgrade fails.
     pub async fn upgrade(&self, arguments: &[&str]) {
         self.begin_upgrade(arguments)
             .await
@@ -169,10 +171,10 @@ impl Release {
         self.wait_ready().await;
     }
 
-    /// Upgrades it, keeps its values, and waits for nothing.
+    /// Upgrades the release with `--reuse-values`, without waiting for the rollout.
     ///
     /// # Errors
-    /// When `helm` fails, with what it said.
+    /// When `helm` fails. The error includes its output.
     pub async fn begin_upgrade(&self, arguments: &[&str]) -> anyhow::Result<()> {
         let arguments: Vec<&str> = ["--reuse-values"]
             .iter()
@@ -185,10 +187,11 @@ impl Release {
             .map(drop)
     }
 
-    /// Upgrades it to so many brokers, and empties those before that go, as the chart's page tells people to.
+    /// Scales the release to `brokers` brokers. Brokers to be removed are drained first, as the
+    /// chart's documentation instructs.
     ///
     /// # Panics
-    /// When that fails.
+    /// When a step fails.
     pub async fn scale(&self, brokers: u32) {
         assert!(
             brokers <= BROKERS_MAX,
@@ -200,7 +203,7 @@ impl Release {
             let drain = ["cluster", "drain", &id.to_string(), "--wait"];
             job::pubsub(&self.namespace, &self.service_url(), &drain).await;
         }
-        // Those that go are not asked any more, and those that come not yet.
+        // Stop querying the brokers that are being removed. New brokers are not queried yet.
         self.brokers.fetch_min(brokers, Ordering::Relaxed);
         for id in &leaving {
             let pod = self.pod(*id);
@@ -220,7 +223,7 @@ impl Release {
         self.wait_ready().await;
     }
 
-    /// Removes the release, and leaves the namespace.
+    /// Uninstalls the release, but keeps the namespace.
     ///
     /// # Panics
     /// When `helm` fails.
@@ -243,10 +246,10 @@ impl Release {
             .expect("helm uninstalls the release");
     }
 
-    /// Deletes a pod as its node's failure would: without time to hand over.
+    /// Deletes a pod without a grace period, as in a node failure, so the broker cannot hand over.
     ///
     /// # Panics
-    /// When the API server refuses.
+    /// When the API server rejects the request.
     pub async fn kill_pod(&self, id: u32) {
         let pod = self.pod(id);
         let call = self
@@ -255,10 +258,11 @@ impl Release {
         call.run().await.expect("the pod can be deleted");
     }
 
-    /// Returns what tells a broker's pod from the one before it.
+    /// Returns the UID of a broker's pod, which distinguishes it from earlier pods of the same
+    /// name.
     ///
     /// # Errors
-    /// When there is no pod, or the API server does not answer.
+    /// When the pod does not exist, or the API server does not respond.
     pub async fn pod_uid(&self, id: u32) -> anyhow::Result<String> {
         let pod = self.namespace.get(&format!("pod/{}", self.pod(id))).await?;
         pod["metadata"]["uid"]
@@ -267,7 +271,7 @@ impl Release {
             .context("a pod without a uid")
     }
 
-    /// Waits until another pod than this one is there for a broker, and ready.
+    /// Waits until the broker's pod with this `uid` has been replaced and the new pod is ready.
     pub async fn wait_replaced(&self, id: u32, uid: &str) {
         eventually(
             &format!("broker {id} has another pod"),
@@ -293,7 +297,7 @@ impl Release {
     /// Returns the node that a broker's pod is on.
     ///
     /// # Panics
-    /// When it is on none.
+    /// When the pod is not scheduled.
     pub async fn node_of(&self, id: u32) -> String {
         let pod = self
             .namespace
@@ -306,12 +310,12 @@ impl Release {
             .to_owned()
     }
 
-    /// Returns how often the containers of this release were started again.
+    /// Returns the total restart count of this release's containers.
     ///
     /// # Errors
-    /// When the API server does not answer.
+    /// When the API server does not respond.
     pub async fn restarts(&self) -> anyhow::Result<u64> {
-        // Pods of the chart's own test are started again on purpose.
+        // The pods of the chart's own test restart by design.
         let selector = format!("{RELEASE_SELECTOR},app.kubernetes.io/component!=test");
         let pods = self.namespace.list("pods", &selector).await?;
         let statuses = pods
@@ -323,7 +327,7 @@ impl Release {
             .sum())
     }
 
-    /// Waits until every broker says that it is ready.
+    /// Waits until every broker reports that it is ready.
     pub async fn wait_ready(&self) {
         let http = Http::new();
         for id in self.ids() {
@@ -346,10 +350,10 @@ impl Release {
         }
     }
 
-    /// Returns whether the brokers have a topic.
+    /// Returns whether a topic exists on the brokers.
     ///
     /// # Errors
-    /// When they don't say.
+    /// When the request fails, or its status is neither 200 nor 404.
     pub async fn has_topic(&self, name: &str) -> anyhow::Result<bool> {
         let answer = Http::new()
             .get(&format!("{}/admin/topics/{name}", self.url(1)))
@@ -406,7 +410,7 @@ async fn roll_out(namespace: &Namespace, arguments: &[&str]) {
         .run()
         .await
         .expect("helm installs the chart");
-    // With broker.managed, the operator creates it.
+    // With `broker.managed`, the operator creates the StatefulSet, so it may not exist yet.
     namespace
         .wait("statefulset/pubsub-broker", "create", ROLL_DEADLINE)
         .await;
@@ -425,7 +429,8 @@ async fn roll_out(namespace: &Namespace, arguments: &[&str]) {
     }
 }
 
-/// Gives every broker a port on every node, which leads to it whether or not it is ready.
+/// Creates a NodePort Service for every broker, which routes to the broker even when it is not
+/// ready.
 async fn open_doors(namespace: &Namespace) -> BTreeMap<u32, u16> {
     let mut doors = BTreeMap::new();
     for id in 1..=BROKERS_MAX {
@@ -455,8 +460,8 @@ async fn open_doors(namespace: &Namespace) -> BTreeMap<u32, u16> {
     doors
 }
 
-/// Removes whatever an earlier run has left, which may have been killed at any moment: the release, its namespace, and the
-/// resource definition, which helm keeps.
+/// Cleans up after an earlier run, which may have been killed at any point. Removes the release,
+/// its namespace, and the custom resource definition, which helm keeps.
 ///
 /// # Panics
 /// When something can't be removed.
@@ -470,7 +475,7 @@ pub async fn forget(namespace: &str) {
         .lines()
         .any(|name| name == "pubsub")
     {
-        // Half of it may be gone, so that its hooks would wait for what never comes.
+        // Part of the release may already be gone, in which case its hooks would wait forever.
         let uninstall = [
             "uninstall",
             "pubsub",
@@ -487,7 +492,7 @@ pub async fn forget(namespace: &str) {
             .await
             .expect("helm uninstalls it");
     }
-    // Without the definition there are none.
+    // If the custom resource definition is missing, this fails and there are no Topics.
     let topics = namespace
         .call(["get", "topics.pubsub.dev", "-o", "name"])
         .run()

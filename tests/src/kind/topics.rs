@@ -6,7 +6,7 @@ use anyhow::{Context, bail};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// How long the operator may take to make true what an object says.
+/// How long the operator may take to reconcile an object.
 pub const OPERATOR_DEADLINE: Duration = Duration::from_secs(120);
 
 /// Returns a Topic object.
@@ -21,10 +21,10 @@ pub struct TopicObject<'a> {
     name: String,
 }
 
-/// What `kubectl get topics` shows of one.
+/// One row of the output of `kubectl get topics`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
-    /// The cells by the column's name.
+    /// Pairs of column name and cell.
     pub cells: Vec<(String, String)>,
 }
 
@@ -39,7 +39,7 @@ impl Row {
 }
 
 impl<'a> TopicObject<'a> {
-    /// Names one without creating it.
+    /// Returns a handle to a Topic without creating it.
     pub fn named(namespace: &'a Namespace, name: &str) -> Self {
         Self {
             namespace,
@@ -47,10 +47,10 @@ impl<'a> TopicObject<'a> {
         }
     }
 
-    /// Applies one and waits until it is ready.
+    /// Applies a Topic and waits until it is ready.
     ///
     /// # Panics
-    /// When the API server refuses it, or it isn't ready in time.
+    /// When the API server rejects it, or it isn't ready in time.
     pub async fn ready(namespace: &'a Namespace, name: &str, spec: &Value) -> Self {
         namespace
             .apply(&object(name, spec))
@@ -61,15 +61,15 @@ impl<'a> TopicObject<'a> {
         topic
     }
 
-    /// Returns what `kubectl` calls it.
+    /// Returns the object's qualified name for `kubectl`.
     pub fn object(&self) -> String {
         format!("topic.pubsub.dev/{}", self.name)
     }
 
-    /// Waits as a user does.
+    /// Waits for the `Ready` condition with `kubectl wait`, as a user would.
     ///
     /// # Panics
-    /// When it isn't ready in time.
+    /// When the Topic isn't ready in time.
     pub async fn wait_ready(&self) {
         self.namespace
             .wait(&self.object(), "condition=Ready", OPERATOR_DEADLINE)
@@ -79,7 +79,7 @@ impl<'a> TopicObject<'a> {
     /// Returns the object.
     ///
     /// # Errors
-    /// When there is none, or the API server does not answer.
+    /// When it does not exist, or the API server does not respond.
     pub async fn get(&self) -> anyhow::Result<Value> {
         self.namespace.get(&self.object()).await
     }
@@ -101,7 +101,7 @@ impl<'a> TopicObject<'a> {
         found.with_context(|| format!("no condition {kind} in {conditions:?}"))
     }
 
-    /// Waits until a condition has a status and, unless empty, a reason.
+    /// Waits until a condition has the given `status` and, unless it is empty, the given `reason`.
     pub async fn wait_condition(&self, kind: &str, status: &str, reason: &str) -> Value {
         eventually(
             &format!("{kind} of {} is {status} {reason}", self.name),
@@ -120,7 +120,7 @@ impl<'a> TopicObject<'a> {
         .await
     }
 
-    /// Waits until a field of the status has a value.
+    /// Waits until a field of the status equals `value`.
     pub async fn wait_status(&self, field: &str, value: &Value) {
         eventually(
             &format!("{field} of {} is {value}", self.name),
@@ -137,7 +137,7 @@ impl<'a> TopicObject<'a> {
         .await;
     }
 
-    /// Waits until a column of `kubectl get topics` shows something.
+    /// Waits until a column of `kubectl get topics` shows `cell`.
     pub async fn wait_cell(&self, column: &str, cell: &str) {
         eventually(
             &format!("{column} of {} shows {cell}", self.name),
@@ -154,10 +154,10 @@ impl<'a> TopicObject<'a> {
         .await;
     }
 
-    /// Returns what `kubectl get topics` prints of it.
+    /// Returns this Topic's row in the output of `kubectl get topics`.
     ///
     /// # Errors
-    /// When it prints something else than a table of one row.
+    /// When the output is not a table with one row.
     pub async fn row(&self) -> anyhow::Result<Row> {
         let printed = self
             .namespace
@@ -169,7 +169,8 @@ impl<'a> TopicObject<'a> {
             lines.next().context("no head")?,
             lines.next().context("no row")?,
         );
-        // Columns stand apart by three blanks, and cells begin where their columns' names begin.
+        // Columns are separated by at least three spaces, and each cell starts where its column's
+        // header starts.
         let mut starts: Vec<(&str, usize)> = Vec::new();
         for name in head
             .split("   ")

@@ -1,4 +1,5 @@
-//! Whether a Topic's `Ready` is true: what the brokers say of a topic beside what its object says, while a test breaks things.
+//! Checks that a Topic's `Ready` condition is accurate, by comparing it with the state that the
+//! brokers report while a test injects faults.
 
 use super::release::{Release, at};
 use super::topics::TopicObject;
@@ -10,50 +11,52 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::{JoinHandle, JoinSet};
 
-/// Longest wait for what a broker says.
+/// The timeout of a request to a broker.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// Time between two looks.
+/// The interval between samples.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// One look at both.
+/// One observation of the brokers and of the Topic object.
 #[derive(Clone, Copy, Debug)]
 struct Sample {
     at: Instant,
-    /// Whether every partition has a leader and enough replicas in sync; `None` when no broker answered.
+    /// Whether every partition has a leader and enough in-sync replicas. `None` when no broker
+    /// responded.
     whole: Option<bool>,
     ready: bool,
 }
 
-/// Somebody who looks until told to stop.
+/// A background task that takes samples until it is stopped.
 #[derive(Debug)]
 pub struct Witness {
     stop: Stop,
     samples: JoinHandle<Vec<Sample>>,
 }
 
-/// What was seen.
+/// A summary of the samples.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Testimony {
-    /// How long the brokers said, in all, that records are not taken.
+    /// The total time for which the brokers reported that the topic does not accept records.
     pub broken: Duration,
-    /// For how long `Ready` was `True`, at most, after the brokers began to say that.
+    /// The longest time that `Ready` stayed `True` while the brokers reported that the topic does
+    /// not accept records.
     pub lie: Duration,
-    /// For how long `Ready` was `True`, at most, after the last broker answered.
+    /// The longest time that `Ready` stayed `True` while no broker responded.
     pub stale: Duration,
 }
 
 impl Witness {
-    /// Begins to look at a topic and the object of the same name.
+    /// Starts sampling a topic and the Topic object of the same name.
     pub fn of(release: &Arc<Release>, name: &str) -> Self {
         let stop = Stop::default();
         let samples = tokio::spawn(sample(Arc::clone(release), name.to_owned(), stop.clone()));
         Self { stop, samples }
     }
 
-    /// Ends and tells what was seen.
+    /// Stops sampling and returns the summary.
     ///
     /// # Panics
-    /// When it ended by itself.
+    /// When the sampling task panicked.
     pub async fn testify(self) -> Testimony {
         self.stop.stop();
         Testimony::of(&self.samples.await.expect("it looks until told to stop"))
@@ -66,7 +69,7 @@ async fn sample(release: Arc<Release>, name: String, stop: Stop) -> Vec<Sample> 
     let mut samples = Vec::new();
     while !stop.stopped() {
         let said = said(&release, &http, &name).await;
-        // An API server that does not answer says nothing either way.
+        // Skip the sample if the API server does not respond, because it proves nothing.
         if let Ok(condition) = object.condition("Ready").await {
             let whole = (!said.is_empty()).then(|| said.contains(&true));
             samples.push(Sample {
@@ -80,7 +83,8 @@ async fn sample(release: Arc<Release>, name: String, stop: Stop) -> Vec<Sample> 
     samples
 }
 
-/// Returns what each broker that answers says. One that lags may be wrong, so only what all say counts against the object.
+/// Returns, for each broker that responds, whether it reports the topic as available. A lagging
+/// broker may be wrong, so only a unanimous result counts against the object.
 async fn said(release: &Release, http: &Http, name: &str) -> Vec<bool> {
     let mut asked = JoinSet::new();
     for id in release.ids() {
@@ -99,7 +103,7 @@ async fn said(release: &Release, http: &Http, name: &str) -> Vec<bool> {
     asked.join_all().await.into_iter().flatten().collect()
 }
 
-/// Returns whether a topic, as a broker describes it, takes records.
+/// Returns whether a topic accepts records, according to a broker's description of it.
 fn whole(topic: &Value) -> bool {
     let least = at(topic, "/config/min_isr").as_u64().unwrap_or(1);
     let fine = |partition: &Value| {
@@ -115,7 +119,8 @@ impl Testimony {
     fn of(samples: &[Sample]) -> Self {
         let mut seen = Self::default();
         let mut began: Option<(Option<bool>, Instant)> = None;
-        // What brokers say is a moment older than `Ready`: one that just came back to True was no lie before.
+        // The brokers are sampled slightly before `Ready`. If `Ready` has just returned to `True`,
+        // the time before that must not count as inaccurate.
         let mut not_ready: Option<Instant> = None;
         for sample in samples {
             let since = match began {

@@ -1,4 +1,4 @@
-//! Changes that administrators make to a running cluster, among ordinary faults.
+//! Admin changes to a running cluster, mixed with ordinary faults.
 
 use super::faults::{begin, one_ordinary, restart, someone};
 use super::world::{Flow, World};
@@ -6,7 +6,8 @@ use pubsub_core::control::Command;
 use pubsub_core::ids::{BrokerId, TopicName};
 use pubsub_core::wire::admin::AlterTopicRequest;
 
-/// Replicas that move, replication factors that change, brokers that are emptied, and all of that taken back, between faults of every kind.
+/// Moves replicas, changes replication factors, drains brokers and reverts these changes, mixed
+/// with faults of every kind.
 ///
 /// # Errors
 /// [`super::world::Stop`] once an invariant is broken.
@@ -30,7 +31,7 @@ pub fn changes(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// One administrator asks whom they take for the controller for one change.
+/// An administrator sends one change to the broker that it believes to be the controller.
 fn one_change(world: &mut World) {
     let (name, partitions, min_isr) = if world.rng.chance(600) {
         ("orders", 2, 2)
@@ -83,7 +84,7 @@ fn small(world: &mut World, below: u64) -> u32 {
 
 fn resized(world: &mut World, min_isr: u32) -> AlterTopicRequest {
     let replication_factor = Some(min_isr + small(world, 3));
-    // What is not named follows the copies, if it has its default.
+    // If `min_isr` is omitted and has its default value, it follows the replication factor.
     let min_isr = world.rng.chance(500).then_some(min_isr);
     AlterTopicRequest {
         replication_factor,
@@ -92,7 +93,7 @@ fn resized(world: &mut World, min_isr: u32) -> AlterTopicRequest {
     }
 }
 
-/// Returns `least` to three different brokers in any order.
+/// Returns between `least` and three distinct brokers, in random order.
 fn some_brokers(world: &mut World, least: u32) -> Vec<BrokerId> {
     let mut left = world.ids();
     let count = least + small(world, u64::from(4 - least));

@@ -1,5 +1,5 @@
-//! The invariants of `docs/internals/protocol.md`, checked on every step of a run from the outside: what was synced, what was
-//! sent, what was applied and what was shown to readers.
+//! Checks the invariants of `docs/internals/protocol.md` on every step of a run. The checks observe
+//! only external behavior: what was synced, sent, applied and exposed to readers.
 
 mod balance;
 mod copies;

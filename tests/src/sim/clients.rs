@@ -1,4 +1,4 @@
-//! Publishers, admins and consumers, and what they were told.
+//! Simulated publishers, admins and consumers, and the responses that they received.
 
 use super::checks::logs::Extended;
 use super::checks::{Broken, Checked, ensure};
@@ -9,29 +9,29 @@ use pubsub_core::partition::{Acks, AppendError, Appended};
 use pubsub_core::record::{Batch, BatchBuilder, ValueKind};
 use std::collections::BTreeMap;
 
-/// One publish and what became of it.
+/// One publish and its outcome.
 #[derive(Clone, Debug)]
 pub struct Publish {
-    /// Where to.
+    /// The target partition.
     pub partition: TopicPartition,
-    /// When it wanted to be answered.
+    /// The requested acknowledgement level.
     pub acks: Acks,
-    /// The answer.
+    /// The response, once it has arrived.
     pub outcome: Option<Result<Appended, AppendError>>,
-    /// Where its record was committed.
+    /// The offset at which the record was committed.
     pub committed_at: Option<Offset>,
 }
 
-/// One admin request and what became of it.
+/// One admin request and its outcome.
 #[derive(Clone, Debug)]
 pub struct Admin {
     /// The request.
     pub command: Command,
-    /// The answer.
+    /// The response, once it has arrived.
     pub outcome: Option<Result<Outcome, Refusal>>,
 }
 
-/// One consumer that polls whichever replica it meets.
+/// A consumer that polls arbitrary replicas.
 #[derive(Clone, Debug, Default)]
 pub struct Consumer {
     /// Next offset by partition.
@@ -48,7 +48,6 @@ pub struct Clients {
     pub publishes: BTreeMap<u64, Publish>,
     /// Admin requests by ticket.
     pub admins: BTreeMap<u64, Admin>,
-    /// Consumers.
     pub consumers: Vec<Consumer>,
     /// Topics whose creation was acknowledged.
     pub topics: BTreeMap<TopicName, TopicId>,
@@ -63,14 +62,14 @@ impl Clients {
         Ticket(self.next_ticket)
     }
 
-    /// Makes a value that no other publish has.
+    /// Returns a value that is unique to this publish.
     pub fn value(ticket: Ticket, filler: usize) -> Vec<u8> {
         let mut value = ticket.0.to_le_bytes().to_vec();
         value.resize(8 + filler, b'.');
         value
     }
 
-    /// Makes a batch of one record that no other publish has.
+    /// Returns a batch of one record that is unique to this publish.
     pub fn batch(ticket: Ticket, filler: usize) -> Batch {
         let mut builder = BatchBuilder::new();
         builder.push(None, b"", ValueKind::Bytes, &Self::value(ticket, filler));
@@ -79,7 +78,7 @@ impl Clients {
             .expect("one small record is within the limits")
     }
 
-    /// Notes the answer to a publish and checks it against what is committed.
+    /// Records the response to a publish and checks it against the committed log.
     ///
     /// # Errors
     /// R1 or R3.
@@ -117,8 +116,8 @@ impl Clients {
         }
     }
 
-    /// Notes what was committed: each publish at most once, and none that was refused. Of a record that retention deleted
-    /// (below `start`) nobody needs to know any more.
+    /// Records newly committed batches. Each publish may be committed at most once, and a rejected
+    /// one never. Records below `start` were deleted by retention and no longer need to be tracked.
     ///
     /// # Errors
     /// R1 or R3.
@@ -181,7 +180,7 @@ impl Clients {
     }
 }
 
-/// Returns which publish a record's value belongs to.
+/// Returns the ticket of the publish that a record's value belongs to.
 pub fn ticket_of(value: &[u8]) -> Option<u64> {
     value
         .get(..8)

@@ -1,5 +1,6 @@
-//! Questions to leaders whether they still lead, as whoever answers from a leader's memory must ask first: a leader that
-//! says yes holds everything that was committed when it was asked.
+//! Leadership confirmations. Code that responds from a leader's memory must first confirm that the
+//! broker still leads. A leader that confirms holds every record that was committed when the
+//! request was made.
 
 use super::checks::{Checked, ensure};
 use super::world::{Happening, World};
@@ -9,17 +10,18 @@ use pubsub_core::invariants::Invariant;
 use pubsub_core::partition::{self, Role};
 use std::collections::BTreeMap;
 
-/// Questions that are not answered.
+/// The state of confirmation requests.
 #[derive(Debug, Default)]
 pub struct Confirms {
-    /// Which partition, and where its committed records ended then.
+    /// For each pending request, the partition and the end of its committed records at the time of
+    /// the request.
     open: BTreeMap<u64, (TopicPartition, Offset)>,
-    /// Answers by now: no and yes.
+    /// The number of negative and positive responses so far, in that order.
     pub answered: [u64; 2],
 }
 
 impl World {
-    /// Asks a random broker that thinks it leads.
+    /// Requests a confirmation from a random broker that considers itself a leader.
     pub(crate) fn random_confirm(&mut self) {
         let ids = self.ids();
         let Some(asked) = self.rng.pick(&ids) else {
@@ -39,7 +41,7 @@ impl World {
         }
     }
 
-    /// Asks a broker whether it leads in the term that it shows.
+    /// Asks a broker to confirm that it leads in the leader epoch that it reports.
     pub(crate) fn ask_to_confirm(&mut self, id: BrokerId, partition: TopicPartition) {
         let Some(process) = self.nodes.get(&id).and_then(|node| node.process.as_ref()) else {
             return;
@@ -60,10 +62,11 @@ impl World {
         self.schedule(self.now, id, Happening::Replicas { process, input });
     }
 
-    /// Checks an answer.
+    /// Checks the response to a confirmation request.
     ///
     /// # Errors
-    /// R1: it leads, it says, but lacks what was committed before.
+    /// R1 if the broker confirms its leadership but lacks records that were committed before the
+    /// request.
     pub(crate) fn confirmed(&mut self, id: BrokerId, ticket: Ticket, leads: bool) -> Checked {
         self.confirms.answered[usize::from(leads)] += 1;
         let Some((partition, committed)) = self.confirms.open.remove(&ticket.0) else {

@@ -6,7 +6,7 @@ use pubsub_core::contact::{Detached, Local, Membership, Source};
 use pubsub_core::control::image::Image;
 use pubsub_core::ids::BrokerId;
 
-// One event drives both.
+// One event drives the ticks of both the contact rules and the health monitor.
 const _: () = assert!(pubsub_core::contact::TICK_MS == pubsub_core::health::TICK_MS);
 
 impl World {

@@ -1,4 +1,4 @@
-//! What a broker's shell does for its control plane, in the simulation.
+//! The simulated shell around a broker's control plane.
 
 use super::checks::{Checked, ensure};
 use super::network::{Body, Packet};
@@ -10,7 +10,7 @@ use pubsub_core::partition;
 use pubsub_core::wire::internal::Message;
 
 impl World {
-    /// Gives a broker's control plane one input and performs what it says.
+    /// Passes one input to a broker's control plane and performs the resulting actions.
     pub(crate) fn control_input(&mut self, id: BrokerId, input: control::Input) -> Checked {
         let now = self.now;
         self.note(id, "control", 0, || format!("{input:?}"));
@@ -45,7 +45,7 @@ impl World {
         self.perform_all(id, serial, actions)
     }
 
-    /// Completes a slow write, and continues with what has waited for it.
+    /// Completes a slow write, and continues with the actions and inputs that were waiting for it.
     pub(crate) fn persisted(
         &mut self,
         id: BrokerId,
@@ -97,7 +97,8 @@ impl World {
         Ok(())
     }
 
-    /// Kills the broker now, between two actions, if the dice say so; also says whether it is gone already.
+    /// Randomly kills the broker at this point, between two actions. Returns whether the broker is
+    /// down.
     pub(super) fn crashes_here(&mut self, id: BrokerId) -> bool {
         if self.crash_rate > 0 && self.rng.below(100_000) < self.crash_rate {
             self.kill(id);

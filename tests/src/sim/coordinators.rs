@@ -1,4 +1,5 @@
-//! What a broker's shell does around the coordinator of groups, in the simulation. The internal topic has one partition here.
+//! The simulated shell around a broker's group coordinator. The internal topic has one partition
+//! here.
 
 use super::checks::Checked;
 use super::workers::TICK_MS;
@@ -13,24 +14,25 @@ use pubsub_core::record::{Batch, BatchBuilder, ValueKind};
 use pubsub_core::rules::Rules;
 use std::collections::BTreeMap;
 
-/// Name of the topic that holds the groups. The real one can't be made with one partition.
+/// The name of the topic that holds the groups. The real one can't be created with one partition.
 const TOPIC: &str = "groups";
-/// How long the shell waits for an append, and for a proof of leadership, ms.
+/// How long the shell waits for an append or a proof of leadership, in milliseconds.
 const TIMEOUT_MS: u64 = 6_000;
-/// How much a log may hold besides twice what is true, bytes: little, so that it is cut often.
+/// The bytes that a log may hold beyond twice the size of its live state. The value is small, so
+/// that the log is trimmed often.
 const SPARE_BYTES: usize = 4_000;
-/// Pause before a log that could not be read is read again, ms.
+/// The delay before a failed load of the log is retried, in milliseconds.
 const LOAD_AGAIN_MS: u64 = 100;
 
 /// The groups that a process coordinates, in one term.
 #[derive(Debug)]
 pub struct Coordinated {
     leader_epoch: LeaderEpoch,
-    /// `None` while the log is read.
+    /// `None` while the log is being loaded.
     groups: Option<Box<Groups>>,
 }
 
-/// What reaches a process about groups.
+/// A group-related input to a process.
 #[derive(Debug)]
 pub(crate) enum GroupInput {
     /// A client's request.
@@ -38,20 +40,20 @@ pub(crate) enum GroupInput {
         ticket: Ticket,
         request: GroupRequest,
     },
-    /// A batch is to be appended, in its term.
+    /// Appends a batch, if the term that produced it is still current.
     Append { ticket: Ticket, batch: Batch },
-    /// Nobody waits for an append or a proof any longer.
+    /// An append or a proof of leadership has timed out.
     TimedOut { ticket: Ticket },
-    /// The log is to be read again, in its term.
+    /// Retries loading the log, if the term is still current.
     LoadAgain { leader_epoch: LeaderEpoch },
-    /// What the machine asked for, in its term.
+    /// An input that the state machine requested, valid only in the given term.
     Step {
         leader_epoch: LeaderEpoch,
         input: Input,
     },
 }
 
-/// What a ticket that is under way is for.
+/// The purpose of an in-flight ticket.
 #[derive(Debug)]
 enum Purpose {
     /// The barrier before the log is read.
@@ -71,12 +73,12 @@ struct UnderWay {
     purpose: Purpose,
 }
 
-/// The internal topic, and what its coordinators wait for.
+/// The internal topic, and its coordinators' in-flight operations.
 #[derive(Debug, Default)]
 pub struct Coordinators {
     topic: Option<TopicId>,
     under_way: BTreeMap<u64, UnderWay>,
-    /// Logs that were cut.
+    /// How many times a log was trimmed.
     pub cuts: u64,
 }
 
@@ -103,12 +105,13 @@ impl World {
         })
     }
 
-    /// Whether it is the partition that holds the groups.
+    /// Returns whether `partition` holds the groups.
     pub(crate) fn is_groups(&self, partition: TopicPartition) -> bool {
         self.groups_partition() == Some(partition)
     }
 
-    /// Brings a request to a broker after a while; whoever answers does so by its ticket. Returns whether the broker is up.
+    /// Delivers a request to a broker after `after_ms`. The response is matched by its ticket.
+    /// Returns whether the broker is up.
     pub(crate) fn ask_group(
         &mut self,
         id: BrokerId,
@@ -129,7 +132,8 @@ impl World {
         true
     }
 
-    /// Begins or ends coordinating, as the replica of the internal topic shows who leads.
+    /// Starts or stops coordinating when the replica of the internal topic gains or loses
+    /// leadership.
     pub(crate) fn follow_groups(&mut self, id: BrokerId, partition: TopicPartition) -> Checked {
         if !self.is_groups(partition) {
             return Ok(());
@@ -158,7 +162,8 @@ impl World {
         }
         let local = process.clock.local(self.now);
         if let Some(mut groups) = was.and_then(|held| held.groups) {
-            // The first ends what is under way, the second what waits for it.
+            // The first step fails the in-flight operation, and the second fails the requests that
+            // wait for it.
             for _ in 0..2 {
                 for action in groups.step(
                     local,
@@ -271,7 +276,8 @@ impl World {
         }
     }
 
-    /// A later term has replayed newer records, which these must not be written behind.
+    /// Appends a batch only if its term is still current. A later term has replayed newer records,
+    /// and the batch must not be written after them.
     fn append_in_term(&mut self, id: BrokerId, ticket: Ticket, batch: Batch) -> Checked {
         let (Some(partition), Some(waits)) = (
             self.groups_partition(),
@@ -297,10 +303,11 @@ impl World {
         )
     }
 
-    /// Takes the answer to an append that may be a coordinator's; returns whether it was.
+    /// Handles the response to an append if the append was a coordinator's, and returns whether it
+    /// was.
     ///
     /// # Errors
-    /// What the answers to members that follow break.
+    /// Any invariant that the resulting responses to members break.
     pub(crate) fn groups_appended(
         &mut self,
         id: BrokerId,
@@ -323,10 +330,10 @@ impl World {
         Ok(ours)
     }
 
-    /// As [`Self::groups_appended`], of a proof of leadership.
+    /// Like [`Self::groups_appended`], for a proof of leadership.
     ///
     /// # Errors
-    /// As there.
+    /// The same as for an append.
     pub(crate) fn groups_confirmed(
         &mut self,
         id: BrokerId,
@@ -345,7 +352,8 @@ impl World {
         Ok(ours)
     }
 
-    /// Goes on after an append or a proof; `None`: nobody knows what became of it.
+    /// Continues after an append or a proof of leadership. `at` is `None` if the outcome is
+    /// unknown.
     fn ended(&mut self, id: BrokerId, ticket: Ticket, at: Option<Offset>) -> Checked {
         let Some(waits) = self.coordinators.under_way.remove(&ticket.0) else {
             return Ok(());
@@ -428,7 +436,7 @@ impl World {
         self.tick_groups(id, term);
     }
 
-    /// Tells a coordinator in a while that time has passed, where there are workers or transactions.
+    /// Schedules the coordinator's next tick, if the run has workers or transactions.
     fn tick_groups(&mut self, id: BrokerId, term: LeaderEpoch) {
         let process = self.nodes.get(&id).and_then(|node| node.process.as_ref());
         let held = process.and_then(|process| process.groups.as_ref());
@@ -456,7 +464,8 @@ impl World {
             groups: Some(groups),
         }) = held
         else {
-            // Nobody coordinates here (yet); what is settled late was answered when its term ended.
+            // This broker is not the coordinator, or not yet. Requests that settle late already got
+            // a response when their term ended.
             return match input {
                 Input::Request { ticket, .. } => {
                     self.member_answered(ticket, Err(pubsub_core::group::GroupError::Unavailable))

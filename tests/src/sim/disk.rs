@@ -1,5 +1,6 @@
-//! The disk of one simulated broker: the promise file is synced at once, record writes complete later and in order,
-//! and a crash keeps exactly a prefix of them that is not shorter than what was reported as synced.
+//! The disk of one simulated broker. The promise file is synced immediately, while record writes
+//! complete later and in order. A crash keeps a prefix of the record writes, which includes all
+//! that were reported as synced.
 
 use pubsub_core::control::Hard;
 use pubsub_core::ids::{
@@ -26,19 +27,20 @@ pub struct Log {
     pub epochs: Vec<(LeaderEpoch, Offset)>,
     /// Whole batches, contiguous.
     pub batches: Vec<Batch>,
-    /// What is remembered of idempotent producers.
+    /// The stored state of idempotent producers.
     pub producers: Vec<ProducerBatch>,
-    /// What is remembered of transactions.
+    /// The stored state of transactions.
     pub transactions: Vec<TransactionBatch>,
-    /// The newest leader whose log it matches.
+    /// The newest leader whose log this log is known to match.
     pub verified: Verified,
 }
 
 impl Log {
-    /// Applies one change, in the order that its fields have.
+    /// Applies one write, in the order of its fields.
     ///
     /// # Errors
-    /// What does not fit: a torn batch, a gap, or a log end that the batches do not give. The log is then half changed.
+    /// Describes the inconsistency: a torn batch, a gap, or a log end that does not match the
+    /// batches. The log is then partly modified.
     pub fn apply(&mut self, write: &ReplicaWrite) -> Result<(), String> {
         if let Some(to) = write.truncate_to {
             self.truncate(to)?;
@@ -74,7 +76,8 @@ impl Log {
                 self.log_end, write.log_end
             ));
         }
-        // The store writes it down now and then only, unless something else changes.
+        // The real store persists the high watermark only occasionally, unless something else
+        // changes too.
         let grew = (self.leader_epoch, self.log_start) == (write.leader_epoch, write.log_start);
         if !grew
             || write.truncate_to.is_some()
@@ -135,19 +138,20 @@ impl Log {
 pub struct Disk {
     /// The promise file as synced.
     pub hard: Hard,
-    /// What survives a crash.
+    /// The logs that survive a crash.
     pub durable: BTreeMap<TopicPartition, Log>,
-    /// What the process has written, synced or not.
+    /// The logs as the process has written them, synced or not.
     pub written: BTreeMap<TopicPartition, Log>,
     queue: VecDeque<(WriteId, Vec<ReplicaWrite>)>,
-    /// How many of the queue's first writes the sync under way covers; 0 if there is none.
+    /// How many writes at the front of the queue the in-flight sync covers, or 0 if there is no
+    /// sync.
     pub syncing: u64,
-    /// Shortest and longest time of one sync, ms.
+    /// The minimum and maximum duration of one sync, in milliseconds.
     pub delay: (u64, u64),
 }
 
 impl Disk {
-    /// Makes an empty volume.
+    /// Creates an empty volume.
     pub fn new(broker: BrokerId, storage: StorageId) -> Self {
         let hard = Hard {
             cluster_id: None,
@@ -169,7 +173,7 @@ impl Disk {
         }
     }
 
-    /// Takes a write into the queue.
+    /// Queues a write.
     ///
     /// # Errors
     /// As [`Log::apply`].
@@ -179,7 +183,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Syncs the oldest write of the queue and returns its name.
+    /// Syncs the oldest queued write and returns its id.
     pub fn sync_one(&mut self) -> Option<WriteId> {
         let (id, writes) = self.queue.pop_front()?;
         apply(&mut self.durable, &writes)
@@ -187,7 +191,7 @@ impl Disk {
         Some(id)
     }
 
-    /// Forgets all but the first `kept` queued writes.
+    /// Discards all but the first `kept` queued writes.
     pub fn crash(&mut self, kept: u64) {
         for _ in 0..kept {
             self.sync_one();
@@ -202,7 +206,7 @@ impl Disk {
         u64::try_from(self.queue.len()).expect("a queue's length fits 64 bits")
     }
 
-    /// Returns what a process that starts now reads back.
+    /// Returns the replicas that a process would load if it started now.
     pub fn stored(&self) -> Vec<StoredReplica> {
         self.durable
             .iter()

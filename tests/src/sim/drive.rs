@@ -1,4 +1,5 @@
-//! What scripts do with a world besides faults: client traffic, questions about its state, and the check that it heals.
+//! The operations of scripts other than faults: client traffic, state queries, and the check that
+//! the cluster recovers.
 
 use super::checks::logs;
 use super::checks::{Checked, ensure};
@@ -16,13 +17,13 @@ use pubsub_core::wire::admin::TopicSettings;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Longest time in which a healed cluster has to be whole again, ms (V1).
+/// The time within which a healed cluster must fully recover, in milliseconds (V1).
 pub const HEAL_MS_MAX: u64 = 10_000;
 /// Longest time that a healed cluster may take to acknowledge one publish.
 pub const CONVERGE_MS: u64 = 3_000;
 
 impl World {
-    /// Breaks the run off because a script found what should not be.
+    /// Aborts the run because a script found a violation.
     ///
     /// # Errors
     /// Always.
@@ -31,7 +32,7 @@ impl World {
         Err(Stop)
     }
 
-    /// Breaks the run off unless `holds`.
+    /// Aborts the run unless `holds`.
     ///
     /// # Errors
     /// [`Stop`] if it does not hold.
@@ -58,7 +59,7 @@ impl World {
         leading.max().map(|(_, id)| id)
     }
 
-    /// Returns all brokers that believe to be controller.
+    /// Returns all brokers that consider themselves the controller.
     pub fn controllers(&self) -> Vec<BrokerId> {
         let status = |id: &BrokerId| self.status(*id);
         self.ids()
@@ -67,7 +68,7 @@ impl World {
             .collect()
     }
 
-    /// Returns a running broker's own account of its control plane.
+    /// Returns the control plane status that a running broker reports.
     pub fn status(&self, id: BrokerId) -> Option<control::Status> {
         let process = self.nodes.get(&id)?.process.as_ref()?;
         Some(process.control.status(process.clock.local(self.now)))
@@ -78,7 +79,7 @@ impl World {
         self.metadata.newest().cloned()
     }
 
-    /// Returns a partition as the newest committed image has it.
+    /// Returns a partition's entry in the newest committed image.
     pub fn entry(&self, partition: TopicPartition) -> Option<PartitionEntry> {
         let image = self.metadata.newest()?;
         let index = usize::try_from(partition.partition).ok()?;
@@ -90,7 +91,7 @@ impl World {
             .cloned()
     }
 
-    /// Returns what a running broker shows of a replica.
+    /// Returns a running broker's view of a replica.
     pub fn view(&self, id: BrokerId, partition: TopicPartition) -> Option<&ReplicaView> {
         self.nodes.get(&id)?.process.as_ref()?.views.get(&partition)
     }
@@ -100,7 +101,8 @@ impl World {
         self.setup.brokers
     }
 
-    /// Returns whether the newest image registers the very process and volume of a broker, unfenced.
+    /// Returns whether the broker's current process and volume are registered in the newest image,
+    /// and not fenced.
     pub fn is_active(&self, id: BrokerId) -> bool {
         let Some(node) = self.nodes.get(&id) else {
             return false;
@@ -114,7 +116,7 @@ impl World {
             .is_some_and(|entry| Some(entry.run_id) == run_id && entry.state == BrokerState::Active)
     }
 
-    /// Brings a packet to its receiver now, whatever the network is like.
+    /// Delivers a packet immediately, regardless of network faults.
     pub fn deliver(&mut self, packet: Packet) {
         self.schedule(self.now, packet.to, Happening::Packet(packet));
     }
@@ -126,7 +128,7 @@ impl World {
             .is_some_and(|node| node.process.is_some())
     }
 
-    /// Returns the end of what is committed in a partition.
+    /// Returns the end offset of a partition's committed records.
     pub fn committed_end(&self, partition: TopicPartition) -> u64 {
         self.logs.committed_end(partition)
     }
@@ -136,35 +138,38 @@ impl World {
         &self.nodes[&id].disk
     }
 
-    /// Sets how long one write of a broker's disk takes, ms.
+    /// Sets the minimum and maximum duration of one write to a broker's disk, in milliseconds.
     pub fn disk_delay(&mut self, id: BrokerId, delay: (u64, u64)) {
         if let Some(node) = self.nodes.get_mut(&id) {
             node.disk.delay = delay;
         }
     }
 
-    /// Lets a broker's promise file take no more, or take more again.
+    /// Sets whether writes to a broker's promise file fail, as on a full disk.
     pub fn promises_full(&mut self, id: BrokerId, full: bool) {
         if let Some(node) = self.nodes.get_mut(&id) {
             node.promises_full = full;
         }
     }
 
-    /// Lets a broker run another program from its next start on, which reads these feature levels.
+    /// Installs a release that supports this range of feature levels. It takes effect at the
+    /// broker's next start.
     pub fn install(&mut self, id: BrokerId, versions: (u16, u16)) {
         if let Some(node) = self.nodes.get_mut(&id) {
             node.versions = versions;
         }
     }
 
-    /// Lets a broker's clock run fast or slow from its next start on, per mille.
+    /// Sets a broker's clock drift, in parts per thousand. It takes effect at the broker's next
+    /// start.
     pub fn drift(&mut self, id: BrokerId, drift: i64) {
         if let Some(node) = self.nodes.get_mut(&id) {
             node.drift = drift;
         }
     }
 
-    /// Stops a process for `ms` (SIGSTOP); a frozen one's clock stands still too, as in a paused virtual machine.
+    /// Stops a process for `ms`, like SIGSTOP. With `frozen`, its clock stops too, as in a paused
+    /// virtual machine.
     pub fn pause(&mut self, id: BrokerId, ms: u64, frozen: bool) {
         let (now, until) = (self.now, self.now + ms);
         let node = self
@@ -180,7 +185,7 @@ impl World {
         self.reschedule(id);
     }
 
-    /// Lets a stopped process go on.
+    /// Resumes a stopped process.
     pub fn resume(&mut self, id: BrokerId) {
         let now = self.now;
         let node = self
@@ -195,7 +200,8 @@ impl World {
         self.reschedule(id);
     }
 
-    /// Reads what a reader of one replica gets at `from`: whole batches below the high watermark that it shows.
+    /// Returns the batches that a reader of one replica gets at `from`: whole batches below that
+    /// replica's high watermark.
     pub(crate) fn readable(
         &self,
         id: BrokerId,
@@ -224,7 +230,8 @@ impl World {
             .collect()
     }
 
-    /// Gives a broker discovery's map of who is where: peers are added, and none is dropped for being absent.
+    /// Passes a peer list from discovery to a broker. Listed peers are added, and absent ones are
+    /// not removed.
     pub fn discover(&mut self, id: BrokerId, map: &[BrokerId]) {
         let known = self.network.known.entry(id).or_default();
         if self.setup.weakened.contains(&Weakening::DiscoveryReplaces) {
@@ -272,12 +279,12 @@ impl World {
         Some(ticket)
     }
 
-    /// Returns the answer to an admin request, if there is one yet.
+    /// Returns the response to an admin request, if it has arrived.
     pub fn admin_outcome(&self, ticket: Ticket) -> Option<&Result<Outcome, Refusal>> {
         self.clients.admins.get(&ticket.0)?.outcome.as_ref()
     }
 
-    /// Makes the request that creates a topic.
+    /// Builds the command that creates a topic.
     pub fn new_topic(
         &mut self,
         name: &str,
@@ -299,7 +306,7 @@ impl World {
         }
     }
 
-    /// Creates a topic at whichever broker is controller, again and again for 15 s.
+    /// Creates a topic through the current controller, retrying for up to 15 s.
     ///
     /// # Errors
     /// [`Stop`] if an invariant broke, or V1 if it could not be created.
@@ -320,7 +327,7 @@ impl World {
                 None => {}
             }
             if let (None, None, Some(controller)) = (asked, created, world.controller()) {
-                // A refusal is for good, so each try brings an identity of its own.
+                // A rejection is final for a topic id, so each attempt uses a new id.
                 let command = world.new_topic(name, partitions, factor, min_isr);
                 asked = world.admin(controller, command);
             }
@@ -349,7 +356,8 @@ impl World {
         self.publish_sized(id, partition, acks, filler)
     }
 
-    /// Publishes one record with `filler` bytes behind what makes it unique; `None` if the process is down.
+    /// Publishes one record with `filler` bytes after its unique prefix. Returns `None` if the
+    /// process is down.
     pub fn publish_sized(
         &mut self,
         id: BrokerId,
@@ -380,12 +388,13 @@ impl World {
         Some(ticket)
     }
 
-    /// Returns the answer to a publish, if there is one yet.
+    /// Returns the response to a publish, if it has arrived.
     pub fn publish_outcome(&self, ticket: Ticket) -> Option<&Result<Appended, AppendError>> {
         self.clients.publishes.get(&ticket.0)?.outcome.as_ref()
     }
 
-    /// Publishes with `acks=all` through the leader and waits until it is acknowledged, trying again for `ms`.
+    /// Publishes with `acks=all` through the leader and waits for the acknowledgement, retrying for
+    /// up to `ms`.
     ///
     /// # Errors
     /// [`Stop`] if an invariant broke, or V1 if it was not acknowledged in time.
@@ -402,7 +411,8 @@ impl World {
         self.fail(Invariant::V1, what)
     }
 
-    /// The same, until the topic is deleted at most. Returns the offset, if it was acknowledged.
+    /// Like `publish_acked`, but gives up if the topic is deleted. Returns the offset if the
+    /// publish was acknowledged.
     fn publish_until(&mut self, partition: TopicPartition, ms: u64) -> Flow<Option<u64>> {
         let mut asked: Option<Ticket> = None;
         let mut offset = None;
@@ -422,8 +432,8 @@ impl World {
         Ok(offset)
     }
 
-    /// Ends all faults, starts what is down, and checks that the cluster is whole again in time, loses nothing that it
-    /// acknowledged, and takes new records (V1, R1).
+    /// Ends all faults and starts all stopped brokers. Then checks that the cluster recovers in
+    /// time, keeps every acknowledged record, and accepts new records (V1, R1).
     ///
     /// # Errors
     /// [`Stop`] if it does not.
@@ -442,7 +452,7 @@ impl World {
             self.promises_full(*id, false);
             self.inject(*id, control::Input::Storage { healthy: true });
             if self.nodes[id].stopping {
-                // It would go on its own accord while others are counting on it.
+                // A broker that is shutting down would exit later, while others rely on it.
                 self.kill(*id);
             }
             self.start(*id);
@@ -473,7 +483,7 @@ impl World {
                 .is_none_or(|entry| self.is_lost(&entry, *min_isr));
             if !lost && !self.logs.is_excused(*partition, *min_isr) {
                 let offset = self.publish_until(*partition, CONVERGE_MS)?;
-                // A deletion that was asked for before the faults ended may be done only now.
+                // A deletion that was requested before the faults ended may take effect only now.
                 if offset.is_none() && !self.metadata.is_tombstoned(partition.topic) {
                     return self.unserved(*partition, CONVERGE_MS);
                 }
@@ -498,7 +508,8 @@ impl World {
         }
     }
 
-    /// Peers that discovery's mistakes removed stay removed: only merging protects from that.
+    /// Peers that a wrong discovery response removed stay removed. Only merging the peer lists
+    /// protects against that.
     fn known_after_healing(&self, id: BrokerId) -> std::collections::BTreeSet<BrokerId> {
         self.network.known.get(&id).cloned().unwrap_or_default()
     }
@@ -532,7 +543,7 @@ impl World {
         Ok(())
     }
 
-    /// Says what is not whole, `None` if everything is.
+    /// Describes what has not recovered yet, or returns `None` if the cluster has fully recovered.
     pub fn unhealed(&self) -> Option<String> {
         let Some(image) = self.metadata.newest() else {
             return Some("there is no image".to_owned());
@@ -567,7 +578,8 @@ impl World {
         })
     }
 
-    /// Returns whether its last in-sync copy was on a lost volume: of a topic made before that loss was seen.
+    /// Returns whether a partition's last in-sync replica was on a lost volume. That happens to a
+    /// topic created before the loss was detected.
     fn is_lost(&self, entry: &PartitionEntry, min_isr: u32) -> bool {
         entry.isr.is_empty() && self.volumes_lost >= min_isr.max(1)
     }

@@ -1,5 +1,6 @@
-//! Random fault mixes. What a mix contains decides what it can find: the ordinary one is what a bad week brings, the
-//! storms pile up the rare interleavings on which elections or replication turn.
+//! Random fault mixes. The faults in a mix determine which bugs it can find. The ordinary mix has
+//! the faults of a bad week in production. The storms concentrate on the rare interleavings that
+//! matter for elections or replication.
 
 use super::world::{Flow, World};
 use pubsub_core::control::Input;
@@ -7,8 +8,8 @@ use pubsub_core::control::gossip::{GossipEntry, GossipMessage};
 use pubsub_core::ids::{At, BrokerId, ControllerEpoch, RunId, StorageId};
 use pubsub_core::wire::internal::Message;
 
-/// Crashes, shutdowns, pauses, partitions, slow and sick disks, lost volumes, lossy and slow links, and lies of discovery
-/// and gossip (D1), with pauses between them.
+/// Injects crashes, shutdowns, pauses, partitions, slow and failing disks, lost volumes, lossy and
+/// slow links, and false data from discovery and gossip (D1), with pauses between the faults.
 ///
 /// # Errors
 /// [`super::world::Stop`] once an invariant is broken.
@@ -85,7 +86,7 @@ pub(super) fn one_ordinary(world: &mut World, may_lose_volume: bool) {
     }
 }
 
-/// An empty map from a discovery that restarted, or a part of the map.
+/// Gives a broker a partial peer list, or an empty one as from a restarted discovery service.
 fn discovery_lies(world: &mut World, one: BrokerId) {
     let map: Vec<_> = world
         .ids()
@@ -95,7 +96,8 @@ fn discovery_lies(world: &mut World, one: BrokerId) {
     world.discover(one, &map);
 }
 
-/// One broker tells another nonsense about a third, or about itself, newer than all that is known.
+/// One broker sends another a bogus gossip entry about a third broker or itself. The entry is newer
+/// than all known ones.
 fn gossip_lies(world: &mut World, one: BrokerId, other: BrokerId) {
     let about = someone(world);
     let entry = GossipEntry {
@@ -172,7 +174,7 @@ fn one_storm(world: &mut World) {
     }
 }
 
-/// Every broker hears that every other one's port refused a connection.
+/// Reports to every broker that every other broker's port refused a connection.
 pub fn force_probes(world: &mut World) {
     let ids = world.ids();
     for id in &ids {
@@ -182,7 +184,8 @@ pub fn force_probes(world: &mut World) {
     }
 }
 
-/// Leaders that change every second, half-cut replication, slow and lossy disks, restarts, and at most one lost volume.
+/// Leader changes every second, one-way cuts of replication links, slow and lossy disks, restarts,
+/// and at most one lost volume.
 ///
 /// # Errors
 /// [`super::world::Stop`] once an invariant is broken.

@@ -8,14 +8,14 @@ use pubsub_core::wire::internal::ReplicateReply;
 use pubsub_core::{control, partition};
 use std::cmp::Ordering;
 
-/// Something that is due.
+/// A scheduled event.
 #[derive(Debug)]
 pub(crate) enum Happening {
     /// A packet arrives.
     Packet(Packet),
     /// A connection was refused.
     Refused { process: u64, peer: BrokerId },
-    /// A push ends; `None` is its timeout.
+    /// A push completes. `reply` is `None` if it timed out.
     PushEnds {
         process: u64,
         from: BrokerId,
@@ -28,7 +28,7 @@ pub(crate) enum Happening {
     ReplicasTick { process: u64 },
     /// A tick of the health monitor and of the contact rules is due.
     HealthTick { process: u64 },
-    /// A slow write of election state completes. It is the first of these actions.
+    /// A slow write of election state completes. The write is the first of `actions`.
     Persisted {
         process: u64,
         took_ms: u64,
@@ -51,9 +51,9 @@ pub(crate) enum Happening {
         process: u64,
         input: Box<GroupInput>,
     },
-    /// A request of a transaction arrives, at whichever process runs.
+    /// A transaction request arrives at the broker's current process, whichever that is.
     Transactions(Box<transactors::Message>),
-    /// Clients do something.
+    /// The clients perform an operation.
     Workload,
 }
 
@@ -76,7 +76,7 @@ impl PartialOrd for Due {
     }
 }
 impl Ord for Due {
-    // The heap gives the greatest first; the earliest has to come first.
+    // The heap is a max-heap, so the order is reversed to pop the earliest event first.
     fn cmp(&self, other: &Self) -> Ordering {
         (other.at, other.sequence).cmp(&(self.at, self.sequence))
     }

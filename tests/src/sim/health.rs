@@ -1,4 +1,5 @@
-//! Brokers that fail in part: their health monitors, notices, slow disks and logs that lose their ends.
+//! Partial broker failures: health monitors, notices, slow disks, and logs that lose their latest
+//! writes.
 
 use super::checks::Checked;
 use super::disk::Log;
@@ -15,7 +16,8 @@ use std::collections::BTreeMap;
 type Logs = BTreeMap<TopicPartition, Log>;
 
 impl World {
-    /// Makes every sync of a broker take `ms`: those of records, of election state and of the disk probe. 0 ends that.
+    /// Makes every sync of a broker take `ms`, for records, election state and the disk probe. 0
+    /// restores the normal speed.
     pub fn slow_syncs(&mut self, id: BrokerId, ms: u64) {
         self.disk_delay(id, (ms + 1, ms + 4));
         self.nodes
@@ -24,7 +26,8 @@ impl World {
             .sync_ms = ms;
     }
 
-    /// Kills a broker and undoes its later writes of records, as a corrupt write-ahead log does. Its start cannot notice that.
+    /// Kills a broker and undoes its later record writes, as a corrupt write-ahead log does. The
+    /// broker cannot detect that at startup.
     pub fn lose_writes(&mut self, id: BrokerId, older: Logs) {
         self.kill(id);
         let node = self

@@ -1,5 +1,6 @@
-//! Consumers that share the partitions of one or two topics: they join, read, commit, stop, wake up and die. Whatever happens to
-//! them and to brokers, a partition has one of them (G1), and in the end everything is processed (G2).
+//! Consumers that share the partitions of one or two topics. They join, read, commit, pause, resume
+//! and crash. Under any consumer or broker fault, a partition has only one owner (G1), and every
+//! record is eventually processed (G2).
 
 mod kafka;
 mod subscriber;
@@ -17,25 +18,26 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// How many consumers there are at a time; the topic has two partitions at most.
 const MEMBERS: usize = 3;
-/// The topics that the group reads, as far as a run creates them.
+/// The topics that the group reads, if a run creates them.
 const TOPICS: [&str; 2] = ["orders", "returns"];
-/// How long a consumer waits for an answer, ms.
+/// How long a consumer waits for a response, in milliseconds.
 const TIMEOUT_MS: u64 = 3_000;
-/// For so long after it asked, whoever was told that it has a partition can be sure of it: a coordinator's clock may be
-/// fast by a twentieth.
+/// How long a consumer can rely on owning an assigned partition, counted from its request. It is
+/// shorter than the session because a coordinator's clock may run 5% fast.
 const LEASE_MS: u64 = GROUP_SESSION_MS * 9 / 10;
-/// Longest time until everything is processed: sessions of the dead have to end, after a coordinator may have just begun.
+/// The deadline for processing all records. The sessions of dead consumers must expire first,
+/// possibly on a coordinator that has just started.
 const FINISH_MS: u64 = 3 * GROUP_SESSION_MS;
 
-/// One consumer, in one life.
+/// One incarnation of a consumer.
 #[derive(Clone, Debug, Default)]
 struct Member {
     name: String,
     /// Its epoch in each topic that it has joined.
     epochs: BTreeMap<TopicId, u64>,
-    /// What it reads, and which offset comes next.
+    /// The partitions that it reads, with the next offset of each.
     owned: BTreeMap<TopicPartition, Offset>,
-    /// Until then what it reads of each topic is its own for certain.
+    /// For each topic, the time until which its ownership of its partitions is guaranteed.
     leases: BTreeMap<TopicId, u64>,
     /// The request that it waits for, and since when.
     waiting: Option<(u64, u64)>,
@@ -59,13 +61,13 @@ enum Asked {
     Heartbeat,
 }
 
-/// A request that is not answered.
+/// A request that has no response yet.
 #[derive(Clone, Debug)]
 struct Ask {
     name: String,
     what: Asked,
     sent: u64,
-    /// The positions that had been told to anybody before.
+    /// The offsets that had been reported to any consumer before the request.
     told: BTreeMap<TopicPartition, i64>,
 }
 
@@ -77,13 +79,13 @@ pub struct Members {
     lives: u64,
     told: BTreeMap<TopicPartition, i64>,
     processed: BTreeMap<TopicPartition, BTreeSet<Offset>>,
-    /// What is committed.
+    /// The group's committed state and its checks.
     pub checks: GroupChecks,
     /// Commits that were acknowledged.
     pub commits: u64,
-    /// Requests that were refused because their sender had lost its membership or partition.
+    /// Requests that were rejected because their sender had lost its membership or partition.
     pub fenced: u64,
-    /// Those that are Kafka clients.
+    /// The state for consumers that are Kafka clients.
     pub kafka: kafka::KafkaSide,
     /// How many of every three new consumers use Kafka's consumer protocol.
     pub subscribers_of_three: u64,
@@ -119,21 +121,21 @@ impl Members {
         }
     }
 
-    /// Returns whether a consumer takes a partition for its own.
+    /// Returns whether a consumer believes that it owns a partition.
     pub fn owns(&self, which: usize, partition: TopicPartition) -> bool {
         self.list
             .get(which)
             .is_some_and(|member| member.owned.contains_key(&partition))
     }
 
-    /// Returns whether a consumer is told that it is a member.
+    /// Returns whether a consumer has received confirmation of its membership.
     pub fn is_member(&self, which: usize) -> bool {
         self.list
             .get(which)
             .is_some_and(|member| !member.epochs.is_empty())
     }
 
-    /// Returns the newest position that anybody was told.
+    /// Returns the highest committed offset that was reported to any consumer.
     pub fn told(&self, partition: TopicPartition) -> i64 {
         self.told.get(&partition).copied().unwrap_or(-1)
     }
@@ -143,7 +145,8 @@ impl Members {
         *told = offset.max(*told);
     }
 
-    /// Checks that nobody else can be sure of what a member takes for its own.
+    /// Checks that no other member holds a valid lease on a partition that this member believes it
+    /// owns.
     fn exclusive(&self, which: usize, topic: TopicId, now: u64) -> Checked {
         let member = &self.list[which];
         let is_sure = |other: &Member| other.leases.get(&topic).is_some_and(|lease| *lease > now);
@@ -177,7 +180,7 @@ impl World {
             .collect()
     }
 
-    /// A random consumer does one thing.
+    /// A random consumer performs one action.
     pub(crate) fn random_member(&mut self) {
         self.members.fill();
         let which = usize::try_from(self.rng.below(3)).expect("a small number") % MEMBERS;
@@ -194,7 +197,7 @@ impl World {
         }
     }
 
-    /// A consumer joins or beats, reads, or commits, unless it waits for an answer.
+    /// A consumer joins, sends a heartbeat, reads or commits, unless it is waiting for a response.
     pub(crate) fn member_acts(&mut self, which: usize) {
         self.members.fill();
         let member = &mut self.members.list[which];
@@ -277,7 +280,8 @@ impl World {
         ticket
     }
 
-    /// Asks whom some broker takes for the coordinator, or that broker itself.
+    /// Sends a request to the coordinator according to a random broker, or else to that broker
+    /// itself.
     pub(crate) fn send_to_coordinator(
         &mut self,
         after_ms: u64,
@@ -309,7 +313,8 @@ impl World {
         }
     }
 
-    /// Reads from any replica what comes next in a partition that it takes for its own.
+    /// A consumer reads the next records of a partition that it believes it owns, from a random
+    /// replica.
     fn member_reads(&mut self, which: usize) {
         let owned: Vec<_> = self.members.list[which]
             .owned
@@ -341,7 +346,7 @@ impl World {
             .insert(partition, end.max(from));
     }
 
-    /// Makes the commit of what a consumer has processed in one of its partitions.
+    /// Builds the request that commits a consumer's progress in one of its partitions.
     pub(crate) fn commit_of(&mut self, which: usize) -> Option<(Ticket, GroupRequest)> {
         let member = &self.members.list[which];
         let owned: Vec<_> = member.owned.iter().map(|(no, next)| (*no, *next)).collect();
@@ -374,7 +379,8 @@ impl World {
         Some((ticket, request))
     }
 
-    /// A consumer's process ends; its last commit may still be on its way. Another begins under a name of its own.
+    /// A consumer's process exits, possibly with its last commit still in flight. A consumer with a
+    /// new name replaces it.
     fn member_dies(&mut self, which: usize) {
         if self.members.list[which].kafka.is_some() {
             return self.kafka_exits(which, false);
@@ -411,7 +417,7 @@ impl World {
         self.members.list[which] = self.members.born();
     }
 
-    /// Takes a coordinator's answer.
+    /// Handles a coordinator's response.
     ///
     /// # Errors
     /// G1 or G2.
@@ -514,10 +520,11 @@ impl World {
         Ok(())
     }
 
-    /// Lets the consumers go on until everything in the partitions that live is processed and committed.
+    /// Runs the consumers until all records in the `living` partitions are processed and committed.
     ///
     /// # Errors
-    /// [`super::world::Stop`] if an invariant broke, V1 if that takes too long, G2 if something was passed over.
+    /// [`super::world::Stop`] if an invariant broke, V1 if that takes too long, G2 if a record was
+    /// skipped.
     pub(crate) fn finish_members(&mut self, living: &BTreeSet<TopicPartition>) -> Flow {
         let topics = self.shared_topics();
         if topics.is_empty()

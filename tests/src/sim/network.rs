@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::rc::Rc;
 
-/// What one broker sends another.
+/// The payload of a packet between brokers.
 #[derive(Clone, Debug)]
 pub enum Body {
     /// A control message.
@@ -21,29 +21,27 @@ pub enum Body {
     MembershipRequest,
     /// The response to it.
     Membership(Option<Membership>),
-    /// A replication request; `push` names it for its answer.
+    /// A replication request.
     Push {
-        /// For the answer.
+        /// The id that matches the response to this request.
         push: u64,
         /// The sender's process.
         process: u64,
-        /// The request.
         request: ReplicateRequest,
     },
-    /// The answer to one.
+    /// The response to a replication request.
     Answer {
-        /// As asked.
+        /// The id from the request.
         push: u64,
-        /// The asking process.
+        /// The process that sent the request.
         process: u64,
-        /// Which request it was to the answering process.
+        /// The id that the responding process gave the request.
         request: RequestId,
-        /// The answer.
         reply: ReplicateReply,
     },
 }
 
-/// A body on its way.
+/// A message in transit.
 #[derive(Clone, Debug)]
 pub struct Packet {
     /// The sender.
@@ -54,20 +52,19 @@ pub struct Packet {
     pub cluster: Option<ClusterId>,
     /// The receiver.
     pub to: BrokerId,
-    /// What is sent.
     pub body: Body,
 }
 
 /// What a script does to a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Nothing.
+    /// The packet is delivered normally.
     Pass,
-    /// It is lost.
+    /// The packet is lost.
     Drop,
-    /// It is kept until the script lets it go.
+    /// The packet is held until the script releases it.
     Hold,
-    /// It arrives, and a copy of it is kept until the script lets that go.
+    /// The packet is delivered, and a copy is held until the script releases it.
     Copy,
 }
 
@@ -80,15 +77,15 @@ pub struct Network {
     pub loss: u64,
     /// Packets delivered twice, per mille.
     pub duplicates: u64,
-    /// Shortest and longest way, ms.
+    /// The minimum and maximum latency, in milliseconds.
     pub delay: (u64, u64),
     rule: Option<Rule>,
     held: Vec<Packet>,
-    /// Whom each broker knows an address of.
+    /// For each broker, the peers whose addresses it knows.
     pub known: BTreeMap<BrokerId, BTreeSet<BrokerId>>,
     /// Brokers whose address belongs to another one now.
     pub reused: BTreeMap<BrokerId, BrokerId>,
-    /// Packets that arrived where they were not meant to.
+    /// The number of packets that reached the wrong broker.
     pub misdirected: u64,
 }
 
@@ -119,14 +116,14 @@ impl Default for Network {
 }
 
 impl Network {
-    /// Cuts the way from one broker to another; the other direction stays.
+    /// Cuts the link from one broker to another. The opposite direction is unaffected.
     pub fn cut(&mut self, from: BrokerId, to: BrokerId) {
         if from != to {
             self.cuts.insert((from, to));
         }
     }
 
-    /// Mends the way from one broker to another.
+    /// Restores the link from one broker to another.
     pub fn mend(&mut self, from: BrokerId, to: BrokerId) {
         self.cuts.remove(&(from, to));
     }
@@ -139,12 +136,12 @@ impl Network {
         }
     }
 
-    /// Returns who has the address of a broker.
+    /// Returns the broker that currently has the address of broker `of`.
     pub(crate) fn address(&self, of: BrokerId) -> BrokerId {
         self.reused.get(&of).copied().unwrap_or(of)
     }
 
-    /// Mends everything; a script's rule and held packets stay.
+    /// Ends all network faults. A script's rule and held packets remain.
     pub fn heal(&mut self) {
         self.cuts.clear();
         self.reused.clear();
@@ -153,22 +150,22 @@ impl Network {
         self.delay = (1, 5);
     }
 
-    /// Returns whether packets go from one to the other.
+    /// Returns whether the link from `from` to `to` is not cut.
     pub fn open(&self, from: BrokerId, to: BrokerId) -> bool {
         !self.cuts.contains(&(from, to))
     }
 
-    /// Makes `rule` decide about every packet from now on.
+    /// Applies `rule` to every packet from now on.
     pub fn rule(&mut self, rule: impl Fn(&Packet) -> Verdict + 'static) {
         self.rule = Some(Rc::new(rule));
     }
 
-    /// Ends the script's rule. Held packets stay held.
+    /// Removes the script's rule. Held packets stay held.
     pub fn no_rule(&mut self) {
         self.rule = None;
     }
 
-    /// Takes out the packets that a rule held back, oldest first.
+    /// Removes and returns the packets that a rule held back, oldest first.
     pub fn take_held(&mut self) -> Vec<Packet> {
         std::mem::take(&mut self.held)
     }
@@ -178,7 +175,8 @@ impl Network {
         &self.held
     }
 
-    /// Asks the script's rule, and keeps the packet or a copy if it says so. Returns whether the packet goes on.
+    /// Applies the script's rule, and holds the packet or a copy if the verdict requires it.
+    /// Returns whether to deliver the packet.
     pub(crate) fn judge(&mut self, packet: &Packet) -> bool {
         let verdict = self
             .rule
@@ -190,7 +188,8 @@ impl Network {
         matches!(verdict, Verdict::Pass | Verdict::Copy)
     }
 
-    /// Returns after how many ms each copy of a packet arrives; none if it is lost.
+    /// Returns the delay of each copy of a packet, in milliseconds. The list is empty if the packet
+    /// is lost.
     pub(crate) fn ways(&self, rng: &mut Rng) -> Vec<u64> {
         if rng.chance(self.loss) {
             return Vec::new();

@@ -1,4 +1,5 @@
-//! One simulated broker: a volume, and while it is up a process made of the production machines and its own clock.
+//! One simulated broker: a volume and, while the broker is up, a process with the production state
+//! machines and its own clock.
 
 use super::coordinators::Coordinated;
 use super::disk::Disk;
@@ -9,21 +10,22 @@ use pubsub_core::ids::{At, BrokerEpoch, BrokerId, RunId, TopicPartition};
 use pubsub_core::partition::{ReplicaView, Replicas, RequestId};
 use std::collections::BTreeMap;
 
-/// A local monotonic clock: starts anywhere, runs a little fast or slow, and stands still while its machine is frozen.
+/// A local monotonic clock. It starts at an arbitrary value, runs slightly fast or slow, and stops
+/// while its machine is frozen.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     base: u64,
     started: u64,
-    /// Milliseconds gained or lost each 1000.
+    /// Milliseconds gained or lost per second.
     drift: i64,
-    /// How long it stands still in all, the rest of the present freeze included.
+    /// The total time frozen, including the rest of the current freeze.
     frozen: u64,
-    /// When the present freeze ends, or the last one ended.
+    /// When the current freeze ends, or the last one ended.
     frozen_until: u64,
 }
 
 impl Clock {
-    /// Makes a clock that shows `base` at `now`.
+    /// Creates a clock that shows `base` at `now`.
     pub fn new(base: u64, now: u64, drift: i64) -> Self {
         Self {
             base,
@@ -34,7 +36,7 @@ impl Clock {
         }
     }
 
-    /// Returns what the clock shows at `now`.
+    /// Returns the local time at the simulated time `now`.
     pub fn local(&self, now: u64) -> u64 {
         let frozen = self.frozen - self.frozen_until.saturating_sub(now);
         let passed = now.saturating_sub(self.started).saturating_sub(frozen);
@@ -52,13 +54,14 @@ impl Clock {
             .saturating_add(self.frozen)
     }
 
-    /// Lets the time from `now` to `until` pass unseen. What an earlier freeze hides already is not hidden twice.
+    /// Stops the clock from `now` to `until`. Time that an earlier freeze already covers is not
+    /// counted twice.
     pub fn freeze(&mut self, now: u64, until: u64) {
         self.frozen += until.saturating_sub(now.max(self.frozen_until));
         self.frozen_until = self.frozen_until.max(until);
     }
 
-    /// Lets the clock go on at `now`, before its freeze would have ended.
+    /// Resumes the clock at `now`, ending its freeze early.
     pub fn thaw(&mut self, now: u64) {
         self.frozen -= self.frozen_until.saturating_sub(now);
         self.frozen_until = self.frozen_until.min(now);
@@ -71,76 +74,76 @@ impl Clock {
 
 /// A running process.
 pub struct Process {
-    /// Counts processes of the whole run; names this one in events.
+    /// A number that is unique among the processes of the run. It identifies this process in
+    /// events.
     pub serial: u64,
-    /// Its own name for itself.
+    /// The id by which the process identifies itself.
     pub run_id: RunId,
-    /// Its control plane.
     pub control: Control,
-    /// Its replicas.
     pub replicas: Replicas,
-    /// Its health monitor.
     pub monitor: Monitor,
     /// Its contact with the other brokers.
     pub contact: Contact,
     /// When its current disk probe started, or its next one starts.
     pub probe_at: u64,
-    /// It refuses new clients.
+    /// Whether it refuses new client connections.
     pub at_connection_limit: bool,
-    /// While its control plane waits for a slow write: the inputs that have arrived since.
+    /// The inputs that have arrived while its control plane waits for a slow write. `None` if it is
+    /// not waiting.
     pub backlog: Option<Vec<control::Input>>,
-    /// Its clock.
     pub clock: Clock,
-    /// Place of the image that it obeys.
+    /// The epoch and version of the image that it has applied.
     pub applied: At,
     /// When its control plane's next tick is scheduled.
     pub control_tick: Option<u64>,
     /// When its replicas' next tick is scheduled.
     pub replicas_tick: Option<u64>,
-    /// When the last inner message from one machine to the other arrives; they keep their order.
+    /// The arrival time of the latest message between its own state machines. It keeps these
+    /// messages in order.
     pub inner_at: u64,
-    /// Pushes that wait for their answer.
+    /// Pushes that wait for their response.
     pub outstanding: BTreeMap<BrokerId, u64>,
-    /// Requests that wait for this process's answer: who asked, the asking process and its push.
+    /// Requests that wait for this process's response, with the sending broker, its process and the
+    /// push id.
     pub asked: BTreeMap<RequestId, (BrokerId, u64, u64)>,
-    /// What it shows readers.
+    /// The replica views that it exposes to readers.
     pub views: BTreeMap<TopicPartition, ReplicaView>,
     /// The groups that it coordinates.
     pub groups: Option<Coordinated>,
-    /// Under which registration it was seen last.
+    /// The broker epoch of its last observed registration.
     pub broker_epoch: BrokerEpoch,
 }
 
 /// One broker.
 pub struct Node {
-    /// Its id.
     pub id: BrokerId,
     /// Its volume.
     pub disk: Disk,
     /// Its process, while it is up.
     pub process: Option<Process>,
-    /// Nothing reaches the process before.
+    /// No event reaches the process before this time.
     pub paused_until: u64,
     /// Drift of its clock, per mille.
     pub drift: i64,
-    /// Feature levels that its program reads.
+    /// The range of feature levels that its release supports.
     pub versions: (u16, u16),
-    /// Its process was told to stop.
+    /// Whether its process was asked to shut down.
     pub stopping: bool,
-    /// A copy of its volume, made earlier.
+    /// An earlier snapshot of its volume.
     pub copy: Option<Disk>,
-    /// Its volume is such a copy, and no process on it was registered yet.
+    /// Whether its volume was restored from such a snapshot, and no process on it has registered
+    /// yet.
     pub old_copy: bool,
-    /// Its promise file takes no more: whoever has to write there ends.
+    /// Whether its promise file is full. A process that has to write to it exits.
     pub promises_full: bool,
     /// How long its syncs of election state and its disk probes take.
     pub sync_ms: u64,
-    /// Its disk has silently lost synced records.
+    /// Whether its disk has silently lost synced records.
     pub has_lost_writes: bool,
 }
 
 impl Node {
-    /// Returns whether its process is up and is the one named.
+    /// Returns whether its process is up and has this serial number.
     pub fn runs(&self, serial: u64) -> bool {
         self.process
             .as_ref()

@@ -1,5 +1,6 @@
-//! Idempotent producers: each has one batch a partition under way and sends it, also several times at once, until it is
-//! acknowledged or given up. What is committed must then have every sequence at most once and in order (P1).
+//! Idempotent producers. Each has one batch in flight per partition, and resends it, sometimes
+//! concurrently, until it is acknowledged or abandoned. The committed log must contain every
+//! sequence at most once, and in order (P1).
 
 use super::checks::logs::Extended;
 use super::checks::{Checked, ensure};
@@ -22,32 +23,32 @@ const PRODUCERS: usize = 3;
 struct Lane {
     epoch: u16,
     next_sequence: u32,
-    /// The batch under way, and the publishes that its records are.
+    /// The in-flight batch, and the publish tickets of its records.
     batch: Option<(Batch, Vec<u64>)>,
-    /// Tries that are not answered.
+    /// The attempts that have no response yet.
     waiting: BTreeSet<u64>,
 }
 
-/// A batch that was sent once.
+/// One attempt to send a batch.
 #[derive(Clone, Copy, Debug)]
 struct Try {
     which: usize,
     partition: TopicPartition,
     producer: Producer,
-    /// Whether its records were committed already, from an earlier try.
+    /// Whether an earlier attempt had already committed its records.
     committed: bool,
 }
 
-/// All idempotent producers and what is committed of them.
+/// All idempotent producers and their committed state.
 #[derive(Debug, Default)]
 pub struct Producers {
     lanes: BTreeMap<(usize, TopicPartition), Lane>,
     tries: BTreeMap<u64, Try>,
     /// Producer epoch, next sequence and end of the last batch by partition and producer, as committed.
     committed: BTreeMap<(TopicPartition, Uuid), (u16, u32, Offset)>,
-    /// Tries that were answered as duplicates.
+    /// The number of attempts that the leader reported as duplicates.
     pub duplicates: u64,
-    /// The last refusal of a batch under way.
+    /// The last error for an in-flight batch.
     pub last_error: Option<AppendError>,
 }
 
@@ -56,7 +57,8 @@ fn id(which: usize) -> Uuid {
 }
 
 impl Producers {
-    /// Checks newly committed batches. Who has nothing left in the log, which starts at `start`, begins anew.
+    /// Checks newly committed batches. A producer with no batch left in the log, which starts at
+    /// `start`, is treated as new.
     ///
     /// # Errors
     /// P1.
@@ -87,7 +89,8 @@ impl Producers {
         Ok(())
     }
 
-    /// Takes the answer to a try; returns what became of which publishes.
+    /// Handles the response to an attempt, and returns the publishes that it settles with their
+    /// results.
     ///
     /// # Errors
     /// P1 or R1.
@@ -115,7 +118,7 @@ impl Producers {
             .as_ref()
             .is_some_and(|(batch, _)| batch.producer() == Some(producer));
         if !current {
-            // A late answer about a batch that was settled or given up.
+            // This is a late response for a batch that was already settled or abandoned.
             return Ok(Vec::new());
         }
         let appended = match result {
@@ -157,7 +160,7 @@ impl Producers {
 }
 
 impl World {
-    /// A random producer sends what it has under way in a random partition, or something new.
+    /// A random producer resends its in-flight batch for a random partition, or sends a new one.
     pub(crate) fn random_produce(&mut self) {
         let Some((asked, partition, leader)) = self.ask_for_a_leader() else {
             return;
@@ -174,7 +177,8 @@ impl World {
         let gives_up = self.rng.chance(20);
         let lane = self.producers.lanes.entry((which, partition)).or_default();
         if lane.batch.is_some() && gives_up {
-            // Whether it is there or will be is unknown, so its sequence can't go on.
+            // The abandoned batch may or may not be stored, so the sequence cannot continue in this
+            // epoch.
             *lane = Lane {
                 epoch: lane.epoch + 1,
                 ..Lane::default()
@@ -185,7 +189,7 @@ impl World {
         }
     }
 
-    /// Sends what a producer has under way, or something new, to a broker.
+    /// Sends a producer's in-flight batch, or a new one, to a broker.
     pub(crate) fn produce(&mut self, to: BrokerId, which: usize, partition: TopicPartition) {
         let fresh = self
             .producers
@@ -255,7 +259,7 @@ impl World {
         );
     }
 
-    /// Has the answers to a producer's tries so far never arrive.
+    /// Drops the responses to all of a producer's pending attempts.
     pub(crate) fn lose_answers(&mut self, which: usize, partition: TopicPartition) {
         if let Some(lane) = self.producers.lanes.get_mut(&(which, partition)) {
             for ticket in std::mem::take(&mut lane.waiting) {
@@ -272,7 +276,7 @@ impl World {
             .is_some_and(|lane| lane.batch.is_some())
     }
 
-    /// Takes an answer that may be a producer's; returns whether it was.
+    /// Handles a response if it is for an idempotent producer, and returns whether it was.
     ///
     /// # Errors
     /// P1 or R1.
@@ -299,17 +303,18 @@ impl World {
         Ok(true)
     }
 
-    /// Sends what every producer has under way until it is acknowledged: who goes on trying ends with exactly one copy.
+    /// Resends every in-flight batch until it is acknowledged. A producer that keeps retrying ends
+    /// up with exactly one stored copy.
     ///
     /// # Errors
-    /// [`super::world::Stop`] if an invariant broke, or V1 if one is not acknowledged in time.
+    /// [`super::world::Stop`] if an invariant broke, or V1 if a batch is not acknowledged in time.
     pub(crate) fn finish_producers(&mut self, living: &BTreeSet<TopicPartition>) -> Flow {
         let lanes: Vec<_> = self.producers.lanes.keys().copied().collect();
         for (which, partition) in lanes
             .into_iter()
             .filter(|(_, partition)| living.contains(partition))
         {
-            // Tries that a crash swallowed are never answered.
+            // Attempts that were lost in a crash never get a response.
             self.lose_answers(which, partition);
             let done = self.run_until(CONVERGE_MS, |world| {
                 let idle = world.producers.lanes[&(which, partition)]

@@ -1,13 +1,14 @@
-//! The one source of randomness of a run: the same seed gives the same numbers for ever.
+//! The only source of randomness in a run. The same seed always gives the same numbers.
 
 use uuid::Uuid;
 
-/// A small seeded generator (SplitMix64); its sequence is part of what a seed means, so it never changes.
+/// A small seeded generator (SplitMix64). It must never change, because recorded seeds depend on
+/// its sequence.
 #[derive(Clone, Debug)]
 pub struct Rng(u64);
 
 impl Rng {
-    /// Makes the generator of one seed.
+    /// Creates a generator from a seed.
     pub fn new(seed: u64) -> Self {
         Self(
             seed.wrapping_mul(0x9E37_79B9_7F4A_7C15)
@@ -46,7 +47,7 @@ impl Rng {
         items.get(index).copied()
     }
 
-    /// Returns a fresh identity.
+    /// Returns a random UUID.
     pub fn uuid(&mut self) -> Uuid {
         Uuid::from_u64_pair(self.bits(), self.bits())
     }

@@ -73,7 +73,7 @@ pub const MIXES: [Scenario; 9] = [
     three("damage_storm", damage::damage_storm),
 ];
 
-/// The named courses of events that break naive designs.
+/// The named scenarios that break naive designs.
 pub const NAMED: [Scenario; 94] = [
     three(
         "split_brain_classic_bully",
@@ -374,7 +374,7 @@ pub const NAMED: [Scenario; 94] = [
     five("split_brain_of_five", election::split_brain_classic_bully),
 ];
 
-/// Returns the scenario of a name.
+/// Returns the scenario with the given name.
 pub fn named(name: &str) -> Option<Scenario> {
     MIXES
         .iter()

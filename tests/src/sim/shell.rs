@@ -1,5 +1,5 @@
-//! What a broker's shell does, in the simulation: it performs the machines' actions in order and carries inputs to
-//! them. It decides nothing; what it sees, it shows the checks.
+//! The simulated shell of a broker. It passes inputs to the state machines and performs their
+//! actions in order. It makes no decisions, and reports everything that it observes to the checks.
 
 use super::checks::transactions::view_matches;
 use super::checks::{Checked, ensure};
@@ -11,13 +11,13 @@ use pubsub_core::invariants::Invariant;
 use pubsub_core::partition::{self, ReplicaView, RequestId};
 use pubsub_core::wire::internal::{ReplicateReply, ReplicateRequest, misdirected};
 
-/// After how long a leader gives up on the answer to a push, ms.
+/// How long a leader waits for the response to a push, in milliseconds.
 const PUSH_TIMEOUT_MS: u64 = 1_000;
-/// Wall clock at the start of a run, ms since 1970.
+/// The wall clock time at the start of a run, in milliseconds since the Unix epoch.
 const WALL_START_MS: i64 = 1_790_000_000_000;
 
 impl World {
-    /// Gives a broker's replicas one input and performs what they say.
+    /// Passes one input to a broker's replicas and performs the resulting actions.
     pub(crate) fn replicas_input(&mut self, id: BrokerId, input: partition::Input) -> Checked {
         let now = self.now;
         self.note(id, "replicas", 0, || format!("{input:?}"));
@@ -43,7 +43,8 @@ impl World {
                 },
             );
         }
-        // What the machine decided is a fact even if the process dies while it carries it out.
+        // Check all actions first, because the state machine's decisions count even if the process
+        // dies while performing them.
         for action in &actions {
             self.watch_replicas(id, serial, action)?;
         }
@@ -109,7 +110,7 @@ impl World {
         }
     }
 
-    /// Returns a living topic's `min_isr`; a dead one's promises nothing.
+    /// Returns a partition's effective `min_isr`, or 0 if its topic was deleted.
     pub(crate) fn min_isr(&self, partition: TopicPartition) -> u32 {
         let topic = self
             .metadata
@@ -254,13 +255,14 @@ impl World {
             partition::Action::Notify { to, notice } => {
                 self.send_body(id, to, Body::Notice(notice))
             }
-            // Seen before.
+            // These were already handled by `watch_replicas`.
             partition::Action::Alarm { .. } | partition::Action::RecordsLost { .. } => {}
         }
         Ok(())
     }
 
-    /// Begins a sync of everything queued, unless one is under way: what comes meanwhile shares the next.
+    /// Starts a sync of all queued writes, unless one is in flight. Writes that arrive during a
+    /// sync share the next one.
     fn sync(&mut self, id: BrokerId, serial: u64) {
         let Some(node) = self.nodes.get_mut(&id) else {
             return;
@@ -433,7 +435,7 @@ impl World {
         }
     }
 
-    /// Sends what a script's rule held back.
+    /// Delivers the packets that a script's rule held back.
     pub fn release_held(&mut self) {
         for packet in self.network.take_held() {
             self.schedule(self.now + 1, packet.to, Happening::Packet(packet));

@@ -1,11 +1,13 @@
-//! Makes a failing run easier to read: leaves out as many of its faults as can be while the same rule breaks.
+//! Shrinks a failing run to make it easier to read. It removes as many faults as possible while the
+//! same invariant still breaks.
 //!
-//! Delta debugging (Zeller and Hildebrandt, 2002), greedily: ever smaller pieces of what is left are tried.
+//! The method is greedy delta debugging (Zeller and Hildebrandt, 2002): it tries to remove ever
+//! smaller chunks of the remaining faults.
 
 use super::{Run, Violation};
 use std::collections::BTreeSet;
 
-/// Runs spent on one violation; each takes some milliseconds.
+/// The maximum number of runs spent on one violation. Each takes a few milliseconds.
 const RUNS_MAX: usize = 200;
 
 /// Returns the violation of the smallest run that was found, with its trace. A violation without random faults stays as it is.
@@ -36,7 +38,8 @@ pub(super) fn shrink(run: &Run<'_>, violation: &Violation) -> Box<Violation> {
                 kept = fewer;
             }
         }
-        // What could be left out may free more of the same size.
+        // Removing a single fault may make others removable, so repeat that chunk size until
+        // nothing changes.
         if size > 1 || kept.len() == before {
             size = if size == 1 {
                 0

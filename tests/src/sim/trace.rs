@@ -1,12 +1,14 @@
-//! What happened in a run: a hash of everything, and (on a second, verbose run of the same seed) the last lines as text.
+//! The trace of a run: a hash of all events and, on a second, verbose run of the same seed, the
+//! last lines as text.
 
 use pubsub_core::ids::BrokerId;
 use std::collections::VecDeque;
 
-/// Kept of each line: whole images would bury the rest. The hash has all of it.
+/// The number of characters kept of each line, because whole images would bury the other lines. The
+/// hash covers the full line.
 const LINE_CHARS: usize = 400;
 
-/// Record of a run.
+/// The trace of a run.
 #[derive(Debug)]
 pub(crate) struct Trace {
     hash: u64,
@@ -15,7 +17,8 @@ pub(crate) struct Trace {
 }
 
 impl Trace {
-    /// Makes an empty record. Text is kept only if `verbose`, because rendering it costs more than the run itself.
+    /// Creates an empty trace. Text is kept only if `verbose`, because rendering it costs more than
+    /// the run itself.
     pub(crate) fn new(verbose: bool, lines_max: usize) -> Self {
         Self {
             hash: 0xCBF2_9CE4_8422_2325,
@@ -24,7 +27,8 @@ impl Trace {
         }
     }
 
-    /// Notes one event; `kind` and `number` stand for it in the hash of runs that keep no text.
+    /// Records one event. In runs that keep no text, only `kind` and `number` represent its content
+    /// in the hash.
     pub(crate) fn note(
         &mut self,
         now: u64,
@@ -56,12 +60,12 @@ impl Trace {
         }
     }
 
-    /// Returns the hash of everything noted so far.
+    /// Returns the hash of all events so far.
     pub(crate) fn hash(&self) -> u64 {
         self.hash
     }
 
-    /// Takes the last lines out.
+    /// Removes and returns the last lines.
     pub(crate) fn take_lines(&mut self) -> Vec<String> {
         self.lines.take().map(Vec::from).unwrap_or_default()
     }

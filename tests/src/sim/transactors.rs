@@ -1,5 +1,5 @@
-//! Transactional producers of both versions of Kafka's protocol. They write to several partitions and a group, commit, abort,
-//! retry, fall silent, and live on after they were replaced.
+//! Transactional producers of both versions of Kafka's protocol. They write to several partitions
+//! and a group, commit, abort, retry, stall, and keep running after they were replaced.
 
 mod delivery;
 mod readers;
@@ -26,16 +26,17 @@ use std::collections::BTreeMap;
 
 /// How many transactional ids there are.
 const NAMES: usize = 2;
-/// Most producers of one id at a time.
+/// The maximum number of concurrent producers with one transactional id.
 const PRODUCERS_MAX: usize = 3;
-/// How long a producer waits before it repeats a request, ms.
+/// How long a producer waits before it retries a request, in milliseconds.
 const RETRY_MS: u64 = 150;
-/// Shortest and longest transaction timeout, ms.
+/// The minimum and maximum transaction timeout, in milliseconds.
 const TIMEOUT_MS: (u64, u64) = (1_000, 5_000);
-/// For how many partitions offsets are committed, so that later commits overwrite earlier ones.
+/// The number of partitions that offsets are committed for. It is small, so that later commits
+/// overwrite earlier ones.
 const OFFSETS: u64 = 4;
 
-/// One life of a producer.
+/// One incarnation of a producer.
 #[derive(Debug)]
 struct Transactor {
     name: usize,
@@ -44,7 +45,7 @@ struct Transactor {
     producer: Option<ProducerEpoch>,
     sequences: BTreeMap<TopicPartition, i32>,
     stage: Stage,
-    /// Counts its requests, without repeats. A response to an earlier one is ignored.
+    /// Counts its requests, excluding retries. A response to an earlier request is ignored.
     step: u64,
     rests_until: u64,
 }
@@ -53,13 +54,15 @@ struct Transactor {
 enum Stage {
     Init,
     Ready,
-    /// The writes that are not acknowledged, of which it sends the last. In version 1 it first adds that participant.
+    /// `writes` holds the unacknowledged writes, and the producer sends the last of them. In
+    /// version 1 it first adds that participant.
     Writing {
         index: usize,
         writes: Vec<Write>,
         is_added: bool,
     },
-    /// Without `is_clean` a write has an unknown outcome, so version 1 needs a new epoch afterwards.
+    /// If `is_clean` is false, a write has an unknown outcome, so version 1 needs a new epoch
+    /// afterwards.
     Ending {
         index: usize,
         commits: bool,
@@ -77,13 +80,13 @@ enum Write {
 /// All transactional producers, and the requests for them that are in flight.
 #[derive(Debug, Default)]
 pub(crate) struct Transactors {
-    /// Where they write; empty in a run without transactions.
+    /// The partitions that they write to. Empty in a run without transactions.
     partitions: Vec<TopicPartition>,
     lives: u64,
     list: BTreeMap<u64, Transactor>,
     /// The highest epoch that each id was given.
     epochs: [u16; NAMES],
-    /// By ticket, with whether the response gets lost.
+    /// The purpose of each in-flight ticket, and whether its response will be lost.
     purposes: BTreeMap<u64, (Purpose, bool)>,
     writers: BTreeMap<u64, Writer>,
     /// Whether requests are lost, repeated and delayed, and producers give up.
@@ -118,7 +121,7 @@ impl Transactors {
             .any(|it| matches!(it.stage, Stage::Ending { commits: true, .. }))
     }
 
-    /// Ends all producers. Their requests may still arrive.
+    /// Kills all producers. Their requests may still arrive.
     pub(crate) fn kill_all(&mut self) {
         self.list
             .values_mut()
@@ -148,7 +151,8 @@ impl Transactors {
 }
 
 impl World {
-    /// Lets transactional producers write to both partitions of a topic whenever clients are at work.
+    /// Makes transactional producers write to both partitions of a topic whenever clients are
+    /// active.
     pub(crate) fn begin_transactions(&mut self, topic: TopicId) {
         self.transactors.partitions = (0..2)
             .map(|partition| TopicPartition { topic, partition })
@@ -345,7 +349,8 @@ impl World {
         );
     }
 
-    /// Does what a broker does with Produce and TxnOffsetCommit: it asks the coordinator unless the transaction is open here.
+    /// Handles Produce and TxnOffsetCommit as a broker does. The write is verified with the
+    /// coordinator unless the transaction is already open there.
     fn send_write(
         &mut self,
         life: u64,
@@ -383,7 +388,8 @@ impl World {
         );
     }
 
-    /// Passes on a write that the coordinator has verified, whether or not its producer still waits for it.
+    /// Forwards a write that the coordinator has verified, whether or not its producer still waits
+    /// for it.
     fn send_verified(
         &mut self,
         purpose: Purpose,
@@ -417,7 +423,7 @@ impl World {
         }
     }
 
-    /// Takes a coordinator's response, which may be to somebody else.
+    /// Handles a coordinator's response, if it is for a transactional producer.
     pub(crate) fn transactor_answered(
         &mut self,
         ticket: Ticket,
@@ -465,7 +471,7 @@ impl World {
         Ok(())
     }
 
-    /// Takes a leader's response, which may be to somebody else.
+    /// Handles a leader's response, if it belongs to a transaction.
     pub(crate) fn transactor_appended(&mut self, ticket: Ticket, error: Option<&AppendError>) {
         let Some((purpose, false)) = self.transactors.purposes.remove(&ticket.0) else {
             return;
@@ -547,7 +553,8 @@ impl World {
         self.transactors.advance(life, next);
     }
 
-    /// A producer tries to abort, then to get a new epoch, and then gives up.
+    /// Handles a rejected request. The producer first tries to abort, then to get a new epoch, and
+    /// then gives up.
     fn step_refused(&mut self, life: u64, step: u64) {
         let next = match self
             .transactors
@@ -566,8 +573,10 @@ impl World {
         self.transactors.advance(life, next);
     }
 
-    /// Version 1 cannot tell a producer's transactions apart, so a request that reaches the coordinator during the next one
-    /// would join or end that. Such requests are dropped. Those that the coordinator has verified may be delayed at will.
+    /// Returns whether a version 1 producer has moved past this request. Version 1 cannot
+    /// distinguish a producer's transactions, so a request that reaches the coordinator during the
+    /// next one would join or end it. Such requests are dropped. Requests that the coordinator has
+    /// verified may be delayed arbitrarily.
     fn is_overtaken(&self, life: u64, step: u64) -> bool {
         let transactor = &self.transactors.list[&life];
         !transactor.raises_epoch && transactor.step != step

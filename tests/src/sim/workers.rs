@@ -1,7 +1,8 @@
-//! Workers that take single records of a topic, whose coordinators come and go. What they finished stays finished (W1), and of
-//! the records of one key one is worked on at a time, in order (W2).
+//! Workers that take single records of a topic, while their coordinators fail over. A finished
+//! record stays finished (W1). Records with the same key are processed one at a time, in order
+//! (W2).
 //!
-//! The topic itself is a constant list of keys: what is tested is the coordinator.
+//! The topic itself is a constant list of keys, because only the coordinator is under test.
 
 use super::checks::{Checked, ensure};
 use super::coordinators::GroupInput;
@@ -17,37 +18,39 @@ use pubsub_core::invariants::Invariant;
 use std::collections::{BTreeMap, BTreeSet};
 use uuid::Uuid;
 
-/// The topic that is worked on.
+/// The topic that the workers process.
 const TOPIC: TopicId = TopicId(Uuid::from_u128(0x770b));
-/// Records that one look finds.
+/// The maximum number of records that one peek returns.
 const FOUND_MAX: u64 = 20;
-/// How often a coordinator is told that time passes, ms.
+/// The interval between a coordinator's ticks, in milliseconds.
 pub(crate) const TICK_MS: u64 = 250;
-/// Longest time until everything has ended, once faults have: workers that vanished cost half a minute each.
+/// The time within which all records must be settled after the faults end. Each worker that
+/// disappeared costs half a minute.
 const FINISH_MS: u64 = 600_000;
 
-/// What a worker waits for.
+/// The request that a worker waits for.
 #[derive(Debug)]
 enum Asked {
-    /// What had ended when it asked.
+    /// A take, with the records that were already settled when it was sent.
     Take(BTreeSet<Offset>),
     Done(Receipt),
     Other,
 }
 
-/// All workers, and what they know.
+/// The state of all workers.
 #[derive(Debug, Default)]
 pub struct Workers {
     keys: Vec<Option<u64>>,
     asks: BTreeMap<u64, Asked>,
     held: Vec<Receipt>,
-    /// Finished, and told so.
+    /// Records that the coordinator has confirmed as finished.
     finished: BTreeSet<Offset>,
-    /// Said to be finished, without an answer.
+    /// Records that a worker reported as finished, without getting a response.
     perhaps: BTreeSet<Offset>,
-    /// Set aside.
+    /// Dead-lettered records.
     dead: BTreeSet<Offset>,
-    /// Whether they still fail and vanish. While they do, pauses between tries may add up to more than [`FINISH_MS`].
+    /// Whether workers still fail and disappear. While they do, the delays between attempts may add
+    /// up to more than [`FINISH_MS`].
     fallible: bool,
 }
 
@@ -69,7 +72,8 @@ impl Workers {
         })
     }
 
-    /// Checks records that were handed out. Only who asked after a record had ended can know that it must not come.
+    /// Checks the records returned by a take. A record must not be redelivered if it was settled
+    /// before the take was sent.
     fn given(&self, worked: &Worked, ended: &BTreeSet<Offset>) -> Checked {
         for (receipt, _) in &worked.taken {
             let offset = receipt.offset;
@@ -97,7 +101,7 @@ impl Workers {
 }
 
 impl World {
-    /// Publishes so many records, with a few keys.
+    /// Publishes `records` records, with a few distinct keys.
     pub(crate) fn begin_work(&mut self, records: usize) {
         self.workers.fallible = true;
         self.workers.keys = (0..records)
@@ -105,7 +109,7 @@ impl World {
             .collect();
     }
 
-    /// A worker takes something, or says what became of something.
+    /// A worker takes records, or reports the result of one that it holds.
     pub(crate) fn random_worker(&mut self) {
         let ticket = self.clients.ticket();
         let count = u64::try_from(self.workers.held.len()).unwrap_or_default();
@@ -125,7 +129,7 @@ impl World {
         match self.rng.below(20) {
             0 => verdicts.dead.push(receipt),
             1..=3 if self.workers.fallible => verdicts.retry.push(receipt),
-            // It vanishes with the record.
+            // The worker disappears without reporting a result.
             4 if self.workers.fallible => return,
             _ => {
                 verdicts.done.push(receipt);
@@ -149,7 +153,7 @@ impl World {
         self.send_to_coordinator(0, ticket, GroupRequest::Work(request));
     }
 
-    /// Takes a coordinator's answer, if it is for a worker.
+    /// Handles a coordinator's response, if it is for a worker.
     ///
     /// # Errors
     /// W1 or W2.
@@ -179,7 +183,7 @@ impl World {
         Ok(())
     }
 
-    /// Does what a coordinator wants of the topic that is worked on.
+    /// Performs a coordinator's action on the workers' topic.
     pub(crate) fn serve_workers(
         &mut self,
         id: BrokerId,
@@ -220,7 +224,7 @@ impl World {
         self.give_coordinator(id, leader_epoch, after_ms, input);
     }
 
-    /// Gives a coordinator something in a while, if it is in the same term then.
+    /// Passes an input to a coordinator after `after_ms`, if it is still in the same term.
     pub(crate) fn give_coordinator(
         &mut self,
         id: BrokerId,
@@ -261,7 +265,7 @@ impl World {
         }
     }
 
-    /// Lets workers go on, without further failures, until every record has ended.
+    /// Runs the workers, without further failures, until every record is settled.
     ///
     /// # Errors
     /// [`super::world::Stop`] if an invariant broke, V1 if it takes too long.

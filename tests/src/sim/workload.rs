@@ -1,4 +1,4 @@
-//! What clients do by chance, one action after the other.
+//! The random client workload, one action at a time.
 
 use super::checks::{Checked, logs};
 use super::clients::Consumer;
@@ -10,7 +10,7 @@ use pubsub_core::partition::{self, Acks, Role};
 use pubsub_core::record::Batch;
 
 impl World {
-    /// Lets clients work from now on, one action every so many ms.
+    /// Starts the clients. `every` is the range of the interval between actions, in milliseconds.
     pub fn start_clients(&mut self, every: (u64, u64)) {
         let idle = self.workload_every.replace(every).is_none();
         self.clients.consumers.resize(2, Consumer::default());
@@ -19,7 +19,7 @@ impl World {
         }
     }
 
-    /// One client does one thing.
+    /// One client performs one action.
     pub(crate) fn workload(&mut self) -> Checked {
         let Some(every) = self.workload_every else {
             return Ok(());
@@ -42,7 +42,7 @@ impl World {
         Ok(())
     }
 
-    /// Asks a random broker, which need not be right, who leads a random partition.
+    /// Asks a random broker for the leader of a random partition. The result may be stale.
     pub(crate) fn ask_for_a_leader(
         &mut self,
     ) -> Option<(BrokerId, TopicPartition, Option<BrokerId>)> {
@@ -59,7 +59,7 @@ impl World {
         Some((asked, partition, leader))
     }
 
-    /// Publishes where a random broker says that the leader is, or to that broker.
+    /// Publishes to the leader according to a random broker, or sometimes to that broker itself.
     fn random_publish(&mut self) {
         let Some((asked, partition, leader)) = self.ask_for_a_leader() else {
             return;
@@ -80,7 +80,8 @@ impl World {
         }
     }
 
-    /// Retention of a broker that thinks it leads finds that the log should start at some batch.
+    /// Simulates retention on a broker that considers itself a leader, by moving the log start to a
+    /// random batch.
     fn random_trim(&mut self) {
         let ids = self.ids();
         let Some(id) = self.rng.pick(&ids) else {
@@ -94,7 +95,7 @@ impl World {
             .views
             .iter()
             .filter(|(_, view)| view.role == Role::Leader);
-        // The coordinator of groups cuts its log itself.
+        // The group coordinator trims its log itself.
         let led = led.filter(|(partition, _)| !self.is_groups(**partition));
         let led: Vec<_> = led
             .map(|(partition, view)| (*partition, view.leader_epoch))
@@ -110,7 +111,7 @@ impl World {
             .into_iter()
             .flat_map(|log| &log.batches);
         let starts: Vec<_> = starts.map(Batch::base_offset).collect();
-        // Mostly the older half, sometimes everything.
+        // Usually pick from the older half of the log, and sometimes from all of it.
         let most = if self.rng.chance(100) {
             starts.len()
         } else {
@@ -161,7 +162,7 @@ impl World {
             .get(&partition)
             .copied()
             .unwrap_or_default();
-        // What retention has deleted is passed over.
+        // Skip records that retention has deleted.
         let start = self
             .view(replica, partition)
             .map_or(0, |view| view.log_start);

@@ -1,4 +1,5 @@
-//! The event loop of a run: one heap of happenings, one clock, one generator, and all brokers.
+//! The event loop of a run: one event heap, one clock, one random number generator, and all
+//! brokers.
 
 use super::checks::logs::LogChecks;
 use super::checks::metadata::MetadataChecks;
@@ -25,29 +26,29 @@ use pubsub_core::partition::{self, Replicas, ReplicasConfig};
 use pubsub_core::rules::{Rules, Weakening};
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
-/// A script ends early because an invariant broke; the world knows which.
+/// Ends a script early because an invariant broke. The `World` records which one.
 #[derive(Debug)]
 pub struct Stop;
 
 /// The outcome of a script's step.
 pub type Flow<T = ()> = Result<T, Stop>;
 
-/// What a run is made of.
+/// The configuration of a run.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// Seed of everything.
+    /// The seed for all randomness.
     pub seed: u64,
     /// Number of brokers, ids from 1.
     pub brokers: u32,
-    /// How many of them, from id 1, found the cluster.
+    /// How many of the brokers, starting at id 1, are founding voters.
     pub voters: u32,
-    /// Rules switched off.
+    /// The rules that are disabled.
     pub weakened: Vec<Weakening>,
     /// Keep the trace as text.
     pub verbose: bool,
-    /// How many lines of it.
+    /// How many lines of the trace to keep.
     pub trace_lines: usize,
-    /// The only faults of a random mix that happen, by number; `None`: all.
+    /// The numbers of the random mix's faults to inject, or `None` for all.
     pub faults: Option<BTreeSet<u64>>,
 }
 
@@ -60,11 +61,11 @@ pub struct World {
     pub network: Network,
     /// The run's generator; scripts draw from it too.
     pub rng: Rng,
-    /// What clients asked and were told.
+    /// The clients' requests and responses.
     pub clients: Clients,
     /// Idempotent producers.
     pub producers: Producers,
-    /// Questions to leaders whether they lead.
+    /// Leadership confirmation requests.
     pub confirms: Confirms,
     /// Consumers that share partitions.
     pub members: Members,
@@ -78,14 +79,15 @@ pub struct World {
     pub(crate) broken: Option<Broken>,
     /// Chance of a crash at each boundary between two actions, in 100 000.
     pub crash_rate: u64,
-    /// Controllers hand over to higher ids that have been back for a while.
+    /// Whether a controller hands over to a broker with a higher id that has been back for a while.
     pub preempt: bool,
-    /// Pause between two client actions, ms; `None` while clients rest.
+    /// The range of the pause between two client actions, in milliseconds. `None` while clients are
+    /// stopped.
     pub workload_every: Option<(u64, u64)>,
     pub(crate) steps: u64,
     pub(crate) serial: u64,
     pub(crate) pushes: u64,
-    /// How many faults of a random mix have had their turn.
+    /// How many faults of a random mix have been injected or skipped so far.
     pub(crate) faults: u64,
     pub(crate) volumes_lost: u32,
     /// Volumes that are gone, with their brokers.
@@ -95,7 +97,7 @@ pub struct World {
 }
 
 impl World {
-    /// Makes a cluster of empty volumes and starts all its processes within the first 50 ms.
+    /// Creates a cluster with empty volumes and starts all its processes within the first 50 ms.
     pub fn new(setup: Setup) -> Self {
         let mut world = Self {
             now: 0,
@@ -157,8 +159,9 @@ impl World {
         (1..=self.setup.brokers).map(BrokerId).collect()
     }
 
-    /// Lets the next fault of a random mix happen, unless this run leaves it out. It has dice of its own: what is left out
-    /// changes nothing of what else happens, but for its consequences.
+    /// Injects the next fault of a random mix, unless this run skips it. Each fault has its own
+    /// random number generator, so skipping it changes the rest of the run only through its
+    /// consequences.
     pub(crate) fn fault(&mut self, happen: impl FnOnce(&mut Self)) {
         let number = self.faults;
         self.faults += 1;
@@ -170,7 +173,8 @@ impl World {
         {
             return;
         }
-        // Generators of neighbouring seeds give the same numbers one step apart; these are far from each other.
+        // Generators with adjacent seeds give the same numbers one step apart, so spread these
+        // seeds widely.
         let dice = Rng::new(self.setup.seed ^ (number + 1).wrapping_mul(0xD1B5_4A32_D192_ED03));
         let others = std::mem::replace(&mut self.rng, dice);
         happen(self);
@@ -181,7 +185,7 @@ impl World {
         Rules::all_but(&self.setup.weakened)
     }
 
-    /// Returns the simulated time, ms.
+    /// Returns the simulated time, in milliseconds.
     pub fn now(&self) -> u64 {
         self.now
     }
@@ -282,7 +286,7 @@ impl World {
         );
     }
 
-    /// Ends a broker's process as `kill -9` does: queued writes are kept up to a random one.
+    /// Kills a broker's process as `kill -9` does. A random prefix of its queued writes survives.
     pub fn kill(&mut self, id: BrokerId) {
         let node = self
             .nodes
@@ -328,7 +332,7 @@ impl World {
         self.note(id, "volume-lost", 0, String::new);
     }
 
-    /// Ends a broker's process, copies its volume as it is then, and starts it again.
+    /// Kills a broker's process, takes a snapshot of its volume, and restarts it.
     pub fn copy_volume(&mut self, id: BrokerId) {
         self.kill(id);
         let node = self
@@ -368,7 +372,8 @@ impl World {
         });
     }
 
-    /// Schedules something within a process, behind everything scheduled so before: its machines' inboxes keep order.
+    /// Schedules an event within a process, after all such events scheduled earlier, because the
+    /// inboxes of its state machines preserve order.
     pub(crate) fn schedule_inner(&mut self, id: BrokerId, what: Happening) {
         let lag = if self.rng.chance(100) {
             self.rng.below(15)
@@ -440,7 +445,8 @@ impl World {
         Err(Stop)
     }
 
-    /// Runs until `done`, asked every 10 ms, or until `ms` have passed. Returns whether it was done.
+    /// Runs until `done`, which is checked every 10 ms, or until `ms` have passed. Returns whether
+    /// it was done.
     ///
     /// # Errors
     /// [`Stop`] once an invariant is broken.
@@ -535,7 +541,7 @@ impl World {
                 self.replicas_input(id, *input)
             }
             Happening::Groups { process, input } if runs(process) => self.groups_input(id, *input),
-            // For a process that ended meanwhile.
+            // The event is for a process that has since exited.
             Happening::Refused { .. }
             | Happening::PushEnds { .. }
             | Happening::ControlTick { .. }
@@ -549,7 +555,8 @@ impl World {
         }
     }
 
-    /// Takes a scheduled tick; a stale one, which an earlier one replaced, is not due.
+    /// Consumes a scheduled tick and returns whether it is due. A stale tick, which an earlier one
+    /// has replaced, is not.
     fn tick_is_due(&mut self, id: BrokerId, control: bool) -> bool {
         let now = self.now;
         let Some(process) = self

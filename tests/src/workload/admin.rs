@@ -1,4 +1,4 @@
-//! Administrators: create topics, change them, delete some; each topic's changes one after the other.
+//! Administrators that create, change and delete topics. The changes of each topic are sequential.
 
 use super::{Route, Stage, Stop, unanswered};
 use crate::brokers::Brokers;
@@ -10,14 +10,15 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long an administrator waits for an answer: longer than a broker tries.
+/// How long an administrator waits for a response. It is longer than the broker's timeout.
 const WAIT_MAX: Duration = Duration::from_secs(4);
-/// Longest time that a broker tries.
+/// The timeout that the broker is given for a change.
 const TIMEOUT_MS: u64 = 3_500;
 /// Time between two changes.
 const BETWEEN: Duration = Duration::from_millis(150);
 
-/// Returns what the answer to a request that changes something means. A reason begins with the code.
+/// Classifies the response to a mutating request. The reason in a failed outcome begins with the
+/// error code.
 pub(super) fn sort(answer: &Answer) -> Outcome<()> {
     let body: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
     let why = || format!("{} {answer}", body["code"].as_str().unwrap_or("?"));
@@ -76,9 +77,9 @@ pub async fn change(
 /// One administrator.
 #[derive(Clone, Debug)]
 pub struct Administrator {
-    /// Makes the names of its topics its own.
+    /// The prefix that makes its topic names unique.
     pub name: String,
-    /// Seed of what it does.
+    /// The seed for its random choices.
     pub seed: u64,
 }
 
@@ -91,7 +92,7 @@ struct Work<'a> {
     stop: Stop,
 }
 
-/// Makes, changes and deletes topics until it is told to stop.
+/// Creates, changes and deletes topics until it is stopped.
 pub async fn administrate(stage: Stage, administrator: Administrator, stop: Stop) -> History {
     let (route, rng) = (
         Route::new(&stage.cluster, administrator.seed),
@@ -110,14 +111,15 @@ pub async fn administrate(stage: Stage, administrator: Administrator, stop: Stop
         if work.stop.stopped() {
             break;
         }
-        // What becomes of a topic after a change of unknown outcome is not known: it is left alone from then on.
+        // After a change with an unknown outcome, the topic's state is unknown, so it gets no
+        // further changes.
         let _left_alone = work.life(&format!("{}-{number}", administrator.name)).await;
     }
     work.history
 }
 
 impl Work<'_> {
-    /// Leads one topic through its life; `None` when something was not acknowledged.
+    /// Runs one topic through its lifecycle. Returns `None` when a change was not acknowledged.
     async fn life(&mut self, topic: &str) -> Option<()> {
         self.change(topic, Change::Create).await?;
         self.change(topic, Change::Mark(1)).await?;
@@ -130,7 +132,7 @@ impl Work<'_> {
                 .collect();
             if let Some(removed) = self.rng.pick(&followers) {
                 self.change(topic, Change::RemoveReplica(removed)).await?;
-                // Back to as many as before, so that brokers that are to be emptied can be.
+                // Restore the replica count, so that brokers can still be drained.
                 let there = |id: &u32| *id != removed && holds.contains(id);
                 let free: Vec<u32> = self
                     .stage
@@ -174,7 +176,7 @@ impl Work<'_> {
         acked
     }
 
-    /// Returns who holds a topic and who leads it.
+    /// Returns a topic's replicas and its leader.
     async fn replicas(&self, topic: &str) -> Option<(Vec<u32>, Option<u32>)> {
         let url = format!(
             "{}/admin/topics/{topic}",

@@ -1,4 +1,5 @@
-//! Members of a consumer group: subscribe, poll each assigned partition, commit what was given.
+//! Members of a consumer group. Each subscribes, polls its assigned partitions, and commits the
+//! records that it received.
 
 use super::{PACE, Route, Stage, Stop, unanswered};
 use crate::history::check::{Rule, Violation};
@@ -7,17 +8,16 @@ use crate::http::{Answer, Content, Http};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// How long a member waits for an answer.
+/// How long a member waits for a response.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 /// How long a broker waits for a record.
 const WAIT_MS: u64 = 100;
 
-/// A member.
+/// The configuration of one group member.
 #[derive(Clone, Debug)]
 pub struct Member {
-    /// Its group.
     pub group: String,
-    /// Its name.
+    /// The consumer id.
     pub name: String,
     /// The topic that the group reads.
     pub topic: String,
@@ -33,7 +33,7 @@ struct Work<'a> {
     history: History,
 }
 
-/// Reads and commits until it is told to stop.
+/// Reads and commits until it is stopped.
 pub async fn consume(stage: Stage, member: Member, stop: Stop) -> History {
     let route = Route::new(&stage.cluster, member.seed);
     let mut work = Work {
@@ -111,7 +111,8 @@ impl Work<'_> {
         }
     }
 
-    /// Polls one partition and returns the last offset that was given, if any; `None` if there was no good answer.
+    /// Polls one partition and returns the last offset received, if any. The outer `None` means
+    /// that the poll failed.
     async fn poll(&mut self, partition: u32) -> Option<Option<u64>> {
         let Member {
             group, name, topic, ..

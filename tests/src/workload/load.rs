@@ -1,4 +1,5 @@
-//! Eager publishers and readers of one partition: the load of tests that inject one fault.
+//! Publishers and readers that run at full speed on one partition. This is the load for tests that
+//! inject a single fault.
 
 use super::publisher::{Plan, publish};
 use super::reader::{From, read};
@@ -13,7 +14,7 @@ use anyhow::bail;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Publishers and readers at work.
+/// Running publishers and readers.
 #[derive(Debug)]
 pub struct Load {
     stage: Stage,
@@ -22,7 +23,8 @@ pub struct Load {
 }
 
 impl Load {
-    /// Starts publishers (`acks=all`, each value once) and readers, all through any broker, and watches who commands.
+    /// Starts publishers (`acks=all`, each value sent once) and readers that use any broker, and
+    /// records which broker is the controller.
     pub fn start(
         cluster: &Arc<impl Brokers + 'static>,
         topic: &Topic,
@@ -71,7 +73,7 @@ impl Load {
         .await;
     }
 
-    /// Stops everybody and returns what they saw.
+    /// Stops all workers and returns their history.
     pub async fn stop(self) -> Loaded {
         let mut history = History::default();
         self.crew.finish(&mut history).await;
@@ -82,7 +84,7 @@ impl Load {
     }
 }
 
-/// What was seen of one partition under load.
+/// The history of one partition under load.
 #[derive(Debug)]
 pub struct Loaded {
     history: History,
@@ -90,7 +92,8 @@ pub struct Loaded {
 }
 
 impl Loaded {
-    /// Takes values that the test published itself, and looked after itself, as perhaps stored.
+    /// Marks values as possibly stored. Use it for values that the test published and checked
+    /// itself.
     pub fn adopt(&mut self, values: &[&str]) {
         self.history.adopt(&self.place, values);
     }
@@ -121,7 +124,7 @@ impl Loaded {
     /// Checks the rules against the log that all replicas hold.
     ///
     /// # Panics
-    /// With the broken rules, ten at most.
+    /// When a rule is broken. The message shows up to ten violations.
     pub fn check(&self, log: &[Stored]) {
         let broken = check(&self.history, &Ending::of_log(&self.place, log));
         let shown: Vec<String> = broken.iter().take(10).map(ToString::to_string).collect();

@@ -1,10 +1,10 @@
-//! Rules of admin changes: each topic is in one of the states that its changes can have led to.
+//! Rules for admin changes: each topic must end in a state that its changes can produce.
 
 use super::{Rule, Violation};
 use crate::history::{AdminChange, Change, Ending, History, Outcome, Span, TopicEnding};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A topic as far as changes tell.
+/// The state of a topic, as derived from its changes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct State {
     exists: bool,
@@ -38,7 +38,8 @@ impl State {
         next
     }
 
-    /// Brokers that were `drained` hold nothing; what they held is on others then, which may be any.
+    /// Returns whether `found` matches this state. Brokers in `drained` must hold no replica, and
+    /// their replicas may have moved to any other broker.
     fn fits(&self, found: Option<&TopicEnding>, drained: &BTreeSet<u32>) -> bool {
         let Some(found) = found else {
             return !self.exists;
@@ -57,7 +58,7 @@ impl State {
     }
 }
 
-/// Returns topics that are in no state that they can be in.
+/// Returns a violation for each topic whose final state its changes cannot produce.
 pub(super) fn check(history: &History, ending: &Ending) -> Vec<Violation> {
     let mut of_topic: BTreeMap<&str, Vec<&AdminChange>> = BTreeMap::new();
     for change in &history.changes {
@@ -87,8 +88,8 @@ pub(super) fn check(history: &History, ending: &Ending) -> Vec<Violation> {
     broken
 }
 
-/// Finds requests that were told that there is no such topic although its creation had been acknowledged, and nobody had
-/// begun to delete it.
+/// Finds requests that failed with "topic not found" after the topic's creation was acknowledged
+/// and before any deletion began.
 fn denied(history: &History, topic: &str, changes: &[&AdminChange]) -> Vec<Violation> {
     let made = changes
         .iter()
@@ -142,7 +143,8 @@ fn possible(changes: &[&AdminChange]) -> BTreeSet<State> {
             Outcome::Refused(_) => {}
             Outcome::Unknown(_) => pending.push(&change.change),
         }
-        // Each of them may be done now, later, or never; each at most once, which doing it again does not exceed.
+        // Each pending change may take effect now, later or never, so keep the states both with and
+        // without it. A real change takes effect at most once, and these states cover that.
         for late in &pending {
             let done: Vec<State> = states.iter().map(|state| state.with(late)).collect();
             states.extend(done);

@@ -1,4 +1,4 @@
-//! Rules of consumer groups: positions and what was given to members.
+//! Rules for consumer groups: committed offsets and the records delivered to members.
 
 use super::{Rule, Violation};
 use crate::history::{Commit, Ending, History, Ms, Outcome, Place, Span, Standing};
@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A group and a partition.
 type Key<'a> = (&'a str, &'a Place);
 
-/// Everything about one partition of one group.
+/// The history of one group on one partition.
 #[derive(Default)]
 struct Partition<'a> {
     commits: Vec<&'a Commit>,
@@ -15,7 +15,7 @@ struct Partition<'a> {
     given: BTreeSet<u64>,
 }
 
-/// Returns the broken rules of groups.
+/// Returns the violations of the consumer group rules.
 pub(super) fn check(history: &History, ending: &Ending) -> Vec<Violation> {
     let mut broken = Vec::new();
     let partitions = gather(history);
@@ -68,14 +68,14 @@ fn gather(history: &History) -> BTreeMap<Key<'_>, Partition<'_>> {
     partitions
 }
 
-/// Says the first of many: one broken promise is seen again and again.
+/// Reports only the first finding and a count, because one violation is observed many times.
 fn first_of(found: Vec<String>, rule: Rule, say: &mut impl FnMut(Rule, String)) {
     if let Some((first, more)) = found.split_first() {
         say(rule, format!("{first}, and {} more like it", more.len()));
     }
 }
 
-/// The highest acknowledged commit over before a time.
+/// The highest acknowledged commit that had completed before a given time.
 struct Highest(Vec<(Ms, i64)>);
 
 impl Highest {
@@ -102,7 +102,8 @@ impl Highest {
 }
 
 impl Partition<'_> {
-    /// A position is −1 or what somebody committed, or tried to.
+    /// Checks that each observed committed offset is −1 or an offset that a member committed or
+    /// attempted to commit.
     fn real(&self, say: &mut impl FnMut(Rule, String)) {
         let tried = |standing: &Standing| {
             self.commits.iter().any(|commit| {
@@ -124,8 +125,9 @@ impl Partition<'_> {
         first_of(shown.collect(), Rule::PositionIsReal, say);
     }
 
-    /// No position, and no accepted commit, is behind an acknowledged one, unless a commit of unknown outcome may have come
-    /// late and set it back.
+    /// Checks that no observed offset and no accepted commit is below an earlier acknowledged
+    /// commit. The exception is a commit with an unknown outcome, which may have arrived late and
+    /// lowered the offset.
     fn kept(&self, say: &mut impl FnMut(Rule, String)) {
         let highest = Highest::of(&self.commits);
         let set_back = |to: i64, until: Ms| {
@@ -135,7 +137,8 @@ impl Partition<'_> {
                     && commit.span.began <= until
             })
         };
-        // What was acknowledged before an operation began, if the operation knows nothing of it.
+        // Returns the offset that was acknowledged before an operation began, if the operation
+        // shows a lower one.
         let fell_behind = |offset: i64, span: Span| {
             let before = highest
                 .before(span.began)
@@ -164,7 +167,7 @@ impl Partition<'_> {
         first_of(allowed.collect(), Rule::PositionIsKept, say);
     }
 
-    /// A drained group has finished everything, and was given everything.
+    /// Checks that a drained group has committed every record and has received every record.
     fn complete(&self, log_end: u64, position: i64, say: &mut impl FnMut(Rule, String)) {
         let next = u64::try_from(position + 1).unwrap_or_default();
         if next > log_end {

@@ -1,11 +1,11 @@
-//! Rules of one partition: what was published, what is stored, what was read.
+//! Rules for one partition, which compare the published, stored and read records.
 
 use super::{Deletions, Fate, Rule, Violation};
 use crate::cluster::topic::Stored;
 use crate::history::{History, Outcome, Place, Publish, Read};
 use std::collections::BTreeMap;
 
-/// One partition's log and everything about it.
+/// One partition's final log and its history.
 struct Partition<'a> {
     place: &'a Place,
     deletions: &'a Deletions<'a>,
@@ -16,7 +16,7 @@ struct Partition<'a> {
     broken: Vec<Violation>,
 }
 
-/// Returns the broken rules of one partition.
+/// Returns the violations in one partition.
 pub(super) fn check<'a>(
     history: &'a History,
     deletions: &'a Deletions<'a>,
@@ -54,7 +54,7 @@ impl<'a> Partition<'a> {
         self.log.get(usize::try_from(offset).ok()?)?.value.as_str()
     }
 
-    /// Everything stored was published here, and once.
+    /// Checks that every stored record was published to this partition and is stored once.
     fn stored(&mut self) {
         let sent: BTreeMap<&str, &Publish> = self
             .publishes
@@ -82,7 +82,7 @@ impl<'a> Partition<'a> {
         }
     }
 
-    /// What is stored of each publish is what its outcome says.
+    /// Checks that the stored records of each publish match its outcome.
     fn outcomes(&mut self) {
         for publish in self.publishes.clone() {
             match &publish.outcome {
@@ -182,7 +182,7 @@ impl<'a> Partition<'a> {
                 self.say(Rule::PublisherOrder, what);
             }
         }
-        // A sequence number orders what is stored, whatever the publisher was told.
+        // Sequence numbers order the stored records, whichever response the publisher got.
         let mut stored: BTreeMap<usize, (u64, u64)> = BTreeMap::new();
         for publish in self.publishes.clone() {
             let (Some(sequence), Some(offset)) = (

@@ -1,4 +1,4 @@
-//! A checker that can't find faults proves nothing: each rule is broken once, by hand.
+//! Tests that the checker detects violations. Each rule is broken once, in a hand-written history.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -70,8 +70,8 @@ fn read(reader: &str, from: u64, values: &[&str]) -> Read {
     }
 }
 
-/// A right history of the log `a e c x y`: publisher 0 sent a, b (unknown) and c, publisher 1 sent d (refused), e, and the
-/// pair x y.
+/// A valid history of the log `a e c x y`. Publisher 0 sent a, b (outcome unknown) and c. Publisher
+/// 1 sent d (rejected), e, and the batch x y.
 fn history() -> History {
     History {
         publishes: vec![
@@ -302,7 +302,7 @@ fn a_right_group_passes() {
         standing(18, 4),
         standing(30, 4),
     ];
-    // A position may be seen while its commit is under way, but not before it was begun.
+    // An offset may be observed while its commit is in flight, but not before the commit began.
     let mut early = standings.clone();
     early.push(standing(10, 4));
     assert_right(&grouped(commits.clone(), standings), &drained(4));

@@ -1,13 +1,14 @@
-//! Rules of single records that workers take: each ends, and what was finished does not come again.
+//! Rules for work queues: every record is eventually settled, and a finished record is not
+//! redelivered.
 
 use super::{Rule, Violation};
 use crate::history::{Ending, Handling, History, Ms, Outcome, Place, Saying};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What is behind the name of a topic whose records were given up.
+/// The name suffix of dead-letter topics.
 pub(super) const DEAD: &str = ".dead";
 
-/// Returns the broken rules of workers.
+/// Returns the violations of the work queue rules.
 pub(super) fn check(history: &History, ending: &Ending) -> Vec<Violation> {
     let mut of_record: BTreeMap<(&str, &Place, u64), Vec<&Handling>> = BTreeMap::new();
     for one in &history.handled {
@@ -73,7 +74,8 @@ fn dead_letters<'a>(ending: &'a Ending, topic: &str) -> BTreeSet<&'a str> {
         .collect()
 }
 
-/// A record that a worker finished, and was told so, is never handed out again.
+/// Finds records that were delivered again after the broker confirmed that a worker had finished
+/// them.
 fn came_again(of_record: &BTreeMap<(&str, &Place, u64), Vec<&Handling>>) -> Vec<Violation> {
     let ended = |one: &&Handling| -> Option<Ms> {
         let said = one.said.as_ref()?;

@@ -42,7 +42,8 @@ pub(super) fn check(before: &Image, image: &Image) -> Checked {
         let Some(planned) = old.placement.planned() else {
             continue;
         };
-        // A drain or a request may begin the same move, but ends the plan in another way.
+        // A drain or an admin request may start the same move, but clears the plan in a different
+        // way.
         let is_planned =
             image.balancing == before.balancing && entry.placement == Default::default();
         if is_planned

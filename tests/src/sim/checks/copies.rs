@@ -1,4 +1,4 @@
-//! R1: how many copies of what is committed there are, and what in-sync replicas hold.
+//! R1: checks that committed records have enough replicas, and that in-sync replicas hold them.
 
 use super::{Checked, ensure};
 use crate::sim::world::World;
@@ -42,14 +42,16 @@ impl World {
                 else {
                     continue;
                 };
-                // A lost volume stays in the ISR until its successor registers; that is what min_isr is for.
+                // A lost volume stays in the ISR until its replacement registers. `min_isr` exists
+                // to cover that case.
                 let registered = node
                     .process
                     .as_ref()
                     .is_some_and(|process| process.run_id == broker.run_id);
                 let known = node.disk.hard.storage_id == broker.storage_id
                     && (registered || !node.old_copy);
-                // One that has lost writes stays in the ISR while it copies them again, but must not lead.
+                // A replica that has lost writes stays in the ISR while it copies them again, but
+                // must not lead.
                 if known && !node.has_lost_writes {
                     self.logs
                         .in_sync(*member, broker.storage_id, partition, &node.disk)?;
@@ -59,8 +61,8 @@ impl World {
         Ok(())
     }
 
-    /// Checks that what a leader committed is on enough disks (R1). A copy counts until the leader's image tells of its loss:
-    /// that is one of the losses that `min_isr` is for.
+    /// Checks that the batches that a leader committed are on enough disks (R1). A replica counts
+    /// until the leader's image records its loss, because `min_isr` is meant to cover such losses.
     pub(crate) fn check_copies(
         &self,
         leader: BrokerId,

@@ -1,6 +1,7 @@
-//! What must hold for the group of readers, by what is committed of it: one owner a partition, and positions that owners
-//! alone move, forward (G1); no answer about a commit before it is one (G2); every partition is meant for a
-//! live member (G3).
+//! The invariants of the consumer group, checked against its committed state:
+//! - G1: each partition has one owner. Only the owner moves the committed offset, and only forward.
+//! - G2: an offset commit is acknowledged only after it is committed to the log.
+//! - G3: every partition is assigned to a live member.
 
 use super::{Checked, ensure};
 use crate::sim::checks::logs::Extended;
@@ -10,26 +11,27 @@ use pubsub_core::record::{Batch, ValueKind};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// Who could commit a partition, at some place of the log.
+/// The member that was allowed to commit offsets for a partition at some point in the log.
 #[derive(Clone, Debug)]
 struct Owner {
     name: String,
     since: u64,
 }
 
-/// The one group of a run, as far as it is committed.
+/// The committed state of the run's single group.
 #[derive(Debug, Default)]
 pub struct GroupChecks {
     epoch: u64,
     owners: BTreeMap<TopicPartition, Owner>,
-    /// By partition.
+    /// The committed offset of each partition.
     positions: BTreeMap<TopicPartition, i64>,
-    /// By partition and offset: who owned the partition, in which epoch of the group, each time that it was committed.
+    /// For each partition and offset, the partition's owner and the group epoch at every commit of
+    /// that offset.
     commits: BTreeMap<(TopicPartition, i64), Vec<(Owner, u64)>>,
 }
 
 impl GroupChecks {
-    /// Takes newly committed records of the internal topic.
+    /// Processes newly committed records of the internal topic.
     ///
     /// # Errors
     /// G1 or G3.
@@ -101,12 +103,12 @@ impl GroupChecks {
         Ok(())
     }
 
-    /// Returns the committed position of a partition, or −1.
+    /// Returns the committed offset of a partition, or −1.
     pub fn position_of(&self, partition: TopicPartition) -> i64 {
         self.positions.get(&partition).copied().unwrap_or(-1)
     }
 
-    /// Checks a commit that was taken from a member.
+    /// Checks an offset commit that was acknowledged to a member.
     ///
     /// # Errors
     /// G2 if it is not committed, G1 if the member had lost the partition.

@@ -10,18 +10,19 @@ use pubsub_core::partition::{ReplicaView, ReplicaWrite, Role};
 use pubsub_core::record::Batch;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What is known of one partition.
+/// The checker's state for one partition.
 #[derive(Debug, Default)]
 struct Known {
-    /// The committed records, as the first leader that committed them had them.
+    /// The committed batches, taken from the first leader that committed them.
     committed: Vec<Batch>,
-    /// Who led each epoch: broker and process.
+    /// The broker and process that led each epoch.
     leaders: BTreeMap<LeaderEpoch, (BrokerId, u64)>,
-    /// Where a leader's log started last: what lies below may be deleted.
+    /// The latest log start of a leader. Records below it may be deleted.
     start: Offset,
-    /// Copies that may be gone: brokers whose volume was lost while they held it.
+    /// The number of replicas that may be lost, because their broker's volume was lost.
     losses: u32,
-    /// It was excused once: what is committed then is not looked at, and may be missing later.
+    /// Whether the checks were ever suspended for this partition. Records committed during that
+    /// time are not checked, and may be missing later.
     excused: bool,
 }
 
@@ -41,7 +42,7 @@ impl Known {
     }
 }
 
-/// What one process showed of one replica last.
+/// The state of one replica as last reported by one process.
 #[derive(Clone, Copy, Debug)]
 struct Shown {
     process: u64,
@@ -49,11 +50,11 @@ struct Shown {
     epoch: LeaderEpoch,
     high_watermark: Offset,
     log_end: Offset,
-    /// Its log was compared with the committed records up to here.
+    /// The offset up to which the replica's log was compared with the committed records.
     verified: Offset,
 }
 
-/// What all partitions have been through.
+/// The history of all partitions.
 #[derive(Debug, Default)]
 pub struct LogChecks {
     partitions: BTreeMap<TopicPartition, Known>,
@@ -62,11 +63,9 @@ pub struct LogChecks {
     dead: BTreeSet<TopicPartition>,
 }
 
-/// Where a batch was committed, to be checked against what publishers were told.
+/// Newly committed batches of a partition, to be checked against the responses to publishers.
 pub struct Extended {
-    /// The partition.
     pub partition: TopicPartition,
-    /// Newly committed batches.
     pub batches: Vec<Batch>,
 }
 
@@ -78,7 +77,7 @@ impl LogChecks {
             .map_or(&[], |known| known.range(from, end))
     }
 
-    /// Returns which publish is committed at an offset.
+    /// Returns the ticket of the publish that is committed at an offset.
     pub fn publish_at(&self, partition: TopicPartition, offset: Offset) -> Option<u64> {
         let batch = self
             .committed(partition, offset, offset + 1)
@@ -90,7 +89,7 @@ impl LogChecks {
             .and_then(|record| ticket_of(record.value))
     }
 
-    /// Returns below which offset records of a partition may be deleted.
+    /// Returns the offset below which records of a partition may be deleted.
     pub fn start(&self, partition: TopicPartition) -> Offset {
         self.partitions
             .get(&partition)
@@ -112,7 +111,8 @@ impl LogChecks {
         u64::try_from(count).expect("a count fits 64 bits")
     }
 
-    /// Returns whether more volumes were lost than the partition promises to survive, or its topic is gone.
+    /// Returns whether a partition is exempt from the checks, because more volumes were lost than
+    /// it tolerates or its topic was deleted.
     pub fn is_excused(&self, partition: TopicPartition, min_isr: u32) -> bool {
         self.dead.contains(&partition)
             || self
@@ -121,17 +121,19 @@ impl LogChecks {
                 .is_some_and(|known| known.excused || known.losses >= min_isr.max(1))
     }
 
-    /// Notes that a partition was excused when something became readable: `min_isr` may grow again, what was missed stays so.
+    /// Records that a partition was exempt from the checks when records became readable. The
+    /// exemption is permanent, because raising `min_isr` later does not restore the missed records.
     pub fn excuse(&mut self, partition: TopicPartition) {
         self.partitions.entry(partition).or_default().excused = true;
     }
 
-    /// Notes that a topic was deleted: its partitions promise nothing any more.
+    /// Records that a partition's topic was deleted, so no guarantees apply to it any more.
     pub fn buried(&mut self, partition: TopicPartition) {
         self.dead.insert(partition);
     }
 
-    /// Notes the loss of a broker's volume, with all that was or should have been on it.
+    /// Records the loss of a broker's volume, including every replica that was stored on it or
+    /// assigned to it.
     pub fn volume_lost(&mut self, broker: BrokerId, disk: &Disk, image: Option<&Image>) {
         let mut lost: BTreeSet<_> = disk
             .written
@@ -152,7 +154,8 @@ impl LogChecks {
         for partition in lost {
             let known = self.partitions.entry(partition).or_default();
             known.losses += 1;
-            // The floor may rise later, over what is lost by now.
+            // Record the exemption now, because `min_isr` may later rise above the current number
+            // of losses.
             known.excused |= floors
                 .get(&partition)
                 .is_some_and(|floor| known.losses >= *floor);
@@ -160,13 +163,15 @@ impl LogChecks {
         self.process_gone(broker);
     }
 
-    /// Notes that a volume is an older copy of itself now: what was seen on it is to be looked at again.
+    /// Records that a volume was rolled back to an older state, so its contents must be checked
+    /// again.
     pub fn rolled_back(&mut self, broker: BrokerId, storage: StorageId) {
         self.durable
             .retain(|(id, volume, _), _| (*id, *volume) != (broker, storage));
     }
 
-    /// Notes that a process ended: nothing that it showed binds the next one.
+    /// Records that a process exited. The state that it reported does not constrain the next
+    /// process.
     pub fn process_gone(&mut self, broker: BrokerId) {
         self.shown.retain(|(id, _), _| *id != broker);
     }
@@ -190,7 +195,8 @@ impl LogChecks {
             });
         }
         if write.reset_to == Some(0) && write.log_end == 0 {
-            // A replica that has moved away. R1 fails if the ISR ever counts on what it held.
+            // The replica was moved to another broker. R1 fails if the ISR ever relies on the
+            // records that it held.
             self.shown.remove(&(broker, write.partition));
         }
         if write.reset_to.is_some() {
@@ -219,7 +225,8 @@ impl LogChecks {
         })
     }
 
-    /// Checks what a process shows of a replica, and takes what a leader commits. Returns what is newly committed.
+    /// Checks a process's view of a replica, and records the batches that a leader commits. Returns
+    /// the newly committed batches.
     ///
     /// # Errors
     /// R1 to R4, or R6.
@@ -308,7 +315,7 @@ impl LogChecks {
         Ok(extended)
     }
 
-    /// Forgets a replica that a process no longer shows.
+    /// Forgets a replica that a process no longer reports.
     pub fn hidden(&mut self, broker: BrokerId, partition: TopicPartition) {
         self.shown.remove(&(broker, partition));
     }
@@ -358,7 +365,8 @@ impl LogChecks {
             .map(|(_, leader)| *leader)
     }
 
-    /// Checks that the newest leader has what was just committed (R1): an older one may still commit what it has.
+    /// Checks that the newest leader has the batches that were just committed (R1). An older leader
+    /// may still commit batches that it has.
     ///
     /// # Errors
     /// R1.
@@ -371,7 +379,7 @@ impl LogChecks {
         })
     }
 
-    /// Checks what a reader gets (R6).
+    /// Checks the batches returned to a reader (R6).
     ///
     /// # Errors
     /// R6.

@@ -1,7 +1,8 @@
 //! E1, E2, M1, M2: promises and the chain of metadata images.
 //!
-//! An image counts as *settled* once a majority of its own voters has synced it under its own epoch, and so do all its
-//! ancestors. Settled images must form one chain, and nothing else may ever be applied or acknowledged.
+//! An image is *settled* once a majority of its own voters has synced it under its own epoch. All
+//! its ancestors are then settled too. Settled images must form one chain, and no other image may
+//! ever be applied or acknowledged.
 
 use super::{Broken, Checked, ensure};
 use pubsub_core::control::image::{Image, ImageHash};
@@ -20,7 +21,7 @@ struct Proposed {
     accepted_by: BTreeSet<(BrokerId, StorageId)>,
 }
 
-/// What the cluster's metadata has been through.
+/// The history of the cluster's metadata.
 #[derive(Debug, Default)]
 pub struct MetadataChecks {
     proposers: BTreeMap<ControllerEpoch, (BrokerId, u64)>,
@@ -28,7 +29,7 @@ pub struct MetadataChecks {
     proposed: BTreeMap<ImageHash, Proposed>,
     places: BTreeMap<At, ImageHash>,
     settled: BTreeMap<u64, Arc<Image>>,
-    /// Which cluster each volume that there is belongs to.
+    /// The cluster that each existing volume belongs to.
     clusters: BTreeMap<(BrokerId, StorageId), ClusterId>,
     created: BTreeMap<TopicId, (At, TopicName)>,
     deleted: BTreeMap<TopicId, At>,
@@ -54,7 +55,7 @@ impl MetadataChecks {
         u64::try_from(self.proposers.len()).expect("a count fits 64 bits")
     }
 
-    /// Returns who proposed in an epoch.
+    /// Returns the broker that proposed images in an epoch.
     pub fn proposer(&self, epoch: ControllerEpoch) -> Option<BrokerId> {
         self.proposers.get(&epoch).map(|(id, _)| *id)
     }
@@ -65,12 +66,12 @@ impl MetadataChecks {
             .is_some_and(|image| image.tombstones.contains_key(&topic))
     }
 
-    /// Notes the loss of a volume: what was only there is not there any more.
+    /// Records the loss of a volume, and with it any state that was stored only there.
     pub fn volume_lost(&mut self, broker: BrokerId, storage: StorageId) {
         self.clusters.remove(&(broker, storage));
     }
 
-    /// Notes an image that arrived in a grant: the candidate may build on it.
+    /// Records an image that arrived in a grant. The candidate may build on it.
     pub fn offered(&mut self, process: u64, image: &Arc<Image>) {
         self.adoptable
             .entry(process)
@@ -78,8 +79,8 @@ impl MetadataChecks {
             .insert(image.at, image.hash);
     }
 
-    /// Checks what a broker is about to sync against what it had synced (E2), and counts the acceptance (M1).
-    /// Returns whether a newer image settled.
+    /// Checks the state that a broker is about to sync against its previously synced state (E2),
+    /// and counts the acceptance (M1). Returns whether a newer image settled.
     ///
     /// # Errors
     /// E1, E2, M1 or M2.
@@ -103,7 +104,7 @@ impl MetadataChecks {
             )
         })?;
         if new.epoch > old.epoch {
-            // Only what this epoch's grants bring counts for a new candidacy.
+            // A new candidacy may use only images from the grants of this epoch.
             self.adoptable.remove(&process);
         }
         ensure(
@@ -148,7 +149,8 @@ impl MetadataChecks {
         self.accepted(who, image, volumes_lost)
     }
 
-    /// Notes an image that a broker holds; if it is a new one, its proposer must be the one broker of its epoch.
+    /// Records an image that a broker holds. If the image is new, the broker must be the only
+    /// proposer in its epoch.
     fn note_image(&mut self, process: u64, old: &Hard, new: &Hard, image: &Arc<Image>) -> Checked {
         let there = *self.places.entry(image.at).or_insert(image.hash);
         ensure(there == image.hash, Invariant::M1, || {
@@ -174,7 +176,7 @@ impl MetadataChecks {
         Ok(())
     }
 
-    /// Checks that one process alone proposes in an epoch (E1).
+    /// Checks that only one process proposes in an epoch (E1).
     ///
     /// # Errors
     /// E1.
@@ -188,7 +190,7 @@ impl MetadataChecks {
         })
     }
 
-    /// Finds what a new image was built on: the proposer's own image, or one that a grant brought.
+    /// Finds the parent of a new image: either the proposer's own image or one received in a grant.
     fn parent_of(
         &mut self,
         process: u64,
@@ -274,8 +276,9 @@ impl MetadataChecks {
         Ok(grew)
     }
 
-    /// A leader is in sync, and while no volume was lost there are `min_isr` replicas in sync (R1). Replicas that a move
-    /// adds may still be catching up, also where the minimum was raised with their number.
+    /// Checks that every leader is in the ISR, and that `min_isr` replicas are in sync as long as
+    /// no volume was lost (R1). Replicas added by a move may still be catching up, even if
+    /// `min_isr` was raised along with the replica count.
     fn check_partitions(image: &Image, volumes_lost: bool) -> Checked {
         for (partition, min_isr, entry) in super::logs::partitions(image) {
             ensure(
@@ -306,7 +309,8 @@ impl MetadataChecks {
         Ok(())
     }
 
-    /// M2: what was acknowledged is in every later image, what was refused in none.
+    /// M2: checks that an acknowledged topic is in every later image, and a rejected one is in
+    /// none.
     fn check_topics(&self, image: &Image) -> Checked {
         for (topic, (at, name)) in &self.created {
             let gone = self.deletes_asked.contains(name) && image.tombstones.contains_key(topic);
@@ -337,7 +341,8 @@ impl MetadataChecks {
         })
     }
 
-    /// Checks that an image which a broker obeys is committed, and newer than the one before (M1).
+    /// Checks that an image that a broker applies is committed, and newer than the previous one
+    /// (M1).
     ///
     /// # Errors
     /// M1.
@@ -358,7 +363,7 @@ impl MetadataChecks {
         )
     }
 
-    /// Checks a control message on its way out against what its sender has synced (E1, E2).
+    /// Checks an outgoing control message against its sender's synced state (E1, E2).
     ///
     /// # Errors
     /// E1 or E2.
@@ -423,7 +428,7 @@ impl MetadataChecks {
         }
     }
 
-    /// Checks that a broker never follows an epoch that is older than what it has synced.
+    /// Checks that a broker never follows an epoch older than its synced epoch.
     ///
     /// # Errors
     /// E2.
@@ -477,15 +482,15 @@ impl MetadataChecks {
         later.iter().try_for_each(|image| self.check_topics(image))
     }
 
-    /// Notes that a client asked for the deletion of whatever topic has a name.
+    /// Records that a client requested the deletion of the topic with this name.
     pub fn delete_asked(&mut self, name: &TopicName) {
         self.deletes_asked.insert(name.clone());
     }
 
-    /// Notes that the creation of a topic was refused for good.
+    /// Records that the creation of a topic was definitively rejected.
     ///
     /// # Errors
-    /// M2 if it is there all the same.
+    /// M2 if the topic exists anyway.
     pub fn refused(&mut self, topic: TopicId) -> Checked {
         self.refused.insert(topic);
         self.newest()

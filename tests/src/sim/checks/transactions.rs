@@ -1,4 +1,5 @@
-//! X1 to X3 and X5: what transactional producers asked for and were told, against what the committed logs make of it.
+//! X1 to X3 and X5: compares the requests and responses of transactional producers with the
+//! committed logs.
 
 use super::logs::Extended;
 use super::{Checked, ensure};
@@ -11,7 +12,7 @@ use pubsub_core::record::Batch;
 use pubsub_core::record::transaction::{Part, ProducerEpoch, TransactionNumber};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A transaction as its producer means it. Its index is also the offset that it commits.
+/// A transaction as its producer intends it. Its index is also the offset that it commits.
 #[derive(Clone, Debug)]
 pub struct Transaction {
     /// The index of its transactional id.
@@ -22,9 +23,9 @@ pub struct Transaction {
     pub values: Vec<u64>,
     /// The partition for which it commits an offset.
     pub offset_of: Option<u32>,
-    /// Whether its producer asked to commit or to abort.
+    /// Whether its producer requested a commit (`true`) or an abort (`false`).
     pub asked: Option<bool>,
-    /// Whether it first asked after a higher epoch had been given out.
+    /// Whether the producer first made that request after a higher epoch had been issued.
     pub is_fenced: bool,
     /// Whether it committed, and the first evidence of that.
     pub result: Option<(bool, String)>,
@@ -33,7 +34,7 @@ pub struct Transaction {
 /// All transactions of a run.
 #[derive(Debug, Default)]
 pub struct TransactionChecks {
-    /// By index.
+    /// The transactions, by index.
     pub all: Vec<Transaction>,
     /// The transaction of each value.
     owners: BTreeMap<u64, usize>,
@@ -56,10 +57,11 @@ impl TransactionChecks {
         index
     }
 
-    /// Takes evidence of how a transaction ended: a marker, a committed offset or a response.
+    /// Records evidence of how a transaction ended: a marker, a committed offset or a response.
     ///
     /// # Errors
-    /// X1 if nobody asked for the commit, X2 if other evidence contradicts it, X3 if its producer was fenced.
+    /// X1 if the commit was never requested, X2 if other evidence contradicts it, X3 if its
+    /// producer was fenced.
     pub fn ended(&mut self, index: usize, commits: bool, evidence: String) -> Checked {
         let transaction = &mut self.all[index];
         let before = transaction
@@ -77,7 +79,7 @@ impl TransactionChecks {
         )
     }
 
-    /// Takes newly committed batches.
+    /// Processes newly committed batches.
     ///
     /// # Errors
     /// As [`Self::ended`].
@@ -116,7 +118,8 @@ impl TransactionChecks {
         Ok(())
     }
 
-    /// Returns whether a transaction has ended in a partition, and all markers that say so are below `start`.
+    /// Returns whether a transaction has ended in a partition, and all markers that show this are
+    /// below `start`.
     pub fn is_forgotten(
         &self,
         at: (TopicPartition, u64),
@@ -128,7 +131,8 @@ impl TransactionChecks {
             .is_some_and(|(offset, newest)| *offset < start && !number.is_after(*newest))
     }
 
-    /// Checks whether a reader of committed records was given a batch or had it hidden.
+    /// Checks that a batch was correctly returned to, or hidden from, a reader of committed
+    /// records.
     ///
     /// # Errors
     /// X1.
@@ -200,7 +204,7 @@ impl Transaction {
 /// # Errors
 /// X5.
 pub fn view_matches(view: &ReplicaView, log: &Log) -> Checked {
-    // Going backwards, this has each producer's next marker.
+    // The log is scanned backwards, so this holds each producer's next marker.
     let mut markers = BTreeMap::new();
     let mut open = BTreeMap::new();
     let mut stable = view.high_watermark;

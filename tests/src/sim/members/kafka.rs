@@ -1,5 +1,5 @@
-//! Consumers that use Kafka's classic protocol, and what a broker's shell does around [`classic::Members`]. They share the group
-//! and its checks with the other consumers.
+//! Consumers that use Kafka's classic protocol, and the simulated shell around
+//! [`classic::Members`]. They share the group and its checks with the other consumers.
 
 use super::{LEASE_MS, Member, TIMEOUT_MS, consumer, group};
 use crate::sim::checks::{Checked, ensure};
@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A broker, and the serial number of its process.
 type Process = (BrokerId, u64);
 
-/// What a Kafka consumer knows besides its partitions.
+/// The state of a Kafka consumer besides its partitions.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Client {
     /// Whether it keeps reading while it joins.
@@ -37,7 +37,7 @@ struct Sent {
     name: String,
     request: Request,
     at: u64,
-    /// How long its calls to the coordinator are delayed, ms.
+    /// How long its calls to the coordinator are delayed, in milliseconds.
     delay_ms: u64,
     /// The offsets that had been reported to any consumer before.
     told: BTreeMap<TopicPartition, i64>,
@@ -154,7 +154,8 @@ impl World {
         let (image, topics, now) = (self.image()?, self.shared_topics(), self.now);
         let member = &mut self.members.list[which];
         let client = member.client();
-        // A broker that does not know a member cannot protect what it keeps reading, so it joins as an eager one does.
+        // A broker that does not know a member cannot protect the partitions that the member keeps
+        // reading. In that case the member joins like an eager consumer.
         let is_known = client
             .joined
             .is_some_and(|(at, since)| at == process && now < since + 50_000);
@@ -378,7 +379,7 @@ impl World {
         Ok(())
     }
 
-    /// A consumer that has joined takes its partitions.
+    /// A consumer that has joined receives its partition assignment.
     fn kafka_syncs(
         &mut self,
         which: usize,

@@ -61,7 +61,7 @@ impl World {
         );
     }
 
-    /// A subscriber takes the response to its latest heartbeat.
+    /// A subscriber handles the response to its latest heartbeat.
     pub(super) fn subscriber_answered(
         &mut self,
         which: usize,

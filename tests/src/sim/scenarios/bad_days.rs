@@ -1,4 +1,5 @@
-//! Counter-examples of waiting and of coming back: slow disks, starved processes, names and volumes used again.
+//! Counterexamples about delays and returning brokers: slow disks, starved processes, and reused
+//! names and volumes.
 
 use super::election::{calm, controller_but};
 use super::replication::{cast, isr, new_leader};
@@ -9,7 +10,8 @@ use pubsub_core::ids::{TopicName, TopicPartition};
 use pubsub_core::invariants::Invariant;
 use pubsub_core::partition::Acks;
 
-/// 13: a voter's volume is lost; its new one becomes a voter by way of an image without either, and elections go on.
+/// 13: a voter's volume is lost. Its new volume becomes a voter through an intermediate image that
+/// has neither, and elections keep working.
 pub(super) fn voter_replaced_in_one_step(world: &mut World) -> Flow {
     let controller = controller_but(world, None)?;
     world.run_for(2_000)?;
@@ -22,7 +24,7 @@ pub(super) fn voter_replaced_in_one_step(world: &mut World) -> Flow {
             .and_then(|image| image.voters.get(&lost).copied())
     };
     let before = voter(world);
-    // A commit must take longer than the script takes to look again.
+    // A commit must take longer than the script's polling interval.
     world.network.delay = (6, 10);
     world.lose_volume(lost);
     world.start(lost);
@@ -40,7 +42,8 @@ pub(super) fn voter_replaced_in_one_step(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// 39: a voter gets no processor for three seconds, with heartbeats waiting in its inbox: it must not campaign.
+/// 39: a voter gets no CPU time for three seconds, while heartbeats wait in its inbox. It must not
+/// start an election.
 pub(super) fn cpu_starved_wakes_and_campaigns(world: &mut World) -> Flow {
     let controller = controller_but(world, None)?;
     world.run_for(2_000)?;
@@ -51,7 +54,8 @@ pub(super) fn cpu_starved_wakes_and_campaigns(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// 41: the controller falls silent, and two voters must not keep telling each other that they heard of it.
+/// 41: the controller becomes unreachable. The two other voters must not keep reporting to each
+/// other that they have heard from it.
 pub(super) fn prevote_ping_pong(world: &mut World) -> Flow {
     let controller = controller_but(world, None)?;
     world.run_for(2_000)?;
@@ -73,7 +77,8 @@ pub(super) fn prevote_ping_pong(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// 42: a leader's disk stalls. The followers are not behind by their own fault and must stay in sync.
+/// 42: a leader's disk stalls. The followers are not the cause of their lag, and must stay in the
+/// ISR.
 pub(super) fn slow_leader_disk_evicts_isr(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let before = isr(world, cast.partition);
@@ -89,7 +94,8 @@ pub(super) fn slow_leader_disk_evicts_isr(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// 33: a follower is away while its topic is deleted and made anew: its old log is not the new topic's.
+/// 33: a follower is unreachable while its topic is deleted and recreated. Its old log must not
+/// become the new topic's log.
 pub(super) fn delete_recreate_same_name(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let others: Vec<_> = world
@@ -139,7 +145,8 @@ pub(super) fn delete_recreate_same_name(world: &mut World) -> Flow {
     })
 }
 
-/// 29: a reader has read up to the high watermark of a leader whose successor does not know it yet: it waits there.
+/// 29: a reader has read up to a leader's high watermark, which the next leader does not know yet.
+/// The reader waits at that offset.
 pub(super) fn consumer_out_of_range_after_failover(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let position = world.logs.committed_end(cast.partition);

@@ -1,4 +1,4 @@
-//! Rebalancing and forgetting brokers. Brokers 1 to 3 vote; 4 and 5 come and go.
+//! Rebalancing and forgetting brokers. Brokers 1 to 3 are voters. Brokers 4 and 5 join and leave.
 
 use crate::sim::faults::{one_ordinary, restart};
 use crate::sim::world::{Flow, World};
@@ -25,7 +25,7 @@ fn insist(world: &mut World, command: &Command, is_done: impl Fn(&Image) -> bool
     world.fail(Invariant::V1, format!("{command:?} had no effect"))
 }
 
-/// Does what the controller's shell does, with sizes that are different each time.
+/// Plans a rebalance as the controller's shell does, with random partition sizes.
 fn plan(world: &mut World) {
     let Some(controller) = world.controller() else {
         return;
@@ -148,7 +148,7 @@ pub(super) fn rebalance_under_faults(world: &mut World) -> Flow {
             image.is_drained(broker)
         })?;
     }
-    // The first is only cut off, and never learns that it was taken for stopped.
+    // The first broker is only isolated, and never learns that the cluster considered it stopped.
     world.network.isolate(EXTRA[0], world.ids());
     world.kill(EXTRA[1]);
     EXTRA
@@ -179,7 +179,7 @@ pub(super) fn rebalance_with_a_broker_down(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A dead broker is drained, and somebody tries to forget it at once.
+/// A dead broker is drained, and an administrator immediately tries to forget it.
 pub(super) fn broker_forgotten_too_early(world: &mut World) -> Flow {
     lopsided(world)?;
     world.create_topic("notes", 4, 3, 2)?;

@@ -1,4 +1,5 @@
-//! A broker that has lost contact sends clients away from outdated partitions, and only from those (V2).
+//! A broker that has lost contact rejects clients for partitions whose state is stale, and only for
+//! those (V2).
 
 use super::replication::{cast, isr};
 use crate::sim::faults::someone;
@@ -19,7 +20,7 @@ fn turns_away(world: &World, broker: BrokerId, partition: TopicPartition) -> boo
         .is_some_and(|(entry, detached)| detached.turns_away([entry]))
 }
 
-/// Commits a record, and checks that each broker either knows of it or sends readers away.
+/// Commits a record, and checks that each broker either has it or rejects readers.
 pub(super) fn no_reader_is_stranded(world: &mut World, partition: TopicPartition) -> Flow {
     let offset = world.publish_acked(partition, 5_000)?;
     world.run_for(1_000)?;
@@ -56,7 +57,8 @@ pub(super) fn broker_is_cut_off(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A broker of five reaches only the controller. It alone becomes unready, and sends away the clients of leaders that it cannot reach.
+/// One of five brokers can reach only the controller. Only that broker becomes unready, and it
+/// rejects clients for partitions whose leaders it cannot reach.
 pub(super) fn broker_reaches_only_the_controller(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let others = world.ids().into_iter().filter(|id| *id != cast.controller);
@@ -115,7 +117,8 @@ pub(super) fn fenced_broker_reaches_its_replicas(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// All brokers die but the two replicas of a partition. Those stay ready, and keep serving it.
+/// All brokers die except the two replicas of a partition. These two stay ready and keep serving
+/// it.
 pub(super) fn controller_majority_is_lost(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let partition = partition_beside(world, cast.controller, 2)?;

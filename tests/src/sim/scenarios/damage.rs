@@ -1,4 +1,4 @@
-//! A broker restarts without writes that it had synced, and cannot know.
+//! A broker restarts without some writes that it had synced, and cannot detect the loss.
 
 use super::repair::repair_batches;
 use super::replication::{Cast, cast, isr, new_leader, until_in_sync};
@@ -14,7 +14,7 @@ fn kill_all(world: &mut World) {
     world.ids().into_iter().for_each(|id| world.kill(id));
 }
 
-/// Commits records, kills all brokers, and takes these records from one of them.
+/// Commits records, kills all brokers, and removes these records from the disk of `damaged`.
 fn crash_and_lose_records(world: &mut World, partition: TopicPartition, damaged: BrokerId) -> Flow {
     let older = world.disk_of(damaged).durable.clone();
     for _ in 0..5 {
@@ -46,7 +46,7 @@ pub(super) fn log_loses_its_end(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// Takes the follower out of the ISR.
+/// Removes the follower from the ISR.
 fn two_in_sync(world: &mut World) -> Flow<Cast> {
     let cast = cast(world)?;
     world.kill(cast.follower);
@@ -54,7 +54,7 @@ fn two_in_sync(world: &mut World) -> Flow<Cast> {
     Ok(cast)
 }
 
-/// Starts all but the former controller, and checks that the partition waits for it.
+/// Starts all brokers except the former controller, and checks that the partition waits for it.
 fn start_one_member(world: &mut World, cast: Cast) -> Flow {
     world.start(cast.leader);
     world.start(cast.follower);
@@ -68,7 +68,7 @@ fn start_one_member(world: &mut World, cast: Cast) -> Flow {
     })
 }
 
-/// The only intact member of the ISR stays down for long.
+/// The only intact member of the ISR stays down for a long time.
 pub(super) fn intact_replica_returns_late(world: &mut World) -> Flow {
     let cast = two_in_sync(world)?;
     crash_and_lose_records(world, cast.partition, cast.leader)?;
@@ -76,7 +76,8 @@ pub(super) fn intact_replica_returns_late(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// The other member of the ISR has lost its volume. An administrator or an empty volume ends the wait.
+/// The other member of the ISR has lost its volume. The wait ends when an administrator forces an
+/// election, or when that member returns with an empty volume.
 pub(super) fn awaited_replica_is_given_up(world: &mut World) -> Flow {
     let cast = two_in_sync(world)?;
     kill_all(world);
@@ -91,7 +92,8 @@ pub(super) fn awaited_replica_is_given_up(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A follower that a leader has verified since its restart needs nobody else, even in an idle partition.
+/// A follower that a leader has verified since its restart can lead without any other replica, even
+/// in an idle partition.
 pub(super) fn verified_replica_leads_alone(world: &mut World) -> Flow {
     let cast = two_in_sync(world)?;
     restart(world, cast.controller);
@@ -102,8 +104,8 @@ pub(super) fn verified_replica_leads_alone(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// Two leaders in turn write a record that nobody copies. The first leads again and commits its record, which the second loses
-/// again, together with the truncation of its own.
+/// Two leaders in turn each write a record that is not replicated. The first leads again and
+/// commits its record. The second then loses both that record and the truncation of its own.
 pub(super) fn damage_undoes_a_truncation(world: &mut World) -> Flow {
     let Cast {
         partition,
@@ -141,7 +143,8 @@ pub(super) fn damage_undoes_a_truncation(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A topic is on two voters only. All crash; one of the two returns on a snapshot from before, and the other a moment late.
+/// A topic is on two voters only. All brokers crash. One of the two restarts from a snapshot older
+/// than the topic, and the other restarts slightly later.
 pub(super) fn voter_forgets_during_a_full_restart(world: &mut World) -> Flow {
     let cast = two_in_sync(world)?;
     let snapshot = world.disk_of(cast.leader).clone();

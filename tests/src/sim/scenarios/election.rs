@@ -1,4 +1,5 @@
-//! Counter-examples against naive elections and metadata commits, played against the machines.
+//! Counterexamples to naive elections and metadata commits, run against the production state
+//! machines.
 
 use crate::sim::faults::force_probes;
 use crate::sim::network::{Body, Packet, Verdict, kind};
@@ -40,10 +41,11 @@ fn is_from(packet: &Packet, from: BrokerId, kinds: &[&str]) -> bool {
     packet.from == from && kinds.contains(&kind(&packet.body))
 }
 
-/// The highest id is cut off and still leads in its own eyes; the others elect; both are asked to create a topic.
+/// The broker with the highest id is isolated but still considers itself the controller, while the
+/// others elect a new one. Both controllers are asked to create a topic.
 ///
 /// # Errors
-/// [`crate::sim::world::Stop`] once an invariant is broken; so for all scripts here.
+/// [`crate::sim::world::Stop`] once an invariant is broken. The same applies to all scripts here.
 pub(super) fn split_brain_classic_bully(world: &mut World) -> Flow {
     let old = controller_but(world, None)?;
     let ids = world.ids();
@@ -105,7 +107,7 @@ pub(super) fn late_coordinator_message(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A granter restarts between its promise and the next claim of the same epoch.
+/// A voter restarts between its promise and the next claim for the same epoch.
 pub(super) fn promise_forgotten_on_crash(world: &mut World) -> Flow {
     controller_but(world, None)?;
     for _ in 0..12 {
@@ -138,7 +140,7 @@ pub(super) fn promise_forgotten_on_crash(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// Two candidates that don't see each other claim at the same time.
+/// Two candidates that cannot reach each other claim an epoch at the same time.
 pub(super) fn double_vote_same_epoch(world: &mut World) -> Flow {
     for _ in 0..10 {
         let old = controller_but(world, None)?;
@@ -156,7 +158,7 @@ pub(super) fn double_vote_same_epoch(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// The highest id missed a committed topic, comes back and wins.
+/// The broker with the highest id misses a committed topic, then returns and wins the election.
 pub(super) fn winner_keeps_own_stale_image(world: &mut World) -> Flow {
     let highest = BrokerId(world.setup_brokers());
     controller_but(world, None)?;
@@ -177,7 +179,8 @@ pub(super) fn winner_keeps_own_stale_image(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A broker that wins terms and commits nothing collects a long chain; a shorter one is committed at a later epoch.
+/// A broker that wins terms but commits nothing builds a long chain of images. A shorter chain is
+/// committed in a later epoch.
 pub(super) fn compare_version_without_epoch(world: &mut World) -> Flow {
     let highest = BrokerId(world.setup_brokers());
     controller_but(world, None)?;
@@ -203,7 +206,7 @@ pub(super) fn compare_version_without_epoch(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// ACCEPTs of a controller that was deposed meanwhile arrive at last.
+/// Delayed ACCEPTs arrive after the controller that sent them was deposed.
 pub(super) fn zombie_proposal_unfenced(world: &mut World) -> Flow {
     let old = controller_but(world, None)?;
     world.run_for(1_000)?;
@@ -226,7 +229,8 @@ pub(super) fn zombie_proposal_unfenced(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// An image that one broker alone accepted is adopted in a later epoch, and that controller fails at once.
+/// An image that only one broker accepted is adopted in a later epoch, and the adopting controller
+/// fails immediately.
 pub(super) fn figure8_old_tag(world: &mut World) -> Flow {
     for round in 0..8 {
         let old = controller_but(world, None)?;
@@ -252,7 +256,8 @@ pub(super) fn figure8_old_tag(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A controller proposes a leadership that it can't commit; the next one gives the same epoch to another broker.
+/// A controller proposes a partition leader but can't commit the change. The next controller gives
+/// the same leader epoch to another broker.
 pub(super) fn act_before_commit(world: &mut World) -> Flow {
     world.create_topic("acts", 3, 3, 2)?;
     world.start_clients((10, 40));
@@ -288,7 +293,8 @@ fn drop_accept(packet: &Packet, from: BrokerId) -> Verdict {
     }
 }
 
-/// A frozen controller wakes up after ten seconds in the middle of a proposal, its clock none the wiser.
+/// A controller is frozen for ten seconds in the middle of a proposal. When it resumes, its clock
+/// has not advanced.
 pub(super) fn sigstop_coordinator_wakes(world: &mut World) -> Flow {
     let old = controller_but(world, None)?;
     world.run_for(700)?;
@@ -314,15 +320,17 @@ pub(super) fn sigstop_coordinator_wakes(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A voter promises an epoch, loses its volume, comes back empty and is asked for the same epoch by another.
+/// A voter promises an epoch, loses its volume and restarts empty. Another candidate then asks it
+/// for the same epoch.
 pub(super) fn amnesiac_voter(world: &mut World) -> Flow {
     controller_but(world, None)?;
     world.run_for(1_000)?;
     asked_again_without_memory(world, World::lose_volume)
 }
 
-/// The controller is killed, a voter promises the next epoch, `forget` happens to the voter, and while who got the promise is
-/// away the old controller stands.
+/// Kills the controller, lets a voter promise the next epoch, and applies `forget` to that voter.
+/// The old controller then runs for election while the candidate that got the promise is
+/// unavailable.
 pub(super) fn asked_again_without_memory(
     world: &mut World,
     forget: impl FnOnce(&mut World, BrokerId),
@@ -350,7 +358,7 @@ pub(super) fn asked_again_without_memory(
     world.heal_and_converge()
 }
 
-/// Two of three voters come back with empty volumes while the third is away.
+/// Two of three voters restart with empty volumes while the third is down.
 pub(super) fn two_amnesiacs_found_a_cluster(world: &mut World) -> Flow {
     controller_but(world, None)?;
     world.create_topic("kept", 1, 1, 1)?;
@@ -391,7 +399,7 @@ pub(super) fn sole_founder_loses_its_volume(world: &mut World) -> Flow {
     })
 }
 
-/// The highest id hears everybody and is heard by nobody.
+/// The broker with the highest id receives all messages, but none of its own arrive.
 pub(super) fn highest_id_hears_but_cannot_win(world: &mut World) -> Flow {
     let highest = BrokerId(world.setup_brokers());
     controller_but(world, None)?;
@@ -405,7 +413,7 @@ pub(super) fn highest_id_hears_but_cannot_win(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// The highest id goes down and comes back every second.
+/// The broker with the highest id alternates between down and up every second.
 pub(super) fn flapping_highest_id(world: &mut World) -> Flow {
     let highest = BrokerId(world.setup_brokers());
     controller_but(world, None)?;
@@ -426,7 +434,7 @@ pub(super) fn flapping_highest_id(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A voter that sends but does not receive campaigns.
+/// A voter that can send but not receive runs for election.
 pub(super) fn deaf_voter_campaigns(world: &mut World) -> Flow {
     let controller = controller_but(world, None)?;
     world.run_for(2_000)?;
@@ -442,7 +450,7 @@ pub(super) fn deaf_voter_campaigns(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// Checks that at most `terms` new epochs begin in so many ms.
+/// Checks that at most `terms` new epochs begin within `ms` milliseconds.
 pub(super) fn calm(world: &mut World, ms: u64, terms: u64) -> Flow {
     let before = epoch(world);
     world.run_for(ms)?;
@@ -452,7 +460,7 @@ pub(super) fn calm(world: &mut World, ms: u64, terms: u64) -> Flow {
     })
 }
 
-/// A restarted discovery pushes an empty map to everybody.
+/// A restarted discovery service pushes an empty peer list to all brokers.
 pub(super) fn discovery_restart_empty(world: &mut World) -> Flow {
     controller_but(world, None)?;
     world.create_topic("found", 1, 3, 2)?;

@@ -1,4 +1,4 @@
-//! Consumers that stop and wake up, and coordinators that are lost.
+//! Consumers that pause and resume, and coordinators that fail.
 
 use crate::sim::drive::CONVERGE_MS;
 use crate::sim::faults::{ordinary, restart};
@@ -7,7 +7,7 @@ use pubsub_core::ids::TopicPartition;
 use pubsub_core::invariants::Invariant;
 use pubsub_core::limits::GROUP_SESSION_MS;
 
-/// Makes a topic of one partition that the first consumer reads for its group.
+/// Creates a topic with one partition, which the first consumer reads for its group.
 fn one_reads(world: &mut World) -> Flow<TopicPartition> {
     let topic = world.create_topic("orders", 1, 3, 2)?;
     world.begin_groups()?;
@@ -35,7 +35,8 @@ fn acts_until(world: &mut World, which: usize, what: &str, done: impl Fn(&World)
     })
 }
 
-/// 30: a consumer is stopped with a commit on its way, which arrives when its partition has another owner.
+/// 30: a consumer is paused with a commit in flight. The commit arrives after its partition has
+/// moved to another owner.
 pub(super) fn zombie_consumer_commit(world: &mut World) -> Flow {
     let partition = one_reads(world)?;
     let Some((ticket, late)) = world.commit_of(0) else {
@@ -66,7 +67,8 @@ pub(super) fn zombie_consumer_commit(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// 31: the coordinator is lost, and the next one has heard of nobody: that ends no session and gives nothing away.
+/// 31: the coordinator fails, and its successor has received no heartbeats yet. That must not
+/// expire any session or reassign any partition.
 pub(super) fn group_coordinator_failover_steals(world: &mut World) -> Flow {
     let partition = one_reads(world)?;
     let leader = |world: &World| world.entry(world.groups_partition()?)?.leader;
@@ -74,7 +76,7 @@ pub(super) fn group_coordinator_failover_steals(world: &mut World) -> Flow {
         return world.fail(Invariant::V1, "nobody coordinates".to_owned());
     };
     world.kill(coordinator);
-    // The owner is silent until the next coordinator has let the other one in.
+    // The owner sends nothing until the new coordinator has admitted the other consumer.
     acts_until(world, 1, "became a member", |world| {
         world.members.is_member(1)
     })?;
@@ -156,7 +158,8 @@ pub(super) fn kafka_subscribers_under_faults(world: &mut World) -> Flow {
     ordinary(world)
 }
 
-/// Workers take single records, finish some, fail, and vanish with others, while one coordinator after the other is lost.
+/// Workers take single records and finish them, fail them or disappear with them, while one
+/// coordinator after another fails.
 pub(super) fn workers_of_lost_coordinators(world: &mut World) -> Flow {
     world.create_topic("orders", 1, 3, 2)?;
     world.begin_work(60);

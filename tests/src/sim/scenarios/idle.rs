@@ -8,7 +8,8 @@ use pubsub_core::partition::{Input, Role};
 
 const PARTITIONS: u32 = 90;
 
-/// Retention trims an idle partition. Then its leader loses the controller for a while, and can reach only the third broker.
+/// Retention trims an idle partition. Then its leader is cut off from the controller for a while,
+/// and can reach only the third broker.
 pub(super) fn idle_partitions_are_forgotten(world: &mut World) -> Flow {
     let topic = world.create_topic("idle", PARTITIONS, 3, 2)?;
     let cast = cast(world)?;
@@ -39,7 +40,7 @@ pub(super) fn idle_partitions_are_forgotten(world: &mut World) -> Flow {
         },
     )?;
 
-    // Its responses are too old to let it join when it returns.
+    // By the time the old leader returns, its last responses are too old to let it rejoin the ISR.
     world.run_for(3_000)?;
     world.network.heal();
     within(world, 4_000, "it rejoins every ISR", |world| {

@@ -1,11 +1,12 @@
-//! Moves of replicas that naive designs lose records by.
+//! Replica moves in which naive designs lose records.
 
 use crate::sim::world::{Flow, World};
 use pubsub_core::control::{Command, Ticket};
 use pubsub_core::ids::{BrokerId, TopicName, TopicPartition};
 use pubsub_core::invariants::Invariant;
 
-/// Asks for a move of a topic's only partition until it is under way, and waits until it is over.
+/// Requests a move of a topic's only partition, retrying until the move starts, and waits until it
+/// is complete.
 fn move_to(world: &mut World, partition: TopicPartition, replicas: &[BrokerId]) -> Flow {
     let name = TopicName::try_from("stage").expect("a valid name");
     let command = Command::Reassign {
@@ -33,7 +34,8 @@ fn publish_five(world: &mut World, partition: TopicPartition) -> Flow {
     (0..5).try_for_each(|_| world.publish_acked(partition, 3_000).map(drop))
 }
 
-/// Makes a topic of two replicas with records, and returns it with those that hold it and those that don't.
+/// Creates a topic with two replicas and some records. Returns its partition, the brokers that hold
+/// it, and the other brokers.
 fn cast(world: &mut World) -> Flow<(TopicPartition, Vec<BrokerId>, Vec<BrokerId>)> {
     let topic = world.create_topic("stage", 1, 2, 2)?;
     world.run_until(3_000, |world| world.unhealed().is_none())?;
@@ -54,7 +56,7 @@ fn cast(world: &mut World) -> Flow<(TopicPartition, Vec<BrokerId>, Vec<BrokerId>
     Ok((partition, held, others))
 }
 
-/// Both replicas move to brokers that hold nothing yet, and whoever held the records before is lost.
+/// Both replicas move to brokers that hold nothing yet, and then the previous replicas fail.
 pub(super) fn move_ends_before_sync(world: &mut World) -> Flow {
     let (partition, held, others) = cast(world)?;
     move_to(world, partition, &others[..2])?;
@@ -66,7 +68,8 @@ pub(super) fn move_ends_before_sync(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A follower is moved away and back while its leader, whose image is old, may still count what it proved before.
+/// A follower is moved away and back. Its leader has a stale image, and may still count the
+/// progress that the follower reported before the move.
 pub(super) fn replica_moved_away_and_back(world: &mut World) -> Flow {
     let (partition, held, others) = cast(world)?;
     let (leader, follower) = (held[0], held[1]);
@@ -86,7 +89,7 @@ pub(super) fn replica_moved_away_and_back(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// The leader is emptied under load and taken away as soon as it holds nothing any more.
+/// The leader is drained under load, and removed as soon as it holds no replicas.
 pub(super) fn drained_broker_is_taken_away(world: &mut World) -> Flow {
     let (partition, held, _) = cast(world)?;
     let broker = held[0];

@@ -1,4 +1,5 @@
-//! A broker is slow, hung or partly cut off, and stays so. The cluster must serve meanwhile, and name the fault (V2).
+//! A broker is persistently slow, hung or partly cut off. The cluster must keep serving, and report
+//! the fault (V2).
 
 use super::cut_off::no_reader_is_stranded;
 use super::replication::{cast, isr};
@@ -146,7 +147,7 @@ pub(super) fn all_disks_are_slow(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// Every message takes longer than a candidate waits at first.
+/// Every message takes longer than a candidate's initial timeout.
 pub(super) fn all_links_are_slow(world: &mut World) -> Flow {
     let cast = cast(world)?;
     world.network.delay = (280, 320);
@@ -156,7 +157,7 @@ pub(super) fn all_links_are_slow(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A new cluster starts on links that are slower than a founder waits at first.
+/// A new cluster starts on links whose latency exceeds a founder's initial timeout.
 pub(super) fn new_cluster_on_slow_links(world: &mut World) -> Flow {
     world.network.delay = (280, 320);
     starts_serving(world)

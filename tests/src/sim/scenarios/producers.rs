@@ -1,4 +1,4 @@
-//! Lost answers and replaced leaders, as their clients meet them.
+//! Lost responses and replaced leaders, from the clients' point of view.
 
 use super::replication::{cast, new_leader};
 use crate::sim::drive::CONVERGE_MS;
@@ -6,7 +6,8 @@ use crate::sim::world::{Flow, World};
 use pubsub_core::invariants::Invariant;
 use pubsub_core::partition::AppendError;
 
-/// 32: the answer about a committed batch is lost with the leader; its producer sends it again to the next one.
+/// 32: a leader fails, and the response for a committed batch is lost. The producer resends the
+/// batch to the next leader.
 pub(super) fn retry_after_ambiguous_timeout(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let before = world.logs.committed_end(cast.partition);
@@ -29,8 +30,9 @@ pub(super) fn retry_after_ambiguous_timeout(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A leader that was replaced and does not know it lacks what its successor took. It must not say that a record is not
-/// stored because one before it is missing here: the producer would give its sequence to another record.
+/// A leader that is unaware of its replacement lacks the records that its successor accepted. It
+/// must not report a record as not stored just because its own log lacks the preceding one. The
+/// producer would then reuse the sequence for another record.
 pub(super) fn replaced_leader_denies_a_record(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let settled = |world: &mut World| !world.has_under_way(0, cast.partition);
@@ -64,8 +66,8 @@ pub(super) fn replaced_leader_denies_a_record(world: &mut World) -> Flow {
     })
 }
 
-/// A leader that was replaced and does not know it is asked for what it has in memory: it must not answer, since its
-/// successor has taken more.
+/// A leader that is unaware of its replacement gets a request for its in-memory state. It must not
+/// serve the request, because its successor has accepted newer records.
 pub(super) fn replaced_leader_answers_from_memory(world: &mut World) -> Flow {
     let cast = cast(world)?;
     world.ask_to_confirm(cast.leader, cast.partition);

@@ -1,4 +1,4 @@
-//! A broker finds corrupt data, and replaces it by that of other replicas.
+//! A broker finds corrupt data, and repairs it from other replicas.
 
 use super::replication::{cast, new_leader};
 use crate::sim::faults::someone;
@@ -62,7 +62,8 @@ fn find_corrupt_catalog(world: &mut World, broker: BrokerId) -> Flow {
     world.run_for(5_000)
 }
 
-/// Asks the others for their coverage, and gives the volume up if they permit it. Returns whether they did.
+/// Queries the other brokers for their coverage, and replaces the corrupt volume if their responses
+/// permit it. Returns whether they did.
 fn try_to_replace_volume(world: &mut World, corrupt: BrokerId) -> bool {
     let coverage = |id| {
         world

@@ -1,4 +1,4 @@
-//! Counter-examples against naive replication, played against the machines.
+//! Counterexamples to naive replication, run against the production state machines.
 
 use super::election::controller_but;
 use crate::sim::network::{Body, Packet, Verdict, kind};
@@ -10,7 +10,7 @@ use pubsub_core::wire::internal::Message;
 use std::cell::Cell;
 use std::rc::Rc;
 
-/// Who is what in a script.
+/// The partition that a script uses, and the role of each broker.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cast {
     pub(super) partition: TopicPartition,
@@ -19,7 +19,7 @@ pub(super) struct Cast {
     pub(super) follower: BrokerId,
 }
 
-/// Makes a topic of three replicas and picks a partition whose leader is not the controller.
+/// Creates a topic with three replicas and picks a partition whose leader is not the controller.
 pub(super) fn cast(world: &mut World) -> Flow<Cast> {
     let topic = world.create_topic("stage", 6, 3, 2)?;
     let controller = controller_but(world, None)?;
@@ -74,7 +74,7 @@ pub(super) fn isr(world: &World, partition: TopicPartition) -> Vec<BrokerId> {
         .unwrap_or_default()
 }
 
-/// Waits until the image shows or lacks an in-sync member.
+/// Waits until the image has `member` in the ISR if `wanted`, or out of the ISR otherwise.
 pub(super) fn until_in_sync(
     world: &mut World,
     partition: TopicPartition,
@@ -89,7 +89,7 @@ pub(super) fn until_in_sync(
     })
 }
 
-/// Waits for a leader other than `old` that leads in its own eyes too.
+/// Waits for a leader other than `old` that also considers itself the leader.
 pub(super) fn new_leader(
     world: &mut World,
     partition: TopicPartition,
@@ -115,7 +115,7 @@ pub(super) fn new_leader(
     }
 }
 
-/// Returns whether a push tells of a higher high watermark.
+/// Returns whether a packet is a push with a high watermark above `high_watermark`.
 fn tells_more(packet: &Packet, partition: TopicPartition, high_watermark: u64) -> bool {
     let Body::Push { request, .. } = &packet.body else {
         return false;
@@ -126,7 +126,8 @@ fn tells_more(packet: &Packet, partition: TopicPartition, high_watermark: u64) -
         .any(|item| item.partition == partition && item.high_watermark > high_watermark)
 }
 
-/// A follower is lost, and the leader's wish to drop it never reaches the controller.
+/// A follower is cut off, and the leader's request to remove it from the ISR never reaches the
+/// controller.
 pub(super) fn isr_shrunk_before_commit(world: &mut World) -> Flow {
     let cast = cast(world)?;
     world.network.isolate(cast.leader, [cast.follower]);
@@ -144,7 +145,8 @@ pub(super) fn isr_shrunk_before_commit(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// The wish to add a follower is granted, but the leader does not learn it, and loses the follower.
+/// The request to add a follower to the ISR is granted. The leader does not learn that, and loses
+/// contact with the follower.
 pub(super) fn isr_expansion_not_counted(world: &mut World) -> Flow {
     let cast = cast(world)?;
     world.kill(cast.follower);
@@ -171,17 +173,19 @@ pub(super) fn isr_expansion_not_counted(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A fresh leader's high watermark lags; a replica that reached it, but not the start of the leader's epoch, asks in.
+/// A new leader's high watermark lags. A replica that has reached it, but not the start of the
+/// leader's epoch, tries to join the ISR.
 pub(super) fn join_against_hw_only(world: &mut World) -> Flow {
     let cast = cast(world)?;
-    // The follower loses its session, not its data: it still replicates, but may not be in sync.
+    // The follower loses its session but not its data. It still replicates, but is not eligible for
+    // the ISR.
     world.network.isolate(cast.follower, [cast.controller]);
     until_in_sync(world, cast.partition, cast.follower, false)?;
     world.publish_acked(cast.partition, 3_000)?;
     world.run_for(1_500)?;
     world.network.isolate(cast.follower, [cast.leader]);
     let end = world.committed_end(cast.partition);
-    // The successor gets all four records, but hears only that the first is committed.
+    // The successor gets all four records, but learns only that the first is committed.
     world.network.delay = (5, 8);
     world.network.rule(move |packet| {
         if tells_more(packet, cast.partition, end + 1) {
@@ -217,7 +221,8 @@ pub(super) fn join_against_hw_only(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// The leader dies right after an acknowledgement, before the followers heard the new high watermark.
+/// The leader dies right after an acknowledgement, before the followers have received the new high
+/// watermark.
 pub(super) fn truncate_to_hw(world: &mut World) -> Flow {
     let cast = cast(world)?;
     for _ in 0..4 {
@@ -243,7 +248,7 @@ pub(super) fn truncate_to_hw(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// Leads two brokers, one after the other, to different records at the same offsets.
+/// Makes two successive leaders write different records at the same offsets.
 fn diverge(world: &mut World, on_old: u64, on_new: u64) -> Flow {
     let cast = cast(world)?;
     let old = cast.leader;
@@ -271,13 +276,14 @@ fn diverge(world: &mut World, on_old: u64, on_new: u64) -> Flow {
     world.heal_and_converge()
 }
 
-/// Two leaders in quick succession wrote equally many records that nobody else has.
+/// Two leaders in quick succession write the same number of unreplicated records.
 pub(super) fn fast_leader_change_divergence(world: &mut World) -> Flow {
     let count = world.rng.between((1, 3));
     diverge(world, count, count)
 }
 
-/// A former leader comes back with records that nobody else has; the new one matches what lies before them.
+/// A former leader returns with unreplicated records. Its log matches the new leader's up to those
+/// records.
 pub(super) fn ack_counts_unverified_suffix(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let old = cast.leader;
@@ -297,7 +303,8 @@ pub(super) fn ack_counts_unverified_suffix(world: &mut World) -> Flow {
     world.start(old);
     until_in_sync(world, cast.partition, old, true)?;
     world.run_for(1_000)?;
-    // A keep-alive proves the match up to here; its answer comes when the leader has gone on.
+    // A keep-alive proves that the logs match up to here. Its response arrives after the leader has
+    // appended more.
     let probed = Cell::new(false);
     world.network.rule(move |packet| {
         if let Body::Push { request, .. } = &packet.body
@@ -362,7 +369,8 @@ pub(super) fn follower_ignores_leader_epoch(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A leader's volume is lost, and it is back at once, still first of the in-sync replicas, of which none can be spared.
+/// A leader loses its volume and restarts immediately. It is still first in the ISR, which is
+/// already at its minimum size.
 pub(super) fn wiped_replica_still_in_isr(world: &mut World) -> Flow {
     let cast = cast(world)?;
     world.kill(cast.follower);
@@ -374,7 +382,8 @@ pub(super) fn wiped_replica_still_in_isr(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// The wish to add a follower arrives after that follower came back with an empty volume.
+/// The request to add a follower to the ISR arrives after that follower has restarted with an empty
+/// volume.
 pub(super) fn join_request_outlives_restart(world: &mut World) -> Flow {
     let cast = cast(world)?;
     world.kill(cast.follower);
@@ -416,8 +425,8 @@ pub(super) fn join_request_outlives_restart(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// The last words of a process that is gone arrive after its successor was admitted, and while that one is down too: it must
-/// not pass for a volume that was rolled back.
+/// The last messages of a dead process arrive after its successor was admitted, and while the
+/// successor is down too. They must not be mistaken for a volume rollback.
 pub(super) fn late_registration_of_a_dead_process(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let id = cast.follower;
@@ -459,7 +468,7 @@ pub(super) fn late_registration_of_a_dead_process(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// Both followers go, one after the other.
+/// Both followers are cut off, one after the other.
 pub(super) fn last_replica_standing(world: &mut World) -> Flow {
     let cast = cast(world)?;
     world.network.isolate(cast.leader, [cast.follower]);
@@ -481,7 +490,7 @@ pub(super) fn last_replica_standing(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// A leader's process restarts so fast that nobody misses it.
+/// A leader's process restarts so quickly that no other broker notices.
 pub(super) fn leader_resumes_same_epoch(world: &mut World) -> Flow {
     let cast = cast(world)?;
     for _ in 0..3 {
@@ -496,7 +505,8 @@ pub(super) fn leader_resumes_same_epoch(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// With one of two copies lost, a topic that wants two commits nothing until there are two again.
+/// After one of its two replicas is lost, a topic with a `min_isr` of 2 commits nothing until it
+/// has two again.
 pub(super) fn commits_with_too_few_copies(world: &mut World) -> Flow {
     let partition = pair(world, 2)?;
     let Some(entry) = world.entry(partition) else {
@@ -553,7 +563,7 @@ pub(super) fn stale_replica_is_not_elected(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// Makes a topic of two replicas.
+/// Creates a topic with two replicas.
 fn pair(world: &mut World, min_isr: u32) -> Flow<TopicPartition> {
     let topic: TopicId = world.create_topic("pair", 1, 2, min_isr)?;
     world.run_until(3_000, |world| world.unhealed().is_none())?;

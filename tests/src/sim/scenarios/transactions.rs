@@ -1,4 +1,5 @@
-//! Transactional producers. In every scenario they are replaced and fall silent, and their requests are late and repeated.
+//! Transactional producers. In every scenario, producers are replaced or stall, and their requests
+//! are delayed and duplicated.
 
 use crate::sim::faults::{one_ordinary, one_replication_fault};
 use crate::sim::world::{Flow, World};
@@ -23,7 +24,8 @@ pub(super) fn transactions_in_a_replication_storm(world: &mut World) -> Flow {
     under(world, one_replication_fault)
 }
 
-/// A transaction takes several commits in a row, so the cluster recovers after every few faults.
+/// Runs transactions under `fault`. A transaction needs several commits in a row, so the cluster is
+/// healed after every few faults.
 fn under(world: &mut World, fault: fn(&mut World, bool)) -> Flow {
     begin(world)?;
     let may_lose_volume = world.rng.chance(400);
@@ -56,7 +58,8 @@ pub(super) fn late_transactional_requests(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// The coordinator is cut off from its followers just before a commit, whose producer then dies. It still reaches the partitions.
+/// The coordinator is cut off from its followers just before a commit, and the producer then dies.
+/// The coordinator can still reach the partitions.
 pub(super) fn coordinator_cut_off_at_commit(world: &mut World) -> Flow {
     begin(world)?;
     for _ in 0..3 {

@@ -1,4 +1,5 @@
-//! Counter-examples of volumes, addresses and programs that are not what they were: copies, replacements, other versions.
+//! Counterexamples in which a broker's volume, address or release changes: restored snapshots,
+//! replacements and other versions.
 
 use super::election::{asked_again_without_memory, controller_but};
 use super::replication::{cast, isr};
@@ -10,7 +11,7 @@ use pubsub_core::ids::BrokerId;
 use pubsub_core::invariants::Invariant;
 use pubsub_core::partition::Acks;
 
-/// Longest wait for a cluster to be whole between two acts.
+/// The longest wait for the cluster to recover between two steps of a script.
 const WHOLE_MS: u64 = 20_000;
 
 fn whole(world: &mut World) -> Flow {
@@ -21,8 +22,9 @@ fn whole(world: &mut World) -> Flow {
     })
 }
 
-/// A founder wins the promises of all others, loses its volume before its first image arrives, and stands again on an empty
-/// one for the same epoch, since all that it hears is from before: the promises were not made to the new volume.
+/// A founder wins the promises of all other voters, and loses its volume before its first image
+/// arrives. On the empty volume it receives only stale messages, so it runs again for the same
+/// epoch. The earlier promises must not count for the new volume.
 pub(super) fn founder_replaced_while_founding(world: &mut World) -> Flow {
     let proposer = |world: &World| {
         let mut held = world.network.held().iter();
@@ -69,7 +71,8 @@ pub(super) fn founder_replaced_while_founding(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// 14: a follower's volume is replaced by an older copy of itself: what was acknowledged since is not on it.
+/// 14: a follower's volume is replaced by an older snapshot, which lacks the records acknowledged
+/// since.
 pub(super) fn pv_rollback(world: &mut World) -> Flow {
     let cast = cast(world)?;
     world.copy_volume(cast.follower);
@@ -117,7 +120,8 @@ pub(super) fn pv_rollback(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// 14: a voter promises an epoch, its volume goes back to before that, and another candidate asks for the same epoch.
+/// 14: a voter promises an epoch, its volume is rolled back to before the promise, and another
+/// candidate asks for the same epoch.
 pub(super) fn pv_rollback_of_a_voter(world: &mut World) -> Flow {
     controller_but(world, None)?;
     world.run_for(1_000)?;
@@ -166,7 +170,8 @@ pub(super) fn pod_new_ip_old_ip_reused(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// 40: all brokers read a newer feature level, the cluster rises to it when it is needed, and one comes back with the older program.
+/// 40: all brokers support a newer feature level, and the cluster raises its level when that is
+/// needed. Then one broker restarts with the older release.
 pub(super) fn mixed_version_drops_field(world: &mut World) -> Flow {
     controller_but(world, None)?;
     for id in world.ids() {
@@ -205,7 +210,8 @@ pub(super) fn mixed_version_drops_field(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-/// 43: a wiped broker gets requests that were meant for its predecessor before it is registered.
+/// 43: before a wiped broker has registered, it receives requests that were meant for its
+/// predecessor.
 pub(super) fn process_without_registration(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let victim = cast.follower;

@@ -1,4 +1,4 @@
-//! Requests of transactions on their way, and the shell's task that writes markers.
+//! The delivery of transaction requests, and the shell's task that writes markers.
 
 use super::Write;
 use crate::sim::checks::Checked;
@@ -15,9 +15,10 @@ use pubsub_core::record::transaction::TransactionNumber;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-/// Longest delay of a request, ms: long enough for several later transactions.
+/// The maximum delay of a request, in milliseconds. It is long enough for several later
+/// transactions.
 pub(super) const LATE_MS: u64 = 2_000;
-/// The pause between attempts to write a marker, ms.
+/// The pause between attempts to write a marker, in milliseconds.
 const MARKER_RETRY_MS: u64 = 200;
 
 /// What the response to a request is for.
@@ -43,7 +44,8 @@ pub(super) enum Purpose {
         writer: u64,
         place: Participant,
     },
-    /// A reader of a group's offsets, and those that were known to be committed when it asked.
+    /// A read of a group's offsets. `known` holds the offsets that were known to be committed when
+    /// the request was sent.
     Described {
         name: usize,
         known: BTreeMap<u32, usize>,
@@ -56,7 +58,8 @@ pub(super) enum Participant {
     Group(GroupId),
 }
 
-/// Writes the markers of one transaction. It lives as long as its process, also after another broker has taken over.
+/// Writes the markers of one transaction. It lives as long as its process, even after another
+/// broker has taken over.
 #[derive(Debug)]
 pub(super) struct Writer {
     broker: BrokerId,
@@ -66,7 +69,7 @@ pub(super) struct Writer {
     missing: Vec<Participant>,
 }
 
-/// What reaches a broker.
+/// A transaction-related message to a broker.
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant, reason = "most messages are requests")]
 pub(crate) enum Message {
@@ -77,7 +80,7 @@ pub(crate) enum Message {
 }
 
 impl World {
-    /// Returns the leader as a random broker knows it.
+    /// Returns the partition's leader according to a random broker.
     pub(super) fn believed_leader(&mut self, partition: TopicPartition) -> Option<BrokerId> {
         let asked = self.rng.pick(&self.ids())?;
         self.nodes[&asked]
@@ -166,7 +169,8 @@ impl World {
                     };
                     return self.replicas_input(id, input);
                 }
-                // Only its marker protects from a request of a transaction that has ended, so none may outlive retention.
+                // Only a transaction's marker protects against its late requests, so no request may
+                // outlive the marker's retention.
                 if batch.is_marker() {
                     self.transactor_appended(ticket, None);
                 }

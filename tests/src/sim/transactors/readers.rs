@@ -1,4 +1,4 @@
-//! Readers of what transactions have committed, and the check that all of them end (X4).
+//! Readers of committed transactional data, and the check that all transactions end (X4).
 
 use super::delivery::{LATE_MS, Purpose};
 use super::{NAMES, TIMEOUT_MS, group_of};
@@ -10,8 +10,8 @@ use pubsub_core::invariants::Invariant;
 use pubsub_core::partition::ReplicaView;
 use std::collections::BTreeMap;
 
-/// Longest time until a transaction that nobody ends has been aborted, ms. A late request may begin it, and a new coordinator
-/// counts its timeout from the last record.
+/// The time within which an abandoned transaction must be aborted, in milliseconds. A late request
+/// may begin the transaction, and a new coordinator counts its timeout from the last record.
 const FINISH_MS: u64 = LATE_MS + 2 * TIMEOUT_MS.1;
 
 impl World {
