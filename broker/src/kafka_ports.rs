@@ -1,4 +1,4 @@
-//! The ports for Kafka's clients, and where these reach them.
+//! The Kafka listeners and their advertised addresses.
 
 use crate::config::Config;
 use crate::kafka::{Kafka, outside};
@@ -10,19 +10,20 @@ use http::Uri;
 use pubsub_core::kafka::answers::Node;
 use tokio::net::TcpListener;
 
-/// Each is there if it is wanted.
+/// The Kafka listeners that are enabled.
 pub(crate) struct Ports {
-    /// For clients that reach every broker, and where they reach this one.
+    /// The listener for clients that can reach every broker, and its advertised address.
     each: Option<(TcpListener, String)>,
-    /// For those that reach one address only, and what they take for the only broker.
+    /// The listener for clients that can reach only one address, and the node that is presented as
+    /// the only broker.
     outside: Option<(TcpListener, Node)>,
 }
 
 impl Ports {
-    /// Begins to listen.
+    /// Binds the configured ports.
     ///
     /// # Errors
-    /// A port in use, or an address that is none.
+    /// Fails if a port is in use or an address is invalid.
     pub(crate) fn bind(config: &Config, api_base: &str) -> anyhow::Result<Self> {
         let each = match config
             .kafka_addr
@@ -57,7 +58,8 @@ impl Ports {
         let outside = match config.kafka_outside_addr {
             Some(address) => {
                 let listener = bind(address, "PUBSUB_KAFKA_OUTSIDE_PORT")?;
-                // Where `kubectl port-forward` has it; every certificate that the chart makes is valid for this name.
+                // The default suits `kubectl port-forward`. Every certificate that the chart
+                // creates is valid for this name.
                 let here = format!("localhost:{}", listener.local_addr()?.port());
                 Some((
                     listener,
@@ -69,12 +71,12 @@ impl Ports {
         Ok(Self { each, outside })
     }
 
-    /// Returns where clients reach this broker that reach every one.
+    /// Returns the advertised address for clients that can reach every broker.
     pub(crate) fn advertised(&self) -> Option<String> {
         self.each.as_ref().map(|(_, address)| address.clone())
     }
 
-    /// Serves whoever comes.
+    /// Spawns the tasks that serve the listeners.
     pub(crate) fn open(self, tasks: &mut shutdown::Tasks, kafka: &Kafka, encryption: &Encryption) {
         if let Some((listener, address)) = self.each {
             tracing::info!(address, "listening for Kafka clients");

@@ -55,10 +55,11 @@ use tasks::rejoin::Rejoin;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Runs the program: parses arguments, serves until told to stop, and hands over before it ends. Blocks.
+/// Runs the program: parses the arguments, serves until signaled to stop, and hands over leadership
+/// before it exits. Blocks.
 ///
 /// # Errors
-/// Whatever keeps the broker from starting or going on, as a sentence for people.
+/// Returns a human-readable error if the broker cannot start or continue.
 pub fn cli_main(args: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
     let args = Args::parse_from(args);
     let log = tracing_subscriber::EnvFilter::try_new(&args.log).context("PUBSUB_LOG")?;
@@ -107,7 +108,7 @@ pub struct Running {
 }
 
 impl Running {
-    /// Waits until something ends that must not end, and says what.
+    /// Waits until a critical task exits, and returns the error.
     pub async fn failed(&self) -> anyhow::Error {
         self.tasks.failed().await
     }
@@ -118,7 +119,7 @@ impl Running {
     }
 }
 
-/// What every task of one broker shares.
+/// The state that all tasks of one broker share.
 struct Shared {
     me: BrokerId,
     run_id: RunId,
@@ -192,7 +193,8 @@ impl Shared {
             meta: Arc::new(Mutex::new(meta)),
             hard,
             endpoints: self.endpoints.clone(),
-            // Connections belong to the runtime that made them, and the control thread has its own.
+            // Connections belong to the runtime that opened them, and the control thread has its
+            // own runtime.
             peers: PeerClient::new(self.secret.clone(), self.tls.clone(), &self.names),
             fatal: self.fatal.clone(),
             started: self.started,
@@ -207,7 +209,8 @@ impl Shared {
         Ok((task, handle))
     }
 
-    /// Returns links of their own: records of clients, those for followers and questions must not wait for each other.
+    /// Returns a separate set of links. Clients' records, replication and other requests must not
+    /// wait for each other.
     fn links(&self, control: &ControlHandle) -> Links {
         Links::new(
             self.me,
@@ -219,7 +222,8 @@ impl Shared {
     }
 
     fn leave(&self, control: &ControlHandle, stopping: &CancellationToken) -> Leave {
-        // For the control thread, as above.
+        // This is used on the control thread, which has its own runtime and so needs its own
+        // connections.
         let peers = PeerClient::remembering(self.secret.clone(), self.tls.clone(), &self.names);
         Leave::new(
             self.me,
@@ -391,7 +395,8 @@ async fn bind_and_open(
             .clone()
             .map(|url| (url, listeners.announcement(&volume.hard, shared.run_id))),
     };
-    // Meanwhile connections must be refused, so that clients try another broker.
+    // Close the listeners in the meantime, so that clients get a refused connection and try another
+    // broker.
     drop(listeners);
     if let Err(reason) = rejoin.replace(volume).await {
         return Err(error).context(format!(
@@ -407,7 +412,8 @@ async fn bind_and_open(
 /// Opens the volume, binds both listeners and starts all tasks.
 ///
 /// # Errors
-/// A volume that can't or must not be opened, a port in use, a wrong key: each as a sentence for people.
+/// Returns a human-readable error if the volume can't or must not be opened, a port is in use, or a
+/// key is wrong.
 pub async fn start(config: Config) -> anyhow::Result<Running> {
     let certificate = config
         .tls_dir

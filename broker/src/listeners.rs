@@ -13,16 +13,16 @@ use pubsub_core::wire::discovery::DiscoveryEndpoint;
 use std::net::SocketAddr;
 use tokio::net::TcpListener;
 
-/// What is open to others than brokers.
+/// The listeners for everything other than peer brokers.
 pub(crate) struct Doors {
     clients: TcpListener,
-    /// For scrapers and probes, if wanted.
+    /// The optional listener for scrapers and probes.
     probes: Option<TcpListener>,
-    /// For programs that speak Kafka's protocol.
+    /// The listeners for Kafka clients.
     pub(crate) kafka: kafka_ports::Ports,
 }
 
-/// All listeners, and the URLs under which others reach them.
+/// All listeners and their advertised URLs.
 pub(crate) struct Listeners {
     pub(crate) doors: Doors,
     pub(crate) client_addr: SocketAddr,
@@ -78,7 +78,7 @@ impl Listeners {
         http::api(service.clone(), origins)
     }
 
-    /// Returns what discovery is told of this process.
+    /// Returns this process's registration for discovery.
     pub(crate) fn announcement(&self, hard: &Hard, run_id: RunId) -> DiscoveryEndpoint {
         DiscoveryEndpoint {
             broker_id: hard.broker_id,
@@ -94,7 +94,7 @@ impl Listeners {
 }
 
 impl Doors {
-    /// Serves whoever comes, with this certificate if there is one.
+    /// Spawns the tasks that serve the listeners, with `certificate` for TLS if there is one.
     pub(crate) fn open(
         self,
         tasks: &mut shutdown::Tasks,

@@ -19,7 +19,7 @@ const REDIRECT_BYTES_MAX: usize = 1_024;
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
 /// Shorter than the console's timeout, so that the user sees the cause.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Anybody can cause a request to a provider, so only this many run at once.
+/// Any client can cause a request to a provider, so the number of concurrent requests is limited.
 static EXCHANGES: Semaphore = Semaphore::const_new(32);
 
 /// Why a login failed.
@@ -44,7 +44,8 @@ pub(crate) enum LoginError {
 pub(crate) struct Attempt {
     /// The name of the issuer.
     pub(crate) provider: String,
-    /// Where the provider sends the browser. Only the browser knows the console's public URL; the provider checks it.
+    /// Where the provider redirects the browser. Only the browser knows the console's public URL,
+    /// and the provider validates it.
     redirect_uri: String,
     /// The source of the state, the nonce and the code verifier.
     secret: String,
@@ -73,12 +74,14 @@ impl Attempt {
         serde_json::from_slice(&URL_SAFE_NO_PAD.decode(cookie).ok()?).ok()
     }
 
-    /// The state and the nonce appear in URLs, and reveal nothing about the verifier.
+    /// Derives a value for `purpose` from the secret. The state and the nonce appear in URLs, and
+    /// reveal nothing about the verifier.
     fn derive(&self, purpose: &str) -> String {
         digest(&format!("{purpose} {}", self.secret))
     }
 
-    /// Returns where the browser goes. With `prompt`, the provider asks for credentials even if it remembers the user.
+    /// Returns the URL to send the browser to. With `prompt`, the provider asks for credentials
+    /// even if it remembers the user.
     pub(crate) fn authorization_url(
         &self,
         provider: &LoginProvider,

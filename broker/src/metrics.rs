@@ -42,7 +42,7 @@ pub(crate) struct GroupLabel {
     pub(crate) topic: String,
 }
 
-/// Three labels: a group, a topic whose single records it takes, and the state of some of them.
+/// Three labels: a group, the topic of its work queue, and a job state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(crate) struct StateLabel {
     pub(crate) group: String,
@@ -50,7 +50,7 @@ pub(crate) struct StateLabel {
     pub(crate) state: &'static str,
 }
 
-/// Three labels: a group, a topic whose single records it takes, and why some of them came again.
+/// Three labels: a group, the topic of its work queue, and a cause of redelivery.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(crate) struct CauseLabel {
     pub(crate) group: String,
@@ -65,11 +65,12 @@ pub(crate) struct QuotaLabel {
     pub(crate) quota: &'static str,
 }
 
-/// What a broker counts as it goes; what can be read from its state is added when metrics are asked for.
+/// A broker's metrics. Counters are updated as events happen, and values derived from the broker's
+/// state are filled in at each scrape.
 #[derive(Default)]
 pub(crate) struct Metrics {
     registry: Registry,
-    /// How many replicas have series of their own.
+    /// The maximum number of replicas that have their own series.
     pub(crate) partitions_max: usize,
     publishes: Family<OutcomeLabel, Counter>,
     pub(crate) records_published: Counter,
@@ -247,7 +248,8 @@ impl Metrics {
         );
     }
 
-    /// What [`Broker`](crate::cluster::broker::Broker) reads from its state when it is asked.
+    /// Registers the metrics that [`Broker`](crate::cluster::broker::Broker) reads from its state
+    /// at each scrape.
     fn register_state(&mut self) {
         let to = self.registry.sub_registry_with_prefix("pubsub");
         add(
@@ -396,7 +398,7 @@ impl Metrics {
         );
     }
 
-    /// Single records of groups that are coordinated here.
+    /// Registers the metrics of the work queues that this broker coordinates.
     fn register_work(&mut self) {
         let to = self.registry.sub_registry_with_prefix("pubsub_group");
         let help = "Records in flight (out), waiting for a retry, or being dead-lettered (dying)";

@@ -8,10 +8,11 @@ pub(crate) mod tls;
 use anyhow::Context;
 use tokio::net::{TcpListener, TcpSocket};
 
-/// Connections that may wait to be accepted, so that a burst of clients is not sent away; the system may set a lower bound.
+/// The listen backlog. It is large so that a burst of clients is not refused. The system may cap it
+/// at a lower value.
 const BACKLOG: u32 = 4_096;
 
-/// Listens on an address. `name` is the setting that an error names.
+/// Listens on an address. `name` is the setting to mention in an error.
 pub(crate) fn bind(addr: (std::net::IpAddr, u16), name: &str) -> anyhow::Result<TcpListener> {
     let listen = || {
         let socket = if addr.0.is_ipv4() {
@@ -19,7 +20,7 @@ pub(crate) fn bind(addr: (std::net::IpAddr, u16), name: &str) -> anyhow::Result<
         } else {
             TcpSocket::new_v6()?
         };
-        // Connections of the process before may still be closing.
+        // Connections of the previous process may still be closing.
         socket.set_reuseaddr(true)?;
         socket.bind(addr.into())?;
         socket.listen(BACKLOG)

@@ -1,5 +1,6 @@
-//! The peer listener (the election port): what brokers and discovery tell this broker. Every request is signed with the
-//! cluster secret; without one the listener is bound to loopback only.
+//! The peer listener (the election port), which receives requests from brokers and discovery. Every
+//! request is signed with the cluster secret. Without a secret, the listener is bound to loopback
+//! only.
 
 pub(crate) mod links;
 
@@ -39,23 +40,25 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-/// Bytes of all bodies that are being read. A signature can be verified only after its body, so anybody can send them.
+/// The total size of all bodies that are being read. A signature can be verified only after its
+/// body has been read, so any client can use this memory.
 const UNVERIFIED_BYTES_MAX: usize = 2 * MESSAGES_BYTES_MAX;
-/// Bodies up to this length do not wait for that budget: heartbeats must get through.
+/// Bodies up to this length bypass the budget for unverified bodies, because heartbeats must get
+/// through.
 const UNCHARGED_BYTES_MAX: usize = 64 << 10;
 
-/// What the listener hands requests to.
+/// The state that the listener's handlers share.
 #[derive(Clone)]
 pub(crate) struct Peers {
     pub(crate) service: Service,
     pub(crate) secret: Option<Arc<PeerSecret>>,
     pub(crate) discovery: DiscoveryHandle,
     pub(crate) leave: Leave,
-    /// Where links are served: this listener has heartbeats to answer.
+    /// The runtime that serves links. The listener's own thread must stay free for heartbeats.
     pub(crate) runtime: Handle,
-    /// Ends links.
+    /// The shutdown signals for links.
     pub(crate) ending: Ending,
-    /// Answers what other brokers pass on.
+    /// The handler for client requests that other brokers forward.
     pub(crate) passed_on: PassedOn,
 }
 
@@ -87,7 +90,7 @@ pub(crate) fn router(peers: Peers) -> Router {
         .with_state(peers)
 }
 
-/// Why a request is refused.
+/// The reason why a request is rejected.
 struct Refusal {
     status: StatusCode,
     code: &'static str,
@@ -132,9 +135,10 @@ fn refuse(status: StatusCode, code: &'static str, detail: &str) -> Refusal {
     }
 }
 
-/// Refuses what is not signed by the cluster's secret, before anything is parsed, and what names no signature before
-/// anything is read. Without a secret the header must still be there: a page in a browser of this machine can reach a
-/// loopback port, but can't add a header unless the server allows it first.
+/// Rejects a request that is not signed with the cluster secret before its body is parsed, and one
+/// without a signature header before its body is read. The header is required even without a
+/// secret: a page in a local browser can reach a loopback port, but can't add a header unless the
+/// server allows it first.
 async fn authenticate(
     State((secret, budget)): State<(Option<Arc<PeerSecret>>, Arc<Semaphore>)>,
     request: Request,
@@ -190,7 +194,7 @@ fn unauthenticated() -> Refusal {
     )
 }
 
-/// Past this length a body is read on a thread of its own: heartbeats must not wait for it.
+/// A body longer than this is parsed on a separate thread, so that heartbeats do not wait for it.
 const LARGE_BODY_BYTES: usize = 256 << 10;
 
 async fn parse<T: Send + 'static>(
@@ -212,7 +216,7 @@ fn stopping() -> Refusal {
     )
 }
 
-/// Refuses a sender that means another broker, or belongs to another cluster.
+/// Rejects a request that is addressed to another broker, or comes from another cluster.
 fn check_recipient(peers: &Peers, to: BrokerId, cluster: Option<ClusterId>) -> Result<(), Refusal> {
     let mine = *peers.service.cluster_layer().inner.control.cluster.borrow();
     let (code, detail) = match misdirected(peers.service.cluster_layer().id(), mine, to, cluster) {
@@ -290,7 +294,7 @@ struct Sender {
     cluster: Option<ClusterId>,
 }
 
-/// Another broker wants a lasting connection.
+/// Upgrades another broker's connection to a link.
 async fn link(
     State(peers): State<Peers>,
     Query(link): Query<Sender>,
@@ -344,7 +348,7 @@ async fn membership(
     Ok(axum::Json(local.map(|local| local.membership)).into_response())
 }
 
-/// Whoever is about to stop this process asks whether the others can do without it.
+/// The program that is about to stop this process asks whether the cluster can do without it.
 async fn leave(State(peers): State<Peers>, body: Bytes) -> Result<Response, Refusal> {
     let request: LeaveRequest = serde_json::from_slice(&body)?;
     Ok(axum::Json(peers.leave.ask(request).await).into_response())
@@ -357,7 +361,7 @@ async fn leaving(State(peers): State<Peers>, body: Bytes) -> Result<Response, Re
     Ok(axum::Json(peers.leave.heard(notice.from)).into_response())
 }
 
-/// Another broker's volume is corrupt, and it wants to know whether this broker holds its records.
+/// A broker whose volume is corrupt asks whether this broker holds its records.
 async fn coverage(State(peers): State<Peers>, body: Bytes) -> Result<Response, Refusal> {
     let request: CoverageRequest = serde_json::from_slice(&body)?;
     check_recipient(&peers, request.to, Some(request.cluster))?;
@@ -380,11 +384,11 @@ async fn coverage(State(peers): State<Peers>, body: Bytes) -> Result<Response, R
 
 #[derive(Deserialize)]
 struct BatchLimit {
-    /// Without it, one batch is returned.
+    /// The size limit of the response. Without it, one batch is returned.
     bytes: Option<usize>,
 }
 
-/// Another replica's batches are corrupt from an offset on.
+/// Returns batches from an offset, for another replica whose copy of them is corrupt.
 async fn batch(
     State(peers): State<Peers>,
     Query(limit): Query<BatchLimit>,

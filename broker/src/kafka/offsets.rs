@@ -15,7 +15,8 @@ use pubsub_core::kafka::requests::{self, ListOffset, OffsetSpec};
 use pubsub_core::record::timestamps::TimeQuery;
 
 impl Conversation {
-    /// Responds with where the records of former leaders end, by which consumers detect that theirs were replaced.
+    /// Responds with the end offsets of earlier leader epochs, by which consumers detect that
+    /// records they read were truncated.
     pub(super) fn epoch_ends(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
         let wanted = requests::epoch_ends(request, v)?;
         let wanted = each(wanted, |name, index, epochs| {
@@ -28,7 +29,8 @@ impl Conversation {
                 let Ok(epoch) = u32::try_from(epoch).map(LeaderEpoch) else {
                     return Ok(None);
                 };
-                // Nothing fences a former leader on the external port, and its "unknown epoch" would reset the client's offset.
+                // Nothing fences a former leader on the outside port, and its "unknown epoch"
+                // response would reset the client's offset.
                 let epoch = if only_here {
                     epoch
                 } else {
@@ -52,7 +54,8 @@ impl Conversation {
         }))
     }
 
-    /// Responds with where partitions begin and end, or with the first record of a time.
+    /// Responds with the start or end offsets of partitions, or with the first record at or after a
+    /// timestamp.
     pub(super) fn list_offsets(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
         let wanted = requests::list_offsets(request, v)?;
         let topic = |name: &str| self.kafka.service.topic_to_list_offsets(&self.cx, name);
@@ -82,8 +85,8 @@ impl Conversation {
     }
 }
 
-/// Returns the result for one partition of a `ListOffsets` request of version `v`. Clients that may reach any broker are served
-/// `only_here`; the others know no leader epochs.
+/// Returns the result for one partition of a `ListOffsets` request of version `v`. `only_here` is
+/// set for clients that can reach every broker. The other clients know no leader epochs.
 pub(crate) async fn listed(
     service: &Service,
     cx: &Context,
@@ -143,7 +146,7 @@ async fn look_up(
     }
 }
 
-/// Returns a partition as its leader has it, if that is in the epoch that the client expects.
+/// Returns the leader's view of a partition, if the leader is in the epoch that the client expects.
 async fn leader_view(
     service: &Service,
     cx: &Context,

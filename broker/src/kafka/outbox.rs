@@ -9,7 +9,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 #[derive(Default)]
 pub(super) struct Outbox {
     responses: VecDeque<Pieces>,
-    /// What is left of the piece that is being written.
+    /// The unwritten remainder of the current chunk.
     piece: Bytes,
     is_unflushed: bool,
 }

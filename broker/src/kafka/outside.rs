@@ -1,5 +1,6 @@
-//! Clients that reach one address only, such as those outside of Kubernetes. They are told of one broker that leads and coordinates
-//! everything; whichever they come to asks the leaders for them.
+//! The outside port, for clients that can reach only one address, such as those outside Kubernetes.
+//! They see a single virtual broker that leads and coordinates everything. The broker that they
+//! actually reach forwards their requests to the leaders.
 
 use super::Conversation;
 use crate::service::publish::Appending;
@@ -11,20 +12,20 @@ use pubsub_core::partition::AppendError;
 use pubsub_core::record::Producer;
 use tokio::sync::oneshot;
 
-/// What the one broker is called wherever a client ends up: no real one has this number.
+/// The id of the virtual broker, which is the same on every broker. No real broker has this id.
 const ID: i32 = 0;
 
-/// Reads the address that these clients are told.
+/// Parses the address that is advertised to outside clients.
 ///
 /// # Errors
-/// When it is not `host:port`.
+/// Fails if it is not `host:port`.
 pub(crate) fn node(address: &str) -> anyhow::Result<Node> {
     parse_node(ID, address)
         .with_context(|| format!("PUBSUB_KAFKA_OUTSIDE_ADVERTISED is {address:?}: use host:port"))
 }
 
-/// Describes the cluster as if `node` were all of it. There are no epochs: brokers learn of a new leader one after the other, and
-/// all must say the same.
+/// Describes the cluster as if `node` were its only broker. Leader epochs are omitted, because
+/// brokers learn of a new leader at different times and must all report the same metadata.
 pub(super) fn as_only(node: &Node, described: &mut Metadata) {
     described.nodes = vec![node.clone()];
     described.controller = ID;
@@ -44,8 +45,9 @@ pub(super) fn as_only(node: &Node, described: &mut Metadata) {
     }
 }
 
-/// Returns whether a batch came before the one that failed and must be sent again first. Its leader would find a gap: some clients
-/// then begin anew, and send what was kept a second time.
+/// Returns whether `batch` has arrived ahead of a failed batch of the same producer that must be
+/// resent first. The leader would find a sequence gap. Some clients then restart their sequence,
+/// and resend records that were already stored.
 pub(super) fn is_early(failed: Option<Producer>, batch: Option<Producer>) -> bool {
     let of_same = |(failed, batch): &(Producer, Producer)| {
         (failed.id, failed.epoch) == (batch.id, batch.epoch)
@@ -59,8 +61,8 @@ pub(super) fn is_early(failed: Option<Producer>, batch: Option<Producer>) -> boo
 }
 
 impl Conversation {
-    /// Brings records to their leader, wherever it is. Those of one partition go one after the other: on the way to another broker
-    /// they could overtake each other.
+    /// Sends records to their leader, on this or another broker. Appends to one partition run one
+    /// at a time, because they could overtake each other on the way to another broker.
     pub(super) fn append_in_line(
         &mut self,
         place: TopicPartition,
@@ -70,7 +72,8 @@ impl Conversation {
         let (done, next) = oneshot::channel();
         let before = self.lines.insert(place, next);
 
-        // Also for a client that says no more: it may want no answer.
+        // Spawn a task so that the append also runs for a client that sends nothing more. It may
+        // not expect a response.
         let appended = tokio::spawn(async move {
             let failed = match before {
                 Some(before) => before.await.ok().flatten(),
@@ -81,7 +84,8 @@ impl Conversation {
                 (Err(AppendError::NotLeader { leader: None }), failed)
             } else {
                 let appended = append.await;
-                // A batch that is refused for its sequence or its transaction may never come again.
+                // A batch that is rejected because of its sequence or its transaction may never be
+                // resent.
                 let decided = matches!(
                     appended,
                     Ok(_)
@@ -91,7 +95,7 @@ impl Conversation {
                 );
                 (appended, producer.filter(|_| !decided))
             };
-            // Maybe nothing comes behind it.
+            // There may be no later append waiting for this one.
             let _ = done.send(failed);
             appended
         });
@@ -99,7 +103,7 @@ impl Conversation {
     }
 }
 
-/// Reads `host:port`; `None` if it is something else.
+/// Parses `host:port`. Returns `None` if the address is malformed.
 pub(super) fn parse_node(id: i32, address: &str) -> Option<Node> {
     let (host, port) = address.rsplit_once(':')?;
     let host = host.trim_matches(['[', ']']).to_owned();

@@ -1,4 +1,5 @@
-//! Records of Kafka's clients. What comes first is appended first, also while earlier records wait for their acknowledgement.
+//! `Produce`. Records are appended in the order of arrival, even while earlier records wait for
+//! their acknowledgement.
 
 mod transactional;
 
@@ -29,11 +30,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 use transactional::{Unverified, Verdict, number_for};
 
-/// What a connection remembers of its Produce requests.
+/// The state that a connection keeps between Produce requests.
 #[derive(Default)]
 pub(super) struct Producing {
-    /// First batches of producers that were refused as too large. The client splits and resends them, and the batches that are
-    /// already in flight must not overtake them, which a log that may have forgotten the producer would allow.
+    /// For each partition, the first batch that was rejected as too large. The client splits and
+    /// resends it, and batches that are already in flight must not overtake it. A log that may have
+    /// forgotten the producer would not prevent that.
     too_large: HashMap<TopicPartition, Producer>,
     unverified: Unverified,
     confirmed: Confirmed,
@@ -55,7 +57,7 @@ struct Pending {
     log_start: Option<Offset>,
 }
 
-/// A batch on its way, or why it was refused.
+/// A batch in flight, or the result with which it was rejected.
 type Way = Result<Pending, Produced>;
 
 fn refused(code: Code, why: impl Into<String>) -> Produced {
@@ -78,7 +80,7 @@ fn failed(error: &ServiceError) -> Produced {
 }
 
 impl Conversation {
-    /// Hands records over in their order, and returns what waits for their acknowledgement.
+    /// Submits the batches in order, and returns a future that waits for their acknowledgement.
     pub(super) async fn produce(
         &mut self,
         request: &mut Reader<'_>,
@@ -268,7 +270,7 @@ impl Kafka {
             };
             refused(code, error.to_string())
         })?;
-        // Records count without compression.
+        // The quota counts the uncompressed size of records.
         let saved = sizes.uncompressed_bytes.saturating_sub(records.len());
         self.service
             .charge(cx, topic.name.as_str(), Rate::Publish, saved);
@@ -291,7 +293,7 @@ impl Kafka {
         if self.service.reaches(KAFKA_LEVEL) {
             return Ok(sent);
         }
-        // Until every broker can read them as they came.
+        // Convert the batch until every broker can read Kafka's format.
         sent.plain_of_kafka(true)
             .map_err(|error| refused(Code::CorruptMessage, error.to_string()))
     }
@@ -327,14 +329,15 @@ fn code_of(error: &AppendError) -> Code {
             Code::NotLeaderOrFollower
         }
         AppendError::NotEnoughReplicas { .. } => Code::NotEnoughReplicas,
-        // Clients take DUPLICATE_SEQUENCE_NUMBER for success, and a duplicate may have been overtaken instead of stored.
+        // Clients treat DUPLICATE_SEQUENCE_NUMBER as success, but an apparent duplicate may have
+        // been overtaken instead of stored.
         AppendError::OutOfOrder { .. } | AppendError::Duplicate => Code::OutOfOrderSequenceNumber,
         AppendError::ProducerFenced { .. } => Code::InvalidProducerEpoch,
         AppendError::NotInTransaction => Code::InvalidTxnState,
         // Only HTTP publishes have idempotency keys.
         AppendError::KeyReused | AppendError::Repartitioned => Code::InvalidRequest,
         AppendError::StorageFull => Code::KafkaStorageError,
-        // Clients try these again.
+        // Clients retry this code.
         AppendError::Overloaded
         | AppendError::TooManyDelayed
         | AppendError::TimedOut

@@ -1,4 +1,5 @@
-//! Who a Kafka client is: it shows the same tokens as everybody else, as the password of PLAIN or as OAUTHBEARER has it.
+//! SASL authentication of Kafka clients. They present the same tokens as other clients, as the
+//! PLAIN password or through OAUTHBEARER.
 
 use super::{Answer, Begun, Conversation, Ended, now};
 use crate::auth::Denied;
@@ -13,13 +14,14 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 const PLAIN: &str = "PLAIN";
 const OAUTHBEARER: &str = "OAUTHBEARER";
 
-/// Returns when a connection that is unauthenticated from now on is closed.
+/// Returns the deadline by which a connection must authenticate, counted from now.
 pub(super) fn login_deadline() -> Instant {
     Instant::now() + LOGIN_TIMEOUT
 }
 
 impl Conversation {
-    /// Accepts or refuses a mechanism. After version 0, the client's next frame is its SASL message without a request header.
+    /// Accepts or rejects a mechanism. After a version 0 handshake, the client's next frame is its
+    /// SASL message without a request header.
     pub(super) fn handshake(&mut self, wanted: &str, to: Writer, v: i16) -> Answer {
         let known = [PLAIN, OAUTHBEARER].contains(&wanted);
         self.expects_raw_sasl = known && v == 0;
@@ -49,10 +51,11 @@ impl Conversation {
         }
     }
 
-    /// Serves the SASL message that follows `SaslHandshake` version 0. An empty frame reports success.
+    /// Serves the SASL message that follows `SaslHandshake` version 0. An empty frame reports
+    /// success.
     ///
     /// # Errors
-    /// [`Ended::LoginFailed`]: closing the connection is the only way to refuse it.
+    /// [`Ended::LoginFailed`], because closing the connection is the only way to reject the login.
     pub(super) fn authenticate_raw(&mut self, message: &[u8]) -> Begun {
         self.log_in(requests::token_in(message))
             .map_err(Ended::LoginFailed)?;

@@ -1,5 +1,6 @@
-//! Slowing down a connection whose tenant is over a rate, as in KIP-219: the response is sent at once with a throttle time, and no
-//! request is read until that time is over. No batch is refused, so a producer's sequence has no gaps.
+//! Throttles a connection whose tenant exceeds a rate quota, as in KIP-219. The response is sent
+//! immediately with a throttle time, and no request is read until that time has passed. No batch is
+//! rejected, so a producer's sequence has no gaps.
 
 use super::frames::{Frame, FrameError, Frames};
 use crate::service::Service;
@@ -11,9 +12,10 @@ use std::time::Duration;
 use tokio::io::AsyncRead;
 use tokio::time::Instant;
 
-/// Longest throttle time that a client is told, ms. It would sleep through a longer one although its quota was raised.
+/// The maximum throttle time reported to a client, in milliseconds. With a longer one, the client
+/// would keep sleeping even after its quota was raised.
 const THROTTLE_MS_MAX: u64 = 20_000;
-/// Longest time that a connection is muted, ms.
+/// The maximum time that a connection is muted, in milliseconds.
 const MUTED_MS_MAX: u64 = 24 * 3_600_000;
 
 /// Why a connection is muted, and until when. Cloning shares it.
@@ -57,7 +59,8 @@ impl Throttle {
         login_deadline: Option<Instant>,
     ) -> Result<Option<Frame>, FrameError> {
         if login_deadline.is_none() && !frames.holds_memory() && service.has_tenants() {
-            // Waiting for the client first notices one that leaves, which then no longer counts as a connection.
+            // Wait for the client first, to detect a disconnect. A client that has left then stops
+            // counting as a connection.
             let Some(api) = frames.next_api().await? else {
                 return Ok(None);
             };

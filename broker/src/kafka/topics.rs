@@ -24,7 +24,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 impl Conversation {
-    /// Begins one of this module's requests.
+    /// Starts a request for topics or settings.
     pub(super) fn topic_request(
         &self,
         api: Api,
@@ -119,7 +119,7 @@ impl Conversation {
                 service.default_replication_factor(),
                 self.kafka.auto_creates_topics,
             )),
-            // The empty name stands for what was set at run time for all brokers.
+            // The empty name means the cluster-wide dynamic broker settings.
             OF_BROKER if name.is_empty() => Ok(Vec::new()),
             OF_BROKER => Err((
                 Code::InvalidRequest,
@@ -282,7 +282,7 @@ fn refused(error: &ServiceError) -> Refused {
         _ if error.is(pubsub_core::wire::error::ExtendedCode::QuotaExceeded) => {
             Code::PolicyViolation
         }
-        // The usual text advises an HTTP request.
+        // The usual message suggests an HTTP request, which does not help a Kafka client.
         (ErrorCode::TopicNotFound, _) => {
             return (
                 Code::UnknownTopicOrPartition,
@@ -300,7 +300,7 @@ fn refused(error: &ServiceError) -> Refused {
     (code, message(error))
 }
 
-/// Returns an error's text without its place in an HTTP request.
+/// Returns an error's message without the field locations, which refer to an HTTP request.
 fn message(error: &ServiceError) -> String {
     match &error.0.detail {
         Detail::Fields(fields) => fields

@@ -14,7 +14,7 @@ use pubsub_core::kafka::transactions::{self, InitProducerId, Sender, is_version_
 use pubsub_core::kafka::{Api, Code, HeadError};
 use pubsub_core::record::transaction::ProducerEpoch;
 
-/// Returns the code for a refused request of a transactional producer.
+/// Returns the error code for a rejected request of a transactional producer.
 pub(super) fn code(refused: &Refused, api: Api, v: i16) -> Code {
     match (refused, member_code(refused)) {
         (Refused::Member(MemberError::Coordinator(GroupError::Transaction { cause })), _) => {
@@ -22,7 +22,8 @@ pub(super) fn code(refused: &Refused, api: Api, v: i16) -> Code {
         }
         // Clients retry a Produce request after this code, and keep their metadata.
         (_, Code::CoordinatorNotAvailable) if api == Api::Produce => Code::NotEnoughReplicas,
-        // A producer survives only this code: it aborts, and its consumer joins again.
+        // This is the only code that is not fatal for a producer: it aborts, and its consumer
+        // rejoins.
         (_, Code::StaleMemberEpoch | Code::RebalanceInProgress) => Code::IllegalGeneration,
         (_, code) => code,
     }
@@ -38,7 +39,7 @@ fn transactor(sender: &Sender, api: Api, v: i16, forward: bool) -> Transactor<'_
 }
 
 impl Conversation {
-    /// Begins a request about transactions.
+    /// Starts a transaction request.
     pub(super) fn transaction_request(
         &self,
         api: Api,

@@ -1,4 +1,4 @@
-//! Metrics of brokers that fail in part.
+//! Metrics of partial broker failures.
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;

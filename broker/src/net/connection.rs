@@ -1,4 +1,4 @@
-//! A connection as the memory budget, quotas and the connection limit see it.
+//! Per-connection state for the memory budget, quotas and the connection limit.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,7 +13,7 @@ pub(crate) struct Connection(Arc<State>);
 struct State {
     closed: CancellationToken,
     draining: CancellationToken,
-    /// Its share of a listener's file descriptors.
+    /// The connection's share of its listener's file descriptors.
     permit: Mutex<Option<OwnedSemaphorePermit>>,
     is_over_limit: bool,
     is_prompt: AtomicBool,
@@ -29,7 +29,8 @@ impl Connection {
         }))
     }
 
-    /// Returns whether the broker has too many clients, and accepted this connection only to respond to a probe or to refuse it.
+    /// Returns whether the broker has too many clients, and accepted this connection only to
+    /// respond to a probe or to reject its requests.
     pub(crate) fn is_over_limit(&self) -> bool {
         self.0.is_over_limit
     }

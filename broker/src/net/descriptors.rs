@@ -18,7 +18,7 @@ const DESCRIPTORS_MAX: u64 = if cfg!(target_os = "macos") {
 } else {
     1 << 20
 };
-/// Bounds of the descriptors that clients cannot use.
+/// The bounds on the number of descriptors that are reserved for uses other than clients.
 const RESERVED_MIN: usize = 512;
 const RESERVED_MAX: usize = 8_192;
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -32,7 +32,7 @@ static BUDGET: LazyLock<Budget> = LazyLock::new(|| {
     Budget::new(usize::try_from(limit).expect("the limit is capped"))
 });
 
-/// Whom a listener serves.
+/// The kind of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Port {
     Http,
@@ -78,7 +78,7 @@ impl Admission {
             self.report_refusal();
         }
 
-        // Kafka's protocol has no response for this; its clients reconnect.
+        // The Kafka protocol has no error response for this. Its clients reconnect.
         if self.port == Port::Kafka {
             return None;
         }

@@ -23,25 +23,28 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::{Service, ServiceExt};
 
-/// How long a stopping server waits for requests that are under way.
+/// How long a stopping server waits for requests in flight.
 const DRAIN: Duration = Duration::from_secs(2);
-/// How long a new connection may say nothing.
+/// How long a new connection may stay open without sending anything.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a client may take to send the next request's head. Longer than clients and proxies keep connections that they do
-/// not use (a minute or two, load balancers ten): who sends on one just as it is closed can't know what became of it.
+/// How long a client may take to send the next request's head. This is longer than clients and
+/// proxies keep idle connections (a minute or two, and ten for load balancers). A client that sends
+/// a request just as the connection is closed can't know its outcome.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(620);
-/// Longest request head, in bytes. It is buffered before its token can be checked.
+/// The maximum size of a request head, in bytes. The head is buffered before its token can be
+/// checked.
 const HEAD_BYTES_MAX: usize = 128 << 10;
 
-/// Bytes that the kernel accepts for a socket beyond those in flight. Its default is megabytes for each stalled client, which count
-/// against the memory limit of a container but not against the budget.
+/// The number of unsent bytes that the kernel buffers for a socket, beyond those in flight. The
+/// default is megabytes for each stalled client, which count against a container's memory limit but
+/// not against the memory budget.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
-/// Accepts until cancelled, then lets open requests finish, bounded.
+/// Accepts connections until cancelled, and then waits a bounded time for requests in flight.
 ///
 /// # Errors
-/// When the listener fails for good.
+/// Never fails. An error from `accept` is logged and retried.
 pub(crate) async fn serve<S>(
     listener: TcpListener,
     port: Port,
@@ -67,7 +70,7 @@ where
     let connections = TaskTracker::new();
     let mut admission = Admission::new(port);
     while let Some((stream, from, admitted)) = accept(&listener, &mut admission, &cancel).await {
-        // A token of its own keeps connections from contending for one lock.
+        // A child token per connection avoids contention on the parent token's lock.
         let cancel = cancel.child_token();
         let (builder, service, encryption) = (builder.clone(), service.clone(), encryption.clone());
 
@@ -79,7 +82,7 @@ where
 
                 if encryption.only && !via.encrypted {
                     let refusal = service_fn(async |_: Request<Incoming>| Ok::<_, Infallible>(only_encrypted()));
-                    // Whoever does not wait for the reason is refused all the same.
+                    // A client that does not wait for the error response is rejected all the same.
                     let _ = builder.serve_connection(TokioIo::new(stream), refusal).await;
                 } else {
                     serve_connection(&builder, (stream, via), service, handle, &cancel).await;
@@ -142,7 +145,7 @@ async fn serve_connection<S>(
     }
 }
 
-/// Returns the next admitted connection, or nothing once cancelled.
+/// Returns the next admitted connection, or `None` once cancelled.
 pub(crate) async fn accept(
     listener: &TcpListener,
     admission: &mut Admission,
@@ -155,14 +158,15 @@ pub(crate) async fn accept(
                     continue;
                 };
 
-                // Small answers must not wait for more bytes; a socket that refuses the option is only slower.
+                // Small responses must not wait for more bytes. A socket that rejects the option is
+                // only slower.
                 let _ = stream.set_nodelay(true);
                 #[cfg(target_os = "linux")]
                 limit_stalled_client(&stream);
                 return Some((stream, from, admitted));
             }
             Err(error) => {
-                // Out of descriptors: connections that end make room.
+                // Out of file descriptors. Wait for other connections to close and free some.
                 tracing::warn!(%error, "a connection was not accepted");
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
@@ -173,13 +177,13 @@ pub(crate) async fn accept(
 /// Limits for how long a client that reads nothing keeps its connection, and how much kernel memory it holds meanwhile.
 #[cfg(target_os = "linux")]
 fn limit_stalled_client(stream: &TcpStream) {
-    // A socket that refuses these options still works.
+    // A socket that rejects these options still works.
     let _ = rustix::net::sockopt::set_tcp_user_timeout(stream, pubsub_core::limits::STALLED_MS_MAX);
     let _ = socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
 }
 
-/// Waits until the other end begins, and encrypts the connection if that is how it begins. Returns nothing if it says nothing
-/// for too long, or breaks.
+/// Waits for the client's first byte, and performs a TLS handshake if the client starts one.
+/// Returns `None` on a timeout or an error.
 pub(crate) async fn greet(
     stream: TcpStream,
     from: SocketAddr,
@@ -233,7 +237,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpStream;
 
-    /// Returns how long the server kept a connection on which a client said this.
+    /// Returns how long the server kept a connection open after the client sent `said`.
     async fn kept(said: &[u8]) -> Duration {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap())

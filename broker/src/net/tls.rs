@@ -1,5 +1,5 @@
-//! How connections to this broker are encrypted: with the cluster's key for its own processes, with a certificate for everybody
-//! else. Encrypted and plain connections come to the same port.
+//! TLS for incoming connections: the cluster's key for the cluster's own processes, and a
+//! certificate for all other clients. Encrypted and plain connections use the same port.
 
 use anyhow::Context;
 use pubsub_client::peer_tls::PeerTls;
@@ -19,30 +19,32 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 
-/// How often the files are looked at: whoever renews certificates does so days before they end.
+/// How often the certificate files are checked. Certificates are renewed days before they expire.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
-/// What a client that wants encryption is told where there is none. Clients then say that the port speaks no TLS.
+/// The reply to a TLS handshake when TLS is not configured. Clients then report that the port does
+/// not use TLS.
 const NO_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
 
-/// A connection as it came.
+/// A plain or encrypted connection.
 pub(crate) type Socket = Either<TcpStream, TlsStream<TcpStream>>;
 
-/// What a listener offers.
+/// The TLS configuration of a listener.
 #[derive(Clone, Default)]
 pub(crate) struct Encryption {
     /// For processes of the cluster.
     pub(crate) cluster: Option<PeerTls>,
-    /// For everybody else.
+    /// For all other clients.
     pub(crate) certificate: Option<watch::Receiver<Arc<ServerConfig>>>,
-    /// Whether plain connections are refused.
+    /// Whether plain connections are rejected.
     pub(crate) only: bool,
 }
 
 impl Encryption {
-    /// Encrypts a connection whose other end began with TLS.
+    /// Performs the server side of a TLS handshake.
     ///
     /// # Errors
-    /// When the other end breaks off, trusts something else, or wants what is not offered.
+    /// Fails if the client disconnects, does not trust this server, or requests something that is
+    /// not offered.
     pub(crate) async fn accept(&self, stream: TcpStream) -> io::Result<Socket> {
         let mut greeted = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
         match self.offer(&greeted.client_hello()) {
@@ -58,7 +60,7 @@ impl Encryption {
     }
 
     fn offer(&self, hello: &ClientHello<'_>) -> Option<Arc<ServerConfig>> {
-        // Only processes of the cluster want a bare key and nothing else.
+        // Only processes of the cluster accept nothing but a raw public key.
         if hello.server_cert_types() == Some(&[CertificateType::RawPublicKey]) {
             return self.cluster.as_ref().map(PeerTls::server);
         }
@@ -68,22 +70,22 @@ impl Encryption {
     }
 }
 
-/// What was read of a directory: certificate and key.
+/// The contents of the certificate file and the key file.
 type Files = [Vec<u8>; 2];
 
-/// A certificate in a directory, `tls.crt` and `tls.key`, which somebody renews.
+/// A certificate in a directory, as `tls.crt` and `tls.key`, which another program renews.
 pub(crate) struct Certificate {
     directory: PathBuf,
-    /// The newest files that were looked at, whether or not they are of use.
+    /// The most recently read file contents, whether or not they are valid.
     seen: Files,
     offered: watch::Sender<Arc<ServerConfig>>,
 }
 
 impl Certificate {
-    /// Reads the directory.
+    /// Loads the certificate from a directory.
     ///
     /// # Errors
-    /// Says which file can't be used.
+    /// The error names the file that can't be used.
     pub(crate) fn open(directory: &Path) -> anyhow::Result<Self> {
         let seen = read(directory)?;
         let offered = watch::Sender::new(Arc::new(config(&seen, directory)?));
@@ -94,15 +96,16 @@ impl Certificate {
         })
     }
 
-    /// Returns what new connections are accepted with.
+    /// Returns a watch on the TLS configuration for new connections.
     pub(crate) fn current(&self) -> watch::Receiver<Arc<ServerConfig>> {
         self.offered.subscribe()
     }
 
-    /// Takes renewed files until cancelled. Those that can't be used are told of, and the old ones stay.
+    /// Reloads renewed files until cancelled. If they are invalid, the error is logged and the old
+    /// certificate stays in use.
     ///
     /// # Errors
-    /// Never.
+    /// Never fails.
     pub(crate) async fn renew(mut self, cancel: CancellationToken) -> anyhow::Result<()> {
         loop {
             tokio::select! {

@@ -1,5 +1,6 @@
-//! Addresses behind the names of peers, remembered: when a release is uninstalled, the Service that gives brokers their names
-//! goes first, and they still have to hear of each other.
+//! Remembers the addresses that peers' names resolved to. When a Helm release is uninstalled, the
+//! Service that provides the brokers' names is deleted first, while the brokers still need to reach
+//! each other.
 
 use futures::future::BoxFuture;
 use hyper_util::client::legacy::connect::dns::Name;
@@ -9,20 +10,22 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
-/// What names led to when they were looked up last; cloning shares it. There is one for each peer that was ever reached.
+/// The last resolved addresses of each name, with one entry for each peer that was ever reached.
+/// Clones share the entries.
 #[derive(Clone, Default)]
 pub(crate) struct Names(Arc<Mutex<HashMap<String, Vec<SocketAddr>>>>);
 
-/// Looks names up, as a connector needs it.
+/// A DNS resolver for an HTTP connector.
 #[derive(Clone)]
 pub(crate) struct Resolver {
     names: Names,
-    /// Whether a name that is not found leads to where it led before. Only where an answer from the wrong process does no harm.
+    /// Whether a name that fails to resolve falls back to its last known addresses. Use this only
+    /// where a response from the wrong process is harmless.
     remembers: bool,
 }
 
 impl Names {
-    /// Makes a resolver that keeps what it finds here.
+    /// Creates a resolver that stores its results in this cache.
     pub(super) fn resolver(&self, remembers: bool) -> Resolver {
         Resolver {
             names: self.clone(),
@@ -59,7 +62,7 @@ impl tower::Service<Name> for Resolver {
     fn call(&mut self, name: Name) -> Self::Future {
         let resolver = self.clone();
         Box::pin(async move {
-            // The connector puts the port in.
+            // The connector fills in the port.
             let found = tokio::net::lookup_host((name.as_str(), 0))
                 .await
                 .map(Iterator::collect);

@@ -1,8 +1,9 @@
-//! Where every broker can be reached, merged from all who know: image, discovery, configuration, gossip, and before any of
-//! them says something, the image that this volume accepted last.
+//! The address of every broker, merged from all sources: the image, discovery, configuration and
+//! gossip. Until one of them has an address, the image that this volume last accepted is used.
 //!
-//! The image wins, except over a newer start of the very same volume that discovery has seen (its new addresses can't be
-//! in an image before it is registered). Only the image can make a broker be forgotten, no other source (D1).
+//! The image takes precedence, unless discovery has seen a newer start of the same volume, whose
+//! new addresses can't be in an image before it has registered. Only the image can remove a broker
+//! (D1).
 
 use pubsub_core::control::gossip::GossipEntry;
 use pubsub_core::control::image::{BrokerEntry, Image};
@@ -15,9 +16,9 @@ use std::sync::{Arc, RwLock};
 /// Where a broker can be reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
-    /// Base URL of its client listener.
+    /// The base URL of the client listener.
     pub api_base: String,
-    /// Base URL of its peer listener.
+    /// The base URL of the peer listener.
     pub peer_base: String,
 }
 
@@ -33,11 +34,13 @@ struct Sources {
     discovered: BTreeMap<BrokerId, DiscoveryEndpoint>,
     configured: BTreeMap<BrokerId, Endpoint>,
     gossiped: BTreeMap<BrokerId, Endpoint>,
-    /// Where brokers speak Kafka's protocol, `host:port`.
+    /// The brokers' Kafka addresses, as `host:port`.
     kafka: BTreeMap<BrokerId, String>,
-    /// From before this process was started: brokers that all restart without discovery know each other by it alone.
+    /// Addresses from before this process started. If all brokers restart without discovery, these
+    /// are their only way to find each other.
     remembered: BTreeMap<BrokerId, Endpoint>,
-    /// The last volume and start of each forgotten broker, which discovery lists until it restarts.
+    /// The last volume and boot number of each forgotten broker, which discovery keeps listing
+    /// until it restarts.
     forgotten: BTreeMap<BrokerId, (StorageId, u64)>,
 }
 
@@ -75,7 +78,8 @@ impl Endpoints {
         }
     }
 
-    /// Takes addresses from an image that was accepted before this process was started, whether it is committed or not.
+    /// Stores the addresses from an image that was accepted before this process started, whether or
+    /// not it is committed.
     pub(crate) fn remember(&self, image: &Image) {
         let entries = image
             .brokers
@@ -84,8 +88,9 @@ impl Endpoints {
         self.write().remembered = entries.collect();
     }
 
-    /// Merges what discovery knows; of two entries of one volume the one of the later start stays. Takes no more and no
-    /// longer ones than a discovery process keeps: its answers are not signed.
+    /// Merges entries from discovery. Of two entries for one volume, the one from the later start
+    /// is kept. The number and length of entries are limited to what a discovery process stores,
+    /// because its responses are not signed.
     pub(crate) fn learn_discovery(&self, brokers: &[DiscoveryEndpoint]) {
         let mut sources = self.write();
         for entry in brokers {
@@ -133,7 +138,7 @@ impl Endpoints {
         self.write().gossiped.extend(peers);
     }
 
-    /// Takes what all brokers say of themselves, this one included.
+    /// Updates the Kafka addresses from the gossip entries of all brokers, including this one.
     pub(crate) fn learn_kafka(&self, entries: &[GossipEntry]) {
         let spoken = |entry: &GossipEntry| Some((entry.id, entry.kafka.clone()?));
         let known: BTreeMap<_, _> = entries.iter().filter_map(spoken).collect();
@@ -142,12 +147,12 @@ impl Endpoints {
         }
     }
 
-    /// Returns where brokers speak Kafka's protocol, `host:port`.
+    /// Returns the brokers' Kafka addresses, as `host:port`.
     pub(crate) fn kafka(&self) -> BTreeMap<BrokerId, String> {
         self.read().kafka.clone()
     }
 
-    /// Returns the brokers that discovery has named.
+    /// Returns the brokers that discovery has reported.
     pub(crate) fn discovered(&self) -> Vec<BrokerId> {
         self.read().discovered.keys().copied().collect()
     }
@@ -156,8 +161,9 @@ impl Endpoints {
         self.read().best(id)
     }
 
-    /// Returns where a broker may be reached, the best address first. One that moved, or lost its volume, may be reached
-    /// by another one than its registration names, which it can renew only once it is reached.
+    /// Returns all known addresses of a broker, best first. A broker that has moved or lost its
+    /// volume may not be at its registered address, and it can renew its registration only once it
+    /// has been reached.
     pub(crate) fn every(&self, id: BrokerId) -> Vec<Endpoint> {
         let sources = self.read();
         let told = [&sources.configured, &sources.gossiped, &sources.remembered];
@@ -209,7 +215,7 @@ fn seen_at(entry: &DiscoveryEndpoint) -> Endpoint {
     }
 }
 
-/// Returns where a broker is by its registration.
+/// Returns a broker's registered endpoint.
 fn registered_at(entry: &BrokerEntry) -> Endpoint {
     Endpoint {
         api_base: entry.api_base.clone(),

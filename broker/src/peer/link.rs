@@ -1,5 +1,5 @@
-//! Lasting connections to other brokers. Whoever asks shares the connection with all others; what waits at the same time is sent
-//! together.
+//! Long-lived connections to other brokers. All callers share a connection, and requests that are
+//! queued at the same time are sent together.
 
 mod signed;
 
@@ -22,44 +22,46 @@ use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 
-/// Requests that wait to be sent to one broker.
+/// The maximum number of requests queued for one broker.
 const QUEUE_MAX: usize = 1_024;
-/// Requests that one broker owes an answer to: with more, it is given up.
+/// The maximum number of outstanding requests to one broker. With more, the connection is closed.
 const OWED_MAX: usize = 100_000;
-/// A connection without requests is closed after so many seconds, before anything on the way forgets it.
+/// An idle connection is closed after this many seconds, before any network device on the path
+/// drops it.
 const IDLE_SECONDS: u32 = 30;
-/// A broker that owes answers is asked whether it still works after each silent second, and given up after so many.
+/// A broker with outstanding requests is pinged after each second of silence. The connection is
+/// closed after this many.
 const SILENT_SECONDS: u32 = 4;
-/// Room for what is read at a time.
+/// The size of the read buffer.
 const READ_BYTES: usize = 64 << 10;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_000);
 
-/// Why there is no answer.
+/// The reason why a request got no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LinkError {
     /// No connection, so nothing was sent.
     #[error("there is no connection to the broker")]
     NotSent,
-    /// It may have been done.
+    /// The request may have been applied.
     #[error("the broker did not respond")]
     NoAnswer,
-    /// One of the two brokers is of a release that does not know this kind of request.
+    /// One of the two brokers runs a release that does not support this kind of request.
     #[error("the broker does not support this request")]
     Older,
 }
 
-/// What a connection to the peer listener is upgraded to.
+/// The protocol name in the HTTP upgrade to a link.
 pub(crate) const PROTOCOL: &str = "pubsub-link";
-/// Header of the answer that has what is to be signed for it.
+/// The header of the upgrade response that carries the challenge for the link's signatures.
 pub(crate) const CHALLENGE_HEADER: &str = "pubsub-challenge";
 
-/// Header of that answer that has the newest kind of request that is known there.
+/// The header of the upgrade response that carries the newest request kind that the peer supports.
 pub(crate) const NEWEST_KIND_HEADER: &str = "pubsub-newest-kind";
 
-/// Header of that answer which says that one signature is enough inside TLS.
+/// The header of the upgrade response that indicates that one signature is enough inside TLS.
 pub(crate) const SIGN_ONCE_HEADER: &str = "pubsub-sign-once";
 
-/// The newest kind of request that this process knows; tests lower it, to see how releases work together.
+/// The newest request kind that this process supports. Tests lower it to simulate mixed releases.
 static NEWEST_KIND: LazyLock<u8> = LazyLock::new(|| {
     let lowered = std::env::var("PUBSUB_TEST_NEWEST_KIND").ok();
     lowered
@@ -67,19 +69,19 @@ static NEWEST_KIND: LazyLock<u8> = LazyLock::new(|| {
         .unwrap_or(Kind::NEWEST as u8)
 });
 
-/// Returns the newest kind of request that this process knows.
+/// Returns the newest request kind that this process supports.
 pub(crate) fn newest_kind() -> u8 {
     *NEWEST_KIND
 }
 
-/// A connection as the client for requests makes it, plain or encrypted.
+/// A plain or encrypted connection, as the HTTP client creates it.
 type Connection = MaybeHttpsStream<TokioIo<TcpStream>>;
 
-/// A connection that was made into a link.
+/// A connection that was upgraded to a link.
 pub(crate) struct Opened {
     pub(crate) stream: TokioIo<Connection>,
     pub(crate) groups: Groups,
-    /// The newest kind of request that is known there.
+    /// The newest request kind that the peer supports.
     pub(crate) newest_kind: u8,
 }
 
@@ -89,7 +91,7 @@ struct Asked {
     reply: oneshot::Sender<Result<Bytes, LinkError>>,
 }
 
-/// Links to all other brokers, one each, made when they are needed.
+/// One link to each other broker, opened on demand.
 #[derive(Clone)]
 pub(crate) struct Links(Arc<Shared>);
 
@@ -103,7 +105,7 @@ struct Shared {
 }
 
 impl Links {
-    /// Makes none yet.
+    /// Creates an empty set of links. No connection is opened yet.
     pub(crate) fn new(
         me: BrokerId,
         cluster: watch::Receiver<Option<ClusterId>>,
@@ -126,13 +128,13 @@ impl Links {
         &self.0.peers
     }
 
-    /// Asks a broker and waits for its answer.
+    /// Sends a request to a broker and waits for the response.
     ///
     /// # Errors
     /// See [`LinkError`].
     ///
     /// # Cancel safety
-    /// Dropping the future leaves open whether it was asked.
+    /// If the future is dropped, the request may or may not have been sent.
     pub(crate) async fn ask(
         &self,
         to: BrokerId,
@@ -156,7 +158,7 @@ impl Links {
         }
     }
 
-    /// Closes the link to a broker that does not answer: the next request gets a new one.
+    /// Closes the link to an unresponsive broker. The next request opens a new one.
     pub(crate) fn hang_up(&self, to: BrokerId) {
         self.0
             .open
@@ -176,7 +178,8 @@ impl Links {
     }
 }
 
-/// Keeps the link to one broker, with a new connection after each that broke.
+/// Maintains the link to one broker, reconnecting when a request arrives after the connection has
+/// closed.
 async fn run(shared: Arc<Shared>, to: BrokerId, mut asked: mpsc::Receiver<Asked>) {
     while let Some(first) = asked.recv().await {
         match open(&shared, to).await {
@@ -185,10 +188,10 @@ async fn run(shared: Arc<Shared>, to: BrokerId, mut asked: mpsc::Receiver<Asked>
                 converse(link, first, &mut asked, second).await;
             }
             Err(error) => {
-                // Whoever asked meanwhile waited for the same connection.
+                // Fail all queued requests, because they were waiting for the same connection.
                 let mut refused = Some(first);
                 while let Some(one) = refused {
-                    // It gave up.
+                    // The caller may have given up.
                     let _ = one.reply.send(Err(error));
                     refused = asked.try_recv().ok();
                 }
@@ -210,7 +213,7 @@ async fn open(shared: &Shared, to: BrokerId) -> Result<Opened, LinkError> {
     opened.map_err(|_| LinkError::NotSent)?
 }
 
-/// Turns a connection to the peer listener at `base` into a link.
+/// Opens a connection to the peer listener at `base` and upgrades it to a link.
 async fn upgraded(peers: &PeerClient, base: &str, path: &str) -> Result<Opened, LinkError> {
     let answer = peers
         .upgrade(base, path, PROTOCOL)
@@ -228,7 +231,7 @@ async fn upgraded(peers: &PeerClient, base: &str, path: &str) -> Result<Opened, 
     let challenge = said(CHALLENGE_HEADER).unwrap_or_default().to_owned();
     let accepts_once = said(SIGN_ONCE_HEADER).is_some();
     let newest_kind = said(NEWEST_KIND_HEADER).and_then(|kind| kind.parse().ok());
-    // The release with the first links did not say it.
+    // The first release with links did not send this header.
     let newest_kind = newest_kind.unwrap_or(Kind::Ping as u8);
     let upgraded = hyper::upgrade::on(answer)
         .await
@@ -248,21 +251,21 @@ async fn upgraded(peers: &PeerClient, base: &str, path: &str) -> Result<Opened, 
     })
 }
 
-/// Has what arrives together read together.
+/// Reserves buffer space, so that data that arrives together is read in one call.
 pub(crate) fn make_room(input: &mut BytesMut) {
     if input.capacity() - input.len() < READ_BYTES / 2 {
         input.reserve(READ_BYTES);
     }
 }
 
-/// Writes some of `out`; when there is nothing left of it, what an encrypted connection held back. Returns whether it may hold
-/// something back now.
+/// Writes part of `out`. If `out` is empty, flushes the data that an encrypted connection has
+/// buffered. Returns whether a flush may still be needed.
 ///
 /// # Errors
-/// When the connection is broken.
+/// Fails if the connection is broken.
 ///
 /// # Cancel safety
-/// What was not written stays in `out`.
+/// Unwritten bytes stay in `out`.
 pub(crate) async fn write(
     writer: &mut (impl AsyncWrite + Unpin),
     out: &mut BytesMut,
@@ -273,7 +276,7 @@ pub(crate) async fn write(
     writer.write_buf(out).await.map(|_| true)
 }
 
-/// Answers that are awaited, by number.
+/// The outstanding requests, by number.
 struct Owed {
     newest_kind: u8,
     replies: HashMap<u32, oneshot::Sender<Result<Bytes, LinkError>>>,
@@ -285,12 +288,13 @@ impl Owed {
     fn send(&mut self, arrived: &mut Vec<Asked>, groups: &mut Groups, out: &mut BytesMut) {
         let mut start = Groups::begin(out);
         for Asked { kind, parts, reply } in arrived.drain(..) {
-            // Who gave up before it was sent may ask again: it must not be done twice.
+            // A caller that gave up before its request was sent may retry, and the request must not
+            // be applied twice.
             if reply.is_closed() {
                 continue;
             }
             if kind as u8 > self.newest_kind {
-                // It gave up.
+                // The caller may have given up.
                 let _ = reply.send(Err(LinkError::Older));
                 continue;
             }
@@ -315,11 +319,12 @@ impl Owed {
         self.next
     }
 
-    /// Hands out the answers at the start of `input`; `None` if the connection can't be used any more.
+    /// Delivers the complete responses at the start of `input`. Returns `None` if the connection is
+    /// no longer usable.
     fn answer(&mut self, input: &mut BytesMut) -> Option<()> {
         while let Some(Frame { number, body, .. }) = take(input).ok()? {
             if let Some(reply) = self.replies.remove(&number) {
-                // Whoever asked may have given up.
+                // The caller may have given up.
                 let _ = reply.send(Ok(body));
             }
         }
@@ -327,8 +332,8 @@ impl Owed {
     }
 }
 
-/// Sends requests and hands out answers until the connection breaks or nobody needs it. Who still waits then learns that nobody
-/// knows.
+/// Sends requests and delivers responses until the connection breaks or is no longer needed.
+/// Requests that are still outstanding then fail with an unknown outcome.
 async fn converse(
     Opened {
         stream,
@@ -359,12 +364,14 @@ async fn converse(
         make_room(&mut input);
         tokio::select! {
             biased;
-            // While something is being written others wait, and share what is sent next.
+            // While a write is in progress, new requests queue up and are sent together in the next
+            // one.
             count = asked.recv_many(&mut arrived, QUEUE_MAX), if out.is_empty() => {
                 if count == 0 {
                     return;
                 }
-                // Only one replication request is in flight, so no other one can join it.
+                // Yield so that more requests can join this write. Replication has only one request
+                // in flight, so none could join it.
                 if arrived[0].kind != Kind::Replicate {
                     tokio::task::yield_now().await;
                 }
@@ -372,7 +379,7 @@ async fn converse(
             written = write(&mut writer, &mut out), if unsent || !out.is_empty() => {
                 let Ok(held) = written else { return };
                 unsent = held;
-                // Much to send over a slow network is no silence.
+                // A long write over a slow network does not count as silence.
                 silent = if out.is_empty() { silent } else { 0 };
             }
             read = reader.read_buf(&mut input) => {

@@ -1,5 +1,5 @@
-//! Messages between brokers that are larger than one request: metadata of very many topics. They go in pieces, and are put
-//! together before they are read.
+//! Messages between brokers that exceed the size limit of one request, such as the metadata of very
+//! many topics. They are sent in pieces and reassembled before they are parsed.
 
 use bytes::Bytes;
 use pubsub_core::ids::BrokerId;
@@ -8,16 +8,16 @@ use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-/// Which piece a request carries.
+/// Identifies the piece that a request carries.
 #[derive(Clone, Copy, Debug, Deserialize)]
 pub(crate) struct Piece {
     /// The sender.
     from: BrokerId,
-    /// Tells a sender's bodies apart.
+    /// A number that distinguishes the bodies of one sender.
     body: u64,
-    /// Counts the pieces of a body, from 0.
+    /// The index of this piece in its body, from 0.
     index: usize,
-    /// How many there are.
+    /// The number of pieces in the body.
     count: usize,
 }
 
@@ -37,22 +37,22 @@ pub(crate) fn cut(
     })
 }
 
-/// Bodies that are not complete, one for each sender.
+/// The incomplete bodies, at most one per sender.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Pieces(Arc<Mutex<BTreeMap<BrokerId, Incomplete>>>);
 
 /// A body's number, and its pieces so far.
 type Incomplete = (u64, Vec<Bytes>);
 
-/// A piece that does not follow the last one: the sender has to begin again.
+/// A piece arrived out of order. The sender must start again.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct OutOfTurn;
 
 impl Pieces {
-    /// Takes the next piece; returns the body if that was the last one.
+    /// Adds the next piece, and returns the body if it is now complete.
     ///
     /// # Errors
-    /// [`OutOfTurn`]; what came of the body before is dropped.
+    /// [`OutOfTurn`]. The earlier pieces of the body are dropped.
     pub(crate) fn take(&self, piece: Piece, bytes: Bytes) -> Result<Option<Bytes>, OutOfTurn> {
         let mut open = self.0.lock().expect("no holder of this lock panics");
         let mut pieces = match open.remove(&piece.from) {

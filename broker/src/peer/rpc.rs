@@ -1,4 +1,4 @@
-//! Requests to other brokers' peer listeners: signed, pooled, bounded in time.
+//! Signed requests to other brokers' peer listeners, with pooled connections and timeouts.
 
 pub(crate) use super::dns::Names;
 use super::dns::Resolver;
@@ -18,36 +18,34 @@ use rustls::{ClientConfig, RootCertStore};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long sent bytes may stay unconfirmed by the other machine.
+/// How long sent bytes may stay unacknowledged by the other machine (`TCP_USER_TIMEOUT`).
 #[cfg(target_os = "linux")]
 const UNCONFIRMED_MAX: Duration = Duration::from_secs(5);
 
-/// Why a peer did not answer.
+/// The reason why a peer did not respond.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PeerError {
-    /// Nothing listens there: the request was certainly not seen.
+    /// Nothing listens on the port, so the request was definitely not received.
     #[error("the peer's port refused the connection")]
     Refused,
-    /// No answer in time; the request may have been seen.
+    /// There was no response in time. The request may have been received.
     #[error("the peer did not respond in time")]
     TimedOut,
-    /// The connection broke, or the answer was unusable; the request may have been seen.
+    /// The connection broke, or the response was unusable. The request may have been received.
     #[error("the connection to the peer was lost")]
     Broken,
-    /// The peer is of another cluster, or was given another secret.
+    /// The peer belongs to another cluster, or has a different secret.
     #[error("the peer has a different secret: set the same PUBSUB_CLUSTER_SECRET everywhere")]
     OtherSecret,
-    /// The URL of the peer is not one.
+    /// The peer's address is not a valid URL.
     #[error("the peer's address is not a URL")]
     BadAddress,
 }
 
-/// A peer's answer.
+/// A peer's response.
 #[derive(Debug)]
 pub(crate) struct PeerAnswer {
-    /// HTTP status.
     pub(crate) status: StatusCode,
-    /// Body.
     pub(crate) body: Bytes,
 }
 
@@ -60,8 +58,8 @@ pub(crate) struct PeerClient {
 }
 
 impl PeerClient {
-    /// Makes a client that signs with `secret` and encrypts with `tls`, if there are any, and keeps in `names` where it found its
-    /// peers.
+    /// Creates a client that signs with `secret` and encrypts with `tls`, if they are set. It
+    /// records the resolved addresses of peers in `names`.
     pub(crate) fn new(
         secret: Option<Arc<PeerSecret>>,
         tls: Option<PeerTls>,
@@ -70,7 +68,7 @@ impl PeerClient {
         Self::with(secret, tls, names.resolver(false))
     }
 
-    /// The same, but it finds peers also where they were before, once their names are gone.
+    /// Like `new`, but falls back to a peer's last known address if its name no longer resolves.
     pub(crate) fn remembering(
         secret: Option<Arc<PeerSecret>>,
         tls: Option<PeerTls>,
@@ -105,13 +103,13 @@ impl PeerClient {
         }
     }
 
-    /// Posts `body` to `base` + `path` and waits for the whole answer, at most `timeout`.
+    /// Posts `body` to `base` + `path` and waits up to `timeout` for the whole response.
     ///
     /// # Errors
-    /// See [`PeerError`]; only `Refused` and `BadAddress` are definite.
+    /// See [`PeerError`]. Only `Refused` and `BadAddress` are definite.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves open whether the peer saw the request.
+    /// If the future is dropped, the peer may or may not have received the request.
     pub(crate) async fn post(
         &self,
         base: &str,
@@ -133,7 +131,7 @@ impl PeerClient {
             .unwrap_or(Err(PeerError::TimedOut))
     }
 
-    /// Asks for a connection to `base` that goes on in another protocol.
+    /// Requests an HTTP upgrade to `protocol` on a connection to `base`.
     ///
     /// # Errors
     /// See [`PeerError`].
@@ -186,13 +184,14 @@ impl PeerClient {
             .map_err(|_| PeerError::BadAddress)
     }
 
-    /// Returns what requests are signed with.
+    /// Returns the secret that requests are signed with.
     pub(crate) fn secret(&self) -> Option<&PeerSecret> {
         self.secret.as_deref()
     }
 }
 
-/// A client without a secret encrypts nothing, but its connector wants to know whom it would trust.
+/// Returns a TLS configuration that trusts no certificate. A client without a secret never uses
+/// TLS, but its connector requires a configuration.
 fn trusting_nobody() -> ClientConfig {
     let builder =
         ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));

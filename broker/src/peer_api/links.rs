@@ -1,4 +1,5 @@
-//! The other end of a link: requests are worked on side by side, and answered as they are done.
+//! The receiving end of a link. Requests are processed concurrently, and each response is sent as
+//! soon as it is ready.
 
 use crate::cluster::broker::Broker;
 use crate::cluster::groups::peek::found_here;
@@ -31,29 +32,32 @@ use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Requests of one link, and their bytes, that are worked on at a time. More are refused, and can be sent again.
+/// The maximum number of requests in progress on one link, and their total size. Further requests
+/// are rejected, and can be retried.
 const AT_WORK_MAX: usize = 16_384;
 const AT_WORK_BYTES_MAX: usize = 64 << 20;
-/// How long records wait for metadata by which this broker leads: the other one may have heard of it first.
+/// How long a forwarded append waits for an image in which this broker leads. The sender may have
+/// received that image first.
 const IMAGE_WAIT: Duration = Duration::from_millis(150);
-/// The other end closes a link that it does not use, and nothing else is this silent.
+/// The timeout for a link on which nothing arrives. The sender closes idle links itself, so a
+/// working link is never silent for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 
-/// What links need to know of the broker's end.
+/// The shutdown state that links observe.
 #[derive(Clone)]
 pub(crate) struct Ending {
-    /// No further records of publishers are taken.
+    /// Once cancelled, no further appends are accepted.
     pub(crate) closing: CancellationToken,
-    /// Those that were taken before, and are to be answered.
+    /// Tracks the accepted requests that still need a response.
     pub(crate) at_work: TaskTracker,
-    /// Everything ends.
+    /// Once cancelled, all links close.
     pub(crate) ended: CancellationToken,
 }
 
-/// An answer, and the length of what it answers.
+/// A response, and the length of its request.
 type Answer = (Frame, usize);
 
-/// A link that another broker asked for.
+/// A link that another broker has opened.
 pub(crate) struct Accepted {
     pub(crate) service: Service,
     pub(crate) from: BrokerId,
@@ -62,7 +66,8 @@ pub(crate) struct Accepted {
 }
 
 impl Accepted {
-    /// Takes the connection over from the peer listener's thread, whose heartbeats must not wait for records, and serves it.
+    /// Moves the connection off the peer listener's thread, where heartbeats must not wait for
+    /// records, and serves it.
     pub(crate) async fn move_to(
         self,
         runtime: tokio::runtime::Handle,
@@ -118,7 +123,8 @@ impl Accepted {
             tokio::select! {
                 biased;
                 Some(done) = at_work.next(), if !at_work.is_empty() => {
-                    // Records that were committed together are answered together.
+                    // Yield so that appends that were committed together get their responses in one
+                    // write.
                     if !at_work.is_empty() {
                         tokio::task::yield_now().await;
                     }
@@ -147,7 +153,7 @@ impl Accepted {
         }
     }
 
-    /// Does what a frame asks for, unless it is `refused` for what is at work already.
+    /// Handles one request. `refused` is set if the link already has too much work in progress.
     async fn answer(
         &self,
         Frame { number, kind, body }: Frame,
@@ -198,7 +204,7 @@ impl Accepted {
                 let (led, topic) = serde_json::from_slice(&body)?;
                 serde_json::to_vec(&broker.inner.delayed.waiting_for(led, topic).await)?
             }
-            // Whoever can't read the answer looks for the leader again.
+            // The sender can't parse an empty response, and so looks for the leader again.
             Kind::Kafka if refused => Vec::new(),
             Kind::Kafka => {
                 Box::pin(compat::fetch::serve(
@@ -230,7 +236,7 @@ impl Accepted {
     }
 }
 
-/// Has the runtime of the calling task wait for this socket, instead of the one that accepted it.
+/// Registers the socket with the calling task's runtime, instead of the runtime that accepted it.
 fn adopt(stream: &mut Socket) -> std::io::Result<()> {
     let socket = match stream {
         Either::Left(socket) => socket,

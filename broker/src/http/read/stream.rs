@@ -29,7 +29,7 @@ use pubsub_core::wire::error::Problem;
 use std::convert::Infallible;
 use tokio::time::Instant;
 
-/// The number of records in one chunk of a stream.
+/// The maximum number of records in one chunk of a stream.
 const RECORDS: u32 = 500;
 
 /// Streams a topic's records.

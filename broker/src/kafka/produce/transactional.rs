@@ -13,11 +13,13 @@ use pubsub_core::record::Producer;
 use pubsub_core::record::transaction::TransactionNumber;
 use std::collections::HashMap;
 
-/// Batches that could not be verified, and that the client will send again. Those in flight behind them must not overtake them.
-/// After a change of leader, the client may have sent them elsewhere.
+/// Batches that could not be verified, and that the client will resend. Later batches in flight
+/// must not overtake them. After a change of leader, the client may have resent them to another
+/// broker.
 pub(super) type Unverified = HashMap<TopicPartition, (LeaderEpoch, Producer)>;
 
-/// Where the transactional batches of a request may go, or why none is accepted.
+/// The partitions that a request's transactional batches may be appended to, or the reason why none
+/// is accepted.
 pub(super) type Verdict = Result<Verified, Produced>;
 
 /// Returns the number, if any, that a transactional batch must carry to its leader.
@@ -34,7 +36,8 @@ pub(super) fn number_for(
 }
 
 impl Conversation {
-    /// Asks the coordinator once for all partitions. The next request waits meanwhile, which keeps batches in order.
+    /// Verifies all partitions with one request to the coordinator. The connection's next request
+    /// waits meanwhile, which keeps batches in order.
     pub(super) async fn verify(&mut self, asked: &Produce<'_>, v: i16) -> Verdict {
         let batches = asked.topics.iter().flat_map(|(_, partitions)| partitions);
         let producers: Vec<_> = batches
@@ -89,7 +92,8 @@ impl Conversation {
         verdict
     }
 
-    /// Returns the transactional batches that the caller may publish, except those behind an [`Unverified`] one.
+    /// Returns the transactional batches that the caller may publish, except those that follow an
+    /// [`Unverified`] one.
     fn batches_in_order(
         &self,
         asked: &Produce<'_>,

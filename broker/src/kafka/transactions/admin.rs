@@ -13,9 +13,10 @@ use pubsub_core::kafka::groups::describe::names;
 use pubsub_core::kafka::transactions::admin::{self, Described, ListTransactions};
 use pubsub_core::wire::error::ErrorCode;
 
-/// Transactional ids of one request that are looked up at a time.
+/// The maximum number of transactional ids of one request that are looked up concurrently.
 const LOOKUPS_MAX: usize = 32;
-/// Markers in one request. Each asks every coordinator, and Kafka's tools send one.
+/// The maximum number of markers in one request. Each marker queries every coordinator, and Kafka's
+/// tools send only one.
 const MARKERS_MAX: usize = 32;
 
 impl Conversation {
@@ -26,7 +27,8 @@ impl Conversation {
         v: i16,
     ) -> Begun {
         let (asked, (service, cx)) = (ListTransactions::read(request, v)?, self.caller());
-        // Clients ask every broker that they know.
+        // Clients query every broker that they know. On the outside port that is only one, so it
+        // lists all transactions.
         let all = self.kafka.outside.is_some();
         Ok(deferred(async move {
             let listed = async {
@@ -93,7 +95,7 @@ impl Conversation {
                 for at in
                     Vec::from_iter(flat(&places).map(|(name, partition, ())| (name, partition)))
                 {
-                    // Only a coordinator commits.
+                    // Only a coordinator may commit a transaction.
                     codes.push(if commits || is_too_large {
                         Code::InvalidRequest
                     } else {

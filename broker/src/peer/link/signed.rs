@@ -1,9 +1,11 @@
-//! What a link carries to the broker that is asked: groups of frames, each with a signature, `length u32 · 64 hexadecimal digits ·
-//! frames`. The key is made of the cluster's secret and a challenge of the other end, and groups are counted, so that nobody
-//! else can add, repeat or leave out anything.
+//! The format of requests on a link: groups of frames, each group with a signature, as
+//! `length u32 · 64 hexadecimal digits · frames`. The key is derived from the cluster secret and
+//! the receiver's challenge, and groups are numbered, so that a third party cannot insert, replay
+//! or omit anything.
 //!
-//! Inside TLS only the first group is signed. TLS has authenticated the receiver, the signature authenticates the sender, and TLS
-//! protects the rest. The key of that signature also depends on the TLS session, so that it cannot be relayed into another.
+//! Inside TLS only the first group is signed. TLS has authenticated the receiver, the signature
+//! authenticates the sender, and TLS protects the rest. The key of that signature also depends on
+//! the TLS session, so that it cannot be relayed into another session.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::{Buf, BytesMut};
@@ -13,22 +15,22 @@ use pubsub_core::limits::LINK_BODY_BYTES_MAX;
 const LENGTH_BYTES: usize = 4;
 const SIGNATURE_BYTES: usize = 64;
 const HEAD_BYTES: usize = LENGTH_BYTES + SIGNATURE_BYTES;
-/// A group ends with the frame that brings it past this.
+/// A group ends with the first frame that makes it exceed this size.
 pub(super) const GROUP_BYTES: usize = 1 << 20;
 const GROUP_BYTES_MAX: usize = GROUP_BYTES + LINK_BODY_BYTES_MAX + HEAD_BYTES;
-/// What no request signs.
+/// The method in link signatures. No HTTP request is signed with it.
 const METHOD: &str = "LINK";
 const METHOD_IN_TLS: &str = "LINK-TLS";
 
-/// One end's view of the groups that were sent.
+/// The signing state of one end of a link.
 pub(crate) struct Groups {
     key: Option<PeerSecret>,
-    /// The key of a first group that vouches for all later ones.
+    /// The key for a first group whose signature authenticates all later groups.
     once: Option<PeerSecret>,
     count: u64,
 }
 
-/// A group that the other end did not sign, or that is too long.
+/// A group that has an invalid signature or is too long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the peer does not have the cluster secret")]
 pub(crate) struct Forged;
@@ -42,8 +44,8 @@ pub(crate) fn session_of<Side>(connection: &rustls::ConnectionCommon<Side>) -> O
 }
 
 impl Groups {
-    /// Begins with the challenge. Without a secret nothing is signed. With a `session`, a sender signs only its first group, and a
-    /// receiver accepts that.
+    /// Derives the keys from the challenge. Without a secret nothing is signed. With a `session`, a
+    /// sender signs only its first group, and a receiver accepts that.
     pub(crate) fn new(secret: Option<&PeerSecret>, challenge: &str, session: Option<&str>) -> Self {
         let once = secret.zip(session).map(|(secret, session)| {
             secret.derived(METHOD_IN_TLS, &format!("{challenge}{session}"))
@@ -55,14 +57,14 @@ impl Groups {
         }
     }
 
-    /// Leaves room for the head of a group and returns where it is.
+    /// Appends a placeholder for a group's header, and returns its position.
     pub(super) fn begin(out: &mut BytesMut) -> usize {
         let start = out.len();
         out.extend_from_slice(&[b'0'; HEAD_BYTES]);
         start
     }
 
-    /// Signs what was put behind the head at `start`; an empty group is taken back.
+    /// Completes and signs the group whose header is at `start`. An empty group is removed.
     pub(super) fn end(&mut self, start: usize, out: &mut BytesMut) {
         let length = out.len() - start - HEAD_BYTES;
         if length == 0 {
@@ -84,7 +86,8 @@ impl Groups {
         self.count += 1;
     }
 
-    /// Takes the frames of the first group off `input`; `None` until it is whole.
+    /// Removes the first group from `input` and returns its frames. Returns `None` if the group is
+    /// incomplete.
     ///
     /// # Errors
     /// [`Forged`]: the link must be closed.
@@ -220,7 +223,7 @@ mod tests {
             &b"two"[..]
         );
 
-        // A sender of the previous release signs every group, and must go on doing so.
+        // A sender of the previous release signs every group, and must continue to do so.
         let (mut sender, mut receiver) = (groups(&ours, None), groups(&ours, Some("session")));
         assert!(
             receiver
