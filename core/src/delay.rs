@@ -1,11 +1,14 @@
-//! Delayed records: the state machine of one partition of the internal topic that holds them.
+//! Delayed records: the state machine for one partition of the internal topic that stores them.
 //!
-//! The log is the only state. A leader replays it, and then learns each record as it is committed. Records for one partition are
-//! delivered in order of their due time, one group at a time, in three steps: an intent is committed, the batches that it
-//! determines are published, and the records are logged as done. A leader that finds an open intent publishes the same batches as the
-//! same idempotent producer, so each record is stored once. A cancellation logs as done records that no intent has claimed.
+//! The log is the only state. A leader replays it, and then applies each record as it is committed.
+//! Records for one destination partition are delivered in order of their due time, one group at a
+//! time, in three steps: an intent is committed, the batches that the intent determines are
+//! published, and the records are logged as done. A leader that finds an open intent publishes the
+//! same batches as the same idempotent producer, so each record is stored once. A cancellation logs
+//! records as done, unless an intent has already claimed them.
 //!
-//! The log is trimmed up to the first pending record. If that one keeps much of the log from being trimmed, it is moved to the end.
+//! The log is trimmed up to the first pending record. If that record prevents much of the log from
+//! being trimmed, it is moved to the end of the log.
 
 pub mod delivery;
 pub mod listing;
@@ -32,15 +35,17 @@ use uuid::Uuid;
 /// The feature level from which records can be cancelled: older brokers publish them without an intent.
 pub const CANCEL_LEVEL: u16 = 8;
 
-/// Pause before records are offered again to a partition that did not take them, ms; it doubles with each refusal.
+/// The initial backoff before a failed delivery is retried, in milliseconds. It doubles with each
+/// failure.
 const PAUSE_MS: u64 = 100;
-/// The longest such pause, ms.
+/// The maximum backoff between delivery attempts, in milliseconds.
 const PAUSE_MS_MAX: u64 = 30_000;
-/// Smaller changes of the wall clock against the monotonic one are taken for measurement errors, ms. Following them would
-/// reorder records that are due at the same time.
+/// Shifts of the wall clock against the monotonic clock up to this many milliseconds are ignored as
+/// measurement errors. Applying them would reorder records that are due at the same time.
 const CLOCK_NOISE_MS: u64 = 250;
 
-/// Returns the partition of the internal topic in which records for `to` wait: one for all of them, so that they keep their order.
+/// Returns the partition of the internal topic that stores the delayed records for `to`. They all
+/// use the same partition, so that they keep their order.
 pub fn partition_of(to: TopicPartition) -> u32 {
     let mut key = to.topic.0.as_bytes().to_vec();
     key.extend(to.partition.to_le_bytes());
@@ -54,14 +59,17 @@ pub enum Outcome {
     Done,
     /// Some of them may be published; the delivery must be repeated.
     Failed,
-    /// The partition will never accept this producer and epoch, because somebody else has used its id.
+    /// The partition will never accept this producer and epoch, because another writer has used the
+    /// producer id.
     Fenced,
 }
 
 /// What the shell must do.
 ///
-/// The shell appends only in its own leader epoch, and has the machine learn what it appended before it calls anything else. If
-/// the outcome of an append is unknown, it replaces the machine by one that replays the log. This also applies to [`Delays::cancel`].
+/// The shell appends only in its own leader epoch, and passes the appended records to the state
+/// machine before it calls any other method. If the outcome of an append is unknown, the shell
+/// replaces the state machine with a new one that replays the log. These rules also apply to
+/// [`Delays::cancel`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Publish [`delivery::batches`] of these records, log them as done, and call [`Delays::finish`].
@@ -74,30 +82,32 @@ pub enum Action {
     Trim(Offset),
 }
 
-/// What one cancellation removed.
+/// The result of one cancellation request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cancelled {
-    /// The number of records.
+    /// The number of cancelled records.
     pub records: u64,
-    /// Whether it stopped at [`DELAY_CANCEL_MAX`], and must be repeated.
+    /// Whether the cancellation stopped at [`DELAY_CANCEL_MAX`] and must be repeated.
     pub more: bool,
 }
 
-/// When records are due, and their origin: the order of delivery.
+/// The sort key for delivery: a publish's due time, then its origin (the offset at which it was
+/// first stored).
 type DeliveryOrder = (Due, Offset);
 
-/// A partition for which records are due.
+/// The delivery state of a destination partition that has due records.
 #[derive(Debug, Default)]
 struct Lane {
-    /// Those that no intent has claimed.
+    /// Due publishes that no intent has claimed.
     ready: BTreeSet<DeliveryOrder>,
-    /// Those that [`Lane::intent`] has claimed.
+    /// Due publishes that [`Lane::intent`] has claimed.
     claimed: BTreeSet<DeliveryOrder>,
     /// The newest intent; `None` if it must be replaced.
     intent: Option<Intent>,
     /// Failures since the last success.
     failures: u32,
-    /// When it may continue, as in [`Delays::turns`]; `None` during a delivery.
+    /// The earliest time of the next delivery, also indexed in [`Delays::turns`]. `None` while a
+    /// delivery is in flight.
     turn: Option<Mono>,
 }
 
@@ -105,24 +115,26 @@ struct Lane {
 #[derive(Debug, Default)]
 pub struct Delays {
     pending: Pending,
-    /// What is not due yet, or has become due since the last step.
+    /// Publishes that are not due yet, or have become due since the last step.
     coming: BTreeSet<DeliveryOrder>,
     lanes: BTreeMap<TopicPartition, Lane>,
-    /// Lanes without a delivery in flight, by when they may continue.
+    /// Lanes without a delivery in flight, ordered by the earliest time of their next delivery.
     turns: BTreeSet<(Mono, TopicPartition)>,
     /// Deliveries in flight.
     in_flight: usize,
     /// The source of producer ids.
     seed: Uuid,
-    /// The next intent's number for each partition. Its low 16 bits are the producer's epoch, and the others are part of its id.
+    /// The next intent's number for each partition. The low 16 bits are the producer epoch, and the
+    /// remaining bits are part of the producer id.
     numbers: BTreeMap<TopicPartition, u64>,
-    /// The wall clock minus the monotonic clock, ms.
+    /// The wall clock minus the monotonic clock, in milliseconds.
     wall_offset: Option<i64>,
     log: Log,
 }
 
 impl Delays {
-    /// Creates the machine of a partition whose committed records are to be learned next. `seed` must be random.
+    /// Creates an empty state machine. The caller must replay the partition's committed records
+    /// next. `seed` must be random.
     pub fn new(seed: Uuid) -> Self {
         Self {
             seed,
@@ -130,13 +142,14 @@ impl Delays {
         }
     }
 
-    /// Returns the records that are not done.
+    /// Returns the records that are not yet logged as done.
     pub fn pending(&self) -> &Pending {
         &self.pending
     }
 
-    /// Takes the next committed record of the log. `inherited` says that it was there before this machine was created, so that the
-    /// wall clock must tell how much of its delay is over.
+    /// Applies the next committed record of the log. `inherited` means that the record was written
+    /// before this state machine was created, so the wall clock must determine how much of its
+    /// delay has elapsed.
     pub fn learn(&mut self, (now, wall_ms): (Mono, i64), inherited: bool, record: &Record<'_>) {
         let length = record.key.map_or(0, <[u8]>::len) + record.headers.len() + record.value.len();
         let bytes = u32::try_from(FRAME_BYTES + length).expect("records are bounded by limits");
@@ -175,7 +188,7 @@ impl Delays {
         }
     }
 
-    /// Returns the wall clock's time without the noise of reading two clocks.
+    /// Returns the wall-clock time, without the jitter that comes from reading two clocks.
     fn steady_wall(&mut self, now: Mono, wall_ms: i64) -> i64 {
         let measured = wall_ms.saturating_sub_unsigned(now);
         let known = self
@@ -203,7 +216,7 @@ impl Delays {
         self.coming.remove(&held.place());
         let lane = self.lane(held.to, 0);
         if lane.intent.replace(intent) != Some(intent) {
-            // The new intent names again what it takes over.
+            // A new intent lists all records that it takes over, so release the old claims.
             lane.ready.extend(std::mem::take(&mut lane.claimed));
         }
         lane.ready.remove(&held.place());
@@ -221,15 +234,16 @@ impl Delays {
         Some(held)
     }
 
-    /// Returns the lane of records that an intent has claimed.
+    /// Returns the lane of `held` if an intent has claimed it.
     fn claimed_in(&self, held: &Held) -> Option<&Lane> {
         self.lanes
             .get(&held.to)
             .filter(|lane| lane.claimed.contains(&held.place()))
     }
 
-    /// Decides cancellations, each of one id or of all records of a topic. Returns the offsets to append as [`records::done`], and
-    /// the result of each cancellation, which holds once they are committed.
+    /// Decides cancellation requests. Each covers either one id or all records of a topic. Returns
+    /// the offsets to append as [`records::done`], and the result of each request. The results are
+    /// valid only once that append is committed.
     pub fn cancel(&self, requests: &[(TopicId, Option<Uuid>)]) -> (Vec<Offset>, Vec<Cancelled>) {
         let mut offsets = BTreeSet::new();
         let results = requests.iter().map(|(topic, id)| {
@@ -249,7 +263,8 @@ impl Delays {
         (offsets.into_iter().collect(), results)
     }
 
-    /// Returns what must be done now. `layout` returns a topic's partition count and partitioner, if the topic is known.
+    /// Returns the actions to perform now. `layout` returns a topic's partition count and
+    /// partitioner, if the topic is known.
     pub fn step(
         &mut self,
         now: Mono,
@@ -305,7 +320,7 @@ impl Delays {
         actions
     }
 
-    /// Returns when the next step is needed; `None` if nothing waits for time alone.
+    /// Returns when the next step is needed, or `None` if no timer is pending.
     pub fn deadline(&self) -> Option<Mono> {
         let coming = self.coming.first().map(|(due, _)| due.at());
         let turn = self
@@ -316,7 +331,7 @@ impl Delays {
         coming.into_iter().chain(turn).min()
     }
 
-    /// Takes the outcome of the delivery to a partition.
+    /// Records the outcome of the delivery to a partition.
     pub fn finish(&mut self, now: Mono, to: TopicPartition, outcome: Outcome) {
         let Some(lane) = self.lanes.get_mut(&to).filter(|lane| lane.turn.is_none()) else {
             return;
@@ -346,7 +361,7 @@ impl Delays {
         }
     }
 
-    /// Hands what is due to its lanes.
+    /// Moves the publishes that have become due to their lanes.
     fn wake(&mut self, now: Mono) {
         while let Some((due, origin)) = self
             .coming
@@ -361,8 +376,12 @@ impl Delays {
         }
     }
 
-    /// One producer serves 65,536 deliveries to a partition, so deliveries do not displace clients from its table of producers.
-    /// Epochs need not be consecutive, unlike sequences, and the partition rejects a deposed leader's batch with an older one.
+    /// Creates the next intent for `to`.
+    ///
+    /// One producer id serves 65,536 deliveries to a partition, so deliveries do not evict clients
+    /// from the partition's producer table. Each delivery gets a new epoch: unlike sequence
+    /// numbers, epochs need not be consecutive, and the partition rejects a deposed leader's batch
+    /// because of its older epoch.
     fn next_intent(&mut self, to: TopicPartition, layout: Option<(u32, Partitioner)>) -> Intent {
         let number = self.numbers.entry(to).or_default();
         let epoch = u16::try_from(*number & u64::from(u16::MAX)).expect("16 bits");
@@ -378,8 +397,9 @@ impl Delays {
         }
     }
 
-    /// Returns the oldest records, if the log is much longer than what is pending. It stops at those whose offset a delivery in
-    /// flight or a new claim names.
+    /// Returns the oldest pending records to move, if the log is much larger than the pending data.
+    /// Stops at the first record whose offset is referenced by a delivery in flight or by a new
+    /// claim.
     fn moves(&self, claims: &[Claim]) -> Vec<Move> {
         let (mut moves, mut bytes) = (Vec::new(), 0);
         if self.log.bytes <= 2 * self.pending.bytes() + DELAY_LOG_SPARE_BYTES {
@@ -389,7 +409,8 @@ impl Delays {
         for (offset, held) in self.pending.by_offset().take(DELAY_DELIVERY_REQUESTS_MAX) {
             bytes += u64::from(held.bytes);
             let lane = self.claimed_in(&held);
-            // A fenced intent is replaced first: without one, the moved records could be cancelled.
+            // A fenced intent must be replaced first. Records that are moved without an intent
+            // could be cancelled.
             let is_busy = lane.is_some_and(|lane| lane.turn.is_none() || lane.intent.is_none());
             if is_busy
                 || named.contains(&offset)
@@ -407,7 +428,7 @@ impl Delays {
     }
 }
 
-/// When records are due, on the monotonic clock. Overdue ones may lie before its zero, which keeps them in order.
+/// A due time on the monotonic clock. It can be negative, which keeps overdue records in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Due(i64);
 
@@ -417,15 +438,16 @@ impl Due {
     }
 }
 
-/// Returns when records are due that have `left_ms` to wait by the wall clock. However wrong that clock is, a delay never grows.
-/// One more millisecond makes up for the fractions that clocks do not show.
+/// Returns the due time of records that have `left_ms` left to wait according to the wall clock. A
+/// delay never grows, however wrong that clock is. One millisecond is added to make up for the
+/// fractions that the clocks truncate.
 fn due(now: Mono, left_ms: i64, inherited: bool, wait: &Wait) -> Due {
     let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
     let left_ms = match (
         wait.since_ms.is_some() && wait.instead_of.is_none(),
         inherited,
     ) {
-        // They are due at a given time.
+        // The records are due at an absolute time.
         (true, _) => left_ms.min(signed(DELAY_MS_MAX)),
         (false, true) => left_ms.min(signed(wait.delay_ms)),
         (false, false) => signed(wait.delay_ms),

@@ -1,7 +1,8 @@
-//! Consumer groups: who reads which partition, and how far each group has come.
+//! Consumer groups: partition assignments and committed offsets.
 //!
-//! The state of a group is a compacted log: the partition that the group's name hashes to (one of eight) of the internal topic `__groups`, whose
-//! leader coordinates the group. A reply leaves only after the record behind it is committed.
+//! A group's state is stored in a compacted log: one of the eight partitions of the internal topic
+//! `__groups`, chosen by a hash of the group's name. The leader of that partition is the group's
+//! coordinator. A response is sent only after the record that it depends on is committed.
 
 mod assignor;
 pub mod classic;
@@ -25,12 +26,13 @@ use transactions::{InTransaction, TransactionError, TransactionalId};
 use work::jobs::{JobOperation, JobReport};
 use work::{SettingsChange, WorkRequest, Worked, WorkingOn};
 
-/// What a member knows of its membership.
+/// A member's own view of its membership.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Held {
-    /// The epoch that it was told last.
+    /// The last epoch that the member received.
     pub member_epoch: u64,
-    /// The partitions that it has not given up; without them this is a heartbeat, which leaves everything as it is.
+    /// The partitions that the member has not released. `None` makes the request a heartbeat, which
+    /// leaves the assignment unchanged.
     pub owned: Option<Vec<u32>>,
 }
 
@@ -38,159 +40,153 @@ pub struct Held {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "request", rename_all = "snake_case")]
 pub enum GroupRequest {
-    /// Takes or renews a membership of a group and says which partitions the member may read.
-    /// For readers that are no group it only returns positions.
+    /// Creates or renews a group membership, and returns the partitions that the member may read.
+    /// For a reader that is not a group, it only returns the committed offsets.
     Join {
-        /// Who reads.
+        /// The group or standalone consumer that reads.
         reader: Reader,
         /// The member; required for groups.
         consumer: Option<ConsumerId>,
-        /// What it reads.
+        /// The topic to read.
         topic: TopicId,
         /// How many partitions the topic has.
         partitions: u32,
-        /// Whether to wait as a standby instead of being refused when no partition is free.
+        /// Whether to wait as a standby instead of being rejected when no partition is free.
         standby: bool,
-        /// What the member holds. Without it the member is let in anew if need be, and holds nothing between requests.
+        /// The member's current epoch and partitions. If `None`, the member is admitted again when
+        /// necessary, and holds no partitions between requests.
         #[serde(default)]
         held: Option<Held>,
-        /// Whether the member begins anew under its name: whoever had the name before is fenced, and what it was assigned
-        /// stays with the name. Said by who holds something, it is meant unless the name is another instance's by now.
+        /// Whether to start a new membership under this name. The previous holder of the name is
+        /// fenced, and its partitions stay with the name. If `held` is set too, the request fails
+        /// when another instance has taken over the name.
         #[serde(default)]
         anew: bool,
-        /// Which of the consumers that may use this name: drawn at random by each.
+        /// A random id that distinguishes consumers that use the same name.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         instance: Option<String>,
-        /// How long the member may be silent from now on, ms; as before, or as is usual, if it does not say.
+        /// The session timeout from now on, in milliseconds. `None` keeps the previous timeout, or
+        /// the default.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         session_ms: Option<u64>,
-        /// Who a Kafka member is. Only from [`kafka::KAFKA_GROUPS_LEVEL`] on.
+        /// The client details of a Kafka member. Requires [`kafka::KAFKA_GROUPS_LEVEL`].
         #[serde(default, skip_serializing_if = "Option::is_none")]
         profile: Option<Profile>,
     },
-    /// Gives a membership up.
+    /// Ends a membership.
     Leave {
-        /// The group.
         group: GroupId,
-        /// The member.
         consumer: ConsumerId,
-        /// Only the membership that reads this topic.
+        /// If set, ends only the membership for this topic.
         #[serde(default)]
         topic: Option<TopicId>,
-        /// The epoch that the member was told last: who joined again since then stays.
+        /// The last epoch that the member received. A member that has rejoined since that epoch is
+        /// not removed.
         #[serde(default)]
         member_epoch: Option<u64>,
     },
-    /// Stores the offset of the last finished record (−1: none).
+    /// Commits the offset of the last processed record (−1 for none).
     Commit {
-        /// Whose position.
+        /// The group or standalone consumer whose offset is committed.
         reader: Reader,
-        /// The member; without one a commit to a group is taken only while the group has no members.
+        /// The committing member. Without one, a commit to a group is accepted only while the group
+        /// has no members.
         consumer: Option<ConsumerId>,
-        /// Of which topic.
         topic: TopicId,
-        /// Of which partition.
         partition: u32,
-        /// The offset.
         offset: i64,
-        /// The epoch that the member was told last: what became its own later is not committed.
+        /// The last epoch that the member received. The commit is rejected if the partition was
+        /// assigned to the member after that epoch.
         #[serde(default)]
         member_epoch: Option<u64>,
-        /// Whether this was tried before: a later commit of the same reader may be kept by now, and is not to be undone.
+        /// Whether this is a retry. A retry must not undo a later commit that the same reader has
+        /// made in the meantime.
         #[serde(default)]
         again: bool,
-        /// As in `Join`.
+        /// The consumer's instance id, as in `Join`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         instance: Option<String>,
-        /// Set by Kafka clients, from [`kafka::KAFKA_GROUPS_LEVEL`] on.
+        /// Extra data that Kafka clients store with the offset. Requires
+        /// [`kafka::KAFKA_GROUPS_LEVEL`].
         #[serde(default, skip_serializing_if = "Option::is_none")]
         annotation: Option<Annotation>,
-        /// The transaction whose marker decides about it. Only from [`transactions::TRANSACTIONS_LEVEL`] on.
+        /// The transaction that this commit belongs to. Its marker commits or aborts the offset.
+        /// Requires [`transactions::TRANSACTIONS_LEVEL`].
         #[serde(default, skip_serializing_if = "Option::is_none")]
         transaction: Option<InTransaction>,
     },
-    /// Returns everything about one group.
+    /// Returns the full state of one group.
     Describe {
-        /// Which.
         group: GroupId,
         /// Whether to include the members' [`MemberDetails`], which can be large.
         #[serde(default)]
         details: bool,
     },
-    /// Returns the names of the groups that this coordinator has (one partition's share).
+    /// Returns the names of the groups in this coordinator's partition of `__groups`.
     List,
-    /// Deletes a group without members, and its positions.
+    /// Deletes a group that has no members, including its committed offsets.
     Delete {
-        /// Which.
         group: GroupId,
     },
-    /// Sets positions of a group, all or none; refused while a member reads one of the topics.
+    /// Sets a group's committed offsets, all or none. Rejected while a member reads one of the
+    /// topics.
     Reset {
-        /// Which group.
         group: GroupId,
-        /// Topic, partition, and offset of the last record that is to count as finished (−1: none).
+        /// The topic, the partition, and the offset of the last record to treat as processed (−1
+        /// for none).
         positions: Vec<(TopicId, u32, i64)>,
     },
-    /// Takes single records, and says what became of others.
+    /// A work queue request: takes jobs, and reports the outcome of jobs that were taken earlier.
     Work(WorkRequest),
-    /// Sets how a group works on a topic.
+    /// Changes a group's work queue settings for a topic.
     Configure {
-        /// Which group.
         group: GroupId,
-        /// Which topic.
         topic: TopicId,
-        /// What is to be another way from now on.
+        /// The settings to change.
         change: SettingsChange,
     },
-    /// Reads or changes which of a queue's dead letters are redriven. Only from [`redrive::REDRIVE_LEVEL`] on.
+    /// Reads or changes which of a queue's dead letters are redriven. Requires
+    /// [`redrive::REDRIVE_LEVEL`].
     Redrive {
-        /// Whose dead letters.
+        /// Identifies the queue and its dead-letter topic.
         ledger: redrive::LedgerId,
-        /// What to do.
         operation: redrive::Operation,
     },
-    /// Informs every coordinator that records were deleted. Only from [`crate::partition::PURGE_LEVEL`] on.
+    /// Informs every coordinator that records were deleted. Requires
+    /// [`crate::partition::PURGE_LEVEL`].
     Purged {
-        /// Of which topic.
         topic: TopicId,
         /// The partitions, with their new log starts.
         log_starts: Vec<(u32, crate::ids::Offset)>,
     },
-    /// Lists or retries open jobs. Only from [`work::jobs::JOB_CONTROL_LEVEL`] on.
+    /// Lists or retries open jobs. Requires [`work::jobs::JOB_CONTROL_LEVEL`].
     Jobs {
-        /// Of which group.
         group: GroupId,
-        /// In which topic.
         topic: TopicId,
-        /// What to do.
         operation: JobOperation,
     },
-    /// Moves a reader forward to where a backup has it. Only from [`crate::backup::BACKUP_LEVEL`] on.
+    /// Advances a reader to the progress that a backup recorded. Requires
+    /// [`crate::backup::BACKUP_LEVEL`].
     Import {
-        /// In which topic.
         topic: TopicId,
-        /// Who, and how far.
+        /// The reader and its saved progress.
         progress: crate::backup::Progress,
     },
-    /// A request of a Kafka client. Only from [`kafka::KAFKA_GROUPS_LEVEL`] on.
+    /// A request from a Kafka client. Requires [`kafka::KAFKA_GROUPS_LEVEL`].
     Kafka {
-        /// The group.
         group: GroupId,
-        /// What to do.
         operation: Operation,
     },
-    /// A request about a transactional id. This and the following need [`transactions::TRANSACTIONS_LEVEL`].
+    /// A request about a transactional id. This variant and the following ones require
+    /// [`transactions::TRANSACTIONS_LEVEL`].
     Transaction {
-        /// Which.
         id: TransactionalId,
-        /// What to do.
         operation: transactions::Operation,
     },
     /// Returns the transactional ids that this coordinator has.
     ListTransactions,
     /// Commits or drops the offsets that a transaction has left pending.
     EndOffsets {
-        /// In which group.
         group: GroupId,
         /// The transaction's outcome.
         marker: Marker,
@@ -223,7 +219,7 @@ impl GroupRequest {
         }
     }
 
-    /// Returns the group that this request uses. Looking at a group does not use it.
+    /// Returns the group that this request counts as using. Read-only requests do not count as use.
     fn used_group(&self) -> Option<&GroupId> {
         match self {
             Self::Join { reader, .. } | Self::Commit { reader, .. } => reader.group(),
@@ -246,7 +242,7 @@ impl GroupRequest {
         }
     }
 
-    /// Notes that it is sent after an earlier try.
+    /// Marks the request as a retry.
     pub fn sent_again(&mut self) {
         if let Self::Commit { again, .. } = self {
             *again = true;
@@ -254,95 +250,94 @@ impl GroupRequest {
     }
 }
 
-/// A coordinator's answer.
+/// A coordinator's response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "reply", rename_all = "snake_case")]
 pub enum GroupReply {
-    /// To `Join`.
+    /// The response to `Join`.
     Joined {
         /// Increases with each change of the group's membership.
         member_epoch: u64,
-        /// Partitions that the member may read, with the offset last finished in each (−1: none).
+        /// The partitions that the member may read, each with the offset of its last processed
+        /// record (−1 for none).
         partitions: Vec<(u32, i64)>,
-        /// Those of them whose position somebody else than this consumer set.
+        /// The returned partitions whose committed offset was not set by this consumer.
         #[serde(default)]
         by_others: Vec<u32>,
-        /// Those that have a position; it may be −1, of who began there and finished nothing.
+        /// The returned partitions that have a committed offset. That offset can be −1 if a
+        /// consumer started there but processed nothing.
         #[serde(default)]
         positioned: Vec<u32>,
         /// The membership ends unless renewed within this time.
         session_timeout_ms: u64,
     },
-    /// To `Commit`: durable on all in-sync replicas.
+    /// The response to `Commit`. The offset is durable on all in-sync replicas.
     Committed {
-        /// As stored.
+        /// The stored offset.
         offset: i64,
     },
-    /// To `Describe`.
+    /// The response to `Describe`.
     Described(GroupDescription),
-    /// To `List`.
+    /// The response to `List`.
     Listed {
-        /// Names.
+        /// The names of all groups.
         groups: Vec<GroupId>,
-        /// Those that have members.
+        /// The groups that have members.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         active: Vec<(GroupId, Summary)>,
     },
-    /// To `Kafka`.
+    /// The response to `Kafka`.
     Kafka {
-        /// The result.
         outcome: Outcome,
     },
-    /// To `Redrive`, and to an `Import` of too many marks.
+    /// The response to `Redrive`, and to an `Import` that has too many redrive marks.
     Redrive {
-        /// The result.
         outcome: redrive::Outcome,
     },
-    /// To `Transaction`.
+    /// The response to `Transaction`.
     Transaction {
-        /// The result.
         outcome: transactions::Outcome,
     },
-    /// To `ListTransactions`.
+    /// The response to `ListTransactions`.
     Transactions {
-        /// Each id with its state.
+        /// Each transactional id with its state.
         all: Vec<(TransactionalId, transactions::Description)>,
     },
-    /// To `Work`.
+    /// The response to `Work`.
     Worked(Worked),
-    /// To [`JobOperation::List`].
+    /// The response to [`JobOperation::List`].
     Jobs {
-        /// One page.
+        /// One page of jobs.
         jobs: Vec<JobReport>,
-        /// Whether others follow.
+        /// Whether more pages follow.
         more: bool,
     },
-    /// To [`JobOperation::Retry`].
+    /// The response to [`JobOperation::Retry`].
     Retried {
         /// How many of the jobs were waiting.
         count: u64,
     },
-    /// To `Leave`, `Delete`, `Reset`, `Configure` and `EndOffsets`.
+    /// The response to `Leave`, `Delete`, `Reset`, `Configure` and `EndOffsets`.
     Done,
 }
 
-/// Everything about one group.
+/// The full state of one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupDescription {
     /// Increases with each change of the group's membership; 0 without members.
     #[serde(default)]
     pub epoch: u64,
-    /// Members: consumer, ms since it was last heard, and what it reads.
+    /// The members, with their assignments and remaining session times.
     pub members: Vec<GroupMember>,
-    /// Positions: topic, partition, offset of the last finished record.
+    /// The committed offsets: topic, partition, and offset of the last processed record.
     pub committed: Vec<(TopicId, u32, i64)>,
-    /// Topics of which it takes single records.
+    /// The topics that the group uses as work queues.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub working_on: Vec<WorkingOn>,
-    /// What Kafka clients stored with their offsets.
+    /// The extra data that Kafka clients stored with their offsets.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub annotations: Vec<(TopicId, u32, Annotation)>,
-    /// `None` without members, or from a coordinator of 0.2.0.
+    /// `None` if the group has no members, or if the coordinator runs release 0.2.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub summary: Option<Summary>,
     /// Partitions in which an incomplete transaction has committed an offset.
@@ -353,25 +348,25 @@ pub struct GroupDescription {
 /// One member of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupMember {
-    /// Its name.
+    /// The member's name.
     pub consumer: ConsumerId,
-    /// Its assigned partitions.
+    /// The partitions assigned to the member.
     pub assigned: Vec<(TopicId, u32)>,
-    /// Its session ends in this many ms.
+    /// The time until the member's session expires, in milliseconds.
     pub expires_in_ms: u64,
-    /// If they were asked for.
+    /// Present only if the request asked for details.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub details: Option<MemberDetails>,
 }
 
-/// Why a coordinator did not do it.
+/// Why a request to a coordinator failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(tag = "error", rename_all = "snake_case")]
 pub enum GroupError {
     /// Every partition has a consumer already.
     #[error("every partition of the topic already has a consumer in this group")]
     Busy,
-    /// The group's record has no room for another member.
+    /// Another member would make the group's record exceed its size limit.
     #[error("the group has reached its member limit")]
     Full,
     /// The member does not own the partition (any more).
@@ -382,7 +377,7 @@ pub enum GroupError {
     /// Another instance joined under the member's name.
     #[error("another consumer with the same name has replaced this consumer in the group")]
     TakenOver,
-    /// The commit took so long that a later one, further on, was kept before it.
+    /// A retried commit arrived after a higher offset had been committed.
     #[error("a later offset has already been committed")]
     Overtaken,
     /// No such group.
@@ -396,25 +391,26 @@ pub enum GroupError {
     /// A group needs a consumer id.
     #[error("a consumer id is required with a group id")]
     ConsumerRequired,
-    /// Members read the topic in order.
+    /// The group reads the topic as a consumer group, so it cannot use the topic as a work queue.
     #[error(
         "the group already reads this topic as a consumer group, so it cannot also use the topic as a work \
          queue: use another group, or wait until the consumers have left"
     )]
     Polls,
-    /// Workers take single records.
+    /// The group uses the topic as a work queue, so consumers cannot read it.
     #[error(
         "the group uses this topic as a work queue: read the topic with another group, or wait until the \
          workers have acknowledged every record that they took"
     )]
     Works,
-    /// Consumers cannot be paused.
+    /// Only a work queue can be paused.
     #[error(
         "only a work queue can be paused or resumed, and this group reads the topic as a consumer group: stop or \
          start its consumers instead"
     )]
     NotPausable,
-    /// Consumers would not obey the pause.
+    /// The group is a paused work queue. Consumers are rejected because they would ignore the
+    /// pause.
     #[error(
         "the group is paused as a work queue, so it does not accept consumers: resume it, or use another group"
     )]
@@ -434,22 +430,22 @@ pub enum GroupError {
     /// The Kafka member has no assignor in common with the others.
     #[error("the member's protocol type or assignors do not match those of the group")]
     InconsistentProtocol,
-    /// A member of the consumer protocol commits a partition that is not its own in that epoch.
+    /// A consumer protocol member committed an offset for a partition that it does not own in that
+    /// epoch.
     #[error("the partition is not assigned to the member in the given epoch")]
     StaleEpoch,
-    /// A running member of the consumer protocol has this instance id.
+    /// An active consumer protocol member already has this instance id.
     #[error("another member of the group has this instance id")]
     InstanceInUse,
-    /// A request about a transaction was refused.
+    /// A transaction request was rejected.
     #[error("{cause}")]
     Transaction {
-        /// Why.
         cause: TransactionError,
     },
-    /// Another broker coordinates (or none yet): try again.
+    /// Another broker is the coordinator, or there is no coordinator yet. The caller should retry.
     #[error("the group's coordinator is not available yet")]
     Unavailable,
-    /// The commit may or may not be kept.
+    /// The commit may or may not have been stored.
     #[error(
         "the coordinator changed before the commit was replicated; it may or may not be stored"
     )]
@@ -457,7 +453,7 @@ pub enum GroupError {
 }
 
 impl Reader {
-    /// Returns the group, if the reader is one.
+    /// Returns the group id if the reader is a group.
     pub fn group(&self) -> Option<&GroupId> {
         match self {
             Self::Group(group) => Some(group),

@@ -1,4 +1,5 @@
-//! The bytes of receipts, between brokers and on disk. `docs/internals/record-batch.md` specifies them.
+//! The binary encoding of receipts, used between brokers and on disk.
+//! `docs/internals/record-batch.md` specifies it.
 
 use super::{KeyHash, KeyUse, Layout, Receipt, Receipts};
 use crate::ids::TopicId;
@@ -6,9 +7,9 @@ use crate::wire::admin::partitioner::Partitioner;
 use bytes::{Buf, BufMut};
 use uuid::Uuid;
 
-/// Bytes of [`Receipts`] without their list.
+/// The encoded size of [`Receipts`] without the list, in bytes.
 pub const HEAD_BYTES: usize = 40;
-/// Bytes of a [`Receipt`].
+/// The encoded size of a [`Receipt`], in bytes.
 pub const RECEIPT_BYTES: usize = 35;
 
 /// Returns how many bytes [`put`] writes.
@@ -16,7 +17,7 @@ pub fn length(receipts: &Receipts) -> usize {
     HEAD_BYTES + RECEIPT_BYTES * receipts.list.len()
 }
 
-/// Writes receipts.
+/// Encodes `receipts` and appends them to `out`.
 pub fn put(receipts: &Receipts, out: &mut impl BufMut) {
     out.put_slice(receipts.topic.0.as_bytes());
     out.put_u64_le(receipts.base_offset);
@@ -45,7 +46,8 @@ pub fn put(receipts: &Receipts, out: &mut impl BufMut) {
     }
 }
 
-/// Takes receipts from the front of `bytes`; `None` if they are truncated or malformed.
+/// Decodes receipts from the front of `bytes` and advances it. Returns `None` if they are truncated
+/// or malformed.
 pub fn take(bytes: &mut &[u8]) -> Option<Receipts> {
     let mut head = bytes.split_off(..HEAD_BYTES)?;
     let topic = TopicId(Uuid::from_u128(head.get_u128()));

@@ -1,4 +1,5 @@
-//! What makes two requests with one idempotency key the same request.
+//! Request fingerprints, which decide whether two requests with the same idempotency key are the
+//! same request.
 
 use super::{KeyHash, words};
 use crate::record::{KafkaForm, ValueKind};
@@ -6,16 +7,17 @@ use serde_json::value::RawValue;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 
-/// The W3C Trace Context header that names a trace and a span.
+/// The W3C Trace Context header that identifies a trace and a span.
 pub const TRACEPARENT: &str = "traceparent";
-/// The W3C Trace Context header with the data of vendors.
+/// The W3C Trace Context header that carries vendor-specific data.
 pub const TRACESTATE: &str = "tracestate";
 
 /// A hash of a request's records and destination. Trace headers are left out, because each attempt may have its own span.
 pub struct Fingerprint(Sha256);
 
 impl Fingerprint {
-    /// Begins the fingerprint of a request. The key is part of it, so that equal requests of two keys cannot be told.
+    /// Starts the fingerprint of a request. The key is hashed too, so that fingerprints do not
+    /// reveal that two keys were used for equal requests.
     pub fn new(key: KeyHash) -> Self {
         Self(
             Sha256::new()
@@ -24,7 +26,7 @@ impl Fingerprint {
         )
     }
 
-    /// Adds a named property of the request, if it has it.
+    /// Adds a named property of the request. Does nothing if `value` is `None`.
     pub fn property(&mut self, name: &str, value: Option<impl Into<i128>>) {
         if let Some(value) = value {
             self.field(b'p', name.as_bytes());
@@ -32,7 +34,8 @@ impl Fingerprint {
         }
     }
 
-    /// Adds a record. `headers` is empty or a JSON object, whose order does not count.
+    /// Adds a record. `headers` is empty or a JSON object. The order of its members does not affect
+    /// the hash.
     pub fn record(&mut self, key: Option<&[u8]>, headers: &[u8], kind: ValueKind, value: &[u8]) {
         let tag = match kind {
             ValueKind::None => b'0',
@@ -55,7 +58,7 @@ impl Fingerprint {
         }
     }
 
-    /// Adds the Kafka form of the last record.
+    /// Adds the Kafka-specific attributes of the record that was added last.
     pub fn kafka_form(&mut self, form: &KafkaForm) {
         self.field(b'f', &[form.text.into(), form.json_null.into()]);
         self.0.update(form.timestamp_ms.to_le_bytes());

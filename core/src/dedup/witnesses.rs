@@ -1,11 +1,13 @@
-//! Which brokers together know every key of a topic.
+//! Chooses a set of brokers that together know every idempotency key of a topic.
 //!
-//! An acknowledged publish is in every in-sync replica of its partition, so one of those for each partition is enough.
+//! An acknowledged publish is stored on every in-sync replica of its partition, so one in-sync
+//! replica per partition is enough.
 
 use crate::control::image::{Image, PartitionEntry};
 use crate::ids::BrokerId;
 
-/// Adds brokers to `chosen` until it has a live in-sync replica of each partition. Returns the index of a partition without any.
+/// Adds brokers to `chosen` until it contains a live in-sync replica of each partition. Returns the
+/// index of the first partition that has no such replica, if any.
 pub fn add_witnesses(
     image: &Image,
     partitions: &[PartitionEntry],

@@ -1,15 +1,17 @@
-//! The batches that an intent determines.
+//! Builds the batches that a delivery publishes for an intent.
 
 use super::records::{Claim, Waiting, built};
 use crate::record::{Batch, BatchBuilder, Producer};
 use std::collections::BTreeMap;
 
-/// Returns one batch for each partition, given what was read at the claim's offsets. Records go to the partition that was chosen
-/// when they were published, except that keys choose again in a topic that has gained partitions.
+/// Returns one batch for each destination partition. `waiting` holds the records that were read at
+/// the claim's offsets. Records go to the partition that was chosen when they were published,
+/// except that keyed records are partitioned again if the topic has gained partitions.
 pub fn batches(Claim { to, intent, .. }: &Claim, waiting: &[Waiting]) -> BTreeMap<u32, Batch> {
     let mut shares: BTreeMap<u32, BatchBuilder> = BTreeMap::new();
     for Waiting { wait, records, .. } in waiting {
-        // An intent can have fewer partitions, if its broker had not heard of the new ones.
+        // An intent can have a lower partition count if its broker did not yet know about the new
+        // partitions.
         if wait
             .keyed_among
             .is_none_or(|before| before >= intent.partitions)

@@ -1,6 +1,8 @@
-//! Pages of a topic's pending records, which are spread over the partitions of the internal topic: their *sources*.
+//! Paginated listing of a topic's pending records. They are spread over the partitions of the
+//! internal topic, which are called *sources* here.
 //!
-//! Each source first lists its publishes without their records. Only those that make the page are then read.
+//! Each source first lists its publishes without their records. Only the publishes that end up on
+//! the page are then read.
 
 use crate::ids::Offset;
 use serde::{Deserialize, Serialize};
@@ -9,41 +11,42 @@ use std::ops::Range;
 use std::str::FromStr;
 use uuid::Uuid;
 
-/// What a source's leader is asked about a topic.
+/// A request about one topic to the leader of a source.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum DelayedQuery {
     /// Returns a [`Summary`].
     List {
-        /// The first due time and origin.
+        /// The due time and origin at which the listing starts.
         from: (i64, Offset),
-        /// The most publishes to list.
+        /// The maximum number of publishes to list.
         limit: usize,
     },
     /// Returns a [`Found`] for each of these origins that is still pending, with their batches in that order as the body.
     Read(Vec<Offset>),
-    /// Cancels the records with an id, or all. Returns [`super::Cancelled`].
+    /// Cancels the records with the given id, or all records if it is `None`. Returns
+    /// [`super::Cancelled`].
     Cancel(Option<Uuid>),
 }
 
 /// A topic's pending records in one source.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Summary {
-    /// The number of all of them.
+    /// The total number of pending records.
     pub count: u64,
-    /// The publishes that were asked for, soonest first.
+    /// The requested publishes, earliest due time first.
     pub listed: Vec<Listed>,
 }
 
 /// The records of one publish for one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listed {
-    /// When they are due, ms since 1970.
+    /// The due time, in milliseconds since the Unix epoch.
     pub due_ms: i64,
-    /// Their first offset in the source.
+    /// The offset at which the publish was first stored in the source, before any move.
     pub origin: Offset,
-    /// Their number.
+    /// The number of records.
     pub records: u32,
-    /// Their size.
+    /// The stored size, in bytes.
     pub bytes: u32,
 }
 
@@ -52,9 +55,9 @@ pub struct Listed {
 pub struct Found {
     /// See [`Listed::origin`].
     pub origin: Offset,
-    /// The id of its request.
+    /// The id of the publish request.
     pub id: Uuid,
-    /// The partition that it is for.
+    /// The destination partition.
     pub partition: u32,
 }
 
@@ -80,14 +83,15 @@ impl Cursor {
         index: 0,
     };
 
-    /// Returns the query that gets what a source can contribute to a page of `limit` records from here on.
+    /// Returns the query that fetches a source's candidates for a page of `limit` records that
+    /// starts at this cursor.
     pub fn query(self, source: u32, limit: u32) -> DelayedQuery {
         let from = match source.cmp(&self.source) {
             std::cmp::Ordering::Less => (self.due_ms.saturating_add(1), 0),
             std::cmp::Ordering::Equal => (self.due_ms, self.origin),
             std::cmp::Ordering::Greater => (self.due_ms, 0),
         };
-        // One more shows whether another page follows.
+        // One extra entry shows whether another page follows.
         DelayedQuery::List {
             from,
             limit: if limit == 0 { 0 } else { limit as usize + 1 },
@@ -105,7 +109,7 @@ impl fmt::Display for Cursor {
     }
 }
 
-/// A text is not a [`Cursor`].
+/// The error for a string that is not a valid [`Cursor`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("pass the `next` value of the previous page unchanged")]
 pub struct InvalidCursor;
@@ -127,7 +131,7 @@ impl FromStr for Cursor {
     }
 }
 
-/// The publishes that make a page.
+/// The publishes that form one page.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     /// Each publish, with the indices of its records on the page.
@@ -136,8 +140,8 @@ pub struct Plan {
     pub next: Option<Cursor>,
 }
 
-/// Merges the responses to [`Cursor::query`], one for each source in order, into a page of at most `limit` records. Its publishes
-/// have at most `bytes_max` together, unless it has only one.
+/// Merges the responses to [`Cursor::query`], one for each source in order, into a page of at most
+/// `limit` records. The page's publishes total at most `bytes_max` bytes, unless there is only one.
 pub fn plan(summaries: &[Summary], from: Cursor, limit: u32, bytes_max: usize) -> Plan {
     let mut all = Vec::new();
     for (source, summary) in (0..).zip(summaries) {

@@ -1,20 +1,20 @@
-//! The size of a partition of the internal topic, which decides when it is trimmed.
+//! Tracks the size of a partition of the internal topic, to decide when to trim it.
 
 use crate::ids::Offset;
 use crate::limits::DELAY_CUT_BYTES;
 use std::collections::VecDeque;
 
-/// Bytes of the log that are counted together.
+/// The granularity at which the log's size is tracked, in bytes.
 const PIECE_BYTES: u64 = 64 << 10;
 
-/// How long the log is, from the first record that waits on.
+/// The size of the log, counted from the first pending record.
 #[derive(Debug, Default)]
 pub(super) struct Log {
-    /// Where pieces of it begin, and the bytes of each.
+    /// The first offset and the size in bytes of each piece of the log.
     pieces: VecDeque<(Offset, u64)>,
-    /// The sum of them.
+    /// The total size of the pieces.
     pub(super) bytes: u64,
-    /// Bytes before the pieces, which are not cut off yet.
+    /// Bytes before the first piece that have not been trimmed yet.
     idle: u64,
     pub(super) end: Offset,
 }
@@ -29,7 +29,8 @@ impl Log {
         self.end = at + 1;
     }
 
-    /// Forgets what lies before `to`, and returns whether it is time to cut it off.
+    /// Drops the pieces before `to`, and returns whether enough bytes have accumulated to trim the
+    /// log.
     pub(super) fn cut(&mut self, to: Offset) -> bool {
         let ends =
             |pieces: &VecDeque<(Offset, u64)>, end| pieces.get(1).map_or(end, |(next, _)| *next);

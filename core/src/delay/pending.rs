@@ -1,6 +1,8 @@
-//! The pending publishes of one partition of the internal topic, indexed by offset, and for each topic by due time and by id.
+//! The pending publishes of one partition of the internal topic, indexed by offset, and for each
+//! topic by due time and by id.
 //!
-//! A publish is identified by its origin, the offset that it had first, so a move changes none of the other indexes.
+//! A publish is identified by its origin, the offset at which it was first stored, so a move
+//! changes only the index by offset.
 
 use super::listing::{Listed, Summary};
 use super::{DeliveryOrder, Due};
@@ -13,7 +15,7 @@ use uuid::Uuid;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Held {
     pub(super) due: Due,
-    /// The due time that clients see, ms since 1970.
+    /// The due time that clients see, in milliseconds since the Unix epoch.
     pub(super) due_ms: i64,
     pub(super) origin: Offset,
     /// See [`short_id`].
@@ -29,8 +31,8 @@ impl Held {
     }
 }
 
-/// Returns the 64 bits of an id that are kept in memory. Among a topic's four million pending publishes at most, one cancellation in
-/// four trillion matches another one.
+/// Returns the 64-bit digest of an id that is kept in memory. A topic has at most four million
+/// pending publishes, so one cancellation in four trillion matches the wrong publish.
 pub(super) fn short_id(id: Uuid) -> u64 {
     let (high, low) = id.as_u64_pair();
     high ^ low
@@ -68,7 +70,7 @@ impl Pending {
             .map_or(0, |index| index.by_due.len())
     }
 
-    /// Returns the bytes of each topic that has any.
+    /// Returns the pending bytes of each topic that has pending publishes.
     pub fn bytes_by_topic(&self) -> BTreeMap<TopicId, u64> {
         self.topics
             .iter()
@@ -76,7 +78,8 @@ impl Pending {
             .collect()
     }
 
-    /// Counts a topic's records, and lists up to `limit` of its publishes from a due time and origin on.
+    /// Counts a topic's pending records, and lists up to `limit` of its publishes, starting at the
+    /// due time and origin in `from`.
     pub fn summary(&self, topic: TopicId, from: (i64, Offset), limit: usize) -> Summary {
         let Some(index) = self.topics.get(&topic) else {
             return Summary::default();
@@ -133,7 +136,8 @@ impl Pending {
         self.held.iter().map(|(offset, held)| (*offset, *held))
     }
 
-    /// Iterates over a topic's publishes with an id, or over all of them, soonest first.
+    /// Iterates over a topic's publishes with the given id, or over all of them, earliest due time
+    /// first.
     pub(super) fn matching(
         &self,
         topic: TopicId,
@@ -153,7 +157,7 @@ impl Pending {
         origins.filter_map(|origin| self.find(origin))
     }
 
-    /// Returns the current offsets of publishes, in their order.
+    /// Returns the current offsets of the given publishes, in delivery order.
     pub(super) fn offsets(&self, places: &BTreeSet<DeliveryOrder>) -> Vec<Offset> {
         places
             .iter()
@@ -161,7 +165,8 @@ impl Pending {
             .collect()
     }
 
-    /// As [`Pending::offsets`], but only as many as fit one delivery. The first one always does.
+    /// Like [`Pending::offsets`], but returns only as many as fit in one delivery. The first
+    /// publish is always included.
     pub(super) fn group(&self, places: &BTreeSet<DeliveryOrder>) -> Vec<Offset> {
         let (mut offsets, mut bytes, mut records) = (Vec::new(), 0, 0);
         let found = places.iter().filter_map(|(_, origin)| self.find(*origin));

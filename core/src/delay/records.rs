@@ -1,8 +1,10 @@
-//! The records of the internal topic.
+//! The record formats of the internal topic.
 //!
-//! `wait` holds records as one plain batch, and its headers say where they go and when. `intent` names the offsets of such records
-//! that are about to be published together. `done` names those that were published, cancelled or dropped. `barrier` holds nothing.
-//! Brokers ignore keys and fields that they do not know; release 0.2.0 knows neither intents nor ids.
+//! A `wait` record holds delayed records as one plain batch, and its headers give their destination
+//! and due time. An `intent` record lists the offsets of `wait` records that are about to be
+//! published together. A `done` record lists those that were published, cancelled or dropped. A
+//! `barrier` record is empty. Brokers ignore unknown keys and fields. Release 0.2.0 supports
+//! neither intents nor ids.
 
 use crate::ids::{At, Offset, TopicId, TopicPartition};
 use crate::limits::{DELAY_BATCH_BYTES_MAX, DELAY_LARGE_BATCH_BYTES_MAX, DELAY_MS_MAX};
@@ -18,33 +20,38 @@ const INTENT: &[u8] = b"intent";
 const DONE: &[u8] = b"done";
 const BARRIER: &[u8] = b"barrier";
 
-/// Where delayed records go, and when.
+/// The destination and schedule of delayed records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wait {
-    /// The partition that they are for.
+    /// The destination partition.
     #[serde(flatten)]
     pub to: TopicPartition,
-    /// An image that has the topic: if a later one lacks it, it was deleted.
+    /// The version of an image that contains the topic. If a later image lacks the topic, it was
+    /// deleted.
     pub known_at: At,
-    /// How many partitions the topic had when the records' keys chose this one; `None` if something else did.
+    /// The topic's partition count when the destination was chosen by record key. `None` if it was
+    /// not chosen by key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keyed_among: Option<u32>,
-    /// How long they wait, from [`Wait::since_ms`] on.
+    /// The delay in milliseconds, counted from [`Wait::since_ms`].
     pub delay_ms: u64,
-    /// When the delay began, ms since 1970. Set for records that are due at a given time, and by a move; otherwise the delay begins
-    /// at the record's timestamp.
+    /// When the delay began, in milliseconds since the Unix epoch. Set for records that are due at
+    /// an absolute time, and for moved records. Otherwise the delay begins at the record's
+    /// timestamp.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since_ms: Option<i64>,
-    /// The offset from which they were moved: that record is no longer true.
+    /// The offset from which the records were moved. This record supersedes the one at that offset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instead_of: Option<Offset>,
     /// The id of the publish request; see [`Wait::id_of`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<Uuid>,
-    /// The offset that they had before their first move. It orders records that are due at the same time.
+    /// The offset of the records before their first move. It orders records that are due at the
+    /// same time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<Offset>,
-    /// The intent that was open for them when they were moved: its own record may be trimmed.
+    /// The intent that was open for the records when they were moved. It is copied here because the
+    /// `intent` record may be trimmed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub intent: Option<Intent>,
 }
@@ -54,17 +61,18 @@ pub struct Wait {
 pub enum Schedule {
     /// This many milliseconds after they are stored.
     After(u64),
-    /// At a time.
+    /// At an absolute time.
     At {
-        /// That time, ms since 1970.
+        /// The due time, in milliseconds since the Unix epoch.
         due_ms: i64,
-        /// The current time, ms since 1970.
+        /// The current time, in milliseconds since the Unix epoch.
         now_ms: i64,
     },
 }
 
 impl Wait {
-    /// Describes records that have not been moved. A time beyond the longest delay is replaced by the end of that delay.
+    /// Describes records that have not been moved. A due time beyond the maximum delay is clamped
+    /// to that delay.
     pub fn new(
         to: TopicPartition,
         known_at: At,
@@ -92,20 +100,22 @@ impl Wait {
         }
     }
 
-    /// Returns when the records are due, ms since 1970, given the timestamp of the record that holds them.
+    /// Returns the due time in milliseconds since the Unix epoch, given the timestamp of the `wait`
+    /// record.
     pub fn due_ms(&self, timestamp_ms: i64) -> i64 {
         self.since_ms
             .unwrap_or(timestamp_ms)
             .saturating_add_unsigned(self.delay_ms)
     }
 
-    /// Returns the id of the records that `record` holds. Those that were stored without one get a hash of what no move changes.
+    /// Returns the id of the delayed records in `record`. If they were stored without an id,
+    /// returns a hash of the fields that a move does not change.
     pub fn id_of(&self, record: &Record<'_>) -> Uuid {
         self.id.unwrap_or_else(|| {
             let hash = Sha256::new()
                 .chain_update(self.to.partition.to_le_bytes())
                 .chain_update(self.due_ms(record.timestamp_ms).to_le_bytes())
-                // The header has the records' checksum.
+                // The batch header includes the checksum of the records.
                 .chain_update(record.value.get(..HEADER_BYTES).unwrap_or_default())
                 .finalize();
             Uuid::from_slice(&hash[..16]).expect("sixteen bytes")
@@ -116,9 +126,10 @@ impl Wait {
 /// Everything besides the records that determines the batches of one delivery, so that any leader can repeat it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Intent {
-    /// The idempotent producer that publishes them.
+    /// The idempotent producer that publishes the records.
     pub producer: Uuid,
-    /// Its epoch. Each delivery has a higher one than the last, and begins at sequence 0 in every partition.
+    /// The producer epoch. Each delivery uses a higher epoch than the previous one, and starts at
+    /// sequence 0 in every partition.
     pub epoch: u16,
     /// The topic's partition count; 0 if the topic was not known.
     pub partitions: u32,
@@ -129,18 +140,18 @@ pub struct Intent {
 /// The value of an `intent` record. Once it is committed, its records cannot be cancelled.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
-    /// The partition that the records are for.
+    /// The destination partition.
     pub to: TopicPartition,
-    /// How they are published.
+    /// How the records are published.
     pub intent: Intent,
-    /// Where they wait.
+    /// The offsets of the claimed `wait` records.
     pub offsets: Vec<Offset>,
 }
 
-/// Records that are to be appended again, at the log's end.
+/// A `wait` record that must be appended again at the end of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Move {
-    /// Where they wait.
+    /// The current offset of the `wait` record.
     pub offset: Offset,
     /// See [`Wait::origin`].
     pub origin: Offset,
@@ -151,18 +162,18 @@ pub struct Move {
 /// Delayed records as they were read from the log.
 #[derive(Clone, Debug)]
 pub struct Waiting {
-    /// Where and when they are to be published.
+    /// The destination and schedule.
     pub wait: Wait,
     /// See [`Wait::id_of`].
     pub id: Uuid,
-    /// When they were appended there, ms since 1970.
+    /// When the `wait` record was appended, in milliseconds since the Unix epoch.
     pub timestamp_ms: i64,
     /// The records, as one plain batch.
     pub records: Batch,
 }
 
 impl Waiting {
-    /// Reads a record of the internal topic; `None` unless it holds delayed records.
+    /// Parses a record of the internal topic. Returns `None` unless it holds delayed records.
     pub fn of(record: &Record<'_>) -> Option<Self> {
         let Entry::Wait(wait) = Entry::of(record) else {
             return None;
@@ -177,21 +188,21 @@ impl Waiting {
     }
 }
 
-/// What a record of the internal topic says.
+/// A parsed record of the internal topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Entry {
-    /// Records wait.
+    /// Delayed records were stored.
     Wait(Wait),
     /// Records are about to be published.
     Intent(Claim),
-    /// The records at these offsets wait no more.
+    /// The records at these offsets are no longer pending.
     Done(Vec<Offset>),
-    /// Nothing, or what only a later version knows.
+    /// A record without effect, or one that only a later version understands.
     Other,
 }
 
 impl Entry {
-    /// Reads a record.
+    /// Parses a record.
     pub fn of(record: &Record<'_>) -> Self {
         let read = match record.key {
             Some(WAIT) => serde_json::from_slice(record.headers).map(Self::Wait),
@@ -211,24 +222,24 @@ fn waiting_in(record: &Record<'_>) -> Result<Batch, BatchError> {
     Batch::decode(Bytes::copy_from_slice(record.value))
 }
 
-/// Returns how many delayed records a `wait` record holds, without checking them.
+/// Returns how many delayed records a `wait` record holds, without validating them.
 pub(super) fn count_in(record: &Record<'_>) -> u32 {
     let count = record.value.get(44..).and_then(<[u8]>::first_chunk);
     count.map_or(1, |bytes| u32::from_le_bytes(*bytes))
 }
 
-/// Returns whether a batch for the internal topic has more records wait.
+/// Returns whether a batch for the internal topic adds delayed records.
 pub fn adds(batch: &Batch) -> bool {
     batch.is_plain() && batch.records().any(|record| record.key == Some(WAIT))
 }
 
-/// Adds records that are to wait, as one plain batch.
+/// Adds a `wait` record to `to`. `records` is one encoded plain batch.
 pub fn push_wait(to: &mut BatchBuilder, wait: &Wait, records: &[u8]) {
     let headers = serde_json::to_vec(wait).expect("plain data");
     to.push(Some(WAIT), &headers, ValueKind::Bytes, records);
 }
 
-/// Returns the most bytes that a batch of delayed records may have.
+/// Returns the maximum size in bytes of a batch of delayed records.
 pub fn bytes_max(records: &Batch, allows_large: bool) -> usize {
     if allows_large && records.count() == 1 {
         DELAY_LARGE_BATCH_BYTES_MAX
@@ -237,7 +248,7 @@ pub fn bytes_max(records: &Batch, allows_large: bool) -> usize {
     }
 }
 
-/// Returns what has records wait; `None` if they are too large for that.
+/// Returns a batch with one `wait` record that holds `records`, or `None` if they are too large.
 pub fn wait(wait: &Wait, records: &Batch) -> Option<Batch> {
     if records.bytes().len() > bytes_max(records, true) {
         return None;
@@ -247,7 +258,8 @@ pub fn wait(wait: &Wait, records: &Batch) -> Option<Batch> {
     Some(built(builder))
 }
 
-/// Returns the batch that moves records. `waiting` has what was read at the offset of each move.
+/// Returns the batch that moves records. `waiting` holds the records that were read at the offset
+/// of each move.
 pub fn moved(moves: &[Move], waiting: &[Waiting]) -> Batch {
     let mut builder = BatchBuilder::new();
     for (
@@ -285,7 +297,8 @@ pub fn intents(claims: &[Claim]) -> Batch {
     built(builder)
 }
 
-/// Returns what says that the records at these offsets wait no more.
+/// Returns a batch with a `done` record, which marks the records at these offsets as no longer
+/// pending.
 pub fn done(offsets: &[Offset], stored: Option<Stored>) -> Batch {
     let value = serde_json::to_vec(offsets).expect("plain data");
     let mut builder = BatchBuilder::new();
@@ -296,26 +309,30 @@ pub fn done(offsets: &[Offset], stored: Option<Stored>) -> Batch {
     built(builder)
 }
 
-/// Where a delivery stored its records: the headers of its `done` record. Backups need it.
+/// Where a delivery stored its records. This is kept in the headers of the `done` record, because
+/// backups need it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stored {
-    /// The topic.
+    /// The destination topic.
     pub topic: TopicId,
-    /// The first offset; [`OFFSET_SPREAD`] unless they all went to the partition that they were for.
+    /// The first offset, or [`OFFSET_SPREAD`] if some records went to a partition other than their
+    /// original destination.
     pub offset: Offset,
 }
 
-/// Stands for the offsets of a delivery to other partitions. It lies after the end of every log.
+/// The placeholder offset for a delivery that went to other partitions. It is beyond the end of
+/// every log.
 pub const OFFSET_SPREAD: Offset = 1 << 40;
 
 impl Stored {
-    /// Reads a `done` record; `None` if its records were not published.
+    /// Parses a `done` record. Returns `None` if its records were not published.
     pub fn of(record: &Record<'_>) -> Option<Self> {
         serde_json::from_slice(record.headers).ok()
     }
 }
 
-/// Returns a record that says nothing: once it is committed, so is all that earlier leaders left.
+/// Returns a batch with an empty record. Once it is committed, so are all records from earlier
+/// leaders.
 pub fn barrier() -> Batch {
     let mut builder = BatchBuilder::new();
     builder.push(Some(BARRIER), b"", ValueKind::None, b"");

@@ -127,7 +127,7 @@ fn a_partition_that_takes_nothing_holds_up_its_own_records_alone_and_is_asked_le
 fn a_record_that_waits_for_long_does_not_keep_the_log_from_being_trimmed() {
     let mut world = World::new();
     world.publish(0, 0, After(1_000_000));
-    // Its partition takes nothing, so it is moved with its intent.
+    // The destination partition rejects every delivery, so this record is moved with its intent.
     world.publish(9, 1, After(1));
     for _ in 0..20 {
         world.append(filler());

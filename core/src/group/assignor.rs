@@ -1,13 +1,14 @@
-//! Which member reads which partition: as even as can be, moving as few partitions as can be.
+//! Assigns partitions to members as evenly as possible, while moving as few partitions as possible.
 
 use crate::ids::ConsumerId;
 use std::collections::BTreeMap;
 
-/// Shares the partitions `0..partitions` among members, the most senior first. `holder` says who holds a partition now;
-/// holders that are no members hold nothing.
+/// Distributes the partitions `0..partitions` among `members`, which are in join order. `holder`
+/// returns a partition's current owner. Owners that are not members are ignored.
 ///
-/// Shares differ by one at most. A member loses only what is above its share, and shares are rounded up first for those
-/// that hold more, so that no other even assignment moves fewer partitions. Without members nothing is assigned.
+/// Shares differ by at most one. A member loses only the partitions that exceed its share, and
+/// shares are rounded up first for members that hold more, so no other even assignment moves fewer
+/// partitions. Without members, nothing is assigned.
 pub(super) fn assign<'a>(
     partitions: u32,
     members: &[&'a ConsumerId],
@@ -39,7 +40,7 @@ pub(super) fn assign<'a>(
     assigned
 }
 
-/// Returns how many partitions each member is due, the most senior first.
+/// Returns how many partitions each member should get, in the order of `members`.
 fn shares<'a>(
     partitions: u32,
     members: &[&'a ConsumerId],
@@ -51,7 +52,7 @@ fn shares<'a>(
     let total = usize::try_from(partitions).expect("partitions are few");
     let (least, mut odd) = (total / members.len(), total % members.len());
     let mut shares: Vec<_> = members.iter().map(|member| (*member, least)).collect();
-    // Those that would lose a partition to rounding come first.
+    // Round up first for the members that would otherwise lose a partition.
     for rich in [true, false] {
         for (member, share) in &mut shares {
             if odd > 0 && (kept[*member].len() > least) == rich {
@@ -76,7 +77,7 @@ mod tests {
             .collect()
     }
 
-    /// Fewest partitions that any even assignment takes from their holders.
+    /// Returns the minimum number of partitions that any even assignment takes from their owners.
     fn fewest_moves(partitions: usize, held: &[usize]) -> usize {
         let (least, odd) = (partitions / held.len(), partitions % held.len());
         let above = held.iter().filter(|count| **count > least).count();

@@ -1,8 +1,9 @@
-//! Members that speak Kafka's classic group protocol, as one broker knows them.
+//! One broker's view of the members that use Kafka's classic group protocol.
 //!
-//! Such a member joins all its topics at once, has one generation, and learns of changes only by joining again. The coordinator
-//! has one membership per topic, and assigns the partitions. This machine translates between the two. Its state is not replicated:
-//! a broker that does not know a member makes it join again, and the member keeps its partitions.
+//! Such a member joins all its topics at once, has one generation, and learns of changes only by
+//! rejoining. The coordinator has one membership per topic, and assigns the partitions. This state
+//! machine translates between the two models. Its state is not replicated. A broker that does not
+//! know a member makes it rejoin, and the member keeps its partitions.
 
 use super::kafka::{Annotation, Profile, split};
 use super::transactions::InTransaction;
@@ -13,20 +14,20 @@ use crate::ids::{ConsumerId, GroupId, TopicId, TopicName, TopicPartition};
 use crate::limits::GROUP_SESSION_MS_MAX;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Shortest time for which a silent member is remembered, ms.
+/// The minimum time for which an inactive member is remembered, in milliseconds.
 const REMEMBERED_MS_MIN: u64 = 60_000;
-/// Most members that a broker remembers. Beyond it, the one that would expire first has to join again.
+/// The maximum number of members that a broker remembers. Above it, the member that would expire
+/// first is evicted and has to rejoin.
 const MEMBERS_MAX: usize = 50_000;
 
-/// A member's group and id. The coordinator knows a static member by the instance id in it; see [`split`].
+/// A member's group and id. The coordinator identifies a static member by the instance id that is
+/// embedded in the member id. See [`split`].
 pub type MemberId = (GroupId, ConsumerId);
 
 /// A topic that a joining member subscribes to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Subscribed {
-    /// Its name.
     pub name: TopicName,
-    /// Its id.
     pub topic: TopicId,
     /// The partitions that the member keeps reading while it joins.
     pub owned: Vec<u32>,
@@ -37,56 +38,52 @@ pub struct Subscribed {
 pub struct Options {
     /// Whether the member's id has just been created. Only then does a static member replace another process.
     pub is_new: bool,
-    /// How long it may take to join again once it is told to, ms.
+    /// How long the member may take to rejoin after a rebalance is signalled, in milliseconds.
     pub rebalance_ms: Option<u64>,
-    /// Topics that it subscribes to and that do not exist.
+    /// Subscribed topics that do not exist.
     pub missing: Vec<TopicName>,
-    /// For the coordinator, if that can store it.
+    /// The client details to pass to the coordinator. `None` if the coordinator cannot store them.
     pub profile: Option<Profile>,
 }
 
-/// What a member asks for.
+/// A request from a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Request {
     /// Joins these topics, and leaves all others.
     Join {
-        /// The member.
         member: MemberId,
-        /// The name of its assignor, which it expects back.
+        /// The name of the member's assignor, which the response must echo.
         protocol: String,
-        /// Its topics, each once.
+        /// The subscribed topics, without duplicates.
         topics: Vec<Subscribed>,
-        /// Its session timeout, ms.
+        /// The session timeout, in milliseconds.
         session_ms: u64,
-        /// The rest.
         options: Options,
     },
     /// Renews the member's sessions, and fails with [`MemberError::Rejoin`] if its partitions are to change.
     Heartbeat {
-        /// The member.
         member: MemberId,
-        /// The generation of its last join.
+        /// The generation of the member's last join.
         generation: i32,
     },
     /// Leaves all topics.
     Leave {
-        /// The member.
         member: MemberId,
     },
     /// Commits offsets.
     Commit {
-        /// The group.
         group: GroupId,
         /// The member; `None` for a client that only stores offsets in the group.
         consumer: Option<ConsumerId>,
-        /// The generation in which it read the records; negative without membership.
+        /// The generation in which the member read the records. Negative if the client is not a
+        /// member.
         generation: i32,
         /// The next offset to read in each partition.
         offsets: Vec<(TopicPartition, i64)>,
-        /// One for each offset, or none if the coordinator cannot store them.
+        /// One annotation for each offset, or empty if the coordinator cannot store annotations.
         annotations: Vec<Annotation>,
-        /// The transaction whose marker decides about them.
+        /// The transaction that the offsets belong to. Its marker commits or aborts them.
         transaction: Option<InTransaction>,
     },
 }
@@ -95,11 +92,11 @@ pub enum Request {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Reply {
-    /// To `Join`: the member's generation.
+    /// The response to `Join`: the member's generation.
     Joined(i32),
-    /// To `Commit`: the result for each partition, in the order of the request.
+    /// The response to `Commit`: the result for each partition, in the order of the request.
     Committed(Vec<Result<(), GroupError>>),
-    /// To `Heartbeat` and `Leave`.
+    /// The response to `Heartbeat` and `Leave`.
     Done,
 }
 
@@ -115,7 +112,7 @@ pub enum MemberError {
     /// The member must join again to learn its partitions.
     #[error("the member must join the group again")]
     Rejoin,
-    /// The coordinator refused, or was not reached.
+    /// The coordinator rejected the request or was unreachable.
     #[error(transparent)]
     Coordinator(#[from] GroupError),
 }
@@ -124,11 +121,11 @@ pub enum MemberError {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Assignment {
-    /// As in its `Join`.
+    /// The assignor name from the member's `Join`.
     pub protocol: String,
-    /// Every topic that it subscribes to, with its partitions.
+    /// Every subscribed topic, with the assigned partitions.
     pub topics: Vec<(TopicName, Vec<u32>)>,
-    /// As in its [`Options`].
+    /// The subscribed topics that do not exist, from the member's [`Options`].
     pub missing: Vec<TopicName>,
 }
 
@@ -139,7 +136,7 @@ pub struct Call {
     index: usize,
 }
 
-/// What the machine is given.
+/// An input to the state machine.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// A member's request. It gets exactly one [`Action::Reply`].
@@ -171,14 +168,15 @@ pub struct Members {
 
 #[derive(Debug)]
 struct Member {
-    /// The request that joined it. Heartbeats that began before that say nothing about it.
+    /// The ticket of the member's latest join request. The results of heartbeats that began before
+    /// that join are stale.
     joined_by: Ticket,
-    /// The newest epoch of that join.
+    /// The highest epoch that the latest join returned for any topic.
     epoch: u64,
     protocol: String,
     shares: Vec<Share>,
     options: Options,
-    /// When it must have joined again.
+    /// The deadline for rejoining, if a rebalance is in progress.
     rejoin_by: Option<Mono>,
     remembered_ms: u64,
     expires: Mono,
@@ -245,7 +243,8 @@ impl Members {
         })
     }
 
-    /// Returns what the coordinator must be asked. A join's calls begin with those for its topics, in their order.
+    /// Returns the requests to send to the coordinator. For a join, the requests for the subscribed
+    /// topics come first, in the same order as the topics.
     fn calls(
         &mut self,
         now: Mono,
@@ -322,7 +321,7 @@ impl Members {
                 annotations,
                 transaction,
             } => {
-                // The generation fences the commit, also at a broker that does not know the member.
+                // The generation fences the commit, even on a broker that does not know the member.
                 let known = consumer
                     .clone()
                     .and_then(|name| self.members.get(&(group.clone(), name)));
@@ -388,7 +387,9 @@ impl Members {
     ) -> Option<Action> {
         let pending = self.pending.get_mut(&call.ticket.0)?;
         let asked = pending.calls.get_mut(call.index)?;
-        // A joining member whose session has ended starts over under its name, unless it still reads: others may have read on.
+        // A joining member whose session has expired starts a new membership under its name. That
+        // is not allowed while it still reads partitions, because other members may have read
+        // further.
         if let (
             Request::Join { .. },
             GroupRequest::Join {
@@ -439,7 +440,7 @@ impl Members {
                 session_ms,
                 options,
             } => {
-                // The results of leaving other topics do not matter: those sessions also end by themselves.
+                // Ignore the results of leaving other topics. Those sessions expire anyway.
                 let share = |(subscribed, result)| {
                     joined(result).map(|(epoch, partitions)| Share {
                         subscribed,
@@ -474,7 +475,7 @@ impl Members {
                 self.remember(now, member, known);
                 Ok(Reply::Joined(generation))
             }
-            // It missed its rebalance timeout, and has been removed.
+            // The member missed its rebalance timeout and has been removed.
             Request::Heartbeat { .. } if pending.joined_by.is_none() => Err(MemberError::Unknown),
             Request::Heartbeat { member, .. } => {
                 if self.members.get(&member).map(|known| known.joined_by) != pending.joined_by {
@@ -523,7 +524,8 @@ impl Members {
 
 impl Member {
     fn generation(&self) -> i32 {
-        // Kafka's number is shorter, and its clients only compare it for equality.
+        // Kafka's generation id has fewer bits than an epoch, and clients only compare it for
+        // equality.
         i32::try_from(self.epoch & 0x7fff_ffff).expect("31 bits")
     }
 
@@ -551,7 +553,8 @@ impl Member {
 }
 
 impl Share {
-    /// Returns the partitions that the member must give up. They stay its own until it joins without them (G1).
+    /// Returns the partitions that the member must release. It keeps owning them until it rejoins
+    /// without them (G1).
     fn revoked(&self) -> impl Iterator<Item = u32> {
         self.subscribed
             .owned
@@ -561,7 +564,8 @@ impl Share {
     }
 }
 
-/// Returns the request that renews a membership, or without `held` starts one under the member's name.
+/// Returns the request that renews a membership. If `held` is `None`, the request starts a new
+/// membership under the member's name.
 fn join(
     (group, id): &MemberId,
     (topic, partitions): (TopicId, u32),
@@ -569,7 +573,7 @@ fn join(
     joining: Option<(u64, &Options)>,
 ) -> GroupRequest {
     let ((consumer, instance), (session_ms, options)) = (split(id), joining.unzip());
-    // A request that holds something does not take a name from another process.
+    // Setting `held` prevents the request from taking the name over from another process.
     let is_bound = instance.is_some() && options.is_some_and(|options| !options.is_new);
     GroupRequest::Join {
         reader: Reader::Group(group.clone()),

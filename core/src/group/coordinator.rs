@@ -1,10 +1,12 @@
-//! The machine that coordinates the groups of one partition of the internal topic.
+//! The state machine that coordinates the groups of one partition of the internal topic.
 //!
-//! What it decides it applies at once and writes down: one append is under way at a time, and what is asked meanwhile goes
-//! into the next one. Answers leave only when the append that holds what they saw is committed, so that no failover takes
-//! back what was said (G2). Answers that change nothing wait for a proof, begun after the question, that this broker still
-//! leads the partition: a successor may have moved positions on. An append that fails leaves nobody knowing what the log
-//! holds; the machine then asks to be replaced by one that reads the log again.
+//! Each decision is applied in memory at once and appended to the log. One append is in flight at a
+//! time, and requests that arrive in the meantime go into the next one. A response is sent only
+//! when the append that holds the state it observed is committed, so that a failover never reverts
+//! a response (G2). A read-only response waits for a confirmation, started after the request
+//! arrived, that this broker still leads the partition. Otherwise a successor might already have
+//! advanced the committed offsets. After a failed append the contents of the log are unknown, so
+//! the state machine asks to be replaced by one that replays the log.
 
 mod compaction;
 mod expiry;
@@ -48,51 +50,51 @@ pub fn partition_of(reader: &Reader) -> u32 {
     crate::wire::client::partition_of_key(name.as_bytes(), GROUP_PARTITIONS)
 }
 
-/// What happens to the groups of one partition.
+/// An input to the coordinator's state machine.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// A request; answered by one [`Action::Reply`] with the same ticket.
+    /// A request. It gets exactly one [`Action::Reply`] with the same ticket.
     Request {
-        /// For the reply.
+        /// Matches the reply to this request.
         ticket: Ticket,
-        /// What is asked.
         request: GroupRequest,
     },
-    /// The [`Action::Append`] or [`Action::Confirm`] under way ended.
+    /// The in-flight [`Action::Append`] or [`Action::Confirm`] has completed.
     Settled {
-        /// The records are committed, or the proof is there; `false`: nobody knows.
+        /// `true` if the records are committed or leadership is confirmed. `false` if the outcome
+        /// is unknown.
         sure: bool,
-        /// Where the snapshot of the append begins, if it has one and is committed.
+        /// The first offset of the append's snapshot, if it has one and is committed.
         snapshot_at: Option<Offset>,
     },
-    /// An [`Action::Peek`] ended; without anything found if nobody could tell.
+    /// An [`Action::Peek`] has completed.
     Peeked {
-        /// As given.
+        /// The peek from the action.
         peek: Peek,
-        /// What there is.
+        /// The result, or `None` if the peek failed.
         found: Option<Found>,
     },
-    /// An [`Action::WriteDeadLetter`] ended.
+    /// An [`Action::WriteDeadLetter`] has completed.
     DeadLetterWritten {
-        /// As given.
+        /// The dead letter from the action.
         dead_letter: DeadLetter,
-        /// How.
         outcome: DeadLetterOutcome,
     },
-    /// An [`Action::WriteMarkers`] ended: all markers are committed.
+    /// An [`Action::WriteMarkers`] has completed, and all markers are committed.
     MarkersWritten {
-        /// As given.
+        /// The transactional id from the action.
         id: TransactionalId,
-        /// As given.
+        /// The marker from the action.
         marker: Marker,
     },
-    /// Time passes. To be given several times a second while [`Groups::is_timed`].
+    /// A timer tick. The shell must send it several times a second while [`Groups::is_timed`] is
+    /// true.
     Tick,
-    /// The cluster's metadata has changed. To be given before the [`Input::Deleted`] of the same image.
+    /// The cluster metadata has changed. The shell must send this before the [`Input::Deleted`] of
+    /// the same image.
     Metadata(Arc<Image>),
-    /// Topics are deleted; nobody reads them any more.
+    /// Topics were deleted, so no group reads them any more.
     Deleted {
-        /// Which.
         topics: BTreeSet<TopicId>,
     },
 }
@@ -100,45 +102,49 @@ pub enum Input {
 /// What the shell must do, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Append these records to the partition, with `acks=all`, in order; then give [`Input::Settled`].
+    /// Append these records to the partition in order, with `acks=all`. Then send
+    /// [`Input::Settled`].
     Append {
-        /// Key and value; no value takes the key back.
+        /// Keys and values. A record without a value is a tombstone that deletes the key.
         records: Vec<Record>,
-        /// To be appended behind `records`, in batches of their own: everything that is known. Mostly empty.
+        /// A snapshot of the full state, to append after `records` in separate batches. Usually
+        /// empty.
         snapshot: Vec<Record>,
     },
-    /// Have the log start here: whatever is before is written again, or no longer true.
+    /// Trim the log. All earlier records are either repeated in the snapshot or obsolete.
     Trim {
-        /// Where the newest committed snapshot begins.
+        /// The first offset of the newest committed snapshot.
         to: Offset,
     },
-    /// Prove that every in-sync replica still takes this broker for the leader; then give [`Input::Settled`].
+    /// Confirm that every in-sync replica still accepts this broker as the leader. Then send
+    /// [`Input::Settled`].
     Confirm,
-    /// Ask the partition's leader what there is; then give [`Input::Peeked`].
+    /// Ask the partition's leader which records are available. Then send [`Input::Peeked`].
     Peek(Peek),
-    /// Copy a record to the topic of those that were given up; then give [`Input::DeadLetterWritten`].
+    /// Copy a record to the dead-letter topic. Then send [`Input::DeadLetterWritten`].
     WriteDeadLetter(DeadLetter),
-    /// Write a decided transaction's markers, retrying for as long as this machine lives; then give [`Input::MarkersWritten`].
+    /// Write a decided transaction's markers, retrying for as long as this state machine exists.
+    /// Then send [`Input::MarkersWritten`].
     WriteMarkers(Ending),
-    /// An abandoned group was deleted; for the audit log.
+    /// Write to the audit log that an abandoned group was deleted.
     Expired(GroupId),
-    /// The answer to a request.
+    /// Send the response to a request.
     Reply {
-        /// As given.
+        /// The ticket of the request.
         ticket: Ticket,
-        /// The answer.
         result: Result<GroupReply, GroupError>,
     },
-    /// Drop this machine and read the log again: what is in memory may not be what is in the log.
+    /// Drop this state machine and replay the log, because the state in memory may differ from the
+    /// log.
     Reload,
 }
 
-/// An answer that waits to be certain.
+/// A response that is held until its round is committed or leadership is confirmed.
 #[derive(Debug)]
 struct Waiting {
     ticket: Ticket,
     result: Result<GroupReply, GroupError>,
-    /// Whether the request changed anything, so that a failure means "perhaps".
+    /// Whether the request changed any state. If it did, a failed round makes its outcome unknown.
     changes: bool,
 }
 
@@ -151,25 +157,27 @@ impl Waiting {
     }
 }
 
-/// What is settled together.
+/// The records and responses that one append or leadership confirmation completes together.
 #[derive(Debug, Default)]
 struct Round {
     records: Vec<Record>,
     replies: Vec<Waiting>,
-    /// Records to be set aside, once it is certain that they are marked so: nobody gets them again.
+    /// Jobs to copy to the dead-letter topic once their dead-letter mark is committed. The mark
+    /// ensures that they are not delivered again.
     dead_letter: Vec<DeadLetter>,
-    /// Transactions that its records decide.
+    /// Transactions that this round's records decide.
     endings: Vec<Ending>,
-    /// Abandoned groups that its records delete.
+    /// Abandoned groups that this round's records delete.
     expired: Vec<GroupId>,
-    /// Whether it is an append, and no mere proof.
+    /// Whether the round is an append rather than only a leadership confirmation.
     appends: bool,
 }
 
 /// The groups of one partition of the internal topic.
 #[derive(Debug, Default)]
 pub struct Groups {
-    /// Highest epoch of any group so far, also of those that are gone: a name that comes back goes on above.
+    /// The highest epoch of any group so far, including deleted groups. A recreated group continues
+    /// above it.
     epochs: u64,
     /// Groups that have members.
     groups: BTreeMap<GroupId, Membership>,
@@ -181,11 +189,12 @@ pub struct Groups {
     expiry: expiry::Expiry,
     transactions: transactions::Transactions,
     pending: pending::PendingOffsets,
-    /// Records that are not understood, as they are: a later version wrote them, and will want them back.
+    /// Unrecognized records, kept verbatim. A later version wrote them and will need them again.
     foreign: BTreeMap<Vec<u8>, Vec<u8>>,
     log: LogSize,
     deleted: BTreeSet<TopicId>,
-    /// When sessions were last looked through for groups that nobody reads for any more.
+    /// When all groups were last checked for expired sessions, to find the groups that no longer
+    /// receive requests.
     swept: Mono,
     under_way: Option<Round>,
     next: Round,
@@ -193,13 +202,14 @@ pub struct Groups {
 }
 
 impl Groups {
-    /// Makes the machine of a partition whose committed records are to be replayed next.
+    /// Creates an empty state machine. The caller must replay the partition's committed records
+    /// next.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Makes one that cuts its log with `spare_bytes` besides twice what is true, and does without some of its rules:
-    /// for tests.
+    /// Creates a state machine for tests, with some of its rules disabled. It compacts its log when
+    /// the log exceeds twice the live state plus `spare_bytes`.
     pub fn with(spare_bytes: usize, rules: Rules) -> Self {
         Self {
             log: LogSize::with(spare_bytes),
@@ -212,16 +222,18 @@ impl Groups {
         self.rules.without(rule)
     }
 
-    /// Numbers receipts from the wall clock on, unless the log has higher numbers.
+    /// Starts receipt numbers at a value derived from the wall clock, unless the log has higher
+    /// numbers.
     ///
-    /// The log alone keeps them from repeating. The clock covers what it does not know: receipts of queues that an older broker
-    /// dropped, and those of the cluster that a backup came from.
+    /// The log alone keeps the numbers from repeating. The clock covers receipts that the log does
+    /// not know: those of queues that an older broker dropped, and those of the cluster that a
+    /// backup came from.
     pub fn number_receipts_from(&mut self, wall_ms: u64) {
         self.work.number_after(wall_ms.saturating_mul(1_000));
     }
 
-    /// Begins to coordinate, once everything is replayed: every member gets a fresh session, for the coordinator before knew
-    /// who was alive and this one does not.
+    /// Starts coordinating after the log is replayed. Every member gets a fresh session, because
+    /// only the previous coordinator knew which members were alive.
     pub fn begin(&mut self, now: Mono) {
         self.swept = now;
         self.work.begin(now);
@@ -238,7 +250,7 @@ impl Groups {
         }
     }
 
-    /// Takes one input and returns what must be done, in order.
+    /// Handles one input and returns the actions to perform, in order.
     pub fn step(&mut self, now: Mono, input: Input) -> Vec<Action> {
         let mut actions = Vec::new();
         if let Input::Request { request, .. } = &input {
@@ -276,7 +288,7 @@ impl Groups {
             }
             Input::Peeked { peek, found } => {
                 self.peeked(&peek, found.as_ref());
-                // Who could not tell is asked again when time has passed.
+                // A failed peek is retried on a later tick.
                 if found.is_some() {
                     self.serve(now, &(peek.group, peek.place.topic), &mut actions);
                 }
@@ -396,7 +408,8 @@ impl Groups {
             };
             waiting.answer(Err(error))
         }));
-        // Whether they are marked is not known; if they are, the log says so.
+        // It is unknown whether the dead-letter marks were committed. If they were, replaying the
+        // log finds them.
         let unmarked = round
             .dead_letter
             .into_iter()
@@ -405,7 +418,8 @@ impl Groups {
             self.dead_letter_written(now, &dead_letter, outcome)
         });
         if round.appends {
-            // What was asked meanwhile was never handed out: it is not done, for certain.
+            // The next round was never passed to the shell, so its requests were definitely not
+            // applied.
             let next = std::mem::take(&mut self.next).replies.into_iter();
             actions.extend(next.map(|waiting| waiting.answer(Err(GroupError::Unavailable))));
             actions.push(Action::Reload);
@@ -414,7 +428,7 @@ impl Groups {
         }
     }
 
-    /// Ends the sessions of groups that nobody asks for now and then.
+    /// Periodically expires sessions in all groups, including the groups that receive no requests.
     fn sweep(&mut self, now: Mono) {
         if now >= self.swept + GROUP_SESSION_MS {
             self.swept = now;
@@ -430,7 +444,8 @@ impl Groups {
         }
     }
 
-    /// Ends the sessions of one group that are over. Afterwards the group is in a map only if it has members.
+    /// Removes the expired sessions of one group. Afterwards the group is in `groups` or
+    /// `rebalances` only if it has members.
     fn expire_members(&mut self, now: Mono, group: &GroupId) {
         if let Some(membership) = self.groups.get_mut(group) {
             membership.expire(now, &mut self.epochs);
@@ -441,7 +456,7 @@ impl Groups {
         self.note_change(group);
     }
 
-    /// Writes down every group that changed, and forgets those without members.
+    /// Adds log records for every group that changed, and removes the groups without members.
     fn note_changes(&mut self) {
         let next = &mut self.next;
         self.rebalances.retain(|group, rebalance| {
@@ -459,7 +474,7 @@ impl Groups {
         });
     }
 
-    /// As [`Self::note_changes`], of one group.
+    /// Like [`Self::note_changes`], but for one group.
     fn note_change(&mut self, group: &GroupId) {
         if let Some(rebalance) = self.rebalances.get_mut(group) {
             self.next.records.extend(rebalance.take_changes(group));

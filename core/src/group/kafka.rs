@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 /// The feature level from which coordinators understand and store everything in this module.
 pub const KAFKA_GROUPS_LEVEL: u16 = 8;
-/// Longest metadata of a committed offset, in bytes, as in Kafka.
+/// The maximum size of a committed offset's metadata, in bytes. Kafka has the same limit.
 pub const OFFSET_METADATA_BYTES_MAX: usize = 4_096;
 /// The protocol type of consumers.
 pub const CONSUMER: &str = "consumer";
@@ -28,7 +28,7 @@ pub const RANGE: &str = "range";
 /// The default assignor of the consumer protocol.
 pub const UNIFORM: &str = "uniform";
 
-/// Partitions of any topics.
+/// A set of partitions, possibly of different topics.
 pub type Partitions = BTreeSet<(TopicId, u32)>;
 
 /// The topics that a consumer subscribes to, each with the partitions that it keeps reading while it joins.
@@ -53,10 +53,12 @@ impl<'de> Deserialize<'de> for Opaque {
     }
 }
 
-/// Returns a new member id. That of a static member contains its instance id, so that any broker can [`split`] it.
+/// Returns a new member id. A static member's id contains its instance id, so that any broker can
+/// [`split`] it.
 pub fn new_member_id(client_id: &str, instance: Option<&str>, random: Uuid) -> Option<ConsumerId> {
     match instance {
-        // An instance id that leaves no room is used as it is, and cannot fence.
+        // An instance id that is too long for a suffix is used unchanged. Such a member cannot
+        // fence an earlier process.
         Some(instance) => ConsumerId::try_from(format!("{instance}-{}", random.simple()))
             .or(instance.try_into())
             .ok(),
@@ -64,7 +66,8 @@ pub fn new_member_id(client_id: &str, instance: Option<&str>, random: Uuid) -> O
     }
 }
 
-/// Returns a member's name in its group, and for a static member what distinguishes its process from others of that name.
+/// Returns a member's name in its group. For a static member, also returns the suffix that
+/// distinguishes its process from others with that name.
 pub fn split(id: &ConsumerId) -> (ConsumerId, Option<String>) {
     let is_process =
         |text: &str| text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -77,28 +80,29 @@ pub fn split(id: &ConsumerId) -> (ConsumerId, Option<String>) {
     split.unwrap_or_else(|| (id.clone(), None))
 }
 
-/// Returns the start of a client id, short enough to be part of a member id.
+/// Returns a prefix of a client id, without control characters, that is short enough to be part of
+/// a member id.
 pub fn printable(client_id: &str) -> String {
     client_id[..client_id.floor_char_boundary(200)].replace(char::is_control, "")
 }
 
-/// Who a member is.
+/// The identity and client details of a Kafka member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Profile {
-    /// Its member id.
+    /// The member id.
     pub id: ConsumerId,
-    /// Its `client.id`.
+    /// The client's `client.id` setting.
     pub client_id: String,
-    /// The address that it connected from.
+    /// The address that the client connected from.
     pub host: String,
-    /// The assignor that it prefers.
+    /// The member's preferred assignor.
     pub assignor: String,
 }
 
 /// What a Kafka client stores with a committed offset.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Annotation {
-    /// Any text.
+    /// Arbitrary text from the client.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub metadata: String,
     /// The leader epoch of the last processed record.
@@ -113,53 +117,53 @@ impl Annotation {
     }
 }
 
-/// A member joins a group whose members assign the work.
+/// A request to join a group whose members assign the work themselves.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Join {
-    /// The member.
     pub profile: Profile,
-    /// Whether its id has just been created. Any other member must still be in the group.
+    /// Whether the member id has just been created. If not, the member must still be in the group.
     pub is_new: bool,
     /// The protocol type, which all members share.
     pub kind: String,
-    /// Its assignors, the preferred one first, each with its input.
+    /// The member's assignors in order of preference, each with its input.
     pub protocols: Vec<(String, Opaque)>,
-    /// Its session timeout, ms.
+    /// The session timeout, in milliseconds.
     pub session_ms: u64,
-    /// How long a rebalance waits for it, ms.
+    /// How long a rebalance waits for the member, in milliseconds.
     pub rebalance_ms: u64,
 }
 
-/// What the leader of a group gives one member.
+/// The assignment that a group's leader gives to one member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Share {
-    /// As the leader wrote it.
+    /// The assignment as the leader encoded it.
     pub bytes: Opaque,
-    /// The partitions in those bytes, if the members are consumers. They serve only to describe the group.
+    /// The partitions in `bytes`, if the members are consumers. They are used only to describe the
+    /// group.
     pub partitions: Partitions,
 }
 
 /// A completed rebalance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Generation {
-    /// Its number.
+    /// The generation id.
     pub number: i32,
     /// The chosen assignor.
     pub protocol: String,
-    /// The id of the member that assigns.
+    /// The id of the group leader, the member that computes the assignment.
     pub leader: ConsumerId,
-    /// Whether the assignment is already made, so that a leader has nothing to do.
+    /// Whether the assignment already exists, so that the leader need not compute one.
     pub is_assigned: bool,
-    /// For the leader, every member's id and input.
+    /// Every member's id and assignor input. Only the leader receives them.
     pub members: Vec<(ConsumerId, Opaque)>,
 }
 
 /// What a member of the consumer protocol subscribes to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Subscription {
-    /// Names, also of topics that do not exist.
+    /// Topic names, including topics that do not exist.
     pub names: Vec<String>,
-    /// A regular expression for more names, or nothing.
+    /// A regular expression that matches further topic names, or empty.
     pub pattern: String,
 }
 
@@ -168,30 +172,32 @@ pub struct Subscription {
 pub struct Heartbeat {
     /// The member. An empty assignor means unchanged.
     pub profile: Profile,
-    /// The instance id of a static member, when it joins.
+    /// The instance id of a static member. Set when the member joins.
     pub instance: Option<ConsumerId>,
-    /// Its epoch: 0 joins, −1 leaves, and −2 keeps a static member's partitions for its next process.
+    /// The member epoch. 0 joins the group, −1 leaves it, and −2 leaves but keeps a static member's
+    /// partitions for its next process.
     pub epoch: i32,
-    /// How long it may take to give up a partition, ms; `None` means unchanged.
+    /// How long the member may take to release a partition, in milliseconds. `None` means
+    /// unchanged.
     pub rebalance_ms: Option<u64>,
-    /// Its subscription.
     pub subscription: Subscription,
-    /// The topics that the subscription now means, with their partition counts.
+    /// The topics that currently match the subscription, with their partition counts.
     pub topics: Vec<(TopicId, u32)>,
-    /// The partitions that it reads; `None` means unchanged.
+    /// The partitions that the member reads. `None` means unchanged.
     pub owned: Option<Partitions>,
 }
 
-/// A request to a group's coordinator. Members are named by their ids.
+/// A request to a group's coordinator. Members are identified by their member ids.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Operation {
-    /// Joins, and may start a rebalance.
+    /// Joins the group, which may start a rebalance.
     Join(Join),
-    /// Asks again for the outcome of a join that was [`Outcome::Pending`].
+    /// Polls for the outcome of a join that returned [`Outcome::Pending`].
     AwaitJoin(ConsumerId),
-    /// Asks for the member's share in a generation. The leader brings all shares.
+    /// Requests the member's share in a generation. The leader's request carries the shares of all
+    /// members.
     Sync(ConsumerId, i32, Vec<(ConsumerId, Share)>),
     /// Renews the member's session in a generation.
     Heartbeat(ConsumerId, i32),
@@ -205,74 +211,75 @@ pub enum Operation {
     DeleteOffsets(Partitions),
 }
 
-/// The result of an [`Operation`] that has one.
+/// The result of a successful [`Operation`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Outcome {
-    /// Other members must act first: ask again. Waiting at the member's broker survives a change of coordinator.
+    /// Other members must act first, so the caller must poll again. The request waits at the
+    /// member's broker, so it survives a change of coordinator.
     Pending,
-    /// To `Join` and `AwaitJoin`.
+    /// The response to `Join` and `AwaitJoin`.
     Joined(Generation),
-    /// To `Sync`: the protocol type, the assignor and the share.
+    /// The response to `Sync`: the protocol type, the assignor and the share.
     Synced(String, String, Opaque),
-    /// To `Subscription`.
+    /// The response to `Subscription`.
     Subscription(Subscription),
-    /// To `ConsumerHeartbeat`.
+    /// The response to `ConsumerHeartbeat`.
     Assigned {
         /// The member's epoch.
         epoch: i32,
-        /// Its partitions, unless it has left.
+        /// The member's partitions, or `None` if it has left.
         partitions: Option<Partitions>,
-        /// Whether it waits for partitions that others have yet to give up.
+        /// Whether the member is waiting for partitions that other members have not released yet.
         is_waiting: bool,
     },
-    /// To `DeleteOffsets`: the topics whose offsets were kept.
+    /// The response to `DeleteOffsets`: the topics whose offsets were kept.
     InUse(BTreeSet<TopicId>),
-    /// To the others.
+    /// The response to all other operations.
     Done,
 }
 
-/// Where a group that has members is in a rebalance.
+/// The rebalance state of a group that has members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum State {
-    /// It waits for its members to join.
+    /// The group is waiting for its members to join.
     #[default]
     Preparing,
-    /// It waits for the assignment, or for partitions to move.
+    /// The group is waiting for the assignment, or for partitions to move.
     Completing,
     /// Every member has its share.
     Stable,
 }
 
-/// A group that has members.
+/// A summary of a group that has members.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Summary {
     /// The protocol type.
     pub kind: String,
     /// The assignor.
     pub protocol: String,
-    /// Its state.
+    /// The rebalance state.
     pub state: State,
     /// Whether a member uses the consumer protocol.
     pub has_subscribers: bool,
-    /// Whether one of the members assigns, instead of the coordinator.
+    /// Whether a member computes the assignment instead of the coordinator.
     pub members_assign: bool,
 }
 
-/// What Kafka's tools show of a member besides its partitions.
+/// The member details that Kafka tools show besides the assigned partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberDetails {
     /// `None` for an HTTP consumer.
     pub profile: Option<Profile>,
-    /// Its input and its share, if members assign.
+    /// The member's assignor input and its share, if members compute the assignment.
     pub opaque: Option<(Opaque, Opaque)>,
-    /// The topics that it has joined, if the coordinator assigns.
+    /// The topics that the member has joined, if the coordinator computes the assignment.
     pub topics: Vec<TopicId>,
-    /// The partitions that it is to have.
+    /// The member's target assignment.
     pub target: Partitions,
-    /// Its epoch and its subscription, with the consumer protocol.
+    /// The member's epoch and subscription, if it uses the consumer protocol.
     pub subscriber: Option<(i32, Subscription)>,
 }
 

@@ -1,7 +1,9 @@
-//! The members of one group: who reads which partition, since which epoch, and who is to read it next.
+//! The members of one group, with the current owner, the ownership epoch and the target owner of
+//! each partition.
 //!
-//! Every change of members or partitions begins a new epoch with a new target. A partition goes to the member that it is
-//! meant for only once the one that has it gave it up, or its session ended (G1). Source: KIP-848.
+//! Every change of members or partitions starts a new epoch with a new target assignment. A
+//! partition moves to its target owner only after the current owner has released it, or that
+//! owner's session has expired (G1). Source: KIP-848.
 
 mod describe;
 mod spread;
@@ -23,23 +25,24 @@ use subscribers::Subscriber;
 /// A group that has members.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Membership {
-    /// Grows with each change of members or partitions, and never begins again for a name.
+    /// Increases with each change of members or partitions. It never restarts, even if the group is
+    /// recreated.
     #[serde(rename = "group_epoch")]
     pub(super) epoch: u64,
     pub(super) topics: BTreeMap<TopicId, Sharing>,
     /// The members that are Kafka clients.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     kafka: BTreeMap<ConsumerId, KafkaMember>,
-    /// Whether the record of this group is older than this.
+    /// Whether the membership has changed since its log record was written.
     #[serde(skip)]
     pub(super) changed: bool,
 }
 
-/// What a Kafka client has once for all its topics.
+/// The state of a Kafka member that is common to all its topics.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct KafkaMember {
     profile: Profile,
-    /// With the consumer protocol. Such a member may have no topic.
+    /// Set if the member uses the consumer protocol. Such a member can have no topics.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     subscriber: Option<Subscriber>,
 }
@@ -55,33 +58,35 @@ impl KafkaMember {
 pub(super) struct Sharing {
     partitions: u32,
     pub(super) members: BTreeMap<ConsumerId, Member>,
-    /// Who is to read each partition.
+    /// The target owner of each partition.
     target: BTreeMap<u32, ConsumerId>,
 }
 
-/// One member.
+/// A member's state in one topic.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Member {
-    /// The group's epoch when it joined: earlier members come first.
+    /// The group's epoch when the member joined. Earlier members have priority in assignments.
     epoch: u64,
-    /// What it may read, with the epoch since when.
+    /// The partitions that the member may read, each with the epoch in which it was assigned.
     pub(super) assigned: BTreeMap<u32, u64>,
-    /// Which consumer of that name it is, if it says so; empty for one that began anew and did not.
+    /// The instance id of the consumer that holds this name, if it sent one. Empty if the consumer
+    /// started a new membership without one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     instance: Option<String>,
-    /// How long it may be silent, if it asked for that.
+    /// The session timeout in milliseconds, if the member requested one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     session_ms: Option<u64>,
-    /// When its session ends.
+    /// When the member's session expires.
     #[serde(skip)]
     pub(super) expires: Mono,
-    /// It has a Kafka session, and has not sent this coordinator a heartbeat yet. Its commits do not renew that session: a client
-    /// that has given up on a hung coordinator still retries them, and its next membership would wait for a second timeout.
+    /// Whether the member has a Kafka session and has not sent this coordinator a heartbeat yet.
+    /// Its commits do not renew that session. A client that has given up on a hung coordinator
+    /// still retries them, so its next membership would have to wait for a second timeout.
     #[serde(skip)]
     awaits_heartbeat: bool,
 }
 
-/// Who asks to join, or to stay.
+/// A request to join a group or to renew a membership.
 #[derive(Clone, Debug)]
 pub(super) struct Joining<'a> {
     pub(super) consumer: &'a ConsumerId,
@@ -103,7 +108,7 @@ impl Member {
 }
 
 impl Membership {
-    /// Whether nobody is left.
+    /// Returns whether the group has no members.
     pub(super) fn is_empty(&self) -> bool {
         self.topics.is_empty() && self.kafka.is_empty()
     }
@@ -117,7 +122,7 @@ impl Membership {
                 .any(|sharing| sharing.members.contains_key(name))
     }
 
-    /// Returns the size of its record.
+    /// Returns the size of the group's log record.
     fn bytes(&self) -> usize {
         serde_json::to_vec(self).expect("plain data").len()
     }
@@ -138,7 +143,8 @@ impl Membership {
             .for_each(|it| it.renew(now));
     }
 
-    /// Ends sessions that are over. `epochs` is the highest epoch of all groups of the coordinator.
+    /// Removes the members whose session has expired. `epochs` is the highest epoch of all groups
+    /// of the coordinator.
     pub(super) fn expire(&mut self, now: Mono, epochs: &mut u64) {
         let is_over = |_: &ConsumerId, it: &mut KafkaMember| {
             it.subscriber.as_ref().is_some_and(|it| it.expires <= now)
@@ -150,7 +156,8 @@ impl Membership {
         });
     }
 
-    /// Takes a member off a topic, or off all; one that joined again after `member_epoch` stays.
+    /// Removes a member from one topic, or from all topics. A member that rejoined after
+    /// `member_epoch` is not removed.
     pub(super) fn leave(
         &mut self,
         (consumer, topic): (&ConsumerId, Option<TopicId>),
@@ -166,7 +173,7 @@ impl Membership {
         });
     }
 
-    /// Takes everybody off a topic that is deleted.
+    /// Removes all members from a deleted topic.
     pub(super) fn drop_topic(&mut self, topic: TopicId, epochs: &mut u64) {
         self.retain(epochs, |of, _, _| of != topic);
     }
@@ -191,7 +198,7 @@ impl Membership {
         }
     }
 
-    /// Forgets the classic Kafka members that have no topic left.
+    /// Removes the classic Kafka members that have no topics left.
     fn forget_profiles(&mut self) {
         let has_topic = |name: &ConsumerId| {
             self.topics
@@ -202,7 +209,8 @@ impl Membership {
             .retain(|name, member| member.subscriber.is_some() || has_topic(name));
     }
 
-    /// Notes who has a name now. Whoever had it before is no longer a subscriber.
+    /// Stores the profile of the client that now holds a name. This drops the subscriber state of
+    /// the previous holder.
     fn note_profile(
         &mut self,
         Joining {
@@ -226,7 +234,9 @@ impl Membership {
             .extend(member.map(|member| ((*consumer).clone(), member)));
     }
 
-    /// Sets a topic's target anew. Who reads two topics alike gets equal partitions of both: joins of their records by key count on it.
+    /// Recomputes a topic's target assignment. Topics with the same members and the same partition
+    /// count get the same assignment, because applications that join two topics by key depend on
+    /// it.
     fn aim(&mut self, topic: TopicId) {
         let Some(sharing) = self.topics.get_mut(&topic) else {
             return;
@@ -238,7 +248,8 @@ impl Membership {
         }
         let alike = |(id, other): &(&TopicId, &Sharing)| {
             let same = other.partitions == partitions && other.members.keys().eq(members.keys());
-            // A member leaves several topics at once, and the other one's target may still name it (G3).
+            // A member leaves several topics at once, so the other topic's target may still include
+            // it (G3).
             **id != topic && same && other.is_covered()
         };
         let target = self
@@ -257,12 +268,15 @@ impl Membership {
         self.changed = true;
     }
 
-    /// Lets a member join, or renews its session and moves it towards its target: it gives up what is meant for others and
-    /// takes what is meant for it and free.
+    /// Admits a member, or renews its session and moves it towards its target assignment. The
+    /// member releases partitions that are meant for others, and acquires the free partitions that
+    /// are meant for it.
     ///
     /// # Errors
-    /// [`GroupError::Fenced`] for a member that is not, or not any more, what it holds itself for, [`GroupError::TakenOver`] if
-    /// another instance has its name; [`GroupError::Busy`] when no partition is left; [`GroupError::Full`]. Nothing changed.
+    /// [`GroupError::Fenced`] if the member's epoch does not belong to a current membership.
+    /// [`GroupError::TakenOver`] if another instance holds its name. [`GroupError::Busy`] if no
+    /// partition is left. [`GroupError::Full`] if the group's record would be too large. An error
+    /// changes nothing.
     pub(super) fn join(
         &mut self,
         now: Mono,
@@ -315,7 +329,7 @@ impl Membership {
                 .begin_again(consumer, self.epoch);
         }
         let sharing = self.topics.get_mut(&topic).expect("the member is in it");
-        // Version 0.2.0 stored targets that name members who have left.
+        // Version 0.2.0 stored targets that include members that have left.
         if sharing.partitions < partitions || !sharing.is_covered() {
             sharing.partitions = sharing.partitions.max(partitions);
             self.aim(topic);
@@ -359,7 +373,8 @@ impl Membership {
         sharing.members.insert(consumer.clone(), member);
         self.aim(topic);
         self.spread();
-        // What it will be assigned takes as much again as the target at most.
+        // Check against half the limit, because the actual assignments can take as much space again
+        // as the target.
         if self.bytes() > GROUP_RECORD_BYTES_MAX / 2 {
             *self = before;
             return Err(GroupError::Full);
@@ -367,7 +382,7 @@ impl Membership {
         Ok(())
     }
 
-    /// Returns whether a name is in use by another instance than the one that asks.
+    /// Returns whether the name is held by an instance other than the requesting one.
     pub(super) fn is_anothers(
         &self,
         (consumer, instance): (&ConsumerId, Option<&str>),
@@ -381,8 +396,8 @@ impl Membership {
         instance.is_some() && named.is_some() && named != instance
     }
 
-    /// Returns whether a commit to a partition is its owner's, made since the partition became its own, and renews the
-    /// session.
+    /// Returns whether the member owns the partition, and already owned it in `member_epoch`. If
+    /// so, renews the session unless it awaits a heartbeat.
     pub(super) fn owns(
         &mut self,
         now: Mono,
@@ -406,7 +421,7 @@ impl Membership {
 }
 
 impl Sharing {
-    /// Returns whether every partition is meant for a current member (G3).
+    /// Returns whether every partition's target owner is a current member (G3).
     fn is_covered(&self) -> bool {
         let count = usize::try_from(self.partitions).expect("partitions are few");
         self.target.len() == count
@@ -416,7 +431,8 @@ impl Sharing {
                 .all(|name| self.members.contains_key(name))
     }
 
-    /// Sets the target anew. What has an owner is meant for it, else for whom it was meant before.
+    /// Recomputes the target assignment. Where possible, a partition stays with its current owner,
+    /// or with its previous target owner if it has no owner.
     fn aim(&mut self) {
         let mut members: Vec<(&ConsumerId, &Member)> = self.members.iter().collect();
         members.sort_by_key(|(_, member)| member.epoch);
@@ -434,7 +450,8 @@ impl Sharing {
         self.target = assign(self.partitions, &names, holder);
     }
 
-    /// Dates a member and all that it is assigned to `epoch`, so that who had its name before is refused.
+    /// Sets the epoch of a member and of all its assignments to `epoch`, which fences the previous
+    /// holder of the name.
     fn begin_again(&mut self, consumer: &ConsumerId, epoch: u64) {
         let member = self.members.get_mut(consumer).expect("it is known");
         member.epoch = epoch;
@@ -444,7 +461,7 @@ impl Sharing {
             .for_each(|since| *since = epoch);
     }
 
-    /// Notes which consumer of its name a member is.
+    /// Stores the instance id of the consumer that holds a name.
     fn name_instance(&mut self, consumer: &ConsumerId, instance: Option<&str>) {
         let member = self.members.get_mut(consumer).expect("it was admitted");
         if member.instance.as_deref() != Some(instance.unwrap_or_default()) {
@@ -452,7 +469,8 @@ impl Sharing {
         }
     }
 
-    /// Returns what a member may read, and whether that changed anything that must be kept.
+    /// Renews a member's session and updates its assignment. Returns the partitions that it may
+    /// read, and whether a change must be written to the log.
     fn renew(
         &mut self,
         now: Mono,
@@ -461,7 +479,8 @@ impl Sharing {
         epoch: u64,
     ) -> (Vec<u32>, bool) {
         let meant = |partition: u32| self.target.get(&partition) == Some(consumer);
-        // A heartbeat tells the member nothing, so that it can neither be given anything nor have taken note.
+        // A heartbeat does not deliver an assignment to the member, so it neither assigns nor
+        // releases partitions.
         let heartbeat = held.is_some_and(|held| held.owned.is_none());
         let owned: Vec<u32> = self
             .members
@@ -474,7 +493,7 @@ impl Sharing {
         member.renew(now);
         let before = member.assigned.len();
         if !heartbeat {
-            // Who does not say what it holds, holds nothing between its requests.
+            // A member that does not report its partitions holds none between requests.
             let holds = |no: &u32| {
                 held.and_then(|held| held.owned.as_ref())
                     .is_some_and(|all| all.contains(no))

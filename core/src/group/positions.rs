@@ -1,18 +1,19 @@
-//! How far each reader has come.
+//! The committed offsets of readers. A *position* identifies one by its reader, topic and
+//! partition.
 
 use super::Reader;
 use super::records::{Finished, Position, Record, of_position};
 use crate::ids::{GroupId, TopicId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// All positions of one coordinator.
+/// All committed offsets of one coordinator.
 #[derive(Debug, Default)]
 pub(super) struct Positions {
     finished: BTreeMap<Position, Finished>,
 }
 
 impl Positions {
-    /// Returns a position, if anybody set it; it may be −1.
+    /// Returns the committed offset, if one was set. It may be −1.
     pub(super) fn find(
         &self,
         reader: &Reader,
@@ -23,27 +24,27 @@ impl Positions {
             .get(&Position(reader.clone(), topic, partition))
     }
 
-    /// Returns the offset of the last finished record (−1: none).
+    /// Returns the offset of the last processed record (−1 for none).
     pub(super) fn get(&self, reader: &Reader, topic: TopicId, partition: u32) -> i64 {
         self.find(reader, topic, partition)
             .map_or(-1, |finished| finished.offset)
     }
 
-    /// Sets a position and returns its record.
+    /// Sets a committed offset and returns its log record.
     pub(super) fn set(&mut self, position: Position, finished: Finished) -> Record {
         let record = of_position(&position, Some(&finished));
         self.finished.insert(position, finished);
         record
     }
 
-    /// Deletes a position, and returns the record that says so if there was one.
+    /// Deletes a committed offset, and returns its tombstone if it existed.
     pub(super) fn remove(&mut self, position: &Position) -> Option<Record> {
         self.finished
             .remove(position)
             .map(|_| of_position(position, None))
     }
 
-    /// Takes a position from the log.
+    /// Applies a committed offset or a tombstone from the log.
     pub(super) fn replay(&mut self, position: Position, finished: Option<Finished>) {
         match finished {
             Some(finished) => drop(self.finished.insert(position, finished)),
@@ -51,26 +52,26 @@ impl Positions {
         }
     }
 
-    /// Returns all positions.
+    /// Iterates over all committed offsets.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&Position, &Finished)> {
         self.finished.iter()
     }
 
-    /// Returns the records of all positions.
+    /// Returns the log records of all committed offsets.
     pub(super) fn all(&self) -> impl Iterator<Item = Record> {
         self.finished
             .iter()
             .map(|(position, finished)| of_position(position, Some(finished)))
     }
 
-    /// Returns a group's positions: topic, partition, offset.
+    /// Returns a group's committed offsets as topic, partition and offset.
     pub(super) fn of(&self, group: &GroupId) -> Vec<(TopicId, u32, i64)> {
         self.of_group(group)
             .map(|(topic, partition, finished)| (topic, partition, finished.offset))
             .collect()
     }
 
-    /// As [`Self::of`], with all that is stored.
+    /// Like [`Self::of`], but returns the full stored values.
     pub(super) fn of_group(
         &self,
         group: &GroupId,
@@ -84,7 +85,7 @@ impl Positions {
         own.map(|(Position(_, topic, partition), finished)| (*topic, *partition, finished))
     }
 
-    /// Returns the groups that have positions.
+    /// Returns the groups that have committed offsets.
     pub(super) fn groups(&self) -> BTreeSet<GroupId> {
         let named = self
             .finished
@@ -96,7 +97,7 @@ impl Positions {
         named.collect()
     }
 
-    /// Forgets what matches, and returns the records that say so.
+    /// Deletes the committed offsets that match `gone`, and returns their tombstones.
     pub(super) fn forget(&mut self, gone: impl Fn(&Reader, TopicId) -> bool) -> Vec<Record> {
         let mut records = Vec::new();
         self.finished.retain(|position, _| {

@@ -1,8 +1,9 @@
-//! The records of one partition that a group's workers take one by one.
+//! The work queue of one group in one partition. Workers take its records individually, as jobs.
 //!
-//! A record is *free*, *open* or *finished*. What is open or finished is in the log, see [`Changes`]; what is free, and which
-//! records wait for another one of their key, is found again by looking through the partition from the first record that is not
-//! finished.
+//! A record is *free* (not delivered yet), *open* (delivered but not finished) or *finished*. Open
+//! and finished records are stored in the coordinator's log, see [`Changes`]. Free records, and
+//! records that wait for another one with the same key, are rediscovered by scanning the partition
+//! from the first unfinished record.
 
 mod changes;
 mod jobs;
@@ -22,22 +23,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 pub(super) use verdicts::{Dying, Handling};
 
-/// A record that was handed out and is not finished.
+/// A job that has been delivered and is not finished.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Open {
-    /// Number of the last handing out.
+    /// The number of the job's latest delivery.
     delivery: u64,
-    /// How often it was tried.
+    /// The number of attempts so far.
     attempt: u32,
-    /// Hash of its key, once it was looked at.
+    /// The hash of the record's key, once a scan has read it.
     key: Option<u64>,
-    /// Whether a worker fell silent over it: it may be what stops workers, and comes alone.
+    /// Whether a worker timed out on this job. The job may be what crashes workers, so it is
+    /// redelivered on its own.
     alone: bool,
-    /// Whether it was given back, so that it comes again without having failed.
+    /// Whether a worker released the job, so that it is redelivered without counting as a failure.
     untried: bool,
-    /// How long its worker was told that it may be silent, ms; it renews by that, whatever is set since.
+    /// The acknowledgement timeout that the worker received, in milliseconds. The worker renews on
+    /// that schedule even if the setting has changed since.
     granted_ms: u64,
-    /// Why it failed last.
+    /// The reason for the last failure.
     error: Option<Arc<str>>,
     state: State,
 }
@@ -59,11 +62,11 @@ impl Open {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum State {
-    /// With a worker, who has until then.
+    /// In flight. The worker must acknowledge or renew the job by `until`.
     Out { until: Mono },
-    /// To be handed out again from then on.
+    /// Waiting to be redelivered from `until` on.
     Waiting { until: Mono },
-    /// To be set aside; asked for again then.
+    /// Waiting to be dead-lettered. A failed write is retried at `until`.
     Dying { by_worker: bool, until: Mono },
 }
 
@@ -79,7 +82,7 @@ impl State {
     }
 }
 
-/// A record that is handed out.
+/// A job that is being delivered to a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Handed {
     pub(super) offset: Offset,
@@ -87,68 +90,73 @@ pub(super) struct Handed {
     pub(super) attempt: u32,
 }
 
-/// What all queues of a topic go by when they hand out records.
+/// The parameters that all queues of a topic share during a take.
 #[derive(Debug)]
 pub(super) struct Terms<'a> {
     pub(super) now: Mono,
     pub(super) ack_wait_ms: u64,
     /// The coordinator's last delivery number.
     pub(super) deliveries: &'a mut u64,
-    /// Records with a key that were published after this time wait, see [`Queue::horizon_ms`].
+    /// Keyed records that were published after this time are held back. See [`Queue::horizon_ms`].
     pub(super) horizon_ms: Option<u64>,
 }
 
-/// See the module.
+/// The state of one partition's jobs for one group.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
-    /// Everything before it is finished.
+    /// All records before this offset are finished.
     floor: Offset,
-    /// What is finished above it: starts and ends of runs.
+    /// The finished ranges above `floor`, as a map from start to exclusive end.
     done: BTreeMap<Offset, Offset>,
     open: BTreeMap<Offset, Open>,
-    /// How many of them are with workers.
+    /// The number of open jobs that are in flight.
     in_flight: usize,
     /// The newest error. Jobs that fail for the same reason share its text.
     newest_error: Option<Arc<str>>,
-    /// Jobs whose error the log does not have yet.
+    /// Jobs whose error has not been written to the log yet.
     new_errors: BTreeSet<Offset>,
-    /// Number of the last delivery.
+    /// The number of the last delivery.
     deliveries: u64,
-    /// Number of the first one. Lower numbers are from before a reset, or from another topic.
+    /// The number of the first delivery. Lower numbers are from before a reset, or from another
+    /// topic.
     first_delivery: Option<u64>,
-    /// Whether the group has a position in it: what retention deleted before that was never its work.
+    /// Whether the group has started on this partition. Records that retention deleted before then
+    /// do not count as expired jobs.
     begun: bool,
-    /// Everything before it was looked at.
+    /// All records before this offset have been scanned.
     seen: Offset,
-    /// The newest timestamp before `seen`, ms since 1970; `None` before the first scan.
+    /// The newest timestamp before `seen`, in milliseconds since the Unix epoch. `None` before the
+    /// first scan.
     seen_ms: Option<u64>,
     /// Whether the scan has reached the end of the log since it last started.
     caught_up: bool,
     /// Whether the last scan failed.
     unreachable: bool,
-    /// Whether its topic has restarted the scans of all partitions since this one was added.
+    /// Whether the topic has restarted the scans of all partitions since this queue was added.
     attached: bool,
-    /// When and from where to check next that failed records are still in the log.
+    /// The time and start offset of the next check that failed records are still in the log.
     probe: (Mono, Offset),
     free: BTreeMap<Offset, Option<Keyed>>,
     keys: BTreeMap<u64, Key>,
     /// Keys whose next record has changed since [`KeyOrder::settle`] ran.
     touched: Vec<u64>,
     held: usize,
-    /// When something becomes of open records by itself.
+    /// The deadlines of open jobs.
     times: BTreeSet<(Mono, Offset)>,
-    /// Open records whose time to be handed out again has come; those that come alone are in the second set.
+    /// Open jobs that are due for redelivery. Those that must be delivered on their own are in
+    /// `alone` instead.
     again: BTreeSet<Offset>,
     alone: BTreeSet<Offset>,
     retries_next: bool,
     lone_next: bool,
-    /// Records that are to be set aside and were not yet asked for.
+    /// Jobs to dead-letter whose write has not been requested yet.
     dying: Vec<Offset>,
-    /// Whether a look is under way.
+    /// Whether a peek is in flight.
     pub(super) is_peeking: bool,
-    /// Whether the last look found the end, and nothing can have been published unseen since.
+    /// Whether the last peek reached the end of the log, and no record can have been published
+    /// unnoticed since.
     pub(super) at_end: bool,
-    /// What happened since this coordinator began.
+    /// Event counters, accumulated since this coordinator took over.
     counted: OpenRecords,
     changed: BTreeSet<Offset>,
     finished: Vec<(Offset, Offset)>,
@@ -156,7 +164,7 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    /// Begins behind what a group has finished in another way.
+    /// Creates a queue that starts after the group's existing committed offset, if any.
     pub(super) fn behind(committed: Option<i64>) -> Self {
         let floor = committed
             .and_then(|last| u64::try_from(last.saturating_add(1)).ok())
@@ -169,7 +177,7 @@ impl Queue {
         }
     }
 
-    /// Returns the offset of the last record up to which everything is finished (−1: none).
+    /// Returns the offset up to which all records are finished, inclusive (−1 for none).
     pub(super) fn committed(&self) -> i64 {
         i64::try_from(self.floor).unwrap_or(i64::MAX) - 1
     }
@@ -179,37 +187,38 @@ impl Queue {
         self.deliveries
     }
 
-    /// Whether the log says anything of it, or is about to.
+    /// Returns whether the log has records of this queue, or is about to get some.
     pub(super) fn is_logged(&self) -> bool {
         self.logged || !self.changed.is_empty() || !self.finished.is_empty()
     }
 
-    /// Whether records are known that nobody has.
+    /// Returns whether the queue knows of records that have not been delivered yet.
     pub(super) fn has_more(&self) -> bool {
         self.held > 0 || !self.free.is_empty()
     }
 
-    /// Whether records are handed out, or are to be.
+    /// Returns whether any job is open.
     pub(super) fn is_open(&self) -> bool {
         !self.open.is_empty()
     }
 
-    /// Whether a worker has a record.
+    /// Returns whether any job is in flight.
     pub(super) fn is_out(&self) -> bool {
         self.in_flight > 0
     }
 
-    /// Returns how many records workers have.
+    /// Returns the number of jobs in flight.
     pub(super) fn in_flight(&self) -> usize {
         self.in_flight
     }
 
-    /// Returns how much room it takes, in records and runs of them.
+    /// Returns a measure of the queue's memory use: the number of records and ranges that it
+    /// tracks.
     pub(super) fn weight(&self) -> usize {
         self.open.len() + self.done.len() + self.held + self.free.len()
     }
 
-    /// Counts records by their state, and what happened to them.
+    /// Returns the number of jobs in each state, and the event counters.
     pub(super) fn counts(&self, partition: u32) -> OpenRecords {
         let finished = self.floor + self.finished_ahead();
         let finished_end = self.done.last_key_value().map_or(0, |(_, end)| *end);
@@ -229,29 +238,29 @@ impl Queue {
         counts
     }
 
-    /// Whether failed records wait to be handed out again.
+    /// Returns whether failed jobs are waiting to be redelivered.
     pub(super) fn has_retries(&self) -> bool {
         self.open
             .values()
             .any(|open| matches!(open.state, State::Waiting { .. }))
     }
 
-    /// Returns how many records are finished behind one that is not.
+    /// Returns how many records are finished after the first unfinished one.
     fn finished_ahead(&self) -> u64 {
         self.done.iter().map(|(from, end)| end - from).sum()
     }
 
-    /// Whether as many records are open as may be.
+    /// Returns whether the queue has reached its limit of open jobs.
     pub(super) fn is_full(&self) -> bool {
         self.open.len() >= WORK_OPEN_MAX
     }
 
-    /// Whether records wait for another one of their key.
+    /// Returns whether any record is waiting for another one with the same key.
     pub(super) fn holds_back(&self) -> bool {
         self.held > 0
     }
 
-    /// Hands out a record that comes alone, in turns with all others.
+    /// Takes a job that must be delivered on its own. Such deliveries alternate with ordinary ones.
     pub(super) fn take_alone(&mut self, terms: &mut Terms<'_>) -> Option<Handed> {
         let offset = self.alone.first().copied()?;
         self.lone_next = !self.lone_next;
@@ -259,7 +268,7 @@ impl Queue {
         (self.lone_next || !others).then(|| self.hand_out(offset, terms))
     }
 
-    /// Hands out others: those that failed and new ones take turns.
+    /// Takes up to `most` ordinary jobs, alternating between retries and new jobs.
     pub(super) fn take(&mut self, most: usize, terms: &mut Terms<'_>) -> Vec<Handed> {
         let mut taken = Vec::new();
         while taken.len() < most {
@@ -319,7 +328,7 @@ impl Queue {
         }
     }
 
-    /// Puts an open record into another state.
+    /// Changes the state of an open job.
     fn set(&mut self, offset: Offset, state: State) {
         let Some(open) = self.open.get_mut(&offset) else {
             return;
@@ -334,7 +343,7 @@ impl Queue {
         self.changed.insert(offset);
     }
 
-    /// Finishes an open record, and lets the next of its key come.
+    /// Finishes an open job, and unblocks the next record with the same key.
     fn close(&mut self, offset: Offset) {
         let Some(open) = self.open.remove(&offset) else {
             return;
@@ -361,7 +370,8 @@ impl Queue {
         }
     }
 
-    /// Returns whether anything was not finished before.
+    /// Marks a range as finished without logging the change. Returns whether any of it was
+    /// unfinished before.
     fn finish_quietly(&mut self, from: Offset, end: Offset) -> bool {
         let (mut from, mut end) = (from.max(self.floor), end);
         if from >= end {

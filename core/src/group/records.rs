@@ -1,15 +1,25 @@
-//! The records of the internal topic: what they are called and what they hold.
+//! The keys and values of the records in the internal topic.
 //!
-//! `g/<group>` holds a group's members and what they read, `o/<group>/<topic id>/<partition>` a position of a group,
-//! `c/<consumer>/…` one of a consumer without a group, and `a/…` one of nobody in particular; `epochs` holds the highest
-//! epoch that any group had, `deliveries` the highest number of any receipt, and `barrier` nothing.
-//! `q/<group>/<topic id>/<partition>` holds what changed of the records that
-//! workers take one by one, and `s/<group>/<topic id>` how they do. `i/<group>` holds how long a group has been idle.
-//! Where members assign the work, `r/<group>` holds the generation, and `m/["<group>","<member>"]` one member.
-//! `t/<transactional id>` holds a producer and its transaction, `p/<producer id>/o/…` an offset that waits for a transaction's
-//! marker, and `e/<producer id>/<group>` the number of that producer's last transaction that ended in the group.
-//! `d/<ledger id as JSON>` holds a change of which dead letters of a queue are redriven.
-//! A record without a value takes its key back. Members' sessions are not in it: a coordinator that takes over gives everybody a fresh one.
+//! - `g/<group>`: a group's members and their assignments.
+//! - `o/<group>/<topic id>/<partition>`: a committed offset of a group.
+//! - `c/<consumer>/…`: a committed offset of a consumer without a group.
+//! - `a/…`: a committed offset of the anonymous reader.
+//! - `epochs`: the highest epoch that any group has had.
+//! - `deliveries`: the highest delivery number of any receipt.
+//! - `barrier`: no content.
+//! - `q/<group>/<topic id>/<partition>`: changes to a work queue.
+//! - `s/<group>/<topic id>`: the settings of a work queue.
+//! - `i/<group>`: how long a group has been idle.
+//! - `r/<group>`: the generation of a group whose members assign the work themselves.
+//! - `m/["<group>","<member>"]`: one member of such a group.
+//! - `t/<transactional id>`: a producer and its transaction.
+//! - `p/<producer id>/o/…`: an offset that waits for a transaction's marker.
+//! - `e/<producer id>/<group>`: the number of that producer's last transaction that ended in the
+//!   group.
+//! - `d/<ledger id as JSON>`: a change to the set of a queue's dead letters that are redriven.
+//!
+//! A record without a value is a tombstone that deletes its key. Member sessions are not stored. A
+//! coordinator that takes over gives every member a fresh one.
 
 use super::Reader;
 use super::kafka::Annotation;
@@ -24,22 +34,23 @@ use crate::record::transaction::TransactionNumber;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-/// A record: its key, and its value unless it takes the key back.
+/// A record's key and value. A value of `None` is a tombstone.
 pub type Record = (Vec<u8>, Option<Vec<u8>>);
 
-/// Whose position, of what.
+/// Identifies a committed offset by its reader, topic and partition.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Position(pub(super) Reader, pub(super) TopicId, pub(super) u32);
 
-/// The value of a position's record.
+/// The value of a committed offset's record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Finished {
-    /// Offset of the last finished record.
+    /// The offset of the last processed record.
     pub(super) offset: i64,
-    /// The group's epoch at the commit (0: without a membership).
+    /// The group's epoch at the commit, or 0 for a commit without a membership.
     #[serde(default)]
     pub(super) member_epoch: u64,
-    /// Who committed it, if it said so: a stream of that consumer may go on behind what its client took last.
+    /// The consumer that committed, if it identified itself. A stream of that consumer may resume
+    /// after the last event that its client received.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) by: Option<ConsumerId>,
     #[serde(default, skip_serializing_if = "Annotation::is_empty")]
@@ -47,7 +58,7 @@ pub(super) struct Finished {
 }
 
 impl Finished {
-    /// Returns a position that no member has committed.
+    /// Returns a committed offset that is not attributed to any member.
     pub(super) fn at(offset: i64) -> Self {
         Self {
             offset,
@@ -65,28 +76,28 @@ pub(super) struct Pending {
     pub(super) finished: Finished,
 }
 
-/// What a key says that its record is about.
+/// A parsed record key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Key {
     Group(GroupId),
     Position(Position),
-    /// Records that are taken one by one.
+    /// The work queue of one partition.
     Queue(GroupId, TopicId, u32),
     Settings(GroupId, TopicId),
     Redrive(LedgerId),
     IdleTime(GroupId),
-    /// A group whose members assign, and one of its members.
+    /// A group whose members assign the work themselves. `Member` is one member of such a group.
     Rebalance(GroupId),
     Member(GroupId, ConsumerId),
     Transaction(TransactionalId),
-    /// With the producer id.
+    /// A pending transactional offset, with its producer id.
     Pending(Position, u64),
     Ended(GroupId, u64),
     /// The highest epoch of any group so far.
     Epochs,
     /// The highest delivery number of any receipt so far.
     Deliveries,
-    /// Says nothing.
+    /// A record without content.
     Barrier,
 }
 
@@ -95,11 +106,11 @@ const DELIVERIES: &str = "deliveries";
 const BARRIER: &str = "barrier";
 
 impl Key {
-    /// Reads a key; `None` for those of other versions.
+    /// Parses a key. Returns `None` for keys that only other versions understand.
     pub(super) fn parse(key: &[u8]) -> Option<Self> {
         let text = std::str::from_utf8(key).ok()?;
         if text.starts_with('[') {
-            // How positions were called before there were records of groups.
+            // The legacy key format of committed offsets, from before groups had their own records.
             return serde_json::from_str(text).ok().map(Self::Position);
         }
         match text {
@@ -136,7 +147,7 @@ impl Key {
             }
             _ => {}
         }
-        // Names may contain slashes, what follows them can't.
+        // Names may contain slashes, but the fields after them cannot, so split from the right.
         if kind == "s" {
             let (name, topic) = rest.rsplit_once('/')?;
             return Some(Self::Settings(
@@ -161,13 +172,13 @@ impl Key {
     }
 }
 
-/// Returns the record of a group that has members, or the one that takes it back.
+/// Returns the record of a group that has members, or its tombstone.
 pub(super) fn of_group(group: &GroupId, membership: Option<&Membership>) -> Record {
     let value = membership.map(|membership| serde_json::to_vec(membership).expect("plain data"));
     (format!("g/{}", group.as_str()).into_bytes(), value)
 }
 
-/// Returns the record of a group whose members assign, or the one that deletes it.
+/// Returns the record of a group whose members assign the work themselves, or its tombstone.
 pub(super) fn of_rebalance(group: &GroupId, header: Option<&impl Serialize>) -> Record {
     (
         format!("r/{group}").into_bytes(),
@@ -175,7 +186,8 @@ pub(super) fn of_rebalance(group: &GroupId, header: Option<&impl Serialize>) -> 
     )
 }
 
-/// Returns the record of a member of such a group, or the one that deletes it.
+/// Returns the record of one member of a group whose members assign the work themselves, or its
+/// tombstone.
 pub(super) fn of_member(
     group: &GroupId,
     name: &ConsumerId,
@@ -188,7 +200,7 @@ pub(super) fn of_member(
     )
 }
 
-/// Returns the record of a position, or the one that takes it back.
+/// Returns the record of a committed offset, or its tombstone.
 pub(super) fn of_position(position: &Position, finished: Option<&Finished>) -> Record {
     let Position(reader, topic, partition) = position;
     let key = match reader {
@@ -202,7 +214,7 @@ pub(super) fn of_position(position: &Position, finished: Option<&Finished>) -> R
     )
 }
 
-/// Returns the record of a transactional id, or the one that deletes it.
+/// Returns the record of a transactional id, or its tombstone.
 pub(super) fn of_transaction(id: &TransactionalId, entry: Option<&impl Serialize>) -> Record {
     (
         format!("t/{id}").into_bytes(),
@@ -210,7 +222,7 @@ pub(super) fn of_transaction(id: &TransactionalId, entry: Option<&impl Serialize
     )
 }
 
-/// Returns the record of a producer's pending offset, or the one that deletes it.
+/// Returns the record of a producer's pending offset, or its tombstone.
 pub(super) fn of_pending(
     (position, producer_id): &(Position, u64),
     pending: Option<&Pending>,
@@ -226,7 +238,7 @@ pub(super) fn of_pending(
     )
 }
 
-/// Returns the record of a producer's last transaction that ended in a group, or the one that deletes it.
+/// Returns the record of a producer's last transaction that ended in a group, or its tombstone.
 pub(super) fn of_ended(
     (group, producer_id): &(GroupId, u64),
     number: Option<TransactionNumber>,
@@ -237,7 +249,7 @@ pub(super) fn of_ended(
     )
 }
 
-/// Returns the record of what changed in a queue, or the one that takes all of it back.
+/// Returns the record of a queue's changes, or the tombstone that deletes the whole queue.
 pub(super) fn of_queue(
     (group, topic, partition): (&GroupId, TopicId, u32),
     changes: Option<&Changes>,
@@ -249,7 +261,7 @@ pub(super) fn of_queue(
     )
 }
 
-/// Returns the record of a group's settings for a topic, or the one that takes them back.
+/// Returns the record of a group's settings for a topic, or its tombstone.
 pub(super) fn of_settings(
     (group, topic): (&GroupId, TopicId),
     settings: Option<&Settings>,
@@ -261,7 +273,8 @@ pub(super) fn of_settings(
     )
 }
 
-/// Returns the record of a change to a ledger of redriven dead letters, or the one that deletes the ledger.
+/// Returns the record of a change to a ledger of redriven dead letters, or the tombstone that
+/// deletes the ledger.
 pub(super) fn of_redrive(id: &LedgerId, change: Option<&Change>) -> Record {
     let key = format!("d/{}", serde_json::to_string(id).expect("plain data"));
     (
@@ -270,7 +283,7 @@ pub(super) fn of_redrive(id: &LedgerId, change: Option<&Change>) -> Record {
     )
 }
 
-/// Returns the record of a group's idle time in milliseconds, or the one that resets it.
+/// Returns the record of a group's idle time in milliseconds, or the tombstone that resets it.
 pub(super) fn of_idle_time(group: &GroupId, idle_ms: Option<u64>) -> Record {
     (
         format!("i/{}", group.as_str()).into_bytes(),
@@ -278,7 +291,7 @@ pub(super) fn of_idle_time(group: &GroupId, idle_ms: Option<u64>) -> Record {
     )
 }
 
-/// Returns the record of the highest epoch of any group so far, also of those that are gone.
+/// Returns the record of the highest epoch of any group so far, including deleted groups.
 pub(super) fn of_epochs(epochs: u64) -> Record {
     (
         EPOCHS.as_bytes().to_vec(),
@@ -286,7 +299,7 @@ pub(super) fn of_epochs(epochs: u64) -> Record {
     )
 }
 
-/// Returns the record of the highest delivery number so far, also of queues that are gone.
+/// Returns the record of the highest delivery number so far, including deleted queues.
 pub(super) fn of_deliveries(deliveries: u64) -> Record {
     (
         DELIVERIES.as_bytes().to_vec(),
@@ -294,7 +307,8 @@ pub(super) fn of_deliveries(deliveries: u64) -> Record {
     )
 }
 
-/// Returns the record that a coordinator writes before it reads its log: once it is committed, so is all before it.
+/// Returns the record that a coordinator writes before it replays its log. Once it is committed, so
+/// are all earlier records.
 pub fn barrier() -> Record {
     (BARRIER.as_bytes().to_vec(), Some(b"{}".to_vec()))
 }

@@ -1,8 +1,9 @@
-//! Returning dead letters to their group, each once.
+//! Redrive: returns each dead letter to its group exactly once.
 //!
-//! A redrive publishes copies to the queue's topic in steps. For each step the group's coordinator logs an [`Intent`], a broker
-//! appends its batches idempotently, and the coordinator then logs the dead letters as redriven. A queue has at most one open
-//! intent, and whoever finds it completes it, so neither failures nor concurrent callers cause a second copy.
+//! A redrive publishes copies to the queue's topic in steps. In each step, the group's coordinator
+//! logs an [`Intent`], a broker appends the intent's batches idempotently, and the coordinator then
+//! logs the dead letters as redriven. A queue has at most one open intent, and any broker that
+//! finds it completes it. So neither failures nor concurrent callers cause a second copy.
 
 mod letter;
 mod marks;
@@ -18,9 +19,10 @@ use uuid::Uuid;
 /// The feature level from which coordinators keep track of redrives.
 pub const REDRIVE_LEVEL: u16 = 8;
 
-/// The dead letters of one queue in one dead-letter topic.
+/// Identifies the ledger that tracks the dead letters of one queue in one dead-letter topic.
 ///
-/// Dead letters name their queue's topic, and outlive it. So a recreated topic continues with the same ledger.
+/// Dead letters refer to their queue's topic by name, and outlive it. So a recreated topic
+/// continues with the same ledger.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LedgerId {
     /// The group in which the jobs failed.
@@ -31,7 +33,7 @@ pub struct LedgerId {
     pub dead_letter_topic: TopicId,
 }
 
-/// A request about a ledger. Each can be repeated without harm.
+/// A request about a ledger. All operations are idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Operation {
@@ -39,7 +41,7 @@ pub enum Operation {
     Read(Vec<Offset>),
     /// Opens an intent for those dead letters of a plan that are not redriven yet.
     Begin(Plan),
-    /// Closes the intent with this id, all of whose batches are committed.
+    /// Closes the intent with this id. All its batches must be committed.
     Finish(Uuid),
 }
 
@@ -47,19 +49,22 @@ pub enum Operation {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// To `Read`: the marks of each partition that has some.
+    /// The response to `Read`: the marks of each partition that has any.
     Marks(Vec<(u32, Marks)>),
-    /// To `Begin`: the intent to complete. If its id is not the plan's, the plan must be sent again afterwards.
+    /// The response to `Begin`: the intent to complete. If its id differs from the plan's, the plan
+    /// must be sent again afterwards.
     Open(Intent),
-    /// To `Begin`: nothing of the plan is left to publish. To `Finish`: the intent was closed before.
+    /// For `Begin`, nothing in the plan is left to publish. For `Finish`, the intent was already
+    /// closed.
     Unneeded,
-    /// To `Begin`: the marks would exceed [`REDRIVE_RANGES_MAX`].
+    /// The response to `Begin` if the marks would exceed [`REDRIVE_RANGES_MAX`].
     TooManyRanges,
-    /// To `Finish`: this request closed the intent.
+    /// The response to `Finish` if this request closed the intent.
     Finished,
 }
 
-/// What a broker has read in one partition of the dead-letter topic.
+/// The dead letters that a broker found in one partition of the dead-letter topic and proposes to
+/// redrive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
     /// A random id.
@@ -68,9 +73,9 @@ pub struct Plan {
     pub topic: TopicId,
     /// The partition of the dead-letter topic.
     pub partition: u32,
-    /// Ascending ranges of offsets in which the queue has no other dead letters to redrive than `candidates`.
+    /// Ascending offset ranges in which `candidates` are the queue's only dead letters to redrive.
     pub ranges: Vec<(Offset, Offset)>,
-    /// In ascending order.
+    /// The dead letters to redrive, in ascending offset order.
     pub candidates: Vec<Candidate>,
 }
 
@@ -85,7 +90,7 @@ pub struct Candidate {
     pub target: u32,
     /// Whether a Kafka client wrote the record. Such records cannot share a batch with others.
     pub is_kafka: bool,
-    /// The size of its copy.
+    /// The size of the copy, in bytes.
     pub bytes: usize,
 }
 
@@ -100,7 +105,8 @@ pub struct Intent {
     pub partition: u32,
     /// The producer id of the batches.
     pub producer: Uuid,
-    /// Those of one target must be appended in this order, each after the one before is committed.
+    /// The batches to append. Batches for the same target partition must be appended in this order,
+    /// each after the previous one is committed.
     pub batches: Vec<PlannedBatch>,
     spans: Vec<Span>,
     jobs: Vec<u64>,
@@ -108,23 +114,25 @@ pub struct Intent {
 
 /// One batch of an intent.
 ///
-/// Each has a producer epoch of its own, and starts with sequence 0. A partition therefore recognizes a repeat, or refuses it as
-/// fenced once a later batch has followed, even if some of its dead letters have been deleted in between.
+/// Each batch has its own producer epoch, and starts with sequence 0. So a partition recognizes a
+/// retry as a duplicate, or rejects it as fenced once a later batch has followed, even if some of
+/// its dead letters have been deleted in between.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlannedBatch {
-    /// The partition that receives it.
+    /// The partition that receives the batch.
     pub target: u32,
-    /// Its producer epoch.
+    /// The batch's producer epoch.
     pub epoch: u16,
     /// The offsets of its dead letters, ascending.
     pub offsets: Vec<Offset>,
 }
 
-/// What has been redriven. It changes only by [`Ledger::apply`], so replaying the log restores it.
+/// Tracks which dead letters have been redriven. It changes only through [`Ledger::apply`], so
+/// replaying the log restores it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Ledger {
     marks: BTreeMap<u32, Marks>,
-    /// The jobs that were redriven last, oldest first.
+    /// The most recently redriven jobs, oldest first.
     recent: VecDeque<u64>,
     /// The producer id, and the last epoch that it has used.
     producer: Option<(Uuid, u16)>,
@@ -211,7 +219,8 @@ impl Ledger {
         (Outcome::Open(intent.clone()), Some(Change::Begin(intent)))
     }
 
-    /// Returns the change that adds the marks of a backup, unless they are there already.
+    /// Returns the change that adds the marks of a backup, or `None` if the ledger already has
+    /// them.
     pub(super) fn import(
         &self,
         partition: u32,
@@ -233,7 +242,8 @@ impl Ledger {
         self.marks.get(&partition).cloned().unwrap_or_default()
     }
 
-    /// Returns whether the marks of a partition may change in this way.
+    /// Returns whether a partition's marks can change from `before` to `after` without exceeding
+    /// the limit on ranges.
     fn has_space(&self, before: &Marks, after: &Marks) -> bool {
         let (before, after) = (before.spans().len(), after.spans().len());
         let total: usize = self.marks.values().map(|marks| marks.spans().len()).sum();
@@ -292,7 +302,7 @@ fn trim(all: &mut BTreeMap<u32, Marks>, log_starts: &[Offset]) {
 /// Packs dead letters into batches, whose epochs follow `last_epoch`. The dead letters of each target keep their order.
 fn batches(candidates: &[Candidate], last_epoch: u16) -> Vec<PlannedBatch> {
     let mut all: Vec<PlannedBatch> = Vec::new();
-    // The last batch of each target: its index, its form and its size.
+    // The last batch of each target: its index, whether it is in Kafka form, and its size.
     let mut open: BTreeMap<u32, (usize, bool, usize)> = BTreeMap::new();
     for one in candidates {
         match open.get_mut(&one.target) {

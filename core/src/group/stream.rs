@@ -1,49 +1,53 @@
-//! A reader that is sent records as a stream: what it reads, from where, and what counts as finished.
+//! The state of a streaming reader: its partitions, its read offsets, and which records count as
+//! processed.
 //!
-//! Events go out in pieces, and the connection asks for the next piece once it has taken the one before. Nobody says
-//! when the client itself has an event, except by the id that it comes back with. So with automatic commits a record
-//! counts as finished once a piece *behind* its own was taken: the connection was alive after the record was sent. A
-//! client that comes back gets whatever is behind its last event, however far the commits were, unless somebody else
-//! set the position meanwhile: then that counts, for others have gone on from there.
+//! Events are sent in chunks, and the connection requests the next chunk once it has accepted the
+//! previous one. The only evidence that the client received an event is the event id with which it
+//! reconnects. So with automatic commits, a record counts as processed once a *later* chunk has
+//! been accepted, which shows that the connection was alive after the record was sent. A client
+//! that reconnects resumes after its last event, regardless of the committed offset. The exception
+//! is an offset that another consumer has committed in the meantime. That offset wins, because
+//! other consumers have continued from there.
 //!
-//! A partition that is to go to another member is read no more at once. It is given up, with the next request to the
-//! coordinator, when the client was told and what it was sent is committed.
+//! Reading stops immediately in a partition that is being revoked. The partition is released with
+//! the next request to the coordinator, once the client has been notified and the records sent to
+//! it are committed.
 
 use super::Held;
 use crate::ids::{Offset, TopicId};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// Who says what is finished.
+/// How a stream's offsets are committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Commits {
-    /// The stream, for what the client was sent.
+    /// The stream commits the records that it has sent to the client.
     Auto,
-    /// The client, with requests of its own.
+    /// The client commits with separate requests.
     Manual,
-    /// Nobody: the reader has no position.
+    /// Nothing is committed, because the reader has no stored offsets.
     Never,
 }
 
-/// Where a reader stands in a partition that it may read, as the coordinator says.
+/// A partition that a reader may read, with the committed offset that the coordinator reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Readable {
-    /// The partition.
     pub partition: u32,
-    /// The offset of the last processed record (−1: none).
+    /// The offset of the last processed record (−1 for none).
     pub committed: i64,
-    /// Whether somebody else set that.
+    /// Whether the offset was set by someone other than this consumer.
     pub by_other: bool,
-    /// Whether anybody did: −1 is a position too, of who began there and finished nothing.
+    /// Whether an offset was committed at all. It can be −1 if a consumer started there but
+    /// processed nothing.
     pub is_set: bool,
 }
 
-/// What an answer of the coordinator changed for the client.
+/// The change to a client's assignment that a coordinator's response caused.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rebalanced {
-    /// Partitions that it is sent from now on.
+    /// Newly assigned partitions.
     pub gained: Vec<u32>,
-    /// Partitions that it is sent no more.
+    /// Revoked partitions.
     pub lost: Vec<u32>,
 }
 
@@ -53,33 +57,35 @@ struct Position {
     /// The record to be sent next; `None` until its start is found.
     next: Option<Offset>,
     committed: i64,
-    /// Whether its start is to be committed although nothing was finished.
+    /// Whether the start offset must be committed even though no record was processed.
     keep: bool,
-    /// What the client came back with, until it is known that there is such a record.
+    /// The offset with which the client reconnected. It stays here until that record is known to
+    /// exist.
     claimed: Option<i64>,
-    /// The last record that counts as finished, maybe not committed yet.
+    /// The last record that counts as processed. It may not be committed yet.
     finished: i64,
-    /// The last record of the piece that the connection took last, and of the piece that is being written.
+    /// The last record in the chunks that the connection has accepted. `written` is the last record
+    /// of the chunk that is being written.
     taken: i64,
     written: i64,
-    /// Of a partition that is to go to another member: whether the client has been told.
+    /// Set if the partition is being revoked. The value is whether the client has been notified.
     leaving: Option<bool>,
 }
 
-/// The id of an event: the last event of each partition, and of which topic.
+/// An event id. It holds the offset of the last event in each partition, and identifies the topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EventId {
-    /// Offsets by partition (−1: none).
+    /// The last offset of each partition (−1 for none).
     places: BTreeMap<u32, i64>,
-    /// A part of the topic's identity, if the id has it.
+    /// The low 32 bits of the topic id, if the event id includes them.
     mark: Option<u32>,
-    /// How many partitions the topic had when its client began to follow it, if the id has it.
+    /// The topic's partition count when the client started streaming, if the event id includes it.
     partitions: Option<u32>,
 }
 
 impl EventId {
-    /// Reads an id as [`Stream::write_id`] writes it: `partition:offset,…@mark.partitions`. What follows the offsets may be
-    /// missing. `None` if it is none.
+    /// Parses an id in the format of [`Stream::write_id`]: `partition:offset,…@mark.partitions`.
+    /// The parts after the offsets are optional. Returns `None` if the text is not a valid id.
     pub fn parse(text: &str) -> Option<Self> {
         let (places, of) = text
             .split_once('@')
@@ -108,14 +114,15 @@ impl EventId {
         })
     }
 
-    /// Returns how many partitions `topic` had when the client began to follow it, as far as the id tells.
+    /// Returns the partition count of `topic` when the client started streaming, if the id includes
+    /// it and belongs to that topic.
     pub fn partitions_of(&self, topic: TopicId) -> Option<u32> {
         self.partitions
             .filter(|_| self.mark == Some(mark_of(topic)))
     }
 
-    /// Returns where a client that has this event is in `topic`. In one that was made anew under the old one's name it has
-    /// nothing yet.
+    /// Returns the client's last offset in each partition of `topic`. If the topic was recreated
+    /// under the same name, the client has received nothing from it yet.
     pub fn places_in(self, topic: TopicId, partitions: u32) -> BTreeMap<u32, i64> {
         match self.mark {
             Some(other) if other != mark_of(topic) => {
@@ -126,38 +133,40 @@ impl EventId {
     }
 }
 
-/// Returns the part of a topic's identity that its events' ids have.
+/// Returns the part of a topic id that event ids include.
 fn mark_of(topic: TopicId) -> u32 {
     u32::try_from(topic.0.as_u128() & u128::from(u32::MAX)).expect("32 bits")
 }
 
-/// What a stream reads and how far it is.
+/// The partitions that a stream reads, and its progress in each.
 #[derive(Clone, Debug)]
 pub struct Stream {
     topic: TopicId,
-    /// How many partitions the topic had when the client began to follow it. Those that were added since are newer than the
-    /// stream, and read from their first record.
+    /// The topic's partition count when the client started streaming. Partitions that were added
+    /// later are read from their first record.
     partitions: u32,
     commits: Commits,
-    /// The last event of each partition that the client has and that does not count yet, as it came back.
+    /// The last offset of each partition with which the client reconnected, for partitions where
+    /// the stream has not applied it yet.
     resumed: BTreeMap<u32, i64>,
     member_epoch: Option<u64>,
     places: BTreeMap<u32, Position>,
 }
 
-/// Returns the offset behind one.
+/// Returns the offset after `offset`.
 fn behind(offset: i64) -> Offset {
     u64::try_from(offset.saturating_add(1)).unwrap_or_default()
 }
 
-/// Returns the offset before one (−1: none).
+/// Returns the offset before `offset` (−1 for none).
 fn before(offset: Offset) -> i64 {
     i64::try_from(offset).unwrap_or(i64::MAX) - 1
 }
 
 impl Stream {
-    /// Makes a stream for a client that began to follow the topic when it had so many partitions, and whose last events were
-    /// `resumed`; empty for one that comes for the first time.
+    /// Creates a stream. `partitions` is the topic's partition count when the client started
+    /// streaming. `resumed` holds the client's last offset in each partition, and is empty on the
+    /// first connection.
     pub fn new(
         topic: TopicId,
         partitions: u32,
@@ -174,18 +183,19 @@ impl Stream {
         }
     }
 
-    /// Whether a partition was added after the client began to follow the topic.
+    /// Returns whether a partition was added after the client started streaming.
     pub fn is_newer(&self, partition: u32) -> bool {
         partition >= self.partitions
     }
 
-    /// Returns the epoch that the coordinator told last.
+    /// Returns the last epoch that the coordinator reported.
     pub fn member_epoch(&self) -> Option<u64> {
         self.member_epoch
     }
 
-    /// Returns what to say to the coordinator, `None` for the first time: the member then begins anew. Partitions that
-    /// are to go elsewhere, and whose end the client was told of, are given up with it.
+    /// Returns the membership state to send to the coordinator. Before the first join it is `None`,
+    /// which starts a new membership. This releases the revoked partitions about which the client
+    /// has been notified.
     pub fn held(&mut self) -> Option<Held> {
         self.places.retain(|_, place| place.leaving != Some(true));
         let owned = self.places.keys().copied().collect();
@@ -195,8 +205,9 @@ impl Stream {
         })
     }
 
-    /// Whether somebody waits for what this stream is done with, so that [`Self::held`] is to be said at once. Where
-    /// clients commit themselves they get until the next renewal to do so.
+    /// Returns whether another member is waiting for a partition that this stream can release, so
+    /// that [`Self::held`] must be sent immediately. Clients that commit manually get until the
+    /// next renewal to commit.
     pub fn is_giving_up(&self) -> bool {
         self.commits != Commits::Manual
             && self
@@ -205,7 +216,7 @@ impl Stream {
                 .any(|place| place.leaving == Some(true))
     }
 
-    /// Takes the coordinator's answer.
+    /// Applies the coordinator's response to a join.
     pub fn joined(&mut self, member_epoch: u64, standings: &[Readable]) -> Rebalanced {
         self.member_epoch = Some(member_epoch);
         let mut change = Rebalanced::default();
@@ -249,7 +260,8 @@ impl Stream {
             .or(standing.is_set.then(|| behind(committed)));
         let claimed = has.filter(|_| self.commits == Commits::Auto);
         let finished = committed;
-        // Nothing tells a member that takes over that this one began at the first record.
+        // Without a commit, a member that takes over would not know that this one started at the
+        // first record.
         let keep = has == Some(-1) && !standing.is_set && self.commits != Commits::Never;
         Position {
             next,
@@ -263,7 +275,7 @@ impl Stream {
         }
     }
 
-    /// Returns the partitions whose start nobody has said: nothing was finished there.
+    /// Returns the partitions that have no start offset yet, because nothing was committed there.
     pub fn unplaced(&self) -> Vec<u32> {
         let missing = self
             .places
@@ -272,8 +284,9 @@ impl Stream {
         missing.map(|(partition, _)| *partition).collect()
     }
 
-    /// Begins to read a partition of [`Self::unplaced`]. With `keep` everything before counts as finished: a start that
-    /// means something else later on must be the same one for a member that takes over before anything was finished.
+    /// Starts reading a partition from [`Self::unplaced`] at `from`. With `keep`, all earlier
+    /// records count as processed. Use it for a start offset that would resolve differently later,
+    /// so that a member that takes over before any record is processed starts at the same offset.
     pub fn begin(&mut self, partition: u32, from: Offset, keep: bool) {
         if let Some(place) = self.places.get_mut(&partition) {
             place.next = Some(from);
@@ -284,7 +297,7 @@ impl Stream {
         }
     }
 
-    /// Returns what to read: partition, next offset, and the last record that was finished.
+    /// Returns what to read: the partition, the next offset, and the committed offset.
     pub fn cursors(&self) -> Vec<(u32, Offset, i64)> {
         let read = self
             .places
@@ -294,8 +307,9 @@ impl Stream {
             .collect()
     }
 
-    /// Notes that records below `end` can be read: what the client came back with counts as finished once it is among
-    /// them. Before, committing it could make the group miss what is published there later.
+    /// Records that the offsets below `end` are readable. The offset with which the client
+    /// reconnected counts as processed only once it is below `end`. Committing it earlier could
+    /// make the group skip records that are published later.
     pub fn readable(&mut self, partition: u32, end: Offset) {
         if let Some(place) = self.places.get_mut(&partition)
             && let Some(offset) = place.claimed.filter(|offset| behind(*offset) <= end)
@@ -305,7 +319,7 @@ impl Stream {
         }
     }
 
-    /// Notes a record that goes into the piece that is being written.
+    /// Tracks a record that is added to the chunk being written.
     pub fn sent(&mut self, partition: u32, offset: Offset) {
         if let Some(place) = self.places.get_mut(&partition) {
             place.next = Some(offset + 1);
@@ -313,15 +327,16 @@ impl Stream {
         }
     }
 
-    /// Notes that a partition has no records before `from` any more.
+    /// Skips to `from`, because the partition no longer has earlier records.
     pub fn skipped_to(&mut self, partition: u32, from: Offset) {
         if let Some(place) = self.places.get_mut(&partition) {
             place.next = place.next.max(Some(from));
         }
     }
 
-    /// Notes that the connection has taken the last piece and asks for another one: what was sent before it counts as
-    /// finished, and what it said of partitions that are to go elsewhere was told.
+    /// Records that the connection has accepted the last chunk and wants another. Records from
+    /// earlier chunks now count as processed, and the client counts as notified of revoked
+    /// partitions.
     pub fn taken(&mut self) {
         for place in self.places.values_mut() {
             if self.commits == Commits::Auto {
@@ -334,7 +349,7 @@ impl Stream {
         }
     }
 
-    /// Returns what is finished and not committed: partition and offset.
+    /// Returns the partitions and offsets that are processed but not yet committed.
     pub fn due(&self) -> Vec<(u32, i64)> {
         if self.commits == Commits::Never {
             return vec![];
@@ -347,13 +362,14 @@ impl Stream {
             .collect()
     }
 
-    /// Whether records were sent that will count as finished once a further piece is taken.
+    /// Returns whether records were sent that will count as processed once another chunk is
+    /// accepted.
     pub fn is_waiting_to_finish(&self) -> bool {
         let open = |place: &Position| place.taken.max(place.written) > place.finished;
         self.commits == Commits::Auto && self.places.values().any(open)
     }
 
-    /// Notes that a commit is kept.
+    /// Records a successful commit.
     pub fn committed(&mut self, partition: u32, offset: i64) {
         if let Some(place) = self.places.get_mut(&partition) {
             place.committed = place.committed.max(offset);
@@ -361,8 +377,8 @@ impl Stream {
         }
     }
 
-    /// Writes the last event of every partition as the client has it with the next event; see [`EventId::parse`]. Nothing if
-    /// there is no partition.
+    /// Writes the id of the next event, which holds the client's last offset in every partition.
+    /// See [`EventId::parse`]. Writes nothing if there are no partitions.
     pub fn write_id(&self, out: &mut String) {
         let mut all = self.resumed.clone();
         let read = self

@@ -1,4 +1,5 @@
-//! Random histories in which the leader is replaced between any two effects, and its requests still arrive later.
+//! Random histories in which the leader can be replaced between any two effects, and the old
+//! leader's requests can still arrive later.
 
 use super::world::{TOPIC, World, filler, numbered, target};
 use crate::delay::Outcome;
@@ -13,7 +14,7 @@ use uuid::Uuid;
 struct History {
     world: World,
     rng: StdRng,
-    /// The earliest time for each record, by its number.
+    /// The earliest allowed delivery time of each record, indexed by its number.
     due: Vec<u64>,
     cancelled: BTreeSet<u32>,
 }
@@ -63,7 +64,7 @@ impl History {
         );
     }
 
-    /// A delivery fails, and its requests may arrive all the same.
+    /// Fails a delivery. Its requests may still arrive.
     fn time_out(&mut self, index: usize) {
         let mut late = self.world.flights[index].clone();
         if !late.unsent.is_empty() {

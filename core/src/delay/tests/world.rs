@@ -34,7 +34,7 @@ pub(super) fn numbers(batch: &Batch) -> impl Iterator<Item = u32> {
         .map(|record| u32::from_le_bytes(record.value.try_into().unwrap()))
 }
 
-/// Returns a megabyte that is not pending.
+/// Returns a one-megabyte batch that holds no delayed records.
 pub(super) fn filler() -> Batch {
     let mut builder = BatchBuilder::new();
     builder.push(None, b"", ValueKind::Bytes, &vec![0; 1 << 20]);
@@ -47,7 +47,7 @@ pub(super) struct Flight {
     pub(super) claim: Claim,
     pub(super) unsent: Vec<(u32, Batch)>,
     pub(super) is_logged: bool,
-    /// Its leader is gone, or has given up on it, but its requests still arrive.
+    /// The leader has been replaced or has abandoned the delivery, but its requests still arrive.
     pub(super) is_orphan: bool,
 }
 
@@ -114,7 +114,7 @@ impl World {
         self.learned = self.log.len();
     }
 
-    /// Another broker leads.
+    /// Simulates a leader change.
     pub(super) fn restart(&mut self) {
         self.terms += 1;
         (self.later, self.learned) = (Delays::new(Uuid::from_u128(self.terms << 100)), 0);
@@ -138,7 +138,8 @@ impl World {
         offsets.into_iter().map(one).collect()
     }
 
-    /// Performs at most `actions_max` actions of one step. Without `accepts`, the log refuses appends.
+    /// Performs at most `actions_max` actions of one step. If `accepts` is false, the log rejects
+    /// appends.
     pub(super) fn step(&mut self, actions_max: usize, accepts: bool) {
         self.learn(false);
         let layout = Some((self.partitions, Partitioner::Crc32c));
@@ -173,7 +174,7 @@ impl World {
         }
     }
 
-    /// Makes the next request of a delivery.
+    /// Sends the next request of a delivery.
     pub(super) fn advance(&mut self, index: usize) {
         if let Some((partition, batch)) = self.flights[index].unsent.pop() {
             if !self.offer(partition, &batch) {
@@ -225,7 +226,7 @@ impl World {
         )
     }
 
-    /// Does everything that is due. Deliveries fail unless `takes` accepts their partition.
+    /// Performs all actions that are due. Deliveries fail unless `takes` accepts their partition.
     pub(super) fn run(&mut self, takes: impl Fn(u32) -> bool) {
         loop {
             let end = self.end;
@@ -245,7 +246,7 @@ impl World {
         }
     }
 
-    /// Lets time pass until nothing waits for it.
+    /// Advances the clock until no timer is pending.
     pub(super) fn finish(&mut self) {
         self.run(|_| true);
         while let Some(deadline) = self.later.deadline() {

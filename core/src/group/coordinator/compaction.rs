@@ -1,21 +1,22 @@
-//! Keeping the log of a coordinator short: once it holds much more than what is true, all that is true is written again at
-//! its end, and once that is committed the log starts there.
+//! Compaction of a coordinator's log. When the log is much larger than the live state, a snapshot
+//! of that state is appended. Once the snapshot is committed, the log is trimmed to start there.
 //!
-//! A coordinator that is lost before the log is cut leaves everything before the snapshot, and the snapshot says nothing
-//! that was not true then; one that is lost after it leaves the snapshot, whole. So whoever reads the log finds the same.
+//! If the coordinator fails before the trim, all records before the snapshot remain, and the
+//! snapshot only repeats the state that they produce. If it fails after the trim, the complete
+//! snapshot remains. In both cases, replaying the log gives the same state.
 
 use super::super::records::{self, Record};
 use super::Groups;
 use crate::Mono;
 use crate::limits::{GROUP_LOG_SPARE_BYTES, GROUP_RECORD_FRAME_BYTES};
 
-/// How much the log of a partition holds, bytes.
+/// Tracks the size of a coordinator's log, in bytes.
 #[derive(Debug)]
 pub(super) struct LogSize {
     bytes: usize,
-    /// How much it may hold besides twice what is true.
+    /// How far the log may grow beyond twice the size of the live state.
     spare: usize,
-    /// With more than this it is written anew.
+    /// The size above which the log is compacted.
     bound: usize,
 }
 
@@ -34,22 +35,24 @@ impl LogSize {
         }
     }
 
-    /// Notes a record of the log.
+    /// Counts a record of the log.
     pub(super) fn add(&mut self, key: &[u8], value: Option<&[u8]>) {
         self.bytes += size(key, value);
     }
 
-    /// Whether the log holds so much more than what is true that writing that again costs little.
+    /// Returns whether the log is so much larger than the live state that writing a snapshot is
+    /// cheap by comparison.
     pub(super) fn is_due(&self) -> bool {
         self.bytes > self.bound
     }
 
-    /// Notes that the log was read, and what is true by it.
+    /// Sets the compaction threshold after the log was replayed. `snapshot` is the resulting live
+    /// state.
     pub(super) fn opened(&mut self, snapshot: &[Record]) {
         self.bound = self.spare + 2 * size_of_all(snapshot);
     }
 
-    /// Notes that the log is to hold nothing but a snapshot.
+    /// Resets the size and the threshold for a log that will contain only `snapshot`.
     pub(super) fn rewritten(&mut self, snapshot: &[Record]) {
         self.bytes = size_of_all(snapshot);
         self.bound = self.spare + 2 * self.bytes;
@@ -68,10 +71,11 @@ fn size_of_all(records: &[Record]) -> usize {
 }
 
 impl Groups {
-    /// Returns the records that give back everything that is known.
+    /// Returns the records that restore the coordinator's full state.
     pub(super) fn snapshot(&self, now: Mono) -> Vec<Record> {
         let mut all = vec![records::of_epochs(self.epochs)];
-        // What is understood by now goes behind what was not then.
+        // Unrecognized records come first, so that a recognized record with the same key overrides
+        // them on replay.
         all.extend(
             self.foreign
                 .iter()

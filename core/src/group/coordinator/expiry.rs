@@ -1,6 +1,7 @@
-//! Deleting groups that nobody has used for a configured time.
+//! Deletes groups that have been unused for a configured time.
 //!
-//! Only time that a coordinator has observed counts. So neither a wrong clock nor an outage of the cluster deletes a group.
+//! Only time that a coordinator has observed counts. So neither a wrong clock nor an outage of the
+//! cluster deletes a group.
 
 use super::Groups;
 use crate::Mono;
@@ -17,7 +18,8 @@ const STEP_MS_MAX: u64 = 3_600_000;
 pub(super) struct Expiry {
     limit_ms: Option<u64>,
     step_began: Mono,
-    /// Groups that were found idle when the current step began, and for how long they have been. A use removes the entry.
+    /// The groups that were idle when the current step began, with their idle time. Using a group
+    /// removes its entry.
     idle_ms: BTreeMap<GroupId, u64>,
 }
 
@@ -33,7 +35,8 @@ impl Expiry {
         };
     }
 
-    /// Resets a group's idle time, also while expiry is disabled. Returns the record that says so.
+    /// Resets a group's idle time, even while expiry is disabled. Returns the log record for the
+    /// change, if any.
     pub(super) fn note_use(&mut self, group: &GroupId) -> Option<Record> {
         self.idle_ms
             .remove(group)
@@ -68,7 +71,8 @@ impl Groups {
         self.expiry.step_began = now;
         self.sweep(now);
         let (mut before, mut expired) = (std::mem::take(&mut self.expiry.idle_ms), BTreeSet::new());
-        // A work queue promises that no job is forgotten, and a Subscription would start it again from its first record.
+        // Work queues never expire. They guarantee that no job is lost, and a Subscription would
+        // restart a deleted queue from its first record.
         let queues: BTreeSet<&GroupId> = self.work.groups().collect();
         let mut candidates = self.positions.groups();
         let has_members = |group: &GroupId| {

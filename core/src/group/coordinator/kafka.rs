@@ -1,4 +1,4 @@
-//! What the requests of Kafka's members do to the groups of one coordinator.
+//! Handles requests from Kafka group members in the coordinator.
 
 use super::Groups;
 use crate::Mono;
@@ -48,7 +48,8 @@ impl Groups {
         outcome.map(|outcome| GroupReply::Kafka { outcome })
     }
 
-    /// Returns a group whose members assign. [`GroupError::Polls`] says that the coordinator assigns to this member.
+    /// Returns a group whose members assign partitions themselves. Fails with [`GroupError::Polls`]
+    /// if the coordinator assigns this member's partitions.
     fn assigning(&mut self, group: &GroupId, id: &ConsumerId) -> Result<&mut Group, GroupError> {
         let is_member = self
             .groups
@@ -167,7 +168,7 @@ impl Groups {
         Ok(Outcome::InUse(in_use))
     }
 
-    /// Returns a group, if it has members.
+    /// Returns the summary of a group, if it has members.
     pub(super) fn summary(&self, group: &GroupId) -> Option<Summary> {
         let assigned = || self.groups.get(group).map(super::Membership::summary);
         self.rebalances
@@ -176,7 +177,8 @@ impl Groups {
             .or_else(assigned)
     }
 
-    /// Returns whether members may be reading a topic. Where members assign, that is true of every topic.
+    /// Returns whether members may be reading a topic. Always true for a group whose members assign
+    /// partitions themselves.
     pub(super) fn reads(&self, group: &GroupId, topic: TopicId) -> bool {
         self.rebalances.contains_key(group)
             || self
@@ -185,7 +187,8 @@ impl Groups {
                 .is_some_and(|membership| membership.topics.contains_key(&topic))
     }
 
-    /// Replays a record of a group whose members assign, and returns whether it was understood.
+    /// Replays a record of a group whose members assign partitions themselves. Returns whether the
+    /// record could be parsed.
     pub(super) fn replay_rebalance(&mut self, key: Key, value: Option<&[u8]>) -> bool {
         let (Key::Rebalance(name) | Key::Member(name, _)) = key.clone() else {
             return false;

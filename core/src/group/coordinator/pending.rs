@@ -1,4 +1,5 @@
-//! Offsets that were committed in a transaction, and become positions with its marker.
+//! Offsets that were committed in a transaction. They stay pending until the transaction's marker
+//! arrives.
 
 use super::Groups;
 use crate::Mono;
@@ -9,14 +10,15 @@ use crate::ids::{GroupId, TopicId};
 use crate::record::transaction::{Marker, TransactionNumber};
 use std::collections::BTreeMap;
 
-/// How long a group remembers that a transaction has ended, ms: far longer than a request takes between two coordinators.
+/// How long a group remembers that a transaction has ended, in milliseconds. This is far longer
+/// than a request between two coordinators takes.
 const ENDED_KEPT_MS: u64 = TIMEOUT_MS_MAX;
 
 #[derive(Debug, Default)]
 pub(super) struct PendingOffsets {
-    /// By position and producer id.
+    /// Keyed by position (reader, topic and partition) and producer id.
     offsets: BTreeMap<(Position, u64), Pending>,
-    /// The last transaction of each producer that has ended in a group, and when.
+    /// For each group and producer, the last transaction that ended, and when it ended.
     ended: BTreeMap<(GroupId, u64), (TransactionNumber, Mono)>,
 }
 
@@ -57,7 +59,8 @@ impl PendingOffsets {
         old.map(|(key, _)| records::of_ended(&key, None))
     }
 
-    /// Drops what is pending for a position that is set directly: the later commit counts.
+    /// Drops the pending offsets for a position that is committed outside a transaction, because
+    /// the later commit wins.
     pub(super) fn supersede(&mut self, at: &Position) -> Vec<Record> {
         if self.offsets.is_empty() {
             return Vec::new();
@@ -117,7 +120,8 @@ impl Groups {
         Ok(GroupReply::Committed { offset })
     }
 
-    /// Applies a marker. Its records may be committed only in part, and then a repeat finishes the job.
+    /// Applies a transaction marker. If the resulting records are only partly committed, applying
+    /// the marker again completes the change.
     pub(super) fn end_offsets(&mut self, now: Mono, group: &GroupId, marker: Marker) -> GroupReply {
         let is_ended = |(_, producer_id): &(Position, u64), pending: &mut Pending| {
             *producer_id == marker.producer.id
@@ -134,7 +138,8 @@ impl Groups {
             let Position(_, topic, partition) = key.0;
             let commits =
                 marker.commits && marker.number == Some(number) && !self.deleted.contains(&topic);
-            // Workers that have taken the topic over meanwhile keep it.
+            // If the group has started to use the topic as a work queue in the meantime, drop the
+            // offset.
             if commits && self.leave_work(group, topic, partition).is_ok() {
                 self.next
                     .records

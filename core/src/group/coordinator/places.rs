@@ -1,7 +1,8 @@
-//! The one definition of a group's lag, for metrics and for descriptions of groups.
+//! The single definition of a group's lag, used for metrics and for group descriptions.
 //!
-//! Lag is the number of offsets below the high watermark that a group has not processed and that retention has not deleted. In a
-//! work queue, jobs that were acknowledged out of order count as processed, and a job that a worker has always counts as lag.
+//! Lag is the number of offsets below the high watermark that a group has not processed and that
+//! retention has not deleted. In a work queue, jobs that were acknowledged out of order count as
+//! processed, and a job in flight always counts as lag.
 
 use super::Groups;
 use crate::control::image::Image;
@@ -11,13 +12,13 @@ use crate::ids::{GroupId, Offset, TopicId, TopicPartition};
 use crate::wire::internal::PartitionEnds;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How far each group is in all that it reads or has read.
+/// The progress of each group in every partition that it reads or has read.
 pub type Places = BTreeMap<GroupId, BTreeMap<TopicPartition, Standing>>;
 
-/// How far a group is in a partition.
+/// A group's progress in one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Standing {
-    /// The offset up to which every record is processed (−1: none).
+    /// The offset up to which every record is processed (−1 for none).
     pub committed: i64,
     /// The state of the jobs, if the group uses the topic as a work queue.
     pub queue: Option<OpenRecords>,
@@ -32,7 +33,7 @@ impl Standing {
         paused: false,
     };
 
-    /// Returns the group's lag in a partition with these ends.
+    /// Returns the group's lag, given the partition's log start and high watermark in `ends`.
     pub fn lag(&self, ends: &PartitionEnds) -> u64 {
         let OpenRecords {
             finished,
@@ -40,12 +41,14 @@ impl Standing {
             out,
             ..
         } = self.queue.unwrap_or_default();
-        // A queue also finishes the markers and aborted records after the last job.
+        // A queue also counts the transaction markers and aborted records after the last job as
+        // finished.
         let unfinished = ends
             .high_watermark
             .max(finished_end)
             .saturating_sub(finished);
-        // A worker must not be scaled away from its job, even if retention has deleted the record.
+        // Jobs in flight count even if retention has deleted their records, so that an autoscaler
+        // does not remove a busy worker.
         ends.lag(self.committed).min(unfinished).max(out)
     }
 
@@ -81,7 +84,8 @@ impl GroupDescription {
 }
 
 impl Groups {
-    /// Returns how far each group has come, as far as is known here: nothing is proven, so this is for metrics only.
+    /// Returns each group's progress from local state. Leadership is not confirmed first, so use
+    /// the result only for metrics.
     pub fn places(&self) -> Places {
         let active = self
             .groups
@@ -117,7 +121,8 @@ impl Groups {
     }
 }
 
-/// Merges the partitions that are assigned to a member, and those of the topics with a committed offset or a work queue.
+/// Returns the progress in every partition that is assigned to a member, or that belongs to a topic
+/// with a committed offset or a work queue.
 fn standings(
     assigned: impl Iterator<Item = (TopicId, u32)>,
     committed: &[(TopicId, u32, i64)],
@@ -202,7 +207,7 @@ mod tests {
             (-1, Some(99), 0, 1, Some(0)),
             (9, Some(50), 80, 20, Some(80)),
             (99, Some(100), 0, 0, None),
-            // The ends were read before the last jobs were published.
+            // The partition's ends were read before the last jobs were published.
             (119, Some(120), 0, 0, None),
             // A coordinator of 0.2.0 reports no count.
             (39, Some(0), 0, 60, Some(40)),

@@ -1,4 +1,5 @@
-//! The ledgers of redriven dead letters: their requests, their records in the log, and their part of a backup.
+//! The ledgers of redriven dead letters: request handling, log records, and backup export and
+//! import.
 
 use super::Groups;
 use crate::backup::{Progress, RedrivenLetters};
@@ -19,7 +20,7 @@ impl Ledgers {
         }
     }
 
-    /// Applies a change, and returns its record. Without a change, it deletes the ledger.
+    /// Applies a change and returns its log record. `None` deletes the ledger.
     fn change(&mut self, id: LedgerId, change: Option<Change>) -> Record {
         let record = records::of_redrive(&id, change.as_ref());
         self.replay(id, change);
@@ -33,7 +34,7 @@ impl Ledgers {
             .map(|(id, ledger)| records::of_redrive(id, Some(&Change::Whole(ledger.clone()))))
     }
 
-    /// Deletes ledgers, and returns the records for that.
+    /// Deletes the ledgers that match `gone`, and returns their tombstones.
     pub(super) fn forget(&mut self, gone: impl Fn(&LedgerId) -> bool) -> Vec<Record> {
         let ids: Vec<LedgerId> = self.0.keys().filter(|id| gone(id)).cloned().collect();
         ids.into_iter().map(|id| self.change(id, None)).collect()
@@ -60,7 +61,8 @@ impl Ledgers {
         records
     }
 
-    /// Returns the marks as progress in their dead-letter topics, for those that have a name.
+    /// Exports the redrive marks as progress entries of their dead-letter topics. Skips topics for
+    /// which `name_of` returns `None`.
     pub(super) fn export(&self, name_of: impl Fn(TopicId) -> Option<String>) -> Vec<Progress> {
         let mut all = Vec::new();
         for (id, ledger) in &self.0 {
@@ -89,7 +91,8 @@ impl Groups {
         id: LedgerId,
         operation: Operation,
     ) -> Result<GroupReply, GroupError> {
-        // Nothing would remove what is logged for a group or a topic that has just been deleted.
+        // Reject a redrive for a group or topic that was just deleted, because its log records
+        // would never be cleaned up.
         if let Operation::Begin(plan) = &operation {
             if self.deleted.contains(&id.dead_letter_topic) || self.deleted.contains(&plan.topic) {
                 return Err(GroupError::Unavailable);
@@ -112,7 +115,8 @@ impl Groups {
         Ok(GroupReply::Redrive { outcome })
     }
 
-    /// Adds the marks of a backup to those of a partition of a dead-letter topic.
+    /// Merges the redrive marks from a backup into the marks for one partition of a dead-letter
+    /// topic.
     pub(super) fn import_redriven(
         &mut self,
         group: &GroupId,

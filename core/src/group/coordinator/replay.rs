@@ -1,4 +1,4 @@
-//! Reading a coordinator's state back from its log.
+//! Restores a coordinator's state from its log.
 
 use super::Groups;
 use crate::group::Reader;
@@ -7,7 +7,7 @@ use crate::group::records::{Finished, Key, Position};
 use crate::ids::GroupId;
 use serde::de::DeserializeOwned;
 
-/// Passes a record's value on, and returns whether it was understood.
+/// Parses a record's value and passes it to `take`. Returns whether parsing succeeded.
 fn parsed<T: DeserializeOwned>(value: Option<&[u8]>, take: impl FnOnce(Option<T>)) -> bool {
     value
         .map(serde_json::from_slice)
@@ -17,8 +17,9 @@ fn parsed<T: DeserializeOwned>(value: Option<&[u8]>, take: impl FnOnce(Option<T>
 }
 
 impl Groups {
-    /// Takes one committed record of the partition's log, oldest first. Records that are not understood are only kept:
-    /// a later version may have written them. `age_ms` says how long ago it was written, by the wall clock.
+    /// Applies one committed record of the partition's log. Records must be passed oldest first.
+    /// Unrecognized records are kept but not applied, because a later version may have written
+    /// them. `age_ms` is the record's age by the wall clock.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>, age_ms: u64) {
         self.log.add(key, value);
         self.foreign.remove(key);

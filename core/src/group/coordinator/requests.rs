@@ -1,4 +1,4 @@
-//! What each request does to the groups of one coordinator.
+//! Applies each kind of request to the groups of one coordinator.
 
 use super::super::membership::Joining;
 use super::super::records::{Finished, Position};
@@ -9,13 +9,13 @@ use crate::ids::{ConsumerId, GroupId, TopicId};
 use crate::limits::{GROUP_SESSION_MS, PARTITIONS_MAX};
 use crate::rules::Weakening;
 
-/// Who commits.
+/// The client that commits an offset.
 #[derive(Clone, Copy)]
 struct Committer<'a> {
     consumer: Option<&'a ConsumerId>,
     instance: Option<&'a str>,
     epoch: Option<u64>,
-    /// Kafka clients are told more precisely why they are fenced.
+    /// Kafka clients get more specific errors when they are fenced.
     is_kafka: bool,
 }
 
@@ -135,7 +135,7 @@ impl Groups {
             GroupRequest::Redrive { ledger, operation } => self.redrive(ledger, operation),
             GroupRequest::Purged { topic, log_starts } => Ok(self.purged(topic, &log_starts)),
             GroupRequest::Kafka { group, operation } => self.kafka(now, &group, operation),
-            // The callers handle these: the last two may have to wait.
+            // The callers handle these requests. `Work` and `Transaction` may have to wait.
             GroupRequest::Join { .. }
             | GroupRequest::Work(_)
             | GroupRequest::Transaction { .. } => Err(GroupError::Unavailable),
@@ -200,7 +200,8 @@ impl Groups {
         }
     }
 
-    /// Returns the answer to who joined: where it stands in the partitions that it may read.
+    /// Builds the response to a join, with the committed offsets of the partitions that the member
+    /// may read.
     fn joined(
         &self,
         member_epoch: u64,
@@ -248,7 +249,8 @@ impl Groups {
         Ok(self.joined(member_epoch, &Reader::Group(group), of, joined?))
     }
 
-    /// As [`Self::may_commit`], in a transaction. Without member data, only its producer's epoch fences it.
+    /// Like [`Self::may_commit`], but for a commit in a transaction. If the request identifies no
+    /// member, only the producer epoch fences it.
     fn may_commit_pending(
         &mut self,
         now: Mono,
@@ -261,13 +263,14 @@ impl Groups {
             return Ok(0);
         }
         match self.may_commit(now, reader, committer, topic, partition) {
-            // As in Kafka, the right generation is enough while the assignment is awaited.
+            // As in Kafka, the correct generation is enough while the group waits for its
+            // assignment.
             Err(GroupError::Rebalancing) => Ok(0),
             checked => checked,
         }
     }
 
-    /// Returns the epoch that a commit is made in.
+    /// Checks that the commit is allowed, and returns the epoch to store with it.
     fn may_commit(
         &mut self,
         now: Mono,
@@ -295,7 +298,7 @@ impl Groups {
         } else {
             GroupError::Fenced
         };
-        // The member id that `kafka::split` took apart.
+        // Reassemble the member id that `kafka::split` took apart.
         let id = || {
             ConsumerId::try_from(
                 [consumer?.as_str()]
@@ -318,7 +321,7 @@ impl Groups {
                 .map(|()| 0);
         }
         let Some(membership) = self.groups.get_mut(group) else {
-            // Who knows an epoch had a membership, which ended.
+            // A client that sends an epoch was once a member, and its membership has ended.
             return if epoch.is_some() { Err(unknown) } else { Ok(0) };
         };
         let subscriber = is_kafka
@@ -345,7 +348,8 @@ impl Groups {
         })
     }
 
-    /// Gives up what is known of single records, for a group that commits in order from now on.
+    /// Drops a partition's work queue state, because the group now commits offsets as a consumer
+    /// group.
     pub(super) fn leave_work(
         &mut self,
         group: &GroupId,

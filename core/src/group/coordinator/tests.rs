@@ -26,7 +26,7 @@ fn name(name: &str) -> ConsumerId {
     ConsumerId::try_from(name).unwrap()
 }
 
-/// Numbers that look random, the same for the same seed.
+/// A deterministic pseudorandom number generator.
 struct Rng(u64);
 
 impl Rng {
@@ -101,7 +101,7 @@ impl World {
         at
     }
 
-    /// The coordinator that takes over.
+    /// Replaces the coordinator with a new one that replays the log.
     fn fail_over(&mut self, now: Mono) {
         self.groups = Groups::new();
         for (key, value) in &self.log[self.start..] {
@@ -130,7 +130,8 @@ impl World {
         }
     }
 
-    /// Joins as one that fences whoever had its name; returns the epoch, the partitions, and those of them that others set.
+    /// Joins and fences the previous holder of the name. Returns the epoch, the assigned
+    /// partitions, and the partitions whose offset was committed by another consumer.
     fn join_as_new(
         &mut self,
         now: Mono,
@@ -309,7 +310,8 @@ fn zombie_consumer_commit() {
         world.join_with(late, "a", 1, Some(held)),
         Err(GroupError::Fenced)
     );
-    // Also once the name has the partition again, and once nobody has it.
+    // The stale commit is also rejected when the partition has no owner, and when a member with the
+    // same name owns it again.
     let left = GroupRequest::Leave {
         group: group(),
         consumer: name("b"),
@@ -467,7 +469,7 @@ fn group_coordinator_failover_steals() {
     let mut world = World::default();
     let (epoch, given) = world.join_with(0, "a", 2, None).unwrap();
     world.commit(1, Some("a"), Some(epoch), 5).unwrap();
-    // By the old coordinator's clock, and by the new one's, the session would be long over.
+    // The session would have expired long ago by the clock of either coordinator.
     let now = 50 * GROUP_SESSION_MS;
     world.fail_over(now);
     assert_eq!(

@@ -1,4 +1,4 @@
-//! The transactional ids of one coordinator: their requests, their timeouts and their records.
+//! The transactional ids of one coordinator: request handling, timeouts and log records.
 
 use super::{Action, Groups, Waiting};
 use crate::Mono;
@@ -13,7 +13,7 @@ use crate::record::transaction::Marker;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Requests that wait for the markers of one transaction.
+/// The maximum number of requests that can wait for the markers of one transaction.
 const PARKED_MAX: usize = 64;
 
 /// A request that waits for markers.
@@ -22,18 +22,19 @@ struct Parked {
     ticket: Ticket,
     until: Mono,
     operation: Operation,
-    /// Its response, unless it must be repeated.
+    /// The response to send. `None` if the request must be applied again.
     outcome: Option<Outcome>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Transactions {
     entries: BTreeMap<TransactionalId, Entry>,
-    /// Those with an incomplete transaction.
+    /// The ids that have an incomplete transaction.
     incomplete: BTreeSet<TransactionalId>,
-    /// Those to be written in the next round.
+    /// The ids whose entries must be written in the next round.
     changed: BTreeSet<TransactionalId>,
-    /// Completed since the last tick. A busy producer's next transaction saves that write.
+    /// The ids whose transaction completed since the last tick. They are written at the next tick,
+    /// which saves a write if a busy producer starts its next transaction first.
     completed: BTreeSet<TransactionalId>,
     parked: BTreeMap<TransactionalId, Vec<Parked>>,
 }
@@ -53,7 +54,8 @@ impl Transactions {
         };
     }
 
-    /// Takes over after the replay, and returns the transactions whose markers may be missing.
+    /// Takes over after the log is replayed, and returns the transactions whose markers may be
+    /// missing.
     pub(super) fn begin(&mut self, now: Mono) -> Vec<Ending> {
         self.entries
             .values_mut()
@@ -69,7 +71,8 @@ impl Transactions {
             .collect()
     }
 
-    /// Returns the requests that still wait, when the term ends.
+    /// Removes and returns the requests that are still waiting when this broker stops being the
+    /// coordinator.
     pub(super) fn end(&mut self) -> impl Iterator<Item = Ticket> {
         std::mem::take(&mut self.parked)
             .into_values()
@@ -131,7 +134,7 @@ fn reply(outcome: Result<Outcome, TransactionError>) -> Result<GroupReply, Group
 }
 
 impl Groups {
-    /// Answers a request in the next round, or parks it until `until`.
+    /// Responds to a request in the next round, or parks it until `until` at the latest.
     pub(super) fn transaction(
         &mut self,
         now: Mono,
@@ -164,7 +167,8 @@ impl Groups {
         }
     }
 
-    /// A partition that this broker does not know yet would look deleted when its marker is due.
+    /// Returns whether the operation adds a partition that this broker's image does not have yet.
+    /// Such a partition would look deleted when its marker is written.
     fn is_ahead_of_image(&self, operation: &Operation) -> bool {
         let (Operation::Add(_, more), Some(image)) = (operation, self.work.image()) else {
             return false;
@@ -220,7 +224,8 @@ impl Groups {
             >= TENANT_IDS_MAX
     }
 
-    /// Works on an entry, and has the next round write what changed and start the markers of what was decided.
+    /// Runs `work` on an entry. If the entry changed, the next round writes it, and starts the
+    /// markers if the transaction was just decided.
     fn change<T>(&mut self, id: &TransactionalId, work: impl FnOnce(&mut Entry) -> T) -> Option<T> {
         let all = &mut self.transactions;
         let entry = all.entries.get_mut(id)?;
@@ -238,7 +243,7 @@ impl Groups {
     }
 
     fn answer_later(&mut self, ticket: Ticket, result: Result<GroupReply, GroupError>) {
-        // Every operation can be repeated, so a failed round need not say that its outcome is unknown.
+        // Every operation is idempotent, so a failed round need not report an unknown outcome.
         self.next.replies.push(Waiting {
             ticket,
             result,
@@ -284,7 +289,8 @@ impl Groups {
                     continue;
                 }
             };
-            // Markers follow a committed decision, so this needs no further round.
+            // Markers are written only after the decision is committed, so this reply needs no
+            // further round.
             actions.push(Action::Reply {
                 ticket,
                 result: reply(Ok(outcome)),

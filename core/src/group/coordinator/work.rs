@@ -1,4 +1,4 @@
-//! Groups whose workers take single records: who waits for one, and who gets which.
+//! Work queues in the coordinator: tracks waiting workers and distributes jobs to them.
 
 mod jobs;
 mod metadata;
@@ -24,31 +24,32 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use topic::{Taker, Topic};
 
-/// What is published and acknowledged before a worker asks is on its way here for so long at most, ms.
+/// The minimum wait of a take, in milliseconds. A record that was published and acknowledged before
+/// the take reaches the coordinator within this time.
 const NEWEST_MS: u64 = 50;
 
-/// Whose records of which topic.
+/// Identifies a work queue by its group and topic.
 type Of = (GroupId, TopicId);
 
-/// All records that are taken one by one.
+/// All work queues of one coordinator.
 #[derive(Debug, Default)]
 pub(super) struct Work {
     topics: BTreeMap<Of, Topic>,
-    /// Queues with changes that are not on their way to the log.
+    /// Queues with changes that have not been added to an append yet.
     changed: BTreeSet<(Of, u32)>,
     takers: usize,
-    /// Whether groups held too many records when that was looked at last.
+    /// Whether the queues held too many records in memory at the last check.
     full: bool,
     /// The last delivery number. All queues share it, so that it outlives each of them and no receipt repeats.
     deliveries: u64,
-    /// How often any topic has restarted its scans.
+    /// The number of scan restarts across all topics, used to number the scans.
     scans: u64,
     /// The newest metadata.
     image: Option<Arc<Image>>,
 }
 
 impl Work {
-    /// Makes all further delivery numbers higher than this one.
+    /// Ensures that all later delivery numbers are higher than `delivery`.
     pub(super) fn number_after(&mut self, delivery: u64) {
         self.deliveries = self.deliveries.max(delivery);
     }
@@ -65,7 +66,8 @@ impl Work {
         !self.topics.is_empty()
     }
 
-    /// Checks that a group may read a topic in order: it neither takes single records of it, nor is paused.
+    /// Checks that a group may read a topic as a consumer group. Fails if the group uses the topic
+    /// as a work queue, or has paused it.
     pub(super) fn admit_consumer(&self, group: &GroupId, topic: TopicId) -> Result<(), GroupError> {
         let Some(topic) = self.topics.get(&(group.clone(), topic)) else {
             return Ok(());
@@ -87,7 +89,8 @@ impl Work {
             .any(|(id, topic)| topic.settings.paused && exists(id))
     }
 
-    /// Whether workers have records of a group, or wait for some: of one topic, or of any.
+    /// Returns whether any worker of the group holds a job or is waiting for one. `topic` limits
+    /// the check to one topic.
     pub(super) fn is_in_use(&self, group: &GroupId, topic: Option<TopicId>) -> bool {
         let mut of_group = self.of_group(group);
         of_group.any(|(id, found)| topic.is_none_or(|topic| topic == id) && found.is_in_use())
@@ -127,7 +130,7 @@ impl Work {
         self.image.as_deref()
     }
 
-    /// Returns the records that give back everything.
+    /// Returns the log records that restore all queues and their settings.
     pub(super) fn all(&self, now: Mono) -> Vec<Record> {
         let mut all =
             Vec::from_iter((self.deliveries > 0).then(|| records::of_deliveries(self.deliveries)));
@@ -153,7 +156,7 @@ impl Work {
         topic.settings = settings.unwrap_or_default();
     }
 
-    /// Takes what changed in a queue, and returns how far it is finished.
+    /// Replays a change to a queue, and returns the queue's committed offset.
     pub(super) fn replay(
         &mut self,
         of: Of,
@@ -182,13 +185,13 @@ impl Work {
         }
     }
 
-    /// Forgets the queue of one partition, and returns the record that says so.
+    /// Deletes the queue of one partition, and returns its tombstone.
     pub(super) fn forget_one(&mut self, of: &Of, partition: u32) -> Option<Record> {
         self.topics.get_mut(of)?.queues.remove(&partition)?;
         Some(records::of_queue((&of.0, of.1, partition), None))
     }
 
-    /// Forgets the queues of partitions, and returns the records that say so.
+    /// Deletes the queues that match `gone`, and returns their tombstones.
     pub(super) fn forget(&mut self, gone: impl Fn(&GroupId, TopicId, u32) -> bool) -> Vec<Record> {
         let mut forgotten = Vec::new();
         for ((group, id), topic) in &mut self.topics {
@@ -203,7 +206,8 @@ impl Work {
         forgotten
     }
 
-    /// As [`Work::forget`], of whole topics with their settings. Who waits for their records is told to ask again.
+    /// Like [`Work::forget`], but deletes whole topics with their settings. Also returns the
+    /// tickets of the waiting workers, which must be told to retry.
     pub(super) fn forget_topics(
         &mut self,
         gone: impl Fn(&GroupId, TopicId) -> bool,
@@ -228,7 +232,7 @@ impl Work {
 }
 
 impl Groups {
-    /// Does what a worker says, and gives it records, now or later.
+    /// Applies a worker's verdicts. If the worker also wants jobs, adds it to the waiting workers.
     pub(super) fn work(&mut self, now: Mono, ticket: Ticket, request: WorkRequest) {
         let refused = match self.begin_work(now, &request) {
             Ok(refused) => refused,
@@ -262,7 +266,7 @@ impl Groups {
         self.work.takers += 1;
     }
 
-    /// Returns receipts that hold no more.
+    /// Applies the verdicts of a request, and returns the receipts that are no longer valid.
     fn begin_work(&mut self, now: Mono, request: &WorkRequest) -> Result<Vec<Receipt>, GroupError> {
         let (group, id) = (&request.group, request.topic);
         self.expire_members(now, group);
@@ -295,7 +299,7 @@ impl Groups {
     }
 
     fn reply(&mut self, ticket: Ticket, result: Result<GroupReply, GroupError>) {
-        // Whatever is asked again is no harm: receipts hold once.
+        // Retrying the request is harmless, because a receipt takes effect only once.
         self.next.replies.push(Waiting {
             ticket,
             result,
@@ -311,7 +315,8 @@ impl Groups {
     ) -> Result<GroupReply, GroupError> {
         let name = self.work.entry(topic).map(|entry| entry.name.clone());
         if name.is_none() && self.work.image.is_some() {
-            // The change must apply to what the topic inherits, which is known only with the metadata.
+            // The change must apply on top of the settings that the topic inherits, which are
+            // unknown until the image has the topic.
             return Err(GroupError::Unavailable);
         }
         // Resuming alone must not turn a consumer group into a work queue.
@@ -338,7 +343,9 @@ impl Groups {
         Ok(GroupReply::Done)
     }
 
-    /// Whether consumers read a topic for a group, or have committed there and the group has never been a work queue.
+    /// Returns whether the group reads the topic as a consumer group: it has active consumers or
+    /// pending offsets there, or consumers have committed there and the group has never been a work
+    /// queue.
     fn has_consumers(&self, group: &GroupId, topic: TopicId) -> bool {
         let mut committed = self
             .positions
@@ -350,7 +357,8 @@ impl Groups {
             || (!is_queue && committed.any(|(.., finished)| finished.by.is_some()))
     }
 
-    /// Gives a group its first positions in a topic, unless it has begun there in any way.
+    /// Sets a group's initial committed offsets in a topic, unless the group has already used the
+    /// topic in any way.
     fn begin_at(&mut self, of: &Of, ends: &[Offset]) {
         let (group, id) = of;
         let is_read = self.reads(group, *id);
@@ -375,7 +383,7 @@ impl Groups {
         }
     }
 
-    /// Notes what a look found; `None`: nobody could tell.
+    /// Applies the result of a peek. `found` is `None` if the peek failed.
     pub(super) fn peeked(&mut self, peek: &Peek, found: Option<&Found>) {
         let ordered = !self.without(Weakening::KeysTogether);
         let TopicPartition {
@@ -392,7 +400,7 @@ impl Groups {
         match (peek.purpose, found) {
             (Purpose::Probe, Some(found)) => queue.probed(peek.from, found),
             (Purpose::Probe, None) => return,
-            // Another look has taken its place.
+            // A newer scan has replaced this one.
             (Purpose::Scan(scan), _) if scan != topic.scan => return,
             (Purpose::Scan(_), Some(found)) => {
                 queue.found(peek.from, found, ordered && topic.settings.ordered)
@@ -424,16 +432,17 @@ impl Groups {
         }
     }
 
-    /// Lets time pass for all topics.
+    /// Runs the timers and serves the waiting workers of all topics.
     pub(super) fn serve_all(&mut self, now: Mono, actions: &mut Vec<Action>) {
         let topics: Vec<Of> = self.work.topics.keys().cloned().collect();
         topics.iter().for_each(|of| self.serve(now, of, actions));
         self.work.full = self.work.is_too_much();
-        // Who only waited at an empty topic leaves nothing behind.
+        // Drop the state of empty topics where workers only waited.
         self.work.topics.retain(|_, topic| !topic.is_forgotten());
     }
 
-    /// Gives records of a topic to whoever waits for some, looks for more, and has hopeless ones set aside.
+    /// Delivers a topic's jobs to waiting workers, scans for more, and schedules permanently failed
+    /// jobs for dead-lettering.
     pub(super) fn serve(&mut self, now: Mono, of: &Of, actions: &mut Vec<Action>) {
         let (full, entry) = (self.work.full, self.work.entry(of.1));
         let (grown, compact) =
@@ -524,7 +533,7 @@ impl Groups {
             .for_each(|(ticket, worked)| self.reply(ticket, Ok(GroupReply::Worked(worked))));
     }
 
-    /// Writes down what changed in queues.
+    /// Adds log records for the queues that changed.
     pub(super) fn note_queues(&mut self, now: Mono) {
         for ((group, id), partition) in std::mem::take(&mut self.work.changed) {
             let topic = self.work.topics.get_mut(&(group.clone(), id));
@@ -548,7 +557,7 @@ impl Groups {
         }
     }
 
-    /// Forgets all about topics that groups work on.
+    /// Deletes the queues and settings that match `gone`, and tells their waiting workers to retry.
     pub(super) fn forget_work(&mut self, gone: impl Fn(&GroupId, TopicId) -> bool) {
         let (records, waiting) = self.work.forget_topics(gone);
         self.next.records.extend(records);
@@ -557,7 +566,7 @@ impl Groups {
             .for_each(|ticket| self.reply(ticket, Err(GroupError::Unavailable)));
     }
 
-    /// Tells everybody who waits for records to ask again: this machine coordinates no more.
+    /// Tells all waiting clients to retry, because this state machine is no longer the coordinator.
     pub fn end(&mut self) -> Vec<Action> {
         let (_, waiting) = self.work.forget_topics(|_, _| true);
         let gone = |ticket| Action::Reply {
@@ -577,7 +586,7 @@ impl Groups {
     }
 }
 
-/// Returns each receipt with what is said of its record.
+/// Returns each receipt with the worker's verdict on its job.
 fn told(verdicts: &Verdicts) -> impl Iterator<Item = (Receipt, Handling<'_>)> {
     let reason = verdicts.reason.as_deref().unwrap_or("no reason was given");
     let retry = Handling::Retry {

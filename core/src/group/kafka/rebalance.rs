@@ -1,8 +1,9 @@
 //! A group whose members assign the work themselves, as in Kafka's classic protocol.
 //!
-//! Every change starts a rebalance: all members join again, one of them gets everybody's input and returns everybody's share.
-//! A member that waits asks repeatedly, which also renews its session. So nothing here waits, and timeouts are applied by the next
-//! request.
+//! Every change starts a rebalance. All members rejoin, and the group leader receives every
+//! member's input and returns every member's share. A waiting member polls repeatedly, which also
+//! renews its session. So no request blocks here, and timeouts are applied when the next request
+//! arrives.
 
 use super::{
     Generation, Join, MemberDetails, Opaque, Outcome, Profile, Share, State, Summary, split,
@@ -15,10 +16,11 @@ use crate::limits::{GROUP_RECORD_BYTES_MAX, GROUP_SESSION_MS_MAX, GROUP_SESSION_
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The size of all members' records. A description of the group, which has all of it, must fit one frame of a link.
+/// The maximum total size of all member records, in bytes. A group description includes all of this
+/// data, and must fit in one frame of a link.
 const GROUP_BYTES_MAX: usize = 8 << 20;
 
-/// The group's own record.
+/// The log record of the group itself, without its members.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::group) struct Header {
     kind: String,
@@ -31,7 +33,7 @@ pub(in crate::group) struct Header {
     is_assigned: bool,
 }
 
-/// One member's record.
+/// The log record of one member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::group) struct Member {
     profile: Profile,
@@ -39,32 +41,32 @@ pub(in crate::group) struct Member {
     session_ms: u64,
     rebalance_ms: u64,
     share: Share,
-    /// Whether it has joined in the current rebalance.
+    /// Whether the member has joined in the current rebalance.
     #[serde(skip)]
     has_joined: bool,
-    /// Whether it has yet to learn of the generation that it joined.
+    /// Whether the member has not yet received the generation that it joined.
     #[serde(skip)]
     is_unaware: bool,
     #[serde(skip)]
     expires: Mono,
-    /// Whether it has sent this coordinator nothing but commits. Those do not renew its session, because a client that has given
-    /// up its membership still retries them.
+    /// Whether the member has sent this coordinator only commits. These commits do not renew its
+    /// session, because a client that has abandoned its membership still retries them.
     #[serde(skip)]
     awaits_heartbeat: bool,
-    /// The size of its record.
+    /// The size of the member's log record.
     #[serde(skip)]
     bytes: usize,
 }
 
-/// One group.
 #[derive(Clone, Debug, Default)]
 pub(in crate::group) struct Group {
     header: Header,
-    /// By name, which is a static member's instance id.
+    /// Keyed by member name. A static member's name is its instance id.
     members: BTreeMap<ConsumerId, Member>,
     /// When the current state stops waiting for members.
     deadline: Mono,
-    /// The header in the log, and the members whose records are out of date.
+    /// The header as last written to the log. `changed` lists the members whose log records are out
+    /// of date.
     logged: Option<Header>,
     changed: BTreeSet<ConsumerId>,
 }
@@ -108,7 +110,7 @@ impl Group {
         };
     }
 
-    /// Returns whether the log has nothing of this group.
+    /// Returns whether the log has no records of this group.
     pub(in crate::group) fn is_forgotten(&self) -> bool {
         self.is_empty() && self.logged.is_none()
     }
@@ -125,7 +127,7 @@ impl Group {
         }
     }
 
-    /// Removes members whose session has ended, and those that a rebalance has waited for long enough.
+    /// Removes the members whose session has expired, and those that missed the rebalance deadline.
     pub(in crate::group) fn expire(&mut self, now: Mono) {
         let (Header { state, leader, .. }, is_late) = (self.header.clone(), now >= self.deadline);
         self.remove(now, |name, member| {
@@ -199,15 +201,18 @@ impl Group {
     fn keeps_generation(&self, before: &Member, after: &Member) -> bool {
         let is_stable = self.header.state == State::Stable;
         if before.profile.id != after.profile.id {
-            // A static member was restarted. A leader that is still assigning would name its old id.
+            // A static member was restarted. A leader that is still computing the assignment would
+            // use its old id.
             return is_stable && after.input(&self.header.protocol).is_some();
         }
-        // The leader joins again when it sees a reason to assign again. Others may only have lost a response.
+        // The leader rejoins when it wants a new assignment. Other members may only have lost a
+        // response.
         let is_leader = self.header.leader == Some(split(&after.profile.id).0);
         before.protocols == after.protocols && !(is_stable && is_leader)
     }
 
-    /// A member learns of the generation that it joined even if the next rebalance has begun: its share may revoke something.
+    /// Returns the outcome of a member's join. The member receives the generation that it joined
+    /// even if the next rebalance has begun, because its share may revoke partitions.
     pub(in crate::group) fn await_join(
         &mut self,
         now: Mono,
@@ -253,7 +258,8 @@ impl Group {
         shares: Vec<(ConsumerId, Share)>,
     ) -> Result<Outcome, GroupError> {
         match self.heartbeat(now, (id, generation)) {
-            // A leader that has revoked something joins again at once, before the others have asked again.
+            // A leader that has revoked partitions rejoins at once, before the other members have
+            // polled for their shares.
             Err(GroupError::Rebalancing) if self.header.is_assigned => {}
             checked => checked?,
         }
@@ -303,7 +309,8 @@ impl Group {
         self.check(generation, State::Preparing)
     }
 
-    /// Members commit before they join again, but not between their join and their new share.
+    /// Checks that a member may commit. Commits are allowed before the member rejoins, but not
+    /// while the group waits for the new assignment.
     pub(in crate::group) fn may_commit(
         &mut self,
         now: Mono,
@@ -409,7 +416,8 @@ impl Group {
         self.enter(now, State::Completing);
     }
 
-    /// Each member votes for the first of its assignors that all members have.
+    /// Chooses the group's assignor. Each member votes for the first of its assignors that all
+    /// members support.
     fn elected_protocol(&self) -> String {
         let mut support = BTreeMap::<&str, usize>::new();
         for (protocol, _) in self.members.values().flat_map(|member| &member.protocols) {
@@ -432,8 +440,10 @@ impl Group {
             .unwrap_or_default()
     }
 
-    /// Returns the records of what has changed. A coordinator may be lost after any of them, so the log calls the group stable
-    /// only behind all its shares, and no longer does before a member is added or removed.
+    /// Returns the log records for all changes.
+    ///
+    /// The coordinator may fail after any of them. So a stable header is written after all shares,
+    /// and any other header is written before members are added or removed.
     pub(in crate::group) fn take_changes(&mut self, group: &GroupId) -> Vec<Record> {
         let changed = std::mem::take(&mut self.changed).into_iter();
         let mut all: Vec<_> = changed
@@ -453,7 +463,7 @@ impl Group {
         all
     }
 
-    /// Returns the records of everything.
+    /// Returns the log records for the group's full state.
     pub(in crate::group) fn snapshot(&self, group: &GroupId) -> impl Iterator<Item = Record> {
         let members = self
             .members

@@ -33,12 +33,12 @@ fn profile(id: ConsumerId, assignor: &str) -> Profile {
     }
 }
 
-/// A coordinator with its log, which is rewritten often.
+/// A coordinator with its log, which is compacted often.
 struct World {
     groups: Groups,
     log: Vec<Record>,
     now: Mono,
-    /// If set, the coordinator is lost after so many records of its next append.
+    /// If set, the coordinator crashes after writing this many records of its next append.
     crash_after: Option<usize>,
 }
 

@@ -1,4 +1,4 @@
-//! What tools are shown of a membership.
+//! Descriptions of a membership for admin tools.
 
 use super::Membership;
 use crate::Mono;
@@ -8,7 +8,7 @@ use crate::ids::ConsumerId;
 use std::collections::BTreeSet;
 
 impl Membership {
-    /// Returns the partitions that a member has, and those that it is to have.
+    /// Returns a member's assigned partitions and its target partitions.
     pub(super) fn partitions_of(&self, name: &ConsumerId) -> (Partitions, Partitions) {
         let (mut assigned, mut target) = (Partitions::new(), Partitions::new());
         for (topic, sharing) in &self.topics {

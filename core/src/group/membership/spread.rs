@@ -1,6 +1,7 @@
-//! Balancing across topics, for members whose assignors ask for it.
+//! Balancing across topics, for members whose assignors request it.
 //!
-//! Within a topic, shares differ by one partition at most. This only chooses who gets the larger shares.
+//! Within a topic, shares differ by at most one partition. This module only chooses which members
+//! get the larger shares.
 
 use super::{Membership, Sharing};
 use crate::group::kafka::RANGE;
@@ -8,7 +9,8 @@ use crate::ids::{ConsumerId, TopicId};
 use std::collections::BTreeMap;
 
 impl Membership {
-    /// Returns whether all members of a topic prefer equal totals to equal partition numbers.
+    /// Returns whether all members of a topic prefer equal totals across topics to having the same
+    /// partition numbers in each topic.
     pub(super) fn is_spread(&self, sharing: &Sharing) -> bool {
         let spreads = |name| {
             self.kafka
@@ -36,7 +38,7 @@ impl Membership {
         {
             *totals.entry(name.clone()).or_default() += 1;
         }
-        // Each move lowers the sum of the squared totals, so this ends.
+        // Each move lowers the sum of the squared totals, so the loop terminates.
         let mut has_moved = true;
         while std::mem::take(&mut has_moved) {
             for topic in &topics {

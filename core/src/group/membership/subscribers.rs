@@ -1,7 +1,9 @@
-//! Members that use Kafka's consumer protocol (KIP-848): one heartbeat joins all topics, and reports what the member still reads.
+//! Members that use Kafka's consumer protocol (KIP-848). One heartbeat joins all topics, and
+//! reports the partitions that the member still reads.
 //!
-//! A partition is released in two steps. A response leaves it out, and a later heartbeat no longer lists it. One step would not do:
-//! the member may not list a partition because it has not begun to read it yet (G1).
+//! A partition is released in two steps: a response omits it, and a later heartbeat no longer lists
+//! it. One step is not enough, because a member may also omit a partition that it has not started
+//! to read yet (G1).
 
 use super::{Joining, KafkaMember, Membership};
 use crate::Mono;
@@ -12,25 +14,26 @@ use crate::limits::GROUP_RECORD_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The session timeout, ms. Clients of this protocol do not choose it.
+/// The session timeout, in milliseconds. Clients of this protocol do not choose it.
 pub(in crate::group) const SESSION_MS: u64 = 45_000;
 /// The epoch of a static member that will return.
 const AWAY: i32 = -2;
 
-/// One such member.
+/// A member that uses the consumer protocol.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::group) struct Subscriber {
-    /// The group's epoch when it joined, and when its topics or partitions last changed.
+    /// The group's epoch when the member joined. `epoch` is the group's epoch when the member's
+    /// topics or partitions last changed.
     joined: u64,
     epoch: u64,
     pub(super) subscription: Subscription,
     rebalance_ms: u64,
-    /// The partitions that it was last told to read.
+    /// The partitions in the last assignment that was sent to the member.
     told: BTreeMap<TopicId, Vec<u32>>,
     is_away: bool,
     #[serde(skip)]
     pub(super) expires: Mono,
-    /// When it must have given up the partitions that it was told to.
+    /// The deadline for the member to release its revoked partitions.
     #[serde(skip)]
     revoke_by: Option<Mono>,
 }
@@ -69,7 +72,8 @@ impl Membership {
         Some(self.subscriber(id.as_str())?.1.subscription.clone())
     }
 
-    /// Handles a heartbeat. A member that does not fit, or has lost a topic's membership to another process, is removed.
+    /// Handles a heartbeat. The member is removed if it does not fit in the group's record, or has
+    /// lost a topic's membership to another process.
     pub(in crate::group) fn heartbeat(
         &mut self,
         now: Mono,
@@ -104,7 +108,8 @@ impl Membership {
                 return Ok(left);
             }
             _ => {
-                // Its assignor must be known while it joins, and it must stay a member while it has no topic.
+                // Insert the member first. Its assignor must be known while it joins, and it must
+                // stay a member even without topics.
                 let member = KafkaMember {
                     profile: profile.clone(),
                     subscriber: Some(Subscriber::default()),
@@ -163,7 +168,8 @@ impl Membership {
         Ok((name.clone(), subscriber.clone()))
     }
 
-    /// Joins or renews the subscribed topics, and leaves the others once their partitions are given up.
+    /// Joins or renews the subscribed topics, and leaves the others once their partitions are
+    /// released.
     fn reconcile(
         &mut self,
         now: Mono,
@@ -239,9 +245,11 @@ impl Membership {
         Ok(self.assigned(now, name, subscriber))
     }
 
-    /// Returns the response to a heartbeat, and starts or stops the timeout for giving up partitions.
+    /// Returns the response to a heartbeat, and starts or stops the timeout for releasing
+    /// partitions.
     ///
-    /// Every response has the partitions, because the previous one may have been lost between two brokers.
+    /// Every response includes the partitions, because the previous response may have been lost
+    /// between two brokers.
     fn assigned(&self, now: Mono, name: &ConsumerId, subscriber: &mut Subscriber) -> Outcome {
         let told = subscriber
             .told

@@ -10,7 +10,7 @@ fn name(no: usize) -> ConsumerId {
     ConsumerId::try_from(format!("c{no}")).unwrap()
 }
 
-/// A client that follows the answers that reach it.
+/// A client that applies the responses that it receives.
 #[derive(Clone, Default)]
 struct Client {
     epoch: Option<u64>,
@@ -98,7 +98,8 @@ impl World {
         match *event {
             Event::Join { member, answered } => self.join(member, false, answered),
             Event::Anew { member } => {
-                // Another process of that name: the one before is fenced, whatever it holds.
+                // A new process with the same name fences the previous one, whatever that one
+                // holds.
                 self.clients[member] = Client::default();
                 self.join(member, false, true);
             }
@@ -114,7 +115,7 @@ impl World {
         }
     }
 
-    /// What a member may commit, of all partitions.
+    /// Returns the partitions for which a member may commit.
     fn may_commit(&mut self, member: usize) -> BTreeSet<u32> {
         self.membership.expire(self.now, &mut self.epochs);
         let (now, epoch) = (self.now, self.clients[member].epoch);
@@ -156,7 +157,7 @@ proptest! {
             let Some(sharing) = world.membership.topics.get(&TOPIC) else { continue };
             for (no, client) in world.clients.iter().enumerate() {
                 let Some(own) = sharing.members.get(&name(no)) else { continue };
-                // A session of an earlier process of that name is not this client's.
+                // Skip a session that belongs to a different process with the same name.
                 if client.epoch.is_some_and(|epoch| (own.epoch..).contains(&epoch)) {
                     for partition in &client.owned {
                         prop_assert!(own.assigned.contains_key(partition), "{} took {partition} away", no);
@@ -191,7 +192,7 @@ fn a_group_that_does_not_fit_one_record_takes_no_more_members() {
     let (mut membership, mut epochs) = (Membership::default(), 0);
     let name = |no: usize| ConsumerId::try_from(format!("{}{no}", "m".repeat(240))).unwrap();
     let length = |membership: &Membership| serde_json::to_vec(membership).unwrap().len();
-    // Most of them are there already: each join looks at all of them.
+    // Insert most members directly, because each join iterates over all members.
     let member = |no| {
         (
             name(no),
@@ -329,7 +330,8 @@ fn consumers_that_do_not_say_which_one_they_are_share_a_name() {
         "it joins again, as ever"
     );
     assert_eq!(group.join(None, None, false), Ok(named));
-    // A stream of an older client begins anew: the new one must not fight it for the name.
+    // An older client's stream starts a new membership. The newer client must not compete with it
+    // for the name.
     group.join(None, None, true).unwrap();
     assert_eq!(
         group.join(Some("one"), Some(named), false),
@@ -337,7 +339,7 @@ fn consumers_that_do_not_say_which_one_they_are_share_a_name() {
     );
 }
 
-/// Members as Kafka's clients are: they join again with what they were given last.
+/// Members that behave like Kafka clients: they rejoin with their last assignment.
 #[derive(Default)]
 struct Group {
     membership: Membership,
@@ -382,14 +384,14 @@ proptest! {
     ) {
         let other = TopicId(Uuid::from_u128(8));
         let mut group = Group::default();
-        // Their requests for the two topics come in any order.
+        // The members' requests for the two topics arrive in any order.
         for (member, leaves, first) in events {
             match leaves {
                 true => group.leave(member),
                 false => group.join(member, if first { TOPIC } else { other }, None),
             }
         }
-        // Each gives up what is meant for others, and takes what is free then.
+        // Each member releases the partitions meant for others, and then acquires the free ones.
         for member in (0..4).cycle().take(24) {
             group.join(member, TOPIC, None);
             group.join(member, other, None);
@@ -449,7 +451,7 @@ fn a_member_may_be_silent_for_as_long_as_it_asked() {
             .map(|all| all.members.len())
             .sum::<usize>()
     };
-    // Also after another broker took the group over.
+    // The timeouts also apply after another broker has taken over the group.
     group.membership =
         serde_json::from_slice(&serde_json::to_vec(&group.membership).unwrap()).unwrap();
     group.membership.restart_sessions(0);

@@ -1,5 +1,6 @@
-//! A queue in the log of its coordinator: one record holds what changed in one append, or everything. If many jobs have
-//! different errors, further records follow that hold only errors.
+//! The format of a queue in its coordinator's log. One record holds either the changes of one
+//! append or the full state. If many jobs have different errors, further records follow that hold
+//! only errors.
 
 use super::{Open, Queue, State};
 use crate::Mono;
@@ -7,39 +8,45 @@ use crate::ids::Offset;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Error texts in one list of one record. JSON can make each 1.5 KiB long, so those of all open jobs would not fit into a batch.
+/// The maximum number of error texts in one list of one record. JSON escaping can make each text
+/// 1.5 KiB long, so the errors of all open jobs would not fit in a batch.
 const ERRORS_PER_RECORD: usize = 250;
 
-/// The value of a record `q/<group>/<topic id>/<partition>`. Waits are lengths: who reads them knows how old the record is.
+/// The value of a `q/<group>/<topic id>/<partition>` record. Waits are stored as durations, from
+/// which replay subtracts the record's age.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::group) struct Changes {
-    /// Whether this is everything: what was said before is void.
+    /// Whether this record holds the full state and replaces all earlier records.
     #[serde(rename = "all", skip_serializing_if = "std::ops::Not::not")]
     whole: bool,
-    /// Number of the last handing out, if it can't be seen from the rest.
+    /// The number of the last delivery, if the other fields do not imply it.
     #[serde(rename = "n", skip_serializing_if = "Option::is_none")]
     deliveries: Option<u64>,
-    /// Number of the first delivery, if this is everything. Older brokers ignore this field and the next.
+    /// The number of the first delivery, set only in a full-state record. Older brokers ignore this
+    /// field and the next.
     #[serde(rename = "f", skip_serializing_if = "Option::is_none")]
     first_delivery: Option<u64>,
     /// How many records were skipped so far: by the filter, and as dead letters of other groups.
     #[serde(rename = "s", skip_serializing_if = "Option::is_none")]
     skipped: Option<(u64, u64)>,
-    /// Runs of finished records: the first one, and how many.
+    /// Runs of finished records: first offset and count.
     #[serde(rename = "d", skip_serializing_if = "Vec::is_empty")]
     done: Vec<(Offset, u64)>,
-    /// Runs of records with workers: the first one, how many, the first's delivery, and the try.
+    /// Runs of jobs in flight: first offset, count, the first job's delivery number, and attempt.
     #[serde(rename = "o", skip_serializing_if = "Vec::is_empty")]
     out: Vec<(Offset, u64, u64, u32)>,
-    /// Records that are to be tried again: offset, delivery, tries, how long they wait, ms, and whether they come alone.
+    /// Jobs waiting for a retry: offset, delivery number, attempts, remaining wait in milliseconds,
+    /// and whether the job must be delivered on its own.
     #[serde(rename = "w", skip_serializing_if = "Vec::is_empty")]
     waiting: Vec<(Offset, u64, u32, u64, bool)>,
-    /// Records that are to be set aside: offset, delivery, tries, why, and whether a worker said so. Only the first
-    /// [`ERRORS_PER_RECORD`] repeat their reason here, for brokers that do not read `errors`.
+    /// Jobs waiting to be dead-lettered: offset, delivery number, attempts, reason, and whether a
+    /// worker requested it. Only the first [`ERRORS_PER_RECORD`] jobs repeat their reason here, for
+    /// brokers that do not read `errors`.
     #[serde(rename = "x", skip_serializing_if = "Vec::is_empty")]
     dying: Vec<(Offset, u64, u32, String, bool)>,
-    /// Why jobs failed last: a text, and the jobs that have it. Older brokers ignore this field.
+    /// The last errors of jobs: each text with the offsets of the jobs that have it. Older brokers
+    /// ignore this field.
     #[serde(rename = "e", skip_serializing_if = "Vec::is_empty")]
     errors: Vec<(String, Vec<Offset>)>,
 }
@@ -83,7 +90,7 @@ impl Changes {
         }
     }
 
-    /// Adds the errors of these jobs, and returns as many records as that takes.
+    /// Adds the errors of these jobs, and returns as many records as are needed to hold them.
     fn with_errors<'a>(self, jobs: impl Iterator<Item = (&'a Offset, &'a Open)>) -> Vec<Self> {
         let (mut records, mut last) = (Vec::new(), self);
         for (offset, error) in
@@ -104,14 +111,14 @@ impl Changes {
 }
 
 impl Queue {
-    /// Returns what changed since this was asked before.
+    /// Returns the changes since the previous call.
     pub(in crate::group) fn take_changes(&mut self, now: Mono) -> Vec<Changes> {
         if self.changed.is_empty() && self.finished.is_empty() {
             return vec![];
         }
         let new_errors = std::mem::take(&mut self.new_errors);
         if !std::mem::replace(&mut self.logged, true) {
-            // The first record also says where the queue began.
+            // The first record holds the full state, which includes where the queue started.
             self.changed.clear();
             self.finished.clear();
             return self.whole(now);
@@ -140,7 +147,7 @@ impl Queue {
             .filter(|counts| *counts != (0, 0))
     }
 
-    /// Returns everything that is to be kept.
+    /// Returns the queue's full persistent state.
     pub(in crate::group) fn whole(&self, now: Mono) -> Vec<Changes> {
         let mut all = Changes {
             whole: true,
@@ -157,12 +164,13 @@ impl Queue {
         all.with_errors(self.open.iter())
     }
 
-    /// Takes a record of the log that is so old. Until [`Queue::begin`] all times count from 0.
+    /// Applies a log record that is `age_ms` old. Until [`Queue::begin`] is called, all deadlines
+    /// are relative to 0.
     pub(in crate::group) fn replay(&mut self, changes: Changes, age_ms: u64) {
         let mut before = BTreeMap::new();
         if changes.whole {
             before = std::mem::take(&mut self.open);
-            // An older coordinator does not record where its numbers began.
+            // An older coordinator does not record its first delivery number.
             let unknown = changes.deliveries.is_some_and(|last| last > 0).then_some(0);
             *self = Self {
                 first_delivery: changes.first_delivery.or(unknown),
@@ -249,7 +257,8 @@ impl Queue {
         );
     }
 
-    /// Begins to hand out, once everything is replayed: workers get their whole time anew, for nobody knows when they began.
+    /// Starts the timers after the log is replayed. Jobs in flight get a full new timeout, because
+    /// their delivery times are unknown.
     pub(in crate::group) fn begin(&mut self, now: Mono, ack_wait_ms: u64) {
         for (offset, open) in &mut self.open {
             open.state = match std::mem::replace(&mut open.state, State::Out { until: 0 }) {

@@ -59,7 +59,8 @@ impl Queue {
         self.open.keys().copied().collect()
     }
 
-    /// Ends a job's backoff, and returns whether the job is waiting. It stays open, so it still blocks the others of its key.
+    /// Ends a job's backoff, and returns whether the job is waiting for a retry. The job stays
+    /// open, so it still blocks other jobs with the same key.
     pub(in crate::group) fn retry_now(&mut self, now: Mono, offset: Offset) -> bool {
         let Some(&State::Waiting { until }) = self.open.get(&offset).map(|open| &open.state) else {
             return false;

@@ -1,29 +1,31 @@
-//! One record of a key at a time: by offset within a partition, and by timestamp between partitions.
+//! Per-key ordering: only one record of a key is delivered at a time. Records are ordered by offset
+//! within a partition, and by timestamp across partitions.
 //!
-//! A key is in two partitions after partitions were added to its topic. Each queue orders its own records, and [`KeyOrder`] lets
-//! only one of the queues proceed.
+//! A key can be in two partitions after partitions were added to its topic. Each queue orders its
+//! own records, and [`KeyOrder`] lets only one of the queues proceed.
 
 use super::Queue;
 use crate::ids::Offset;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// What orders a record that has a key.
+/// The ordering data of a record that has a key.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Keyed {
     /// Hash of the key.
     pub(super) key: u64,
-    /// Never less than that of an earlier record of the partition.
+    /// The publish timestamp, adjusted so that it is never less than that of an earlier record in
+    /// the partition.
     pub(super) published_ms: u64,
 }
 
 /// The unfinished records of one key in one partition.
 #[derive(Debug, Default)]
 pub(super) struct Key {
-    /// How many are open: more than one only if the group was unordered before.
+    /// The number of open records. It exceeds one only if the group was previously unordered.
     pub(super) open: u32,
-    /// The one that may be handed out, with its timestamp.
+    /// The record that may be delivered next, with its timestamp.
     free: Option<(Offset, u64)>,
-    /// Those that wait for their turn.
+    /// The records that wait behind the free or open one.
     held: VecDeque<(Offset, u64)>,
 }
 
@@ -55,7 +57,7 @@ impl Queue {
         self.touched.push(key);
     }
 
-    /// Makes a free record an open one, and returns its key.
+    /// Removes a record from the free set, counts it as open, and returns its key.
     pub(super) fn take_free(&mut self, offset: Offset) -> Option<u64> {
         let key = self.free.remove(&offset).flatten()?.key;
         self.keys.get_mut(&key)?.free = None;
@@ -63,7 +65,7 @@ impl Queue {
         Some(key)
     }
 
-    /// Lets the next record of a key follow an open one that is finished.
+    /// Unblocks the next record of a key after an open record has finished.
     pub(super) fn release(&mut self, key: Option<u64>) {
         let Some((key, records)) = key.and_then(|key| Some((key, self.keys.get_mut(&key)?))) else {
             return;
@@ -72,13 +74,13 @@ impl Queue {
         self.promote(key);
     }
 
-    /// Returns the newest known record that waits for an open one.
+    /// Returns the newest known record that is blocked by the open record at `offset`.
     pub(super) fn successor(&self, offset: Offset) -> Option<Offset> {
         let key = self.open.get(&offset)?.key?;
         self.keys.get(&key)?.held.back().map(|(offset, _)| *offset)
     }
 
-    /// Frees the next record of a key, unless one is free or open.
+    /// Makes the next record of a key free, unless the key already has a free or open record.
     fn promote(&mut self, key: u64) {
         let idle = self
             .keys
@@ -103,7 +105,7 @@ impl Queue {
         self.keys.remove(&key);
     }
 
-    /// Makes the free record of a key wait.
+    /// Moves the free record of a key back to the held records.
     fn demote(&mut self, key: u64) {
         let Some(records) = self.keys.get_mut(&key) else {
             return;
@@ -141,7 +143,8 @@ impl Queue {
 pub(in crate::group) struct KeyOrder(BTreeSet<(u64, u32)>);
 
 impl KeyOrder {
-    /// Leaves each key free in at most one partition: the one with its oldest record, and none while a record is open.
+    /// Leaves each key free in at most one partition, the one with its oldest record. While a
+    /// record of the key is open, the key is free in no partition.
     pub(in crate::group) fn settle(&mut self, queues: &mut BTreeMap<u32, Queue>) {
         if queues.len() < 2 {
             return queues.values_mut().for_each(|queue| queue.touched.clear());

@@ -6,11 +6,13 @@ use crate::backup::{JobRetry, Progress, QUEUE_RANGES_MAX};
 use crate::ids::Offset;
 use crate::limits::{WORK_ATTEMPTS_MAX, WORK_DELAY_MS_MAX, WORK_OPEN_MAX};
 
-/// Errors that a backup keeps for one partition, bytes of JSON: an import is one request. Only texts that are full of escapes reach it.
+/// The maximum size of the errors that a backup keeps for one partition, in bytes of JSON. An
+/// import must fit in one request. Only texts that are full of escapes reach this limit.
 const ERROR_BYTES_MAX: usize = 8 << 20;
 
 impl Queue {
-    /// Adds the queue's state to its group's progress. A job that is with a worker is saved as not delivered.
+    /// Adds the queue's state to its group's progress. A job in flight is saved as if that delivery
+    /// had not happened.
     pub(in crate::group) fn export(&self, now: Mono, to: &mut Progress) {
         to.acknowledged = self
             .done
@@ -56,10 +58,11 @@ impl Queue {
                     .any(|retry| !self.is_finished(retry.offset)))
     }
 
-    /// Acknowledges what was acknowledged in a backup. Attempts are only imported into a queue that has none of its own.
+    /// Acknowledges the jobs that are acknowledged in a backup. Attempt counts are imported only
+    /// into a queue that has no state of its own.
     pub(in crate::group) fn import(&mut self, now: Mono, saved: &Progress) {
         let is_new = !self.is_logged();
-        // First, so that closing a job does not release others of its key.
+        // Reset the scan first, so that closing a job does not unblock other jobs with its key.
         self.reset_peek();
         for (first, end) in acknowledged(saved) {
             let open: Vec<Offset> = self

@@ -1,4 +1,5 @@
-//! What a queue learns by reading its partition: new records, skipped ones, and those that the log has lost.
+//! Scanning a queue's partition for new records, skipped records, and records that were removed
+//! from the log.
 
 use super::keys::Keyed;
 use super::{Queue, State};
@@ -7,11 +8,13 @@ use crate::group::work::Found;
 use crate::ids::Offset;
 use crate::limits::{WORK_AHEAD_MIN, WORK_HELD_MAX};
 
-/// Pause between two checks that failed records of a compacted partition still exist, ms.
+/// The interval between checks that failed records of a compacted partition still exist, in
+/// milliseconds.
 const PROBE_MS: u64 = 1_000;
 
 impl Queue {
-    /// Returns from where to look for more; `None` if what is known is enough, or as much as may be kept.
+    /// Returns the offset at which the next peek starts. Returns `None` if enough records are
+    /// known, a limit is reached, or a peek is in flight.
     pub(in crate::group) fn next_peek(&self) -> Option<Offset> {
         let wanted = self.free.len() < WORK_AHEAD_MIN || self.has_unknown_keys();
         (wanted && !self.is_peeking && !self.is_at_limit()).then_some(self.seen)
@@ -21,16 +24,19 @@ impl Queue {
         self.held >= WORK_HELD_MAX || self.is_full()
     }
 
-    /// Whether records are open that the scan has not reached yet: they may have any key.
+    /// Returns whether the scan has not yet reached some open records, whose keys are therefore
+    /// unknown.
     fn has_unknown_keys(&self) -> bool {
         !self.caught_up && self.open.range(self.seen..).next().is_some()
     }
 
-    /// Returns up to which timestamp the keys of this partition's unfinished records are known; `None`: not at all.
+    /// Returns the timestamp up to which the keys of this partition's unfinished records are known,
+    /// or `None` if there is no such timestamp.
     ///
-    /// A newer record of another partition may have an older one of its key here. Once the scan has reached the end, it has seen
-    /// everything from before partitions were added. A scan that cannot continue holds other partitions back only if the topic
-    /// is known to have `grown`. `crowded` means that the coordinator has no memory for more records.
+    /// A newer record in another partition may have an older record with the same key in this one.
+    /// Once the scan has reached the end, it has seen all records from before partitions were
+    /// added. A stalled scan holds other partitions back only if the topic is known to have
+    /// `grown`. `crowded` means that the coordinator has no memory for more records.
     pub(in crate::group) fn horizon_ms(&self, grown: bool, crowded: bool) -> Option<u64> {
         let stalled = self.unreachable || self.is_at_limit() || (crowded && self.has_more());
         if self.caught_up || (stalled && !grown) {
@@ -39,7 +45,8 @@ impl Queue {
         self.seen_ms.filter(|_| !self.has_unknown_keys())
     }
 
-    /// Takes what a look found. One that began elsewhere than the next has to is of a coordinator before.
+    /// Applies the result of a peek. A peek that did not start at the current scan offset belongs
+    /// to a previous coordinator, and is ignored.
     pub(in crate::group) fn found(&mut self, from: Offset, found: &Found, ordered: bool) {
         self.is_peeking = false;
         if from != self.seen {
@@ -97,19 +104,20 @@ impl Queue {
         ranges.iter().map(count).sum()
     }
 
-    /// Notes that a look came to nothing.
+    /// Records that a peek failed.
     pub(in crate::group) fn not_found(&mut self) {
         self.is_peeking = false;
         self.at_end = false;
         self.unreachable = true;
     }
 
-    /// Whether it was added to its topic after the last [`Queue::reset_peek`].
+    /// Returns whether this queue was added to its topic after the last [`Queue::reset_peek`].
     pub(in crate::group) fn is_new(&self) -> bool {
         !self.attached
     }
 
-    /// Forgets what looks have found, as a new coordinator would: other records are wanted, or in another order.
+    /// Discards all scan results, so that the scan restarts as on a new coordinator. This is needed
+    /// when the selection or the order of records changes.
     pub(in crate::group) fn reset_peek(&mut self) {
         (
             self.is_peeking,
@@ -139,7 +147,8 @@ impl Queue {
         waiting.find_map(|(offset, _)| self.successor(*offset).map(|_| *offset))
     }
 
-    /// Gives up the failed records that an unfiltered look did not find: they cannot be retried.
+    /// Applies the result of a probe, which is an unfiltered peek. Failed jobs that it did not find
+    /// cannot be retried, and are dead-lettered.
     pub(in crate::group) fn probed(&mut self, from: Offset, found: &Found) {
         self.probe.1 = found.next;
         let exists = |offset: &Offset| {
@@ -157,7 +166,8 @@ impl Queue {
             .for_each(|(offset, attempts)| self.lose(offset, attempts));
     }
 
-    /// Finishes what a look did not find: compaction took it, or nobody wants it. What is open ends in its own way.
+    /// Marks a range that a peek did not return as finished: its records were compacted away or
+    /// filtered out. Open jobs in the range are left to finish normally.
     fn pass_over(&mut self, mut from: Offset, end: Offset) {
         if from >= end {
             return;
@@ -174,7 +184,7 @@ impl Queue {
         self.finish(from, end);
     }
 
-    /// Forgets what retention deleted.
+    /// Finishes the jobs before `start`, whose records have been deleted from the log.
     pub(in crate::group) fn lose_before(&mut self, start: Offset) {
         if self.begun {
             let finished = self

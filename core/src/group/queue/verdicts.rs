@@ -1,4 +1,4 @@
-//! What becomes of records that workers have: by what they say, and by the time that passes.
+//! State changes of open jobs, caused by workers' verdicts and by timeouts.
 
 use super::{Open, Queue, State};
 use crate::Mono;
@@ -6,20 +6,20 @@ use crate::group::work::{DeadLetterOutcome, Settings};
 use crate::ids::Offset;
 use crate::limits::WORK_DEAD_LETTER_RETRY_MS;
 
-/// A record that is to be set aside.
+/// A job that must be dead-lettered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::group) struct Dying {
     pub(in crate::group) offset: Offset,
     pub(in crate::group) delivery: u64,
     pub(in crate::group) attempts: u32,
     pub(in crate::group) reason: String,
-    /// Whether a worker said that it is hopeless.
+    /// Whether a worker reported the job as permanently failed.
     pub(in crate::group) by_worker: bool,
     /// A newer record with the same key.
     pub(in crate::group) successor: Option<Offset>,
 }
 
-/// What a worker says of a record.
+/// A worker's verdict on a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::group) enum Handling<'a> {
     Done,
@@ -35,14 +35,15 @@ pub(in crate::group) enum Handling<'a> {
     Gone,
 }
 
-/// Returns up to a quarter of a time, another one for each record: what fell silent together does not come back together.
+/// Returns a jitter of up to a quarter of `pause_ms`, derived from the offset, so that jobs that
+/// timed out together are not redelivered together.
 fn spread_ms(pause_ms: u64, offset: Offset) -> u64 {
     pause_ms / 4 * (offset.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 54) / 1_024
 }
 
 impl Queue {
-    /// Does as a worker says; `false` if the record was handed out again since, or is being set aside. Saying it again
-    /// changes nothing.
+    /// Applies a worker's verdict. Returns `false` if the job has been redelivered since, or is
+    /// being dead-lettered. Repeating a verdict changes nothing.
     pub(in crate::group) fn judge(
         &mut self,
         now: Mono,
@@ -75,7 +76,8 @@ impl Queue {
             // This delivery never reached a worker.
             Handling::Gone => self.lose(offset, attempt.saturating_sub(1)),
             Handling::Dead { reason } => self.give_up(offset, reason, true),
-            // A worker that was silent for too long may go on, one that gave up may not.
+            // A worker that timed out may continue, but one that failed or released the job may
+            // not.
             Handling::Renew if is_out || (open.alone && !open.untried) => {
                 self.set(
                     offset,
@@ -107,7 +109,8 @@ impl Queue {
         true
     }
 
-    /// Ends an open record that is no longer in the log. If it has failed before, a dead letter reports it.
+    /// Ends an open job whose record is no longer in the log. If the job has failed before, a dead
+    /// letter reports it.
     pub(super) fn lose(&mut self, offset: Offset, attempts: u32) {
         if attempts == 0 {
             self.counted.expired += 1;
@@ -144,8 +147,8 @@ impl Queue {
         self.dying.push(offset);
     }
 
-    /// Does what is due: workers that were silent for too long lose their records, and failed ones come again. Returns
-    /// whether anything was due.
+    /// Applies expired deadlines: workers that timed out lose their jobs, and failed jobs become
+    /// available for redelivery. Returns whether any deadline had expired.
     pub(in crate::group) fn pass_time(&mut self, now: Mono, settings: &Settings) -> bool {
         let mut any = false;
         while let Some((until, offset)) = self
@@ -191,7 +194,7 @@ impl Queue {
         any
     }
 
-    /// Returns records that are to be set aside now, each once.
+    /// Returns the jobs to dead-letter now. Each is returned once.
     pub(in crate::group) fn take_dying(&mut self) -> Vec<Dying> {
         let dying = std::mem::take(&mut self.dying).into_iter();
         let told = dying.filter_map(|offset| {
@@ -220,7 +223,7 @@ impl Queue {
         told.collect()
     }
 
-    /// Notes how setting a record aside ended.
+    /// Applies the outcome of a dead-letter write.
     pub(in crate::group) fn dead_letter_written(
         &mut self,
         now: Mono,

@@ -31,11 +31,12 @@ const ADDED_HEADERS: [&str; 9] = [
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Letter {
-    /// Why the job failed last.
+    /// The reason for the job's last failure.
     pub reason: String,
-    /// How often it was attempted.
+    /// The number of attempts.
     pub attempts: u32,
-    /// What Kafka clients see in addition, if one of them wrote the record. The reader of the stored batch sets it.
+    /// The Kafka-specific attributes, if a Kafka client wrote the record. The code that reads the
+    /// stored batch sets this field.
     pub form: Option<KafkaForm>,
     /// Holds only this record, so that the page that it came from can be dropped.
     batch: Batch,
@@ -45,7 +46,8 @@ pub struct Letter {
 }
 
 impl Letter {
-    /// Returns the dead letter that a record is, if its headers name this group, this topic, and a place in that topic.
+    /// Parses a record as a dead letter. Returns `None` unless its headers name this group, this
+    /// topic, and a source partition and offset.
     pub fn of(record: &Record<'_>, group: &GroupId, topic: &TopicName) -> Option<Self> {
         let headers: Map<String, Value> = serde_json::from_slice(record.headers).ok()?;
         let text = |name: &str| headers.get(name).and_then(Value::as_str);
@@ -78,17 +80,17 @@ impl Letter {
         })
     }
 
-    /// Returns its offset in the dead-letter topic.
+    /// Returns the offset in the dead-letter topic.
     pub fn offset(&self) -> Offset {
         self.batch.base_offset()
     }
 
-    /// Returns the memory that its record takes.
+    /// Returns the size of the record in memory, in bytes.
     pub fn bytes(&self) -> usize {
         self.batch.bytes().len()
     }
 
-    /// Returns its record.
+    /// Returns the dead letter's record.
     pub fn record(&self) -> Record<'_> {
         self.batch
             .records()
@@ -96,10 +98,10 @@ impl Letter {
             .expect("the batch was built from one record")
     }
 
-    /// Returns what a plan needs to know in order to copy it to a topic.
+    /// Returns the data that a plan needs to copy this dead letter to `topic`.
     ///
     /// # Errors
-    /// Why it cannot be redriven, for the caller.
+    /// Returns a message for the client if the dead letter cannot be redriven.
     pub fn candidate(&self, topic: &TopicEntry) -> Result<Candidate, String> {
         if self.is_notice {
             return Err(
@@ -143,7 +145,8 @@ impl Letter {
         })
     }
 
-    /// Returns the size of the original record as its publish counted it, and the share of its key and headers.
+    /// Returns the size of the original record as it was counted when published, and how much of
+    /// that is key and headers.
     fn published_size(&self) -> Result<(usize, usize), BatchError> {
         let record = self.record();
         let bare = Record {
@@ -167,10 +170,11 @@ impl Letter {
         ))
     }
 
-    /// Returns a batch with exact copies of dead letters, of which either all or none have a Kafka form.
+    /// Returns a batch with exact copies of dead letters. Either all or none of them must have a
+    /// Kafka form.
     ///
     /// # Errors
-    /// If there are none, or they do not fit into one batch.
+    /// Fails if `letters` is empty, or if the copies do not fit in one batch.
     pub fn copies(letters: &[&Self], producer: Producer) -> Result<Batch, BatchError> {
         let mut builder = BatchBuilder::new();
         builder.producer(producer);

@@ -7,8 +7,9 @@ use std::ops::Range;
 /// A first offset, an exclusive end, and the number of the queue's dead letters between them.
 pub type Span = (Offset, Offset, u64);
 
-/// Ascending ranges in which all dead letters of one queue are redriven. They include the records of others, so that a shared
-/// topic needs no more ranges than a private one.
+/// Ascending offset ranges in which all dead letters of one queue are redriven. The ranges also
+/// cover other queues' records, so a shared dead-letter topic needs no more ranges than a private
+/// one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Marks(Vec<Span>);
 
@@ -35,14 +36,15 @@ impl Marks {
         self.skip(offset) > offset
     }
 
-    /// Returns the first offset from this one on that is not marked.
+    /// Returns the first unmarked offset at or after `offset`.
     pub fn skip(&self, offset: Offset) -> Offset {
         let next = self.ending_after(offset).first();
         next.filter(|(start, ..)| *start <= offset)
             .map_or(offset, |(_, end, _)| *end)
     }
 
-    /// Returns the number of redriven dead letters at these offsets. It is an upper bound if they cut a range with records of others.
+    /// Returns the number of redriven dead letters in `offsets`. The result is an upper bound if
+    /// `offsets` covers only part of a range that includes other queues' records.
     pub fn count(&self, offsets: Range<Offset>) -> u64 {
         let spans = self
             .ending_after(offsets.start)
@@ -94,7 +96,7 @@ impl Marks {
         self.0.retain(|(_, end, _)| *end > log_start);
     }
 
-    /// Drops the offsets from a log's end on.
+    /// Drops the offsets at or after `log_end`.
     pub(crate) fn cut_at(&mut self, log_end: Offset) {
         self.0.retain(|(start, ..)| *start < log_end);
         for (start, end, count) in self.0.iter_mut().filter(|(_, end, _)| *end > log_end) {

@@ -58,7 +58,8 @@ impl Topic {
 }
 
 proptest! {
-    /// Brokers take turns, stop at any point, and continue with intents that others have closed long ago.
+    /// Brokers interleave, stop at any point, and resume intents that other brokers closed long
+    /// ago.
     #[test]
     fn every_job_is_copied_once_however_brokers_interleave_and_fail(
         jobs in prop::collection::vec(prop::option::weighted(0.8, 0_u64..25), 1..40),

@@ -13,7 +13,7 @@ fn standing(partition: u32, committed: i64) -> Readable {
 
 const TOPIC: TopicId = TopicId(uuid::Uuid::from_u128(0x1234_0000_abcd));
 
-/// Returns the places of an id in the topic that it is of.
+/// Returns the offsets in an event id of the test topic.
 fn places(id: &str) -> BTreeMap<u32, i64> {
     EventId::parse(id).unwrap_or_default().places_in(TOPIC, 9)
 }
@@ -24,7 +24,7 @@ fn id(stream: &Stream) -> String {
     id
 }
 
-/// A stream of partition 0 that was joined in epoch 1, where `committed` was finished.
+/// Returns a stream that joined partition 0 in epoch 1, with the given committed offset.
 fn joined(commits: Commits, resumed: &str, committed: Readable) -> Stream {
     let mut stream = Stream::new(TOPIC, 9, commits, places(resumed));
     assert_eq!(stream.held(), None, "the first time it begins anew");
@@ -317,8 +317,8 @@ fn records_that_are_gone_are_passed_over() {
 }
 
 proptest! {
-    /// Whatever is sent, taken and committed, and wherever the connection breaks: the client misses nothing and gets
-    /// nothing twice, and nothing is committed that was not sent.
+    /// For any sequence of sends, commits and disconnects, the client receives every record exactly
+    /// once, and no unsent record is committed.
     #[test]
     fn a_client_that_always_comes_back_gets_every_record_once(
         steps in prop::collection::vec((0_u64..4, 0_u8..8), 1..60), commits in prop::sample::select(vec![Commits::Auto, Commits::Manual]),
@@ -335,7 +335,8 @@ proptest! {
                 stream.sent(0, next);
                 piece.push((next, id(&stream)));
             }
-            // The connection may break behind any event of a piece, taken as it may be.
+            // The connection can break after any event of a chunk, even if it accepted the whole
+            // chunk.
             let arrived = if chance == 0 { piece.len() / 2 } else { piece.len() };
             for (offset, id) in &piece[..arrived] {
                 received.push(*offset);

@@ -1,4 +1,4 @@
-//! Deleting abandoned groups.
+//! Tests for the deletion of abandoned groups.
 
 use super::*;
 use crate::group::work::SettingsChange;

@@ -8,7 +8,7 @@ use crate::group::work::{
 };
 use crate::ids::{ClusterId, ControllerEpoch, LeaderEpoch, PartEpoch, TopicName};
 
-/// A record; its timestamp is its number among all that were published.
+/// A record. Its timestamp is its index among all published records.
 #[derive(Clone, Copy)]
 struct Job {
     key: u64,
@@ -27,7 +27,7 @@ struct Site {
     grown: bool,
     /// A partition without a leader.
     offline: Option<u32>,
-    /// Looks that wait for a record.
+    /// Peeks that are waiting for a record.
     waiting: Vec<Peek>,
     published: u64,
     dead: Vec<DeadLetter>,
@@ -198,7 +198,8 @@ impl Site {
         }
     }
 
-    /// Asks the coordinator. The newest partition is read first, and each only a little at a time.
+    /// Sends a request to the coordinator and returns the response. Peeks are served newest
+    /// partition first, a few records at a time.
     fn ask(&mut self, request: GroupRequest) -> GroupReply {
         self.step(Input::Request {
             ticket: Ticket(1),
@@ -246,7 +247,7 @@ impl Site {
             .collect()
     }
 
-    /// Acknowledges records, and returns the receipts that were refused.
+    /// Acknowledges records, and returns the receipts that were rejected.
     fn ack(&mut self, done: &[Receipt]) -> Vec<Receipt> {
         self.work(
             Verdicts {

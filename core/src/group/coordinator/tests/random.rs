@@ -1,5 +1,6 @@
-//! Random lives of a group: members that join, beat, commit, pause and vanish, coordinators that are replaced and do not
-//! know it, appends of unknown outcome. Every step is checked, and every rule is missed when it is switched off.
+//! Randomized histories of a group. Members join, send heartbeats, commit, pause and disappear.
+//! Coordinators are replaced without noticing, and appends have unknown outcomes. Every step is
+//! checked, and disabling any rule must make a check fail.
 
 use super::*;
 use crate::group::records::{Finished, Key};
@@ -8,18 +9,18 @@ use crate::rules::Rules;
 const PARTITIONS: u32 = 3;
 const MEMBERS: usize = 4;
 
-/// A rule that a run does without.
+/// A rule that is disabled for a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Without {
-    /// A coordinator answers from memory without a proof that it leads.
+    /// A coordinator responds from memory without confirming that it is the leader.
     Proof,
-    /// A coordinator takes an append of unknown outcome for committed.
+    /// A coordinator treats an append with an unknown outcome as committed.
     Commit,
-    /// A new coordinator gives nobody a fresh session.
+    /// A new coordinator does not restart the members' sessions.
     FreshSessions,
-    /// Commits do not name the epoch that the member knows.
+    /// Commits do not include the member's epoch.
     Epochs,
-    /// A coordinator goes on with its memory after an append of unknown outcome.
+    /// A coordinator keeps its in-memory state after an append with an unknown outcome.
     Reload,
 }
 
@@ -36,15 +37,15 @@ struct Life {
     log: Vec<Record>,
     /// Where the log starts.
     start: usize,
-    /// The last one leads; the others were replaced and do not know it.
+    /// The last coordinator is the leader. The others were replaced and have not noticed.
     coordinators: Vec<Groups>,
     clients: Vec<Client>,
     offset: i64,
-    /// By partition, the newest position that anybody was told of.
+    /// The newest committed offset of each partition that any client has seen.
     told: BTreeMap<u32, i64>,
 }
 
-/// What went wrong.
+/// A description of a failed check.
 type Broken = String;
 type Answer = Result<GroupReply, GroupError>;
 
@@ -69,7 +70,7 @@ impl Life {
     }
 
     fn fresh(&self) -> Groups {
-        // Logs are cut much more often than they would be.
+        // Compact the log much more often than in production.
         let mut groups = Groups::with(1_000, Rules::default());
         for (key, value) in &self.log[self.start..] {
             groups.replay(key, value.as_deref(), 0);
@@ -80,7 +81,7 @@ impl Life {
         groups
     }
 
-    /// Asks a coordinator, mostly the right one.
+    /// Sends a request, usually to the current coordinator and sometimes to a replaced one.
     fn ask(&mut self, request: GroupRequest) -> Result<Answer, Broken> {
         let last = self.coordinators.len() - 1;
         let replaced = last > 0 && self.rng.chance(20);
@@ -123,7 +124,7 @@ impl Life {
                 }
                 Action::Expired(_) => return Err("expiry is disabled".to_owned()),
                 Action::Reload => {
-                    // Only who leads can write the barrier.
+                    // Only the leader can write the barrier.
                     if replaced {
                         self.coordinators.remove(at);
                     } else if self.without != Some(Without::Reload) {
@@ -141,7 +142,7 @@ impl Life {
         Ok(answer)
     }
 
-    /// Takes committed records, and checks what they say together with those before.
+    /// Appends committed records, and checks that they are consistent with the earlier ones.
     fn append(&mut self, records: Vec<Record>) -> Result<(), Broken> {
         for (key, value) in records {
             match (Key::parse(&key), &value) {
@@ -161,7 +162,8 @@ impl Life {
                 }
                 (Some(Key::Position(position)), Some(value)) => {
                     let finished: Finished = serde_json::from_slice(value).unwrap();
-                    // Owners only go on: what is behind came from a member that had lost the partition.
+                    // Owners only commit forward, so a lower offset came from a member that had
+                    // lost the partition.
                     let before = self.told.get(&position.2).copied().unwrap_or(-1);
                     if finished.offset < before {
                         return Err(format!(
@@ -235,7 +237,8 @@ impl Life {
             .epoch
             .filter(|_| self.without != Some(Without::Epochs));
         self.offset += 1;
-        // Now and then a process of the same name that was stopped long ago wakes up and says what it had finished.
+        // Occasionally, a long-suspended process with the same name resumes and commits a stale
+        // offset.
         let late = self.rng.chance(20);
         let (offset, member_epoch) = if late {
             (self.offset / 2, member_epoch.map(|_| 0))
@@ -265,7 +268,8 @@ impl Life {
         Ok(())
     }
 
-    /// No partition is held by two clients that the present coordinator takes commits from.
+    /// Checks that the current coordinator would not accept commits for one partition from two
+    /// clients.
     fn exclusive(&mut self) -> Result<(), Broken> {
         let leader = self.coordinators.last_mut().unwrap();
         let mut owners: BTreeMap<u32, usize> = BTreeMap::new();
@@ -321,7 +325,7 @@ impl Life {
         }
     }
 
-    /// A failover ends nobody's membership.
+    /// Checks that a failover ends no membership.
     fn survivors(&mut self, member: usize) -> Result<(), Broken> {
         let leader = self.coordinators.last_mut().unwrap();
         let count = |groups: &Groups| {
@@ -348,7 +352,7 @@ impl Life {
     }
 }
 
-/// Returns where the log starts in the end.
+/// Runs one random history, and returns the final log start.
 fn live(seed: u64, without: Option<Without>) -> Result<usize, Broken> {
     let mut life = Life::new(seed, without);
     (0..300).try_for_each(|_| life.step())?;

@@ -84,7 +84,8 @@ impl World {
         .map(outcome)
     }
 
-    /// Returns the one marker that is due, and the reply that waited for it.
+    /// Completes the only pending marker write. Returns the marker, and the reply that was waiting
+    /// for it.
     fn write_markers(&mut self, now: Mono) -> (Marker, Reply) {
         let [Ending { id, marker, .. }] = std::mem::take(&mut self.endings).try_into().unwrap();
         (

@@ -1,5 +1,6 @@
-//! Workers that take single records: random lives of a partition whose workers finish, fail, fall silent and vanish, while
-//! coordinators are replaced and appends have unknown outcomes; and single rules.
+//! Work queue tests. In randomized histories of one partition, workers acknowledge jobs, fail them,
+//! time out and disappear, while coordinators are replaced and appends have unknown outcomes. Other
+//! tests check individual rules.
 
 mod control;
 
@@ -11,10 +12,11 @@ use crate::group::work::{
 use crate::ids::TopicPartition;
 use crate::rules::{Rules, Weakening};
 
-/// What went wrong.
+/// A description of a failed check.
 type Broken = String;
 
-/// One partition, its records and their keys, the log of the coordinator, and what its workers know.
+/// One partition with its records and their keys, the coordinator and its log, and the workers'
+/// state.
 struct Shop {
     rng: Rng,
     rules: Rules,
@@ -26,19 +28,19 @@ struct Shop {
     keys: Vec<Option<u64>>,
     /// The checks of [`Shop::take`] assume one partition.
     partitions: u32,
-    /// Records with workers, as those know it.
+    /// The jobs that the workers believe they hold.
     held: Vec<(Receipt, u32)>,
     finished: BTreeSet<u64>,
-    /// Those of which a worker said so without an answer.
+    /// Jobs that a worker acknowledged without getting a response.
     perhaps: BTreeSet<u64>,
     dead: BTreeMap<u64, (u32, String)>,
-    /// Of each key, the offsets in the order in which they ended.
+    /// For each key, the offsets in the order in which they finished.
     ended: BTreeMap<u64, Vec<u64>>,
-    /// Whether everything goes well.
+    /// Whether fault injection is turned off.
     calm: bool,
     settings: Settings,
     next: u64,
-    /// The last look that waits for a record.
+    /// The last peek that is waiting for a record.
     waiting: Option<Peek>,
     replies: BTreeMap<Ticket, Result<GroupReply, GroupError>>,
 }
@@ -69,7 +71,7 @@ impl Shop {
         shop
     }
 
-    /// A new coordinator reads the log.
+    /// Replaces the coordinator with a new one that replays the log.
     fn restart(&mut self) {
         self.groups = Groups::with(1_000, self.rules);
         for ((key, value), written) in &self.log[self.start..] {
@@ -113,7 +115,7 @@ impl Shop {
                     Action::Reply { ticket, result } => drop(self.replies.insert(ticket, result)),
                     Action::Peek(peek) => {
                         let found = (self.calm || !self.rng.chance(10)).then(|| self.peek(&peek));
-                        // A look that would wait is answered later, with nothing new.
+                        // A peek that would block is completed later, without new records.
                         if found
                             .as_ref()
                             .is_none_or(|found| peek.wait_ms == 0 || found.next > peek.from)
@@ -165,7 +167,7 @@ impl Shop {
     }
 
     fn peek(&self, peek: &Peek) -> Found {
-        // Of several partitions, only the first two have records.
+        // If there are several partitions, only the first two have records.
         let end = if peek.place.partition < 2 {
             u64::try_from(self.keys.len()).unwrap()
         } else {
@@ -186,7 +188,7 @@ impl Shop {
 
     fn end_of(&mut self, offset: u64) {
         if self.perhaps.contains(&offset) {
-            // It may have ended long ago.
+            // The job may have finished long ago.
             return;
         }
         if let Some(key) = self.keys[usize::try_from(offset).unwrap()] {
@@ -247,7 +249,7 @@ impl Shop {
         .unwrap();
     }
 
-    /// Takes records, and checks that nobody else has them, or others of their keys.
+    /// Takes jobs, and checks that no other worker holds them or another job with the same key.
     fn take(&mut self, most: u32) -> Result<Worked, Broken> {
         let take = Take {
             records_max: most,
@@ -288,7 +290,7 @@ impl Shop {
         known || self.perhaps.contains(&offset)
     }
 
-    /// Lets workers fall silent, and their records wait until they come again.
+    /// Advances time until the workers time out and their jobs can be redelivered.
     fn rest(&mut self) {
         for pause_ms in [self.settings.ack_wait_ms, 2_000] {
             self.now += pause_ms;
@@ -319,7 +321,7 @@ impl Shop {
         }
     }
 
-    /// Sets another filter. Every record fits it, but the coordinator has to look anew.
+    /// Changes the filter. Every record still matches, but the coordinator has to scan again.
     fn change_filter(&mut self) {
         let condition = Condition {
             header: None,
@@ -356,7 +358,7 @@ impl Shop {
         self.finish()
     }
 
-    /// Everything goes well from now on: every record must end, those of each key in order.
+    /// Turns fault injection off, and checks that every job finishes, in order for each key.
     fn finish(&mut self) -> Result<(), Broken> {
         self.calm = true;
         self.held.clear();
@@ -411,7 +413,7 @@ fn run(seed: u64, weakened: &[Weakening]) -> Result<(), Broken> {
         .collect();
     let mut shop = Shop::new(seed, keys, weakened);
     if rng.chance(50) {
-        // The group has read in order before.
+        // The group was previously used as a consumer group.
         shop.request(commit(None, None, 4)).unwrap();
         shop.finished.extend(0..=4);
     }
@@ -527,7 +529,7 @@ fn every_other_of_many_acked_records_stays_acked_through_a_restart() {
     }
     shop.restart();
     shop.rest();
-    // What was acked must not be among them: `take` checks that.
+    // Acknowledged jobs must not be redelivered. `take` checks that.
     let again = (0..1_000).map(|_| receipts(&shop.take(1).unwrap())[0].offset);
     let known = again.filter(|offset| left.contains(offset)).count();
     assert!(known > 400, "{known}");
@@ -688,7 +690,7 @@ fn who_only_waited_at_an_empty_topic_leaves_nothing_behind() {
     let mut shop = shop(&[]);
     assert_eq!(shop.take(1).unwrap().taken, []);
     assert!(shop.groups.is_timed());
-    // The look that still waits for a record ends.
+    // Complete the peek that is still waiting for a record.
     let peek = shop.waiting.take().unwrap();
     shop.step(Input::Peeked {
         peek,
@@ -706,7 +708,7 @@ fn what_the_log_says_of_a_group_is_not_forgotten_before_it_is_taken_back() {
         topic: TOPIC,
         partition: 0,
     };
-    // Compaction left nothing of the first records, which are finished with that.
+    // Compaction removed the first records, so they count as finished.
     let peek = shop.waiting.take().unwrap();
     shop.step(Input::Peeked {
         peek,

@@ -1,4 +1,4 @@
-//! Listing a group's open jobs, and retrying them now.
+//! Lists a group's open jobs, and retries them immediately on request.
 
 use super::Of;
 use crate::Mono;
@@ -62,7 +62,8 @@ impl Groups {
         }
     }
 
-    /// Returns how many of the jobs were waiting. Waiting workers receive them at the next tick.
+    /// Ends the backoff of the selected jobs, and returns how many were waiting. Waiting workers
+    /// receive them at the next tick.
     fn retry_jobs(&mut self, now: Mono, of: &Of, selected: Option<Vec<JobId>>) -> u64 {
         let Some(topic) = self.work.topics.get_mut(of) else {
             return 0;
@@ -83,7 +84,7 @@ impl Groups {
                 .sum::<u64>();
             self.work.changed.insert((of.clone(), *partition));
         }
-        // With its records written now, the request counts as a change if the append fails.
+        // Add the log records now, so that the request counts as a change if the append fails.
         self.note_queues(now);
         count
     }

@@ -1,7 +1,8 @@
-//! Following the topics that groups work on: added partitions, deletion, and a new topic of the same name.
+//! Tracks metadata changes of work queue topics: added partitions, deletion, and recreation under
+//! the same name.
 //!
-//! A group's settings outlive their topic and pass to the next topic of that name. Otherwise workers that keep running would
-//! receive the jobs that their filter excludes.
+//! A group's settings outlive their topic and pass to the next topic with that name. Otherwise
+//! workers that keep running would receive jobs that their filter excludes.
 
 use super::{Of, Work};
 use crate::control::image::{Image, TopicEntry};
@@ -14,7 +15,8 @@ use crate::ids::{TopicId, TopicName};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Settings of deleted topics that one coordinator keeps; those deleted first are dropped first.
+/// The maximum number of deleted topics whose settings one coordinator keeps. The topics that were
+/// deleted first are dropped first.
 const ORPHANS_MAX: usize = 1_000;
 
 impl Work {
@@ -22,7 +24,7 @@ impl Work {
         self.image.as_ref()?.topics.get(&topic).map(Arc::as_ref)
     }
 
-    /// Returns the topics for which a group has named this one as the dead-letter topic.
+    /// Returns the topics for which the group has configured this topic as the dead-letter topic.
     pub(super) fn dead_letters_of(&self, (group, id): &Of) -> Vec<TopicName> {
         let Some(entry) = self.entry(*id) else {
             return vec![];
@@ -36,7 +38,8 @@ impl Work {
     }
 }
 
-/// Returns what a recreated topic inherits, unless that is only the defaults. All its records are new, so `from_end` is not kept.
+/// Returns the settings that a recreated topic inherits, or `None` if they are only the defaults.
+/// All records of that topic are new, so `from_end` is not kept.
 fn inheritance(settings: &Settings) -> Option<Settings> {
     let defaults = Settings {
         topic_name: Some(settings.topic_name.clone()?),
@@ -50,7 +53,8 @@ fn inheritance(settings: &Settings) -> Option<Settings> {
 }
 
 impl Groups {
-    /// Gives each partition a queue. The request or the metadata may be the first to know of a new one.
+    /// Creates a queue for each partition that has none. Either the request or the image may be the
+    /// first to show a new partition.
     pub(super) fn add_queues(&mut self, of: &Of, partitions: u32) {
         let known = self
             .work
@@ -83,7 +87,8 @@ impl Groups {
                     self.add_queues(&of, 0);
                 }
             } else if let Some(settings) = inheritance(&topic.settings) {
-                // The name came from an earlier image, so the topic is deleted, and not merely unknown yet.
+                // The name came from an earlier image, so the topic was deleted. It is not just
+                // unknown to this broker.
                 let Some((id, _)) = settings
                     .topic_name
                     .as_ref()
@@ -123,7 +128,8 @@ impl Groups {
             .configure(settings);
     }
 
-    /// Forgets the work on deleted topics, except for settings that a recreated topic would inherit.
+    /// Drops the queues of deleted topics, but keeps the settings that a recreated topic would
+    /// inherit.
     pub(in crate::group::coordinator) fn drop_work(&mut self, deleted: &BTreeSet<TopicId>) {
         self.next
             .records

@@ -1,6 +1,7 @@
-//! Ending the jobs whose records a purge has deleted.
+//! Expires the jobs whose records a purge has deleted.
 //!
-//! A queue also learns of a deletion by scanning, but only while workers wait and it is below its limit of open jobs.
+//! A queue also detects a deletion by scanning, but only while workers are waiting and it is below
+//! its limit of open jobs.
 
 use crate::group::GroupReply;
 use crate::group::coordinator::Groups;

@@ -1,4 +1,4 @@
-//! Committed offsets and queues in a backup.
+//! Exports committed offsets and queues to a backup, and imports them from one.
 
 use crate::Mono;
 use crate::backup::Progress;
@@ -10,7 +10,7 @@ use crate::group::{GroupError, GroupReply, Reader};
 use crate::ids::{GroupId, TopicId};
 
 impl Groups {
-    /// Returns the progress of every reader, in the topics that have a name.
+    /// Returns the progress of every reader. Skips topics for which `name_of` returns `None`.
     pub fn export(&self, now: Mono, name_of: impl Fn(TopicId) -> Option<String>) -> Vec<Progress> {
         let exported =
             self.positions
@@ -23,7 +23,8 @@ impl Groups {
                         committed,
                         ..Progress::default()
                     };
-                    // Leader epochs start again in a restored cluster.
+                    // The leader epoch is not exported, because leader epochs start over in a
+                    // restored cluster.
                     progress.metadata.clone_from(&finished.annotation.metadata);
                     match reader {
                         Reader::Group(group) => {
@@ -48,7 +49,8 @@ impl Groups {
             .get(&partition)
     }
 
-    /// Moves a reader forward to where a backup has it, never back: importing twice changes nothing.
+    /// Advances a reader to the progress in a backup. It never moves a reader back, so a repeated
+    /// import changes nothing.
     pub(in crate::group::coordinator) fn import(
         &mut self,
         now: Mono,
@@ -137,7 +139,8 @@ mod tests {
         }
     }
 
-    /// Imports each in turn, and returns what a coordinator that replays the log exports, and the log's length.
+    /// Imports the entries in order. Returns the export of a coordinator that replays the resulting
+    /// log, and the length of that log.
     fn imported(all: &[Progress]) -> (Vec<Progress>, usize) {
         let (mut groups, mut replayed) = (Groups::new(), Groups::new());
         all.iter()

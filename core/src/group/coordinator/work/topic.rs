@@ -1,4 +1,5 @@
-//! One group's work on one topic: its settings, the queues of the partitions, and the workers that wait.
+//! One group's work queue state for one topic: its settings, the queue of each partition, and the
+//! waiting workers.
 
 use super::Of;
 use crate::Mono;
@@ -10,24 +11,26 @@ use crate::ids::TopicPartition;
 use crate::limits::WORK_WAIT_MS_MAX;
 use std::collections::{BTreeMap, VecDeque};
 
-/// How long a worker that does not wait is kept while nobody knows what there is, ms.
+/// How long a take can be held beyond its own wait while a peek has not yet shown whether there are
+/// jobs, in milliseconds from the start of the take.
 const FIRST_PEEK_MS: u64 = 1_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Topic {
     pub(super) settings: Settings,
-    /// Whether the log has its settings, which may be the usual ones.
+    /// Whether the log has a settings record for this topic. The settings may still equal the
+    /// defaults.
     pub(super) configured: bool,
     pub(super) queues: BTreeMap<u32, Queue>,
     pub(super) takers: VecDeque<Taker>,
-    /// The partition that is asked first, so that all get their turn.
+    /// Rotates the partition that a take tries first, so that all partitions are served.
     turn: u32,
     order: KeyOrder,
-    /// Number of the current scan of the partitions; 0 if one has to start.
+    /// The number of the current scan of the partitions, or 0 if a new scan must start.
     pub(super) scan: u64,
 }
 
-/// A worker that waits.
+/// A worker that is waiting for jobs.
 #[derive(Debug)]
 pub(super) struct Taker {
     pub(super) ticket: Ticket,
@@ -40,7 +43,8 @@ pub(super) struct Taker {
 impl Topic {
     /// Decides which records are free. Must run between any change of the queues and [`Topic::take`].
     pub(super) fn settle(&mut self, scans: &mut u64) {
-        // With a new partition, keys have moved: their older records must be found before the newer ones are handed out.
+        // A new partition moves keys. Their older records must be found before the newer ones are
+        // delivered.
         if self.scan == 0 || self.queues.values().any(Queue::is_new) {
             *scans += 1;
             self.scan = *scans;
@@ -50,7 +54,7 @@ impl Topic {
         self.order.settle(&mut self.queues);
     }
 
-    /// Returns how many more records workers may have, if that is limited.
+    /// Returns how many more jobs may be in flight, or `None` if there is no limit.
     fn capacity(&self) -> Option<usize> {
         if self.settings.paused {
             return Some(0);
@@ -59,7 +63,7 @@ impl Topic {
         Some(limit.saturating_sub(self.queues.values().map(Queue::in_flight).sum()))
     }
 
-    /// Takes as many records as are wanted, and as the group's settings allow.
+    /// Takes up to `most` jobs, as far as the group's settings allow.
     pub(super) fn take(
         &mut self,
         now: Mono,
@@ -72,7 +76,8 @@ impl Topic {
             Some(0) => vec![],
             Some(capacity) => {
                 let taken = self.take_in_turn(now, most.min(capacity), state, deliveries);
-                // Partitions compete for the limit. One that follows empty partitions must not also get their turns.
+                // Partitions compete for the in-flight limit. A partition that follows empty ones
+                // must not also get their turns.
                 self.turn = taken
                     .last()
                     .map_or(self.turn, |(receipt, _)| receipt.partition);
@@ -81,7 +86,7 @@ impl Topic {
         }
     }
 
-    /// Takes from the first partition that has something, and from others up to as many as are wanted.
+    /// Takes up to `most` jobs from the partitions in round-robin order.
     fn take_in_turn(
         &mut self,
         now: Mono,
@@ -140,7 +145,7 @@ impl Topic {
         taken
     }
 
-    /// Says what there is to wait for.
+    /// Returns the reason why no job is available.
     fn waiting_for(&self) -> WaitingFor {
         let any = |is: fn(&Queue) -> bool| self.queues.values().any(is);
         if self.settings.paused {
@@ -160,7 +165,7 @@ impl Topic {
         }
     }
 
-    /// Sends workers away that have waited for long enough, and says why.
+    /// Completes the takes that have timed out with an empty response that includes the reason.
     pub(super) fn dismiss(&mut self, now: Mono, served: &mut Vec<(Ticket, Worked)>) {
         if self.takers.iter().all(|taker| now < taker.until) {
             return;
@@ -191,13 +196,14 @@ impl Topic {
         });
     }
 
-    /// Looks for more records where few are at hand; if groups hold too many, only where there are none.
+    /// Returns peeks for the partitions that have few known jobs. If the coordinator holds too many
+    /// records (`full`), only for partitions that have none.
     pub(super) fn peek(&mut self, (group, id): &Of, full: bool) -> Vec<Peek> {
         let mut peeks = Vec::new();
         for (partition, queue) in &mut self.queues {
             let wanted = !self.takers.is_empty() && (!full || !queue.has_more());
             let Some(from) = queue.next_peek().filter(|_| wanted) else {
-                // Nobody watches the end from now on.
+                // Without a peek in flight, new records would go unnoticed.
                 queue.at_end &= queue.is_peeking;
                 continue;
             };
@@ -219,7 +225,8 @@ impl Topic {
         peeks
     }
 
-    /// Checks, while workers wait, whether compaction has removed failed records that hold back their keys.
+    /// Returns probes that check whether compaction has removed failed jobs that block their keys.
+    /// Probes run only while workers are waiting.
     pub(super) fn probe(&mut self, now: Mono, (group, id): &Of) -> Vec<Peek> {
         let queues = self.queues.iter_mut().filter(|_| !self.takers.is_empty());
         let peeks = queues.filter_map(|(partition, queue)| {
@@ -240,7 +247,7 @@ impl Topic {
         peeks.collect()
     }
 
-    /// Changes the settings, also for records that were found and not yet handed out.
+    /// Changes the settings. They also apply to records that were scanned but not yet delivered.
     pub(super) fn configure(&mut self, new: Settings) {
         let old = &self.settings;
         if (&new.filter, new.ordered, new.dead_letters)
@@ -252,7 +259,8 @@ impl Topic {
         self.configured = true;
     }
 
-    /// Whether nobody waits for its records, or ever had one, or said how to take them.
+    /// Returns whether this state can be dropped: no worker is waiting, no peek is in flight, and
+    /// the log has neither settings nor queue state for the topic.
     pub(super) fn is_forgotten(&self) -> bool {
         self.takers.is_empty()
             && !self.configured

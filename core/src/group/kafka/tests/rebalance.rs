@@ -20,7 +20,7 @@ fn join(member: &ConsumerId, is_new: bool, protocols: &[&str]) -> Join {
     }
 }
 
-/// Gives each member a share that names it and the generation.
+/// Gives each member a share that contains its id and the generation.
 fn shares(generation: &Generation) -> Vec<(ConsumerId, Share)> {
     let share = |id| Share {
         bytes: share(id, generation.number),
@@ -70,12 +70,12 @@ impl World {
         )
     }
 
-    /// Returns a stable group of two, whose leader is the first, and its generation.
+    /// Returns a stable group of two members with `first` as the leader, and its generation.
     fn of_two(first: &ConsumerId, second: &ConsumerId) -> (Self, i32) {
         let mut world = Self::new();
         world.join(first, true).unwrap();
         assert_eq!(world.join(second, true), Ok(None));
-        // Its first join had completed a generation, so it must join again.
+        // The first member's initial join completed a generation, so it must rejoin.
         let generation = world.join(first, false).unwrap().unwrap();
         world.sync(first, &generation).unwrap();
         (world, generation.number)
@@ -303,7 +303,7 @@ fn members_need_a_common_assignor_and_exclude_other_consumers() {
     assert_eq!(world.join(&a, true), Err(GroupError::Polls));
 }
 
-/// A client, as far as it has come.
+/// A client's state in the join protocol.
 #[derive(Clone, Debug, Default)]
 enum Client {
     #[default]
@@ -314,7 +314,8 @@ enum Client {
     Working(ConsumerId, i32),
 }
 
-/// Sends a client's next request. Checks that a share is the one that the leader wrote for it in its generation.
+/// Sends a client's next request. Checks that each share is the one that the leader wrote for that
+/// client in that generation.
 fn act(world: &mut World, client: &mut Client, serial: usize) {
     let joined = |id: ConsumerId, result: Result<Option<Generation>, GroupError>| {
         result.map(|it| {

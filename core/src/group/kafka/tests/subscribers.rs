@@ -4,7 +4,8 @@ use proptest::prelude::*;
 
 const REBALANCE_MS: u64 = 60_000;
 
-/// A consumer. It reads what it was assigned only once it has reconciled, and reports its partitions only when they have changed.
+/// A consumer. It reads its assigned partitions only after it has reconciled, and reports its
+/// partitions only when they have changed.
 #[derive(Clone, Debug)]
 struct Client {
     heartbeat: Heartbeat,
@@ -55,7 +56,8 @@ impl Client {
     }
 }
 
-/// Returns how many partitions each reads in the end.
+/// Runs heartbeats until the assignment is stable, and returns how many partitions each client
+/// reads.
 fn settle(world: &mut World, clients: &mut [Client]) -> Vec<usize> {
     for index in 0..6 * clients.len() {
         let client = &mut clients[index % clients.len()];
@@ -158,13 +160,14 @@ proptest! {
                 0 => world.fail_over(),
                 1 => world.crash_after = Some(bits % 2),
                 2 | 3 => client.heartbeat.topics = (0..3).filter(|bit| bits >> bit & 1 == 1).map(|bit| everything[bit]).collect(),
-                // It gives its partitions up, and joins again.
+                // The client releases its partitions and rejoins.
                 4 => *client = Client::new(client.heartbeat.profile.id.as_str(), UNIFORM, &all),
                 5..11 => client.reconcile(),
                 _ => {
                     let result = client.beat(&mut world);
                     prop_assert!(matches!(result, Ok(()) | Err(GroupError::Unknown)), "{:?}", result);
-                    // A client whose request failed acts on what it has before it repeats the request.
+                    // A client whose request failed applies its current assignment before it
+                    // retries.
                     if result.is_err() {
                         client.reconcile();
                     }

@@ -1,4 +1,4 @@
-//! Open jobs, retrying now, pause, the concurrency limit and backoff.
+//! Tests for listing open jobs, immediate retries, pausing, the concurrency limit and backoff.
 
 use super::*;
 use crate::group::work::jobs::{JobId, JobOperation, JobReport, JobState};
@@ -49,7 +49,7 @@ impl Shop {
         );
     }
 
-    /// Takes without the checks that assume one partition.
+    /// Takes jobs without the checks that assume one partition.
     fn take_any(&mut self, records_max: u32) -> Vec<Receipt> {
         receipts(
             &self
@@ -262,7 +262,7 @@ fn the_concurrency_limit_holds_under_failures_and_every_job_ends() {
                 4..7 if !shop.held.is_empty() => shop.say(0),
                 _ => shop.restart(),
             }
-            // The list is a request too, which an injected failure could refuse.
+            // Listing is a request too, so an injected fault could fail it.
             shop.calm = true;
             assert!(
                 shop.jobs(Some(JobState::InFlight), 10).len() <= 3,
