@@ -174,7 +174,8 @@ pub(crate) enum Command {
     },
 }
 
-/// Reads the process's arguments; prints help and complaints by itself, and then ends the process.
+/// Parses the process's arguments. For help or a usage error, prints the message and exits the
+/// process.
 pub(crate) fn parse() -> Cli {
     let mut matches = command().get_matches();
     if is_quiet(&matches) {
@@ -191,7 +192,8 @@ fn is_quiet(matches: &ArgMatches) -> bool {
     })
 }
 
-/// Returns the definition of all commands. The long help of each that does something ends with its exit codes.
+/// Returns the definition of all commands. The long help of each leaf command ends with the exit
+/// codes.
 pub(crate) fn command() -> clap::Command {
     with_exit_codes(with_joined_paragraphs(Cli::command()))
 }
@@ -228,7 +230,7 @@ fn joined(help: &str) -> String {
 
 fn with_exit_codes(command: clap::Command) -> clap::Command {
     if command.is_disable_help_flag_set() {
-        // Another program, with a help of its own.
+        // This command runs another program, which has its own help.
         return command;
     }
     if command.has_subcommands() {

@@ -1,7 +1,8 @@
-//! Topics that keep the newest record of each key: every broker compacts its own copies, one at a time, while records come and go.
+//! Compaction of topics that keep the newest record of each key. Every broker compacts its own
+//! replicas, one at a time, while appends and deletions continue.
 //!
-//! A log is gone through once it has as many new records as the former round left, so that the work for a record is bounded, and
-//! a log at most twice as long as it must be.
+//! A log is compacted once it has as many new records as the previous round retained. This bounds
+//! the work per record, and keeps a log at most twice as long as necessary.
 
 use crate::cluster::broker::Broker;
 use crate::store::{Change, Clean, Settling, Store, StoreError};
@@ -17,15 +18,16 @@ use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// After a failed attempt, a log waits for this many times its duration.
+/// After a failed attempt, compaction of that log pauses for this many times the attempt's
+/// duration.
 const RETRY_PAUSE_FACTOR: u32 = 20;
-/// Bytes of a log that are gone through in one go; publishers' writes get in between.
+/// Number of bytes of a log that one step processes. Publishers' writes run between steps.
 const STEP_BYTES: usize = 1 << 20;
 
 /// Compacts logs until cancelled.
 ///
 /// # Errors
-/// None; a log that can't be read now is looked at again.
+/// None; a log that can't be read now is retried later.
 pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Result<()> {
     let rounds = async {
         let (mut due, mut paused) = (HashMap::new(), HashMap::new());
@@ -83,7 +85,8 @@ pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Re
     Ok(())
 }
 
-/// Returns the partitions of compacted topics. The groups' own topic is kept short in another way.
+/// Returns the partitions of compacted topics. The internal topic of groups is kept short by a
+/// different mechanism.
 fn compacted(broker: &Broker) -> BTreeMap<TopicPartition, Timing> {
     let Some(image) = broker.image() else {
         return BTreeMap::new();
@@ -117,22 +120,24 @@ fn is_in_sync(image: &Image, partition: TopicPartition) -> bool {
     })
 }
 
-/// What decides whether records and tombstones may go.
+/// The inputs that decide whether records and tombstones may be removed.
 #[derive(Clone, Copy)]
 struct Now {
-    /// `None` while the clock is not trusted.
+    /// The current time in milliseconds since 1970; `None` while the clock is not trusted.
     ms: Option<i64>,
-    /// A replica that never gets a tombstone would keep the key's old record.
+    /// Whether all replicas are in sync. A replica that never gets a tombstone would keep the key's
+    /// old record.
     is_in_sync: bool,
     timing: Timing,
 }
 
-/// When a log's state is read from the store again.
+/// When to read a log's compaction state from the store again.
 #[derive(Clone, Copy)]
 enum Next {
-    /// When it is due.
+    /// When compaction is due.
     Due(Due),
-    /// At this time, ms since 1970: with a lag, that depends on the ages of its records.
+    /// At this time, in milliseconds since 1970. With a compaction lag, whether compaction is due
+    /// depends on the ages of the records.
     At(i64),
 }
 
@@ -159,12 +164,13 @@ impl Next {
     }
 }
 
-/// When it is worth while to go through a log again.
+/// The conditions under which it is worthwhile to compact a log again.
 #[derive(Clone, Copy)]
 struct Due {
-    /// From this visible end on.
+    /// Compaction is due once the visible end reaches this offset.
     end: Offset,
-    /// Or once deletions have stayed for long enough, ms since 1970.
+    /// Compaction is also due at this time, when tombstones have been retained for long enough. In
+    /// milliseconds since 1970.
     settled_ms: i64,
 }
 
@@ -186,8 +192,9 @@ impl Due {
     }
 }
 
-/// Compacts a log up to its visible end, unless that is not due, in as many rounds of `keys_max` keys as that takes. Returns how
-/// far it is compacted then; `None` if the log changed meanwhile, and must be tried again.
+/// Compacts a log up to its visible end if compaction is due, in as many rounds of `keys_max` keys
+/// as necessary. Returns the resulting progress, or `None` if the log changed in the meantime and
+/// must be retried.
 async fn compact(
     store: &Store,
     partition: TopicPartition,
@@ -216,7 +223,7 @@ async fn compact(
     {
         return Ok(Some(clean));
     }
-    // The newest batch stays, so that whoever reads over a gap finds a record behind it.
+    // The newest batch is always kept, so that a reader that crosses a gap finds a record after it.
     let newest = store.read(partition, last, visible_end, 1).await?;
     let limit = newest.first().map_or(0, Batch::base_offset);
     store.key_index().begin_compaction(partition).await;
@@ -243,7 +250,8 @@ async fn compact(
     }
 }
 
-/// Returns where the batches of a range begin that were appended after a time, or the range's end.
+/// Returns the offset of the first batch in `range` that was appended after the time `ms`, or the
+/// end of the range.
 async fn first_after(
     store: &Store,
     partition: TopicPartition,
@@ -263,7 +271,8 @@ async fn first_after(
     Ok(range.start)
 }
 
-/// Returns whether the oldest batch that has not been through compaction is past the maximum lag. The newest batch always stays.
+/// Returns whether the oldest uncompacted batch is past the maximum lag. The newest batch does not
+/// count, because it is always kept.
 async fn is_overdue(
     store: &Store,
     partition: TopicPartition,
@@ -280,7 +289,7 @@ async fn is_overdue(
         .is_some_and(|batch| batch.end_offset() < dirty.end && is_old(batch)))
 }
 
-/// Removes the records of a range that have a newer one. Returns as [`compact`].
+/// Removes the records in a range whose key has a newer record. Returns the same as [`compact`].
 async fn round(
     store: &Store,
     (partition, view): (TopicPartition, &ReplicaView),
@@ -336,7 +345,8 @@ async fn round(
     Ok(Some(clean))
 }
 
-/// Learns the newest record of each key in a part of the log, as far as there is room for keys, and returns how far that is.
+/// Finds the newest record of each key in a part of the log, stopping once it has `keys_max` keys.
+/// Also returns the offset that it reached.
 async fn learn(
     store: &Store,
     (partition, view): (TopicPartition, &ReplicaView),
@@ -362,7 +372,7 @@ async fn learn(
     Ok((newest, at))
 }
 
-/// Works on batches where that delays nobody else.
+/// Processes batches on a blocking thread, so that other tasks are not delayed.
 async fn aside<T: Send + 'static>(
     partition: TopicPartition,
     batches: Vec<Batch>,
@@ -379,7 +389,7 @@ async fn aside<T: Send + 'static>(
     })
 }
 
-/// Returns what is to change of some batches that follow each other.
+/// Returns the changes to make to a run of consecutive batches.
 fn decide(
     mut way: Compaction,
     remembered: &BTreeSet<Offset>,
@@ -403,7 +413,8 @@ fn decide(
                 },
             )),
             Fate::Joins(grown) => {
-                // Unless it is among the changes, it is on disk as the way knows it.
+                // If the gap is not among the changes yet, it is on disk in the form that `way`
+                // remembers.
                 let gap = Change {
                     old: before.expect("what is joined lies before"),
                     new: None,
@@ -469,7 +480,7 @@ mod tests {
         .unwrap()
     }
 
-    /// One batch a record: its key, and its value unless it deletes.
+    /// Writes one batch per record. Each record is a key and a value, or no value for a tombstone.
     async fn publish(store: &Store, base: Offset, records: &[(&str, Option<&str>)]) {
         publish_at(store, base, 1_000, records).await;
     }
@@ -607,7 +618,8 @@ mod tests {
             (204, 204, 2)
         );
         assert_eq!(records(&store, 0).await, left);
-        // Not due until as many records came as were left; a day later the deletion goes as well.
+        // Compaction is not due until as many records have arrived as were retained. A day later,
+        // the tombstone is removed too.
         publish(&store, 204, &[("z", Some("5"))]).await;
         assert_eq!(
             round(&store, LOG, &view(0, 205), Some(6)).await.unwrap(),
@@ -807,7 +819,8 @@ mod tests {
         while store.read(LOG, 0, 4, usize::MAX).await.unwrap()[0].base_offset() < 2 {}
         let new = Some(old.gap_after(None));
         let changes = vec![Change { old, new }];
-        // Batches below the log's start are cleared away at leisure; done or not, nobody reads them.
+        // Batches below the log start are removed lazily. Whether or not this change is applied,
+        // they are never read.
         let _ = store.compact(LOG, 3, changes, None).await.unwrap();
         assert_eq!(
             records(&store, 0).await,

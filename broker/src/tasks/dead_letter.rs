@@ -1,4 +1,5 @@
-//! Records that were given up: each is copied to the topic of its kind, with the reason, before it counts as finished.
+//! Dead-lettering. A permanently failed record is copied to its dead-letter topic, with the reason,
+//! before it counts as acknowledged.
 
 use crate::cluster::broker::Broker;
 use crate::cluster::groups::DeadLetterJob;
@@ -27,15 +28,15 @@ use tokio_util::sync::CancellationToken;
 
 /// The header with the key of a record that compaction has removed.
 const KEY_HEADER: &str = "dead-letter-key";
-/// Copies that are under way at the same time.
+/// Maximum number of copies in flight.
 const AT_ONCE: usize = 32;
-/// How long one copy may take; it is tried again later.
+/// Timeout for one copy. A copy that times out is retried later.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Sets records aside until cancelled.
+/// Writes dead letters until cancelled.
 ///
 /// # Errors
-/// None: what fails is tried again.
+/// None: failures are retried.
 pub(crate) async fn run(
     service: Service,
     mut dead_letter_jobs: mpsc::Receiver<DeadLetterJob>,
@@ -54,7 +55,7 @@ async fn run_job(service: Service, DeadLetterJob { dead_letter, reply }: DeadLet
         tracing::warn!(%group, %place, offset, %error, "a record could not be dead-lettered yet");
         DeadLetterOutcome::Later
     });
-    // The coordinator changed: its successor asks again.
+    // If the receiver is gone, the coordinator has changed, and its successor repeats the request.
     let _ = reply.send(outcome);
 }
 
@@ -96,7 +97,7 @@ async fn write_dead_letter(
             )
         }
         None if page.from == *offset && page.is_empty() => return Ok(DeadLetterOutcome::Later),
-        // Below the log's start it was retention that removed the record.
+        // If the offset is below the log start, retention removed the record, not compaction.
         None if topic.entry.config.compact && *offset >= page.log_start => notice(
             dead_letter,
             &topic.name,
@@ -113,7 +114,7 @@ async fn write_dead_letter(
     };
     let DeadLetter { to, principal, .. } = dead_letter;
     if authorize(service, &topic.name, group, to.as_ref(), principal.as_ref()).is_err() {
-        // The job stays open, and the description of its group says why.
+        // The job stays open, and its group's description reports the reason.
         return Ok(DeadLetterOutcome::Later);
     }
     let dead = letters(service, &topic, dead_letter.to.as_ref()).await?;
@@ -128,8 +129,8 @@ async fn write_dead_letter(
     Ok(DeadLetterOutcome::Done)
 }
 
-/// Returns what Kafka clients see of a record beyond its plain form, from a replica that has committed it; `None` unless a Kafka
-/// client published it.
+/// Returns the details of a record that only Kafka clients see, read from a replica that has
+/// committed it. Returns `None` unless a Kafka client published the record.
 async fn kafka_form(
     broker: &Broker,
     replica: BrokerId,
@@ -161,7 +162,8 @@ async fn kafka_form(
     found.map(|(_, form)| Some(form)).ok_or_else(unread)
 }
 
-/// Returns a record with its story in its headers; `None` if it is in its dead-letter topic already.
+/// Returns a copy of a record with its failure history in its headers, or `None` if the record is
+/// already in its dead-letter topic.
 fn copy(
     dead_letter: &DeadLetter,
     topic: &TopicName,
@@ -170,13 +172,15 @@ fn copy(
     may_be_large: bool,
 ) -> Option<Batch> {
     let headers: Map<String, Value> = serde_json::from_slice(record.headers).unwrap_or_default();
-    // Anywhere else it was redriven or has inherited the headers, and is a job like any other.
+    // In any other topic, a record with these headers was redriven or has inherited them, and is an
+    // ordinary job.
     if is_dead_letter_in(&headers, topic) {
         return None;
     }
     let mut added = history(dead_letter, topic);
     added.push((PUBLISHED_HEADER, Some(record.timestamp_ms.to_string())));
-    // The copy may exceed the limit of a record. Only escapes or repeated header names can make a record fill a whole batch.
+    // The copy may exceed the record size limit. Only escapes or repeated header names can make a
+    // record fill a whole batch.
     let with = |headers| {
         record
             .copy(form, headers)
@@ -190,7 +194,8 @@ fn copy(
     })
 }
 
-/// Returns the headers that describe where and why a job failed. One without a value must not be inherited from the record.
+/// Returns the headers that describe where and why a job failed. A header without a value must not
+/// be inherited from the original record.
 fn history(dead_letter: &DeadLetter, topic: &TopicName) -> Vec<(&'static str, Option<String>)> {
     let named = dead_letter
         .to
@@ -213,8 +218,9 @@ fn history(dead_letter: &DeadLetter, topic: &TopicName) -> Vec<(&'static str, Op
     ]
 }
 
-/// Returns the dead letter of a job that compaction has removed. The key is only a header: as the record's key, a redrive
-/// would overwrite the newer value with nothing.
+/// Returns the dead letter for a job whose record compaction has removed. The key is stored only in
+/// a header. If it were the record's key, a redrive would overwrite the newer value with an empty
+/// one.
 fn notice(dead_letter: &DeadLetter, topic: &TopicName, key: Option<String>) -> Option<Batch> {
     let history = history(dead_letter, topic).into_iter();
     let mut headers: Map<String, Value> = history

@@ -1,4 +1,5 @@
-//! Delayed records: one keeper for each partition of the internal topic that is led here.
+//! Delayed records: runs one scheduler for each partition of the internal topic that this broker
+//! leads.
 
 mod delivery;
 mod scheduler;
@@ -12,10 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-/// Has the delayed records looked after that are led here, until cancelled.
+/// Starts and stops the schedulers as this broker gains and loses leadership, until cancelled.
 ///
 /// # Errors
-/// Says why the process must end.
+/// Fails if the control task has exited. The process must then exit.
 pub(crate) async fn run(service: Service, cancel: CancellationToken) -> anyhow::Result<()> {
     let mut images = service.cluster_layer().images();
     let mut keepers: BTreeMap<Led, AbortOnDropHandle<()>> = BTreeMap::new();

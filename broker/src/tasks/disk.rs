@@ -1,4 +1,5 @@
-//! Upkeep of the volume: free space, the keys in use, and topic names for people who inspect the files.
+//! Volume maintenance: free space, the storage keys in use, and topic names for people who inspect
+//! the files.
 
 use crate::cluster::broker::Broker;
 use crate::cluster::control::ToControl;
@@ -10,10 +11,10 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
-/// Keeps the names of topics in the records' file, for people who look into it.
+/// Stores the topic names in the records file, for people who inspect it.
 ///
 /// # Errors
-/// When the store has ended.
+/// Fails if the store has stopped.
 pub(crate) async fn name_topics(broker: Broker, cancel: CancellationToken) -> anyhow::Result<()> {
     let mut images = broker.images();
     let mut named = BTreeSet::new();
@@ -39,10 +40,12 @@ pub(crate) async fn name_topics(broker: Broker, cancel: CancellationToken) -> an
     }
 }
 
-/// How often the file is told what its readers may want to know and batches tell too.
+/// Interval at which the replicas' rows are saved for external readers of the file. The batches
+/// already carry the same information.
 const PARTS_SAVED_EVERY: Duration = Duration::from_secs(5);
 
-/// Has the replicas' rows written, and reports which storage keys are in use and whether corrupt files are kept, until cancelled.
+/// Saves the replicas' rows, and reports which storage keys are in use and whether quarantined
+/// files exist, until cancelled.
 ///
 /// # Errors
 /// Never.
@@ -87,11 +90,13 @@ pub(crate) async fn save_and_report(
     Ok(())
 }
 
-/// After this time the control task is told of the volume again though nothing changed: a disk that was full between two
-/// looks is known to the promises alone, which then want to hear that there is room.
+/// Interval at which the volume's state is sent to the control task even if it has not changed. If
+/// the disk was full only between two checks, only the election state store has noticed, and it
+/// must learn that there is space again.
 const SPACE_TOLD_AGAIN: Duration = Duration::from_secs(10);
 
-/// Tells the control machine whether the volume takes writes, so that leadership moves away before it is full.
+/// Reports to the control state machine whether the volume accepts writes, so that leadership moves
+/// away before the volume is full.
 ///
 /// # Errors
 /// Never.
@@ -150,7 +155,7 @@ pub(crate) async fn watch_space(broker: Broker, cancel: CancellationToken) -> an
                 healthy: healthy && !is_backlogged,
             })
             .await;
-        // The control task ends only with the process.
+        // The control task exits only with the process.
         let _ = broker
             .inner
             .control

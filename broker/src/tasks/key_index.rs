@@ -1,4 +1,5 @@
-//! Keeps the key index of each compacted replica up to date, on followers too, so that a new leader answers lookups at once.
+//! Keeps the key index of each compacted replica up to date. This includes followers, so that a new
+//! leader can serve lookups immediately.
 
 use crate::cluster::broker::Broker;
 use crate::store::{IndexError, StoreError};
@@ -13,7 +14,8 @@ use tokio_util::sync::CancellationToken;
 const UPDATE_EVERY: Duration = Duration::from_secs(1);
 /// How long one replica is indexed before the next one has its turn.
 const TURN: Duration = Duration::from_millis(250);
-/// A restart reads the records of this long again. Saving more often would write the same pages more often.
+/// Interval between saves. After a restart, up to this much time's worth of records is indexed
+/// again. Saving more often would write the same pages more often.
 const SAVE_EVERY: Duration = Duration::from_secs(60);
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(5);
 
@@ -48,7 +50,7 @@ pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Re
     Ok(())
 }
 
-/// Gives each replica a turn, and returns whether the next round should follow at once.
+/// Gives each replica a turn, and returns whether the next round should start immediately.
 async fn round(broker: &Broker, saved_at: &mut Instant) -> Result<bool, StoreError> {
     let Some(image) = broker.image() else {
         return Ok(false);

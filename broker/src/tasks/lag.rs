@@ -1,5 +1,5 @@
-//! How far groups are behind, looked up now and then, so that a scrape asks nobody. Each group is shown by the broker that
-//! coordinates it.
+//! Measures the lag of groups periodically, so that a metrics scrape needs no requests to other
+//! brokers. Each group is reported by the broker that coordinates it.
 
 mod age;
 
@@ -14,15 +14,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// How often it is looked up.
+/// Interval between measurements.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// Most series of one broker: each costs Prometheus memory.
+/// Maximum number of lag series per broker. Each series costs memory in Prometheus.
 const SHOWN_MAX: usize = 1_000;
 
-/// Looks until cancelled.
+/// Measures lag until cancelled.
 ///
 /// # Errors
-/// None; what nobody says in time is left out until the next look.
+/// None; values that are not reported in time are omitted until the next measurement.
 pub(crate) async fn run(service: Service, cancel: CancellationToken) -> anyhow::Result<()> {
     let broker = service.cluster_layer();
     while cancel
@@ -59,7 +59,7 @@ pub(crate) async fn run(service: Service, cancel: CancellationToken) -> anyhow::
     Ok(())
 }
 
-/// Returns the largest lags, of partitions whose ends are known.
+/// Returns the largest lags, counting only partitions whose end offsets are known.
 fn lags(
     image: &Image,
     coordinated: &BTreeMap<u32, Places>,
@@ -98,7 +98,7 @@ fn lags(
     lags
 }
 
-/// Adds one partition to the lag in its topic.
+/// Adds one partition to a group's lag in its topic.
 fn add(lag: &mut Lag, standing: &Standing, ends: Option<&PartitionEnds>, ages: &Ages) {
     lag.records += ends.map_or(0, |ends| standing.lag(ends));
     lag.complete &= ends.is_some();

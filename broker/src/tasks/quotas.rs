@@ -1,4 +1,4 @@
-//! Keeps this broker's view of what tenants use current.
+//! Keeps this broker's view of tenant usage up to date.
 
 use crate::service::Service;
 use pubsub_core::quota::EXCHANGE_MS;
@@ -9,13 +9,13 @@ use tokio_util::sync::CancellationToken;
 /// Exchanges usage with the other brokers while there are tenants, until cancelled.
 ///
 /// # Errors
-/// None; a broker that does not report is asked again.
+/// None; a broker that does not report is queried again.
 pub(crate) async fn run(service: Service, cancel: CancellationToken) -> anyhow::Result<()> {
     let mut ticks = tokio::time::interval(Duration::from_millis(EXCHANGE_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut had_tenants = false;
     while cancel.run_until_cancelled(ticks.tick()).await.is_some() {
-        // One more round after the last tenant is deleted forgets its debts.
+        // Run one more round after the last tenant is deleted, to clear its quota debts.
         let has_tenants = service.has_tenants();
         if std::mem::replace(&mut had_tenants, has_tenants) || has_tenants {
             cancel.run_until_cancelled(service.exchange_usage()).await;

@@ -7,7 +7,7 @@ use pubsub_core::control::rebalance::{self, Rebalance};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Time between two checks whether a plan is needed.
+/// Interval between checks for whether a plan is needed.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 
 /// Proposes plans until cancelled.

@@ -1,4 +1,5 @@
-//! A broker whose catalog is corrupt rejoins as on a new volume, once the others confirm that they hold all its records.
+//! A broker whose catalog is corrupt rejoins as if on a new volume, once the other brokers confirm
+//! that they hold all its records.
 
 use crate::peer::endpoints::Endpoints;
 use crate::peer::rpc::PeerClient;
@@ -16,27 +17,29 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long the others get to start and to elect a controller. Afterwards the process exits, so that the failure is visible.
+/// How long to wait for the other brokers to start and elect a controller. After that the process
+/// exits, so that the failure is visible.
 const MAJORITY_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a running cluster gets to cover the remaining partitions.
+/// How long to wait for a running cluster to cover the remaining partitions.
 const COVERAGE_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// How the other brokers are reached.
+/// The means of contacting the other brokers.
 pub(crate) struct Rejoin {
     pub(crate) peers: PeerClient,
     pub(crate) endpoints: Endpoints,
     pub(crate) configured: BTreeSet<BrokerId>,
-    /// Its URL, and this broker's registration. A broker that is no voter has no image with addresses.
+    /// The discovery service's URL, and this broker's registration. A broker that is not a voter
+    /// has no stored image with addresses.
     pub(crate) discovery: Option<(String, DiscoveryEndpoint)>,
 }
 
 impl Rejoin {
-    /// Moves the volume's files away as soon as that is safe.
+    /// Quarantines the volume's files as soon as that is safe.
     ///
     /// # Errors
-    /// Why they were kept.
+    /// The reason why the files were left in place.
     pub(crate) async fn replace(self, volume: CorruptVolume) -> anyhow::Result<()> {
         let from = volume.hard.broker_id;
         let cluster = volume

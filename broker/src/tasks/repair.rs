@@ -13,16 +13,16 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// How long another broker may take to send its copy.
+/// Timeout for another broker to send its copy.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// What is requested at a time.
+/// Number of bytes requested at a time.
 const REQUEST_BYTES: usize = 1 << 20;
-/// Pause before a failed repair is attempted again, unless more corruption is found.
+/// Pause before a failed repair is retried, unless more corruption is found.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// A repair that has failed for this long is reported, and then attempted at this interval.
+/// A repair that has failed for this long is reported, and then retried at this interval.
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The repair of one batch that has failed so far.
+/// Tracks a batch whose repair has failed so far.
 #[derive(Clone, Copy)]
 struct Failure {
     since: Instant,
@@ -32,7 +32,7 @@ struct Failure {
 /// Repairs batches until cancelled.
 ///
 /// # Errors
-/// When this broker leads with an uncommitted batch that it cannot repair.
+/// Fails if this broker leads a partition with an uncommitted batch that it cannot repair.
 pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Result<()> {
     let rounds = async {
         let mut failures = BTreeMap::new();
@@ -91,7 +91,8 @@ async fn repair_all(broker: &Broker) -> BTreeSet<(TopicPartition, Offset)> {
     failed
 }
 
-/// Returns whether the batch is intact or deleted now. Adds the segment that it was corrupt in to `segments`.
+/// Repairs one batch, and returns whether it is now intact or deleted. Adds the segment that held
+/// the corrupt batch to `segments`.
 async fn repair(
     broker: &Broker,
     partition: TopicPartition,
@@ -167,7 +168,7 @@ fn escalate(
     failure: &mut Failure,
 ) -> anyhow::Result<()> {
     let Some(image) = broker.image() else {
-        // No other replica was asked yet.
+        // Without an image, no other replica has been contacted yet.
         failure.since = Instant::now();
         return Ok(());
     };
@@ -206,7 +207,8 @@ pub(crate) async fn stored_at(
         .next()
 }
 
-/// Returns another broker's batches from the one that holds an offset on; none after any failure. Version 0.3.0 sends only one.
+/// Returns another broker's batches, starting with the one that holds `offset`. Returns none after
+/// any failure. Version 0.3.0 sends only one batch.
 async fn stored_from(
     peers: &PeerClient,
     peer_base: &str,

@@ -1,5 +1,5 @@
-//! Retention: looks at the logs that are led here, and has those trimmed that hold more, or older records, than their
-//! topics keep. Followers start their logs where the leader's starts.
+//! Retention: checks the logs that this broker leads, and trims those that exceed their topic's
+//! size or age limit. Followers adopt the leader's log start.
 
 use crate::cluster::broker::Broker;
 use crate::store::{Expired, Kept, SLACK_FRACTION};
@@ -11,36 +11,37 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// How often logs that grew, or have something to lose by age, are looked at: within it a log may outgrow its bound.
+/// Interval between checks of logs that have grown or have records that may expire. A log may
+/// exceed its limit for up to this long.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a topic keeps of each partition.
+/// A topic's retention limits for each partition.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Limits {
     age_ms: Option<i64>,
     bytes: Option<u64>,
 }
 
-/// A led log that may not keep everything.
+/// A log that this broker leads and that has a retention limit.
 struct Bounded {
     limits: Limits,
-    /// Kept, because finding it each second would be most of the work for an idle log.
+    /// Cached, because looking it up every second would be most of the work for an idle log.
     view: Option<watch::Receiver<ReplicaView>>,
     last_check: Option<LastCheck>,
 }
 
-/// What the last look at a log found.
+/// The result of the last check of a log.
 struct LastCheck {
     leader_epoch: LeaderEpoch,
     log_end: Offset,
-    /// Nothing is too old before this, ms since 1970; `None`: it is not known.
+    /// No record expires before this time, in milliseconds since 1970; `None` if unknown.
     old_at_ms: Option<i64>,
 }
 
 /// Trims logs until cancelled.
 ///
 /// # Errors
-/// None; a log that can't be read now is looked at again.
+/// None; a log that can't be read now is retried later.
 pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Result<()> {
     let (mut images, mut logs) = (broker.images(), HashMap::new());
     images.mark_changed();
@@ -72,7 +73,8 @@ pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Re
     Ok(())
 }
 
-/// Returns the partitions that are led here and may not keep everything, with what is known of them.
+/// Returns the partitions that this broker leads and that have a retention limit, carrying over
+/// their state from `known`.
 fn bounded(
     image: &Image,
     me: BrokerId,
@@ -114,7 +116,7 @@ fn bounded(
 }
 
 impl Bounded {
-    /// Returns the leader epoch and the log end if the log is to be looked at.
+    /// Returns the leader epoch and the log end if the log is due for a check.
     fn due(
         &mut self,
         broker: &Broker,
@@ -129,7 +131,8 @@ impl Bounded {
             self.view = broker.view(partition);
         }
         let view = self.view.as_ref()?.borrow();
-        // The store has only what is written, and only what is committed can be trimmed.
+        // Use the high watermark: the store has only written records, and only committed ones can
+        // be trimmed.
         let end = view.high_watermark;
         let is_due = match self
             .last_check
@@ -160,7 +163,8 @@ async fn apply_retention(
     now_ms: Option<i64>,
 ) -> Option<i64> {
     let since_ms = age_ms.zip(now_ms).map(|(age, now)| now.saturating_sub(age));
-    // Half for waiting until a whole extent has expired, and half for trimming several batches together.
+    // Half of the slack is for waiting until a whole extent has expired, and half for trimming
+    // several batches together.
     let slack_ms = age_ms.map_or(0, |age| age / SLACK_FRACTION / 2);
     let found = broker
         .inner
@@ -183,9 +187,10 @@ async fn apply_retention(
     old_at(age_ms.map(|age| age.saturating_add(slack_ms)), oldest_ms)
 }
 
-/// Returns until when there is nothing to do; `None` where the look did not reach what is kept, so that the next one goes on.
+/// Returns the time until which nothing expires. Returns `None` if the scan did not reach a
+/// retained record, so that the next scan continues.
 fn old_at(age: Option<i64>, oldest_ms: Option<i64>) -> Option<i64> {
-    // Without an age nothing ever gets too old.
+    // Without an age limit, nothing ever expires.
     oldest_ms.map(|oldest| age.map_or(i64::MAX, |age| oldest.saturating_add(age).saturating_add(1)))
 }
 

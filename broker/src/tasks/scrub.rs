@@ -6,11 +6,13 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-/// After a start, catching up comes first.
+/// Delay of the first scrub after startup, so that catching up has priority.
 const START_DELAY: Duration = Duration::from_secs(60);
-/// The catalog is small and decides about deletions, so it is verified more often than the batches.
+/// The catalog is small and determines what is deleted, so it is verified more often than the
+/// batches.
 const CATALOG_PERIOD: Duration = Duration::from_secs(600);
-/// A small volume is not spread over the whole period, which a broker may not run for.
+/// The minimum scrub rate. Without it, a small volume would be spread over the whole period, and
+/// the broker may not run for that long.
 const BYTES_PER_SECOND_MIN: f64 = (1 << 20) as f64;
 /// Each step is followed by a pause of at least this many times its duration, so a busy disk slows the scrubber down.
 const PAUSE_FACTOR: u32 = 9;
@@ -64,7 +66,7 @@ async fn scrub_batches(broker: &Broker, period: Duration) -> Result<(), StoreErr
     let store = &broker.inner.store;
     store.key_index().scrub().await;
 
-    // Aiming at half the period leaves time for yielding.
+    // Aim to finish in half the period, which leaves time for yielding.
     let bytes = store.sizes().values().sum::<u64>() as f64;
     let bytes_per_second = (2.0 * bytes / period.as_secs_f64()).max(BYTES_PER_SECOND_MIN);
 

@@ -17,9 +17,9 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// How long one attempt may take.
+/// Timeout for one attempt.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause between attempts doubles from the first to the last.
+/// The initial and maximum pause between attempts. The pause doubles after each attempt.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 
 enum Target {
@@ -27,10 +27,11 @@ enum Target {
     Group(GroupId),
 }
 
-/// Completes transactions until cancelled. None waits for another, whose partition may be offline.
+/// Completes transactions until cancelled. They are completed independently, because one may be
+/// waiting for an offline partition.
 ///
 /// # Errors
-/// None: what fails is retried.
+/// None: failures are retried.
 pub(crate) async fn run(
     service: Service,
     mut decided: mpsc::Receiver<Decided>,
@@ -66,7 +67,7 @@ async fn complete(service: Service, Decided { ending, mut reply }: Decided) {
         writes.push(write_marker(&service, &ending, target));
     }
     tokio::select! {
-        // The next coordinator starts over.
+        // The coordinator has changed, and the next one starts over.
         () = reply.closed() => {}
         _ = writes.count() => {
             service.cluster_layer().inner.metrics.transaction_completed(ending.marker.commits);
@@ -109,7 +110,8 @@ async fn attempt(service: &Service, marker: Marker, target: &Target) -> ServiceR
         .append_internal(&topic, at.partition, batch, TIMEOUT)
         .await
     {
-        // Only a later transaction can have a higher epoch, so this one has ended there.
+        // Fencing counts as success. Only a later transaction can have a higher epoch, so this one
+        // has already ended in that partition.
         Err(error) if error.code() != ErrorCode::ProducerFenced => Err(error),
         _ => Ok(()),
     }

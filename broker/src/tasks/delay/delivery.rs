@@ -1,4 +1,5 @@
-//! One delivery: publishes the batches that an intent determines, and logs their records as done.
+//! One delivery of delayed records: publishes the batches that an intent determines, and logs their
+//! records as done.
 
 use crate::cluster::delayed::Led;
 use crate::service::Service;
@@ -15,15 +16,15 @@ use tokio_util::sync::CancellationToken;
 const PUBLISH: Duration = Duration::from_secs(10);
 /// Pause between attempts to log records as done.
 const DONE_PAUSE: Duration = Duration::from_millis(500);
-/// The number of such attempts once another broker leads the partition.
+/// Maximum number of attempts to log records as done once another broker leads the partition.
 const DONE_ATTEMPTS_AFTER_TERM: u32 = 20;
 
-/// What is to be published.
+/// Due records that are to be published.
 pub(super) struct Delivery {
     pub(super) service: Service,
-    /// Where it waits.
+    /// The partition of the internal topic that holds the records, and its leader epoch.
     pub(super) led: Led,
-    /// Ends with the leader's term: then nothing more is published.
+    /// Cancelled when the leader's term ends. Nothing is published after that.
     pub(super) term: CancellationToken,
     pub(super) claim: Claim,
 }
@@ -61,7 +62,7 @@ impl Delivery {
             .sum();
         let image = broker.image().ok_or(Outcome::Failed)?;
         let Some(topic) = Topic::of(&image, claim.to.topic) else {
-            // This broker may not have heard of the topic yet.
+            // This broker's image may not contain the topic yet.
             if waiting
                 .iter()
                 .all(|waiting| waiting.wait.known_at > image.at)
@@ -72,7 +73,8 @@ impl Delivery {
             tracing::info!(topic = %claim.to.topic, records, "delayed records were dropped: their topic is deleted");
             return Ok(None);
         };
-        // A leader that was deposed long ago must not publish: the partition may have forgotten the producer since.
+        // A leader that was deposed long ago must not publish, because the target partition may
+        // have forgotten the producer by now.
         if term.is_cancelled() || !broker.leads(led.0, led.1).await {
             return Err(Outcome::Failed);
         }
@@ -98,8 +100,8 @@ impl Delivery {
         }))
     }
 
-    /// Does not give up while this broker leads the partition. It also tries with a successor, because one of release 0.2.0 ignores
-    /// the intent.
+    /// Logs the records as done, and keeps retrying while this broker leads the partition. It also
+    /// tries a new leader, because a leader that runs release 0.2.0 ignores the intent.
     async fn log_done(&self, stored: Option<Stored>) {
         let Self {
             service,

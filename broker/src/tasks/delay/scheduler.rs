@@ -1,4 +1,4 @@
-//! Runs the machine of one partition of the internal topic while it is led here.
+//! Runs the state machine for one partition of the internal topic while this broker leads it.
 
 use super::delivery::Delivery;
 use crate::cluster::broker::Broker;
@@ -21,12 +21,13 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 use uuid::Uuid;
 
-/// Pause after a log could not be read or written.
+/// Pause before retrying after the log could not be read or written.
 const AGAIN: Duration = Duration::from_millis(100);
-/// Longest time for one append to the internal topic.
+/// Timeout for one append to the internal topic.
 const APPEND: Duration = Duration::from_secs(6);
 
-/// Publishes what waits in a partition when it is due, for as long as this broker leads it in this term.
+/// Publishes a partition's delayed records when they are due, for as long as this broker leads the
+/// partition in this term.
 ///
 /// # Cancel safety
 /// Deliveries in flight continue.
@@ -35,7 +36,8 @@ pub(super) async fn schedule(
     partition: TopicPartition,
     leader_epoch: LeaderEpoch,
 ) {
-    // A new machine does not know which deliveries the previous one has in flight.
+    // A new state machine does not know which deliveries the previous one has in flight, so it
+    // waits for them.
     let under_way = TaskTracker::new();
     under_way.close();
     loop {
@@ -49,13 +51,14 @@ pub(super) async fn schedule(
     }
 }
 
-/// A method that returns `None` ends it: the term is over, or the log must be replayed.
+/// The scheduler of one partition. It stops when a method returns `None`, which means that the term
+/// is over or the log must be replayed.
 struct Scheduler {
     service: Service,
     led: Led,
     delays: Delays,
     view: watch::Receiver<ReplicaView>,
-    /// Everything below was learned.
+    /// All records below this offset have been applied to `delays`.
     learned: Offset,
     under_way: TaskTracker,
     ended: mpsc::Receiver<(TopicPartition, Outcome)>,
@@ -68,8 +71,8 @@ struct Scheduler {
 }
 
 impl Scheduler {
-    /// Replays a partition. As for groups, a barrier goes into the log first: once it is committed, so is everything that earlier
-    /// leaders left, including their intents.
+    /// Replays a partition. As for groups, a barrier is appended first. Once the barrier is
+    /// committed, so is everything that earlier leaders wrote, including their intents.
     async fn load(service: &Service, led: Led, under_way: &TaskTracker) -> Option<Self> {
         let (partition, leader_epoch) = led;
         let mut view = service.cluster_layer().view(partition)?;
@@ -107,7 +110,7 @@ impl Scheduler {
         u64::try_from(self.started.elapsed().as_millis()).expect("milliseconds fit 64 bits")
     }
 
-    /// Learns what is committed below `end`.
+    /// Applies the committed records below `end` to the state machine.
     async fn learn(&mut self, end: Offset, inherited: bool) -> Option<()> {
         while self.learned < end {
             let batches = self
@@ -116,7 +119,8 @@ impl Scheduler {
                 .read(self.led.0, self.learned, end, READ_BYTES)
                 .await
                 .ok()?;
-            // In this order, a pause between the two makes records late and not early.
+            // Read the clocks in this order, so that a pause between the two makes records late
+            // rather than early.
             let wall_ms = crate::clock::trusted_ms();
             let now = self.now();
             for record in batches.iter().flat_map(Batch::records) {
@@ -136,7 +140,8 @@ impl Scheduler {
             if !leads(&view, self.led.1) {
                 return None;
             }
-            // All of them, so that the next intents of their partitions share a commit.
+            // Handle all finished deliveries, so that the next intents of their partitions share a
+            // commit.
             while let Ok((to, outcome)) = self.ended.try_recv() {
                 self.delays.finish(self.now(), to, outcome);
             }
@@ -189,9 +194,10 @@ impl Scheduler {
         }
     }
 
-    /// Responds to questions; their cancellations share one commit. Replies to callers that have timed out are dropped.
+    /// Responds to queries. The cancellations among them share one commit. Replies to callers that
+    /// have timed out are dropped.
     async fn respond(&mut self, questions: Vec<Question>) -> Option<()> {
-        // What was acknowledged before a question must count.
+        // Catch up first, so that the response reflects everything acknowledged before the query.
         let committed = self.view.borrow().high_watermark;
         self.learn(committed, false).await?;
         let (pending, mut requests, mut replies) = (self.delays.pending(), Vec::new(), Vec::new());
@@ -250,7 +256,7 @@ impl Scheduler {
         let to_self = self.to_self.clone();
         self.under_way.spawn(async move {
             let outcome = delivery.run().await;
-            // If the keeper has ended, the next one learns from the log what was done.
+            // If the scheduler has stopped, the next one reads the outcome from the log.
             let _ = to_self.send((delivery.claim.to, outcome)).await;
         });
     }
@@ -261,7 +267,7 @@ impl Scheduler {
         self.commit_or_pause(moved(moves, &waiting)).await
     }
 
-    /// The machine asks again for what was refused.
+    /// Commits a batch, or pauses if it is rejected. The state machine then requests it again.
     async fn commit_or_pause(&mut self, batch: Batch) -> Option<()> {
         if self.commit(batch).await?.is_err() {
             tokio::time::sleep(AGAIN).await;
@@ -269,7 +275,8 @@ impl Scheduler {
         Some(())
     }
 
-    /// Appends a batch and learns it. The inner error says that nothing was written.
+    /// Appends a batch and applies it to the state machine. The inner error means that nothing was
+    /// written.
     async fn commit(&mut self, batch: Batch) -> Option<Result<(), AppendError>> {
         match append(self.service.cluster_layer(), self.led, batch).await {
             Ok(end) => self.learn(end, false).await.map(Ok),

@@ -1,4 +1,4 @@
-//! How long records have waited for workers.
+//! Measures how long records have been waiting for workers.
 
 use crate::service::Service;
 use crate::service::context::SYSTEM;
@@ -11,15 +11,16 @@ use std::future::ready;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Records that are read at the same time.
+/// Maximum number of records that are read concurrently.
 const AT_ONCE: usize = 8;
-/// How long all of them may take.
+/// Timeout for reading all records.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Seconds since records were published, by where they are.
+/// Seconds since each record was published, by partition and offset.
 pub(crate) type Ages = BTreeMap<(TopicPartition, Offset), u64>;
 
-/// Returns the ages of these records, or of the next ones that are kept. What can't be read in time is left out.
+/// Returns the ages of these records, or of the next retained ones. Records that can't be read in
+/// time are omitted.
 pub(crate) async fn ages(service: &Service, records: BTreeSet<(TopicPartition, Offset)>) -> Ages {
     let read = |(place, offset)| async move {
         Some(((place, offset), age(service, place, offset).await?))
