@@ -1,4 +1,4 @@
-//! The client against brokers that are small HTTP servers on loopback.
+//! Tests of the client against fake brokers, which are small HTTP servers on loopback.
 #![allow(clippy::unwrap_used)]
 
 use axum::extract::{Query, State};
@@ -39,12 +39,12 @@ async fn nobody() -> String {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let url = format!("http://{}", socket.local_addr().unwrap());
-    // Nobody else gets the port for as long as this runs.
+    // Keep the port reserved for as long as the process runs.
     std::mem::forget(socket);
     url
 }
 
-/// A broker that takes a request and then drops the connection.
+/// A broker that reads a request and then drops the connection.
 async fn hangs_up(requests: Arc<AtomicUsize>) -> String {
     use tokio::io::AsyncReadExt;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -64,7 +64,7 @@ fn problem(problem: Problem) -> Response {
     (StatusCode::from_u16(problem.status).unwrap(), Json(problem)).into_response()
 }
 
-/// A route that counts its requests and answers each the same.
+/// A router that counts its requests and returns the same response to each.
 fn counted(
     answer: impl Fn() -> Response + Clone + Send + Sync + 'static,
 ) -> (Router, Arc<AtomicUsize>) {
@@ -93,7 +93,7 @@ fn client(brokers: &[&String]) -> Client {
     Client::with_config(brokers, quick()).unwrap()
 }
 
-/// Lets time pass at once. It stands still for no longer than that: requests would run into their time limits.
+/// Advances the clock. The clock is paused only briefly, because requests would otherwise time out.
 async fn pass(time: Duration) {
     tokio::time::pause();
     tokio::time::advance(time).await;
@@ -278,7 +278,7 @@ async fn one_request_has_one_id_in_all_of_its_tries() {
 
 type Log = Arc<Mutex<Vec<Value>>>;
 
-/// A broker with a topic of one partition in memory; brokers made of one log are replicas.
+/// A broker with an in-memory topic of one partition. Brokers that share a log act as replicas.
 fn broker(log: &Log, id: u32, peers: Vec<String>) -> Router {
     let subscribed = json!({
         "topic": "t", "start_offset": 0, "committed": -1, "replica_id": id,
@@ -318,7 +318,8 @@ async fn read(
         .map_or(end, |from| from.parse().unwrap());
     let partition: u32 = query["partition"].parse().unwrap();
     let count: usize = query["max_records"].parse().unwrap();
-    // One record more than asked for: a client that trusted it blindly would print it twice.
+    // Also return the record before the requested offset. A client that did not check offsets would
+    // deliver it twice.
     let records: Vec<Value> = (from.saturating_sub(1)..end.min(from + count))
         .map(|at| json!({"partition": partition, "offset": at, "ts_ms": 0, "key": null, "value": log[at], "headers": {}}))
         .collect();
@@ -384,10 +385,10 @@ async fn after_a_failed_batch_no_later_record_overtakes_it() {
     assert_eq!(count.load(Ordering::SeqCst), 1);
 }
 
-/// What a broker saw of publishes: partition, producer id, epoch, sequence, records.
+/// The publishes that a broker received: partition, producer id, epoch, sequence and record count.
 type Seen = Arc<Mutex<Vec<(String, String, String, String, usize)>>>;
 
-/// A broker with a topic of four partitions that answers each publish as it is told.
+/// A broker with a topic of four partitions. `answer` decides which publishes fail.
 fn sequenced(
     seen: &Seen,
     answer: impl Fn(usize) -> Option<Problem> + Clone + Send + Sync + 'static,
@@ -856,7 +857,8 @@ async fn a_member_that_was_fenced_joins_again_and_returns_nothing_twice() {
     let (counted_polls, counted_joins) = (Arc::clone(&polls), Arc::clone(&joins));
     let subscribe = move || {
         counted_joins.fetch_add(1, Ordering::SeqCst);
-        // Nothing was committed, so a coordinator that lost the member would have it begin anew.
+        // Nothing was committed, so a coordinator that lost the member would restart it at
+        // offset 0.
         async {
             Json(json!({
                 "topic": "t", "start_offset": 0, "committed": -1, "replica_id": 1, "session_timeout_ms": 10_000,
@@ -899,52 +901,52 @@ async fn a_member_that_was_fenced_joins_again_and_returns_nothing_twice() {
     assert_eq!(joins.load(Ordering::SeqCst), 2);
 }
 
-/// What a coordinator knows of one group, or of a reader without one.
+/// The coordinator's state for one group, or for a consumer without a group.
 #[derive(Default)]
 struct Group {
     topic_id: u128,
-    /// What was finished of each partition that the reader is given (−1: none, and nobody began).
+    /// The assigned partitions and their committed offsets (−1: none).
     given: Vec<(u32, i64)>,
     /// Every commit that was made.
     commits: Vec<(u32, i64)>,
-    /// Partitions whose commits are refused, and why.
+    /// The partitions whose commits are rejected, with the error code.
     refused: Vec<(u32, ErrorCode)>,
-    /// Of the membership; one of another epoch has ended.
+    /// The current member epoch. A membership with any other epoch has expired.
     epoch: u64,
-    /// Partitions whose polls get no answer.
+    /// The partitions whose polls get no response.
     silent: Vec<u32>,
-    /// How many such polls there were.
+    /// The number of polls that got no response.
     unanswered: usize,
-    /// Partitions of which nobody knows where they end.
+    /// The partitions whose end offset cannot be looked up.
     leaderless: Vec<u32>,
-    /// The first record since any time that is asked for.
+    /// The offset that every lookup by timestamp returns.
     since: usize,
-    /// Partitions that nobody can read just then.
+    /// The partitions that currently cannot be read.
     refused_polls: Vec<u32>,
-    /// How long a session lasts, milliseconds; 0: ten seconds.
+    /// The session timeout in milliseconds. 0 means ten seconds.
     session_ms: u64,
-    /// How often a member only renewed its session.
+    /// The number of requests that only renewed a session.
     heartbeats: usize,
-    /// The consumer that has the member's name; `None` for a reader without a group.
+    /// The instance that currently holds the consumer id. `None` for a consumer without a group.
     instance: Option<String>,
-    /// How many requests of a former one there were.
+    /// The number of requests from a replaced instance.
     former: usize,
 }
 
 impl Group {
-    /// Whether the epoch that a member names is that of a membership that ended.
+    /// Returns whether a member epoch belongs to an expired membership.
     fn ended(&self, member_epoch: Option<u64>) -> bool {
         member_epoch.is_some_and(|epoch| epoch != self.epoch)
     }
 
-    /// Whether a request is that of a consumer whose name another one has by now.
+    /// Returns whether a request comes from a consumer whose id another instance has taken over.
     fn is_former(&mut self, instance: Option<&str>) -> bool {
         let former = self.instance.as_deref() != instance;
         self.former += usize::from(former);
         former
     }
 
-    /// Why commits in a partition are refused, if they are.
+    /// Returns the error code with which a partition's commits are rejected, if any.
     fn refusal(&self, partition: u32) -> Option<ErrorCode> {
         self.refused
             .iter()
@@ -960,7 +962,7 @@ impl Group {
         }
     }
 
-    /// What a member that subscribes is told.
+    /// Returns the response to a subscribe request.
     fn membership(&self) -> Value {
         let given = self.given.iter().map(|(partition, committed)| {
             json!({
@@ -1055,7 +1057,7 @@ fn coordinator(log: &Log, group: &Arc<Mutex<Group>>) -> Router {
                 return problem(Problem::new(ErrorCode::Unavailable, ""));
             }
             if query["from"].starts_with("timestamp:") {
-                // The answer begins one before.
+                // `read` starts one record before the requested offset.
                 query.insert("from_offset".to_owned(), (group.since + 1).to_string());
             }
         }
@@ -1599,7 +1601,8 @@ async fn a_deletion_whose_answer_was_lost_is_not_sent_again() {
     assert_eq!(requests.load(Ordering::SeqCst), 2);
 }
 
-/// A broker that reports its cluster only in `/metadata` and lists `peer`. Counts the other requests, and rejects them if `busy`.
+/// A broker that reports its cluster only in `/metadata` and lists `peer`. It counts all other
+/// requests, and rejects them if `busy` is set.
 fn older_broker(cluster: u128, peer: &str, busy: bool) -> (Router, Arc<AtomicUsize>) {
     let (router, count) = counted(move || match busy {
         true => problem(Problem::new(

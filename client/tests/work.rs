@@ -1,4 +1,4 @@
-//! Workers against a queue that is a small HTTP server on loopback.
+//! Tests of workers against a fake queue, which is a small HTTP server on loopback.
 #![allow(clippy::unwrap_used)]
 
 use axum::extract::State;
@@ -19,21 +19,21 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::{Barrier, Notify, Semaphore};
 
-/// Longest wait for something that has to happen.
+/// How long a test waits for an expected event.
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// What a group is to be given, and what its workers said.
+/// The records to deliver to a group, and the requests that its workers sent.
 #[derive(Clone, Default)]
 struct Queue {
-    /// Records to be handed out, each with the number of the try.
+    /// The records to deliver, as offset and attempt number.
     records: Arc<Mutex<VecDeque<(u64, u32)>>>,
     takes: Arc<Mutex<Vec<Value>>>,
     acks: Arc<Mutex<Vec<Value>>>,
-    /// Told of each request.
+    /// Notified of each request.
     asked: Arc<Notify>,
-    /// So many requests for records are refused for now.
+    /// The number of upcoming requests for records that fail as unavailable.
     outage: Arc<AtomicU32>,
-    /// Requests for records wait for a permit each, if there are any to be had.
+    /// If set, each request for records waits for a permit.
     gate: Option<Arc<Semaphore>>,
     ack_wait_ms: Option<u64>,
 }
@@ -47,7 +47,7 @@ impl Queue {
         }
     }
 
-    /// Returns all that was said of records, in order: what, the receipts, and the reason.
+    /// Returns all verdicts that were received, as kind, receipts and reason.
     fn said(&self) -> Vec<(String, Vec<String>, Option<String>)> {
         let (takes, acks) = (self.takes.lock().unwrap(), self.acks.lock().unwrap());
         let mut said = Vec::new();
@@ -198,7 +198,7 @@ async fn an_error_is_the_reason_for_another_try_and_hopeless_records_are_set_asi
         1 => Err(Failed::retry_after(Duration::from_secs(60), "busy")),
         2 => Err(Failed::hopeless("no address")),
         _ => {
-            // Any error will do.
+            // Any error type converts to `Failed`.
             let number: i32 = "x".parse()?;
             panic!("{number} is no number")
         }
@@ -280,7 +280,8 @@ async fn a_handler_that_takes_longer_than_it_may_lets_others_have_the_record() {
         })
         .await;
     let handler = async |_| {
-        // Renewals are due after 100 ms and 200 ms; by then a third one would have been, too.
+        // Renewals are due after 100 ms and 200 ms. Sleep long enough that a third one would have
+        // been due too.
         tokio::time::sleep(Duration::from_millis(500)).await;
         Ok(())
     };
@@ -338,7 +339,7 @@ async fn a_worker_that_is_stopped_finishes_what_runs_and_takes_no_more() {
     let handler = async |_| {
         running.wait().await;
         stop.notify_one();
-        // The worker gets its turn, and sees that it is to stop.
+        // Yield so that the worker sees the stop request.
         tokio::task::yield_now().await;
         Ok(())
     };
@@ -367,7 +368,7 @@ async fn records_that_come_to_a_worker_that_ends_are_given_back() {
         calls.fetch_add(1, Ordering::SeqCst);
         Ok(())
     };
-    // It is stopped once it has asked for records, and before they have come.
+    // Stop the worker after it has requested records, but before they arrive.
     let stop = async {
         queue
             .wait_for(|queue| queue.takes.lock().unwrap().len() == 2)
@@ -389,7 +390,7 @@ async fn a_worker_goes_on_after_an_outage_and_forgets_nothing() {
     let queue = Queue::of(0..2);
     let worker = queue.worker(until_empty()).await;
     let handler = async |_| {
-        // More tries than one request makes within its deadline.
+        // More failures than one request can retry within its deadline.
         queue.outage.store(30, Ordering::SeqCst);
         Ok(())
     };

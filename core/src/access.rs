@@ -1,4 +1,5 @@
-//! Who may do what. Grants are the one concept of permission; they lie in the metadata, so that every broker decides by itself.
+//! Authorization. All permissions are expressed as grants, which are stored in the metadata so that
+//! every broker can authorize requests locally.
 
 pub mod accounts;
 mod rights;
@@ -12,21 +13,21 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-/// What the name of a topic's dead letters has behind the topic's own.
+/// The suffix that is added to a topic's name to form the name of its dead-letter topic.
 pub const DEAD_LETTERS: &str = ".dead";
 
-/// The feature level from which on the metadata holds grants.
+/// The feature level from which the metadata can hold grants.
 pub const GRANTS_LEVEL: u16 = 4;
 /// The feature level from which grants can name OIDC users and groups, and allow `monitor`.
 pub const GRANT_SPECS_LEVEL: u16 = 8;
-/// Most entries of each list of a grant, and most grants.
+/// The maximum number of entries in each list of a grant.
 pub const GRANT_ENTRIES_MAX: usize = 200;
-/// See [`GRANT_ENTRIES_MAX`].
+/// The maximum number of grants.
 pub const GRANTS_MAX: usize = 2_000;
 
-/// Longest token, in bytes. Service account tokens have about 1,300.
+/// The maximum length of a token, in bytes. Service account tokens have about 1,300.
 pub const TOKEN_BYTES_MAX: usize = 16 << 10;
-/// Longest part of a name that an error quotes, in bytes. No valid name is longer.
+/// The maximum number of bytes of a name that an error message quotes. No valid name is longer.
 const QUOTED_BYTES_MAX: usize = 255;
 
 /// Grants by name.
@@ -187,15 +188,15 @@ pub struct TokenHash {
     pub expires_ms: Option<i64>,
 }
 
-/// Who asks.
+/// The principal that makes a request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Subject {
-    /// Whoever holds the cluster's secret.
+    /// A holder of the cluster secret.
     Administrator,
     /// A service account, `namespace/name`.
     ServiceAccount(String),
-    /// A token of which this is the SHA-256.
+    /// A token, identified by its SHA-256 hash.
     Token(String),
 }
 
@@ -205,16 +206,16 @@ impl fmt::Display for Subject {
     }
 }
 
-/// An authenticated caller. The JSON of a [`Subject`] is also that of its identity.
+/// An authenticated caller. A [`Subject`] and its identity have the same JSON form.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Identity {
-    /// Whoever holds the cluster's secret.
+    /// A holder of the cluster secret.
     Administrator,
     /// A service account, `namespace/name`.
     ServiceAccount(String),
-    /// A token of which this is the SHA-256.
+    /// A token, identified by its SHA-256 hash.
     Token(String),
     /// A user of an OIDC issuer.
     User(Arc<User>),
@@ -257,15 +258,15 @@ impl fmt::Display for Identity {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct User {
-    /// For example `corp:alice`.
+    /// The user's name, for example `corp:alice`.
     pub name: String,
-    /// For example `corp:team-a`.
+    /// The user's groups, for example `corp:team-a`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<String>,
 }
 
 impl User {
-    /// Returns the user that an issuer calls `name`.
+    /// Creates a user, prefixing its name and groups with the issuer's name.
     pub fn new<'a>(issuer: &str, name: &str, groups: impl IntoIterator<Item = &'a str>) -> Self {
         let groups = groups
             .into_iter()
@@ -277,31 +278,32 @@ impl User {
         }
     }
 
-    /// Returns the configured name of its issuer.
+    /// Returns the configured name of the user's issuer.
     pub fn issuer(&self) -> &str {
         self.name.split(':').next().unwrap_or_default()
     }
 }
 
 impl Hash for User {
-    // Every check of a permission hashes the caller, who may have hundreds of groups.
+    // Hash only the name. Every permission check hashes the caller, which may have hundreds of
+    // groups.
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.name.hash(state);
     }
 }
 
-/// What somebody wants to do something with.
+/// The resource that an operation applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum What<'a> {
-    /// A topic of that name.
+    /// A topic, by name.
     Topic(&'a str),
-    /// A group of that name.
+    /// A group, by name.
     Group(&'a str),
-    /// A transactional id of that name. The `groups` of a grant cover it.
+    /// A transactional id. A grant's `groups` patterns apply to it.
     Transaction(&'a str),
     /// Every topic.
     AllTopics,
-    /// Brokers, grants, and whatever else belongs to the cluster as a whole.
+    /// Cluster-wide resources, such as brokers and grants.
     Cluster,
 }
 
@@ -317,7 +319,7 @@ impl fmt::Display for What<'_> {
     }
 }
 
-/// Returns an unchecked name as errors and logs may repeat it: at most as long as a valid one.
+/// Truncates an unvalidated name to the maximum length of a valid one, for use in errors and logs.
 pub fn quoted(name: &str) -> Cow<'_, str> {
     if name.len() <= QUOTED_BYTES_MAX {
         return name.into();
@@ -325,19 +327,21 @@ pub fn quoted(name: &str) -> Cow<'_, str> {
     format!("{}…", &name[..name.floor_char_boundary(QUOTED_BYTES_MAX)]).into()
 }
 
-/// Returns whether a name is meant by a pattern: itself, or a beginning with `*` behind it.
+/// Returns whether a name matches a pattern. A pattern is an exact name, or a prefix followed by
+/// `*`.
 pub fn fits(pattern: &str, name: &str) -> bool {
     pattern
         .strip_suffix('*')
         .map_or(pattern == name, |beginning| name.starts_with(beginning))
 }
 
-/// Returns the topic whose dead letters a name stands for, or the name itself. Dead letters belong to that topic's owner.
+/// Returns the source topic of a dead-letter topic, or else the name itself. Dead letters belong to
+/// the source topic's owner.
 pub fn source_topic(name: &str) -> &str {
     name.trim_end_matches(DEAD_LETTERS)
 }
 
-/// Returns whether a text can be the configured name of an OIDC issuer.
+/// Returns whether a string is valid as the configured name of an OIDC issuer.
 pub fn is_issuer_name(name: &str) -> bool {
     let plain = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
     (1..=63).contains(&name.len()) && name.bytes().all(plain)
@@ -360,7 +364,8 @@ fn patterns_fault(list: &str, patterns: &[String]) -> Option<String> {
     })
 }
 
-/// Returns what is wrong with the callers that a grant or a tenant names. Empty lists are valid.
+/// Validates the principals that a grant or a tenant lists, and returns an error message if one is
+/// invalid. Empty lists are valid.
 pub fn subjects_fault(
     service_accounts: &[String],
     tokens: &[TokenHash],
@@ -406,7 +411,7 @@ pub fn subjects_fault(
                 .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
     };
     if tokens.iter().any(|token| !hexadecimal(&token.sha256)) {
-        // What was given may be the token itself, and is not repeated.
+        // Do not quote the value, because it may be the token itself.
         let fault = "identify a token by its sha256, 64 lower-case hexadecimal digits: `pubsub token new` prints it";
         return Some(fault.to_owned());
     }
@@ -414,14 +419,15 @@ pub fn subjects_fault(
 }
 
 impl Grant {
-    /// Returns what is wrong with it; see [`GrantSpec::fault`].
+    /// Returns an error message if the grant is invalid. See [`GrantSpec::fault`].
     pub fn fault(&self) -> Option<String> {
         GrantSpec::from(self.clone()).fault()
     }
 }
 
 impl GrantSpec {
-    /// Returns the part of it that a [`Grant`] can express: no users, no groups of users, and no `monitor`.
+    /// Returns the part of this grant that a [`Grant`] can express, omitting users, user groups and
+    /// `monitor`.
     pub fn to_grant(&self) -> Grant {
         let Self {
             service_accounts,
@@ -441,7 +447,7 @@ impl GrantSpec {
         }
     }
 
-    /// Returns the feature level from which the metadata can hold it.
+    /// Returns the feature level that is required to store this grant in the metadata.
     pub fn level(&self) -> u16 {
         if Self::from(self.to_grant()) == *self {
             GRANTS_LEVEL
@@ -450,7 +456,8 @@ impl GrantSpec {
         }
     }
 
-    /// Returns what is wrong with it. A grant for nobody, or of nothing, is a mistake too.
+    /// Returns an error message if the grant is invalid. A grant without principals, or one that
+    /// allows nothing, is invalid too.
     pub fn fault(&self) -> Option<String> {
         let Self {
             service_accounts,

@@ -1,4 +1,4 @@
-//! The Kafka producers that a partition remembers, as operators see them.
+//! Describes the Kafka producers that a partition has state for, as shown to administrators.
 
 use crate::ids::Offset;
 use crate::partition::ProducerBatch;
@@ -9,15 +9,16 @@ use std::collections::BTreeMap;
 /// One Kafka producer in one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ActiveProducer {
-    /// Its id and newest epoch.
+    /// The producer's id and newest epoch.
     pub producer: ProducerEpoch,
-    /// The sequence of its last record in that epoch.
+    /// The sequence number of the producer's last record in that epoch.
     pub last_sequence: Option<u32>,
-    /// When its last batch or marker was appended, ms since 1970; −1 if that is forgotten.
+    /// When the producer's last batch or marker was appended, in milliseconds since 1970, or −1 if
+    /// that is no longer known.
     pub last_timestamp_ms: i64,
-    /// Whether one of its transactions has ended here.
+    /// Whether one of the producer's transactions has ended in this partition.
     pub has_marker: bool,
-    /// The first offset of its open transaction.
+    /// The first offset of the producer's open transaction.
     pub open_since: Option<Offset>,
 }
 

@@ -1,6 +1,7 @@
-//! Durations and sizes as people write them.
+//! Parses human-readable durations and sizes.
 
-/// Returns the milliseconds of a duration such as `168h`, `7d` or `1h30m`; `None` if it is none, is zero or is too large.
+/// Parses a duration such as `168h`, `7d` or `1h30m` into milliseconds. Returns `None` if it is
+/// invalid, zero or too large.
 pub fn milliseconds(text: &str) -> Option<u64> {
     let mut total: u64 = 0;
     let mut rest = text;
@@ -25,7 +26,8 @@ pub fn milliseconds(text: &str) -> Option<u64> {
     (total > 0).then_some(total)
 }
 
-/// Returns the bytes of a size such as `1048576`, `512Ki` or `20M`; `None` if it is none, is zero or is too large.
+/// Parses a size such as `1048576`, `512Ki` or `20M` into bytes. Returns `None` if it is invalid,
+/// zero or too large.
 pub fn bytes(text: &str) -> Option<u64> {
     let digits = text
         .find(|c: char| !c.is_ascii_digit())

@@ -1,4 +1,5 @@
-//! What a backup exports from brokers and a restore imports: the messages, and the rules for accepting them.
+//! The messages that a backup exports from brokers and a restore imports, and the rules that
+//! validate them.
 
 pub mod chunks;
 pub mod expiry;
@@ -24,17 +25,18 @@ use sha2::{Digest, Sha256};
 pub const BACKUP_LEVEL: u16 = 8;
 /// Response header of an export: the first offset that the partition retains.
 pub const LOG_START_HEADER: &str = "x-pubsub-log-start";
-/// Response header of an export: where the next page starts.
+/// Response header of an export: the offset at which the next page starts.
 pub const NEXT_OFFSET_HEADER: &str = "x-pubsub-next-offset";
-/// Offsets are below this: the store numbers them with 40 bits.
+/// The exclusive upper bound of offsets, because the store encodes them in 40 bits.
 pub const OFFSET_END: Offset = (1 << 40) - 1;
-/// Most batches in one import: each is a row of one transaction.
+/// The maximum number of batches in one import. Each batch is a row in a single transaction.
 pub const IMPORT_BATCHES_MAX: usize = 5_000;
-/// Most ranges of acknowledged jobs in one partition: they are logged as one record.
+/// The maximum number of acknowledged job ranges in one partition, because they are logged as one
+/// record.
 pub const QUEUE_RANGES_MAX: usize = WORK_HELD_MAX + 2 * WORK_OPEN_MAX;
 /// A cursor is a partition of an internal topic, followed by this many bits for a position in it.
 const POSITION_BITS: u32 = 48;
-/// The highest cursor; both internal topics have eight partitions.
+/// The highest cursor. Both internal topics have eight partitions.
 pub const CURSOR_MAX: u64 = (8 << POSITION_BITS) - 1;
 
 /// Returns the partition of the internal topic that a cursor points into, and the position there.
@@ -53,16 +55,16 @@ fn cursor_after(partition: u32) -> Option<u64> {
     Some(cursor(partition + 1, 0)).filter(|next| *next <= CURSOR_MAX)
 }
 
-/// Why an import is refused.
+/// Why an import is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ImportError {
-    /// A batch is corrupt, or not one that a broker stores.
+    /// A batch is corrupt, or is not of a kind that brokers store.
     #[error("batch {index} is invalid: {error}")]
     Batch {
-        /// Its index in the request.
+        /// The batch's index in the request.
         index: usize,
-        /// What is wrong with it.
+        /// What is wrong with the batch.
         error: BatchError,
     },
     /// Offsets overlap, decrease or are too large.
@@ -74,17 +76,18 @@ pub enum ImportError {
     /// A list has too many entries.
     #[error("one request can contain at most {most} {what}")]
     TooMany {
-        /// Which entries.
+        /// The kind of entry, for the error message.
         what: &'static str,
-        /// The limit.
+        /// The maximum number of entries.
         most: usize,
     },
-    /// Anything else.
+    /// Any other validation error.
     #[error("{0}")]
     Invalid(&'static str),
 }
 
-/// Returns the batches that extend a log from `from` to `end`: those of the body, with gaps for offsets without a record.
+/// Returns the batches that extend a log from `from` to `end`: the batches in the body, plus gap
+/// batches for offsets without a record.
 ///
 /// # Errors
 /// See [`ImportError`].
@@ -193,7 +196,7 @@ pub struct JobRetry {
 }
 
 impl Progress {
-    /// Returns whose progress it is.
+    /// Returns the group or consumer that this progress belongs to.
     pub fn reader(&self) -> Reader {
         match (&self.group_id, &self.consumer_id) {
             (Some(group), _) => Reader::Group(group.clone()),
@@ -202,7 +205,7 @@ impl Progress {
         }
     }
 
-    /// Returns it without anything at or after the end of a log.
+    /// Removes all progress at or after the log end `end`.
     #[must_use]
     pub fn before(mut self, end: Offset) -> Self {
         self.committed = self
@@ -219,7 +222,7 @@ impl Progress {
         self
     }
 
-    /// Checks what a client sent.
+    /// Validates progress that a client sent.
     ///
     /// # Errors
     /// See [`ImportError`].
@@ -280,7 +283,8 @@ impl Progress {
         Ok(())
     }
 
-    /// Returns where it is listed. A hash keeps cursors valid while readers come and go, and reveals no name.
+    /// Returns this entry's position in the listing. The position is a hash, so cursors stay valid
+    /// while readers are added and removed, and reveal no names.
     fn position(&self) -> u64 {
         let mut key =
             serde_json::to_vec(&(self.reader(), &self.topic, self.partition)).expect("plain data");
@@ -308,7 +312,7 @@ pub struct ProgressPage {
 }
 
 impl ProgressPage {
-    /// Returns the page at a cursor, given everything in the cursor's partition.
+    /// Returns the page at the cursor `from`. `all` is all progress in the cursor's partition.
     pub fn of(all: Vec<Progress>, from: u64) -> Self {
         let (partition, from) = split_cursor(from);
         let mut left: Vec<_> = all.into_iter().map(|one| (one.position(), one)).collect();
@@ -359,7 +363,7 @@ pub struct DelayedBatch {
 }
 
 impl DelayedBatch {
-    /// Returns the number of its records, or `None` if the batch is corrupt.
+    /// Returns the number of records in the batch, or `None` if the batch is corrupt.
     pub fn record_count(&self) -> Option<u32> {
         Batch::decode(STANDARD.decode(&self.batch).ok()?.into())
             .ok()
@@ -403,8 +407,8 @@ pub struct DelayedPage {
 }
 
 impl DelayedPage {
-    /// Returns the page for batches of one partition of the internal topic. `log` is the committed part of that partition,
-    /// looked up after reading them.
+    /// Builds the page for batches of one partition of the internal topic. `log` is the committed
+    /// range of that partition, looked up after the batches were read.
     pub fn of(
         partition: u32,
         batches: &[Batch],
@@ -416,7 +420,7 @@ impl DelayedPage {
             .last()
             .map(Batch::end_offset)
             .filter(|end| *end < log.end);
-        // The log is only trimmed up to the first record that waits.
+        // The log is trimmed only up to the first pending record.
         let mut page = Self {
             added: Vec::new(),
             removed: vec![(id(0), id(log.start))],
@@ -497,7 +501,8 @@ impl DelayedImport {
         }
     }
 
-    /// Returns the batch for the internal topic. Records stay due at the same time, or are due at once if that has passed.
+    /// Returns the batch for the internal topic. Records keep their due time, and are due
+    /// immediately if it has passed.
     ///
     /// # Errors
     /// See [`ImportError`].
@@ -540,7 +545,8 @@ impl DelayedImport {
                 entries already sent for this backup and partition",
             ));
         }
-        // Derived here, so that a client cannot use the id of another topic's import.
+        // Derive the producer id here, so that a client cannot use the id of another topic's
+        // import.
         let name = Sha256::digest(serde_json::to_vec(&(to, &self.backup)).expect("plain data"));
         let id = uuid::Uuid::from_slice(&name[..16]).expect("sixteen bytes");
         builder.producer(Producer {

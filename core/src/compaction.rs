@@ -1,8 +1,11 @@
-//! What is left of a log that keeps the newest record of each key. Each replica compacts its own copy below its high watermark, so
-//! copies may differ in older records for a while, never in the newest ones. After Kafka's log cleaner.
+//! Log compaction, which keeps the newest record of each key. It is modeled on Kafka's log cleaner.
+//! Each replica compacts its own log below its high watermark, so replicas may temporarily differ
+//! in older records, but never in the newest ones.
 //!
-//! It stays below the last stable offset, so every transaction that it meets is decided. Aborted records go at once, and committed
-//! ones become ordinary records. Their marker is then treated as a tombstone: a replica that has copied the records must get it too.
+//! Compaction stays below the last stable offset, so every transaction that it encounters is
+//! decided. Aborted records are removed immediately, and committed records become ordinary records.
+//! The transaction's marker is then treated like a tombstone, because a replica that has copied the
+//! records must get the marker too.
 
 use crate::ids::Offset;
 
@@ -13,11 +16,13 @@ use std::collections::BTreeMap;
 /// When compaction may and must remove records. Ages count from the time of the append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// How long a tombstone stays once no older record of its key is left: a reader that saw such a record must also see it.
+    /// How long a tombstone is kept once no older record of its key is left. A consumer that saw
+    /// such a record must also see the tombstone.
     pub tombstone_ms: i64,
-    /// Younger records are not removed, and do not replace older ones.
+    /// The minimum compaction lag. Younger records are not removed, and do not replace older ones.
     pub lag_min_ms: Option<i64>,
-    /// A log is compacted when a record of this age has not been through compaction, however little the log has grown.
+    /// The maximum compaction lag. A log is compacted when it has an uncompacted record of this
+    /// age, however little the log has grown.
     pub lag_max_ms: Option<i64>,
 }
 
@@ -32,17 +37,18 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// Returns how often a log must be checked because time alone can make it due; `None` without a lag.
+    /// Returns how often a log must be checked, because time alone can make its compaction due.
+    /// Returns `None` if neither lag is set.
     pub fn check_every_ms(self) -> Option<i64> {
         let shortest = self.lag_min_ms.into_iter().chain(self.lag_max_ms).min()?;
         Some((shortest.min(self.tombstone_ms) / 10).min(60_000))
     }
 }
 
-/// The newest record of each key, in a part of the log that was not compacted before.
+/// The offset of each key's newest record, in a part of the log that has not been compacted yet.
 #[derive(Debug, Default)]
 pub struct Newest {
-    /// By the first half of the key's SHA-256: keys may be long.
+    /// Indexed by the first half of the key's SHA-256 hash, because keys may be long.
     offsets: BTreeMap<u128, Offset>,
 }
 
@@ -52,10 +58,10 @@ fn digest(key: &[u8]) -> u128 {
 }
 
 impl Newest {
-    /// Learns the keys of the next batch, unless it is a marker or `aborted`.
+    /// Indexes the keys of the next batch, unless the batch is a marker or `aborted`.
     ///
     /// # Errors
-    /// As [`Batch::plain`].
+    /// See [`Batch::plain`].
     pub fn learn(&mut self, batch: &Batch, aborted: bool) -> Result<(), BatchError> {
         if aborted || batch.is_marker() {
             return Ok(());
@@ -69,7 +75,7 @@ impl Newest {
         batch.thinned(learn).map(drop)
     }
 
-    /// Returns how many keys it knows.
+    /// Returns the number of indexed keys.
     pub fn keys(&self) -> usize {
         self.offsets.len()
     }
@@ -80,33 +86,34 @@ impl Newest {
     }
 }
 
-/// What becomes of a batch.
+/// What compaction does with a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// It stays.
+    /// The batch is unchanged.
     Stays,
-    /// This one takes its place.
+    /// The batch is replaced by this one.
     Becomes(Batch),
-    /// It goes, and the gap before it grows over its place.
+    /// The batch is removed, and the preceding gap is replaced by this gap, which covers both.
     Joins(Batch),
 }
 
-/// One way through a log, from its start to where [`Newest`] ends.
+/// One compaction pass over a log, from its start to where [`Newest`] ends.
 #[derive(Debug)]
 pub struct Compaction {
     newest: Newest,
-    /// Deletions below it have been seen by whoever reads, and go too.
+    /// Tombstones below this offset have been kept long enough for consumers to see them, and are
+    /// removed too.
     settled: Offset,
-    /// The batch before, if it is a gap.
+    /// The previous batch, if it is a gap.
     gap: Option<Batch>,
-    /// Records that are left so far.
+    /// The number of records that were kept so far.
     pub records: u64,
-    /// Those of them that delete a key, or are markers.
+    /// The number of kept records that are tombstones or markers.
     pub deletions: u64,
 }
 
 impl Compaction {
-    /// Begins at the log's start.
+    /// Starts a pass at the start of the log.
     pub fn new(newest: Newest, settled: Offset) -> Self {
         Self {
             newest,
@@ -117,16 +124,17 @@ impl Compaction {
         }
     }
 
-    /// Returns the last batch that was decided about, if it is a gap now.
+    /// Returns the last processed batch, if it is now a gap.
     pub fn gap(&self) -> Option<&Batch> {
         self.gap.as_ref()
     }
 
-    /// Decides about the next batch. Of one that is `remembered` to tell what its idempotent producer sends again, the header stays.
-    /// `aborted` says that it has records of an aborted transaction.
+    /// Decides what to do with the next batch. If the batch is `remembered` to detect its
+    /// idempotent producer's retries, its header is kept. `aborted` is true if its records belong
+    /// to an aborted transaction.
     ///
     /// # Errors
-    /// As [`Batch::plain`].
+    /// See [`Batch::plain`].
     pub fn next(
         &mut self,
         batch: &Batch,
@@ -185,7 +193,7 @@ mod tests {
     use crate::record::{BatchBuilder, ValueKind};
     use proptest::prelude::*;
 
-    /// A record: its key (none: 0) and whether it deletes that.
+    /// The batches of a log. Each record is its key (0: none) and whether it is a tombstone.
     type Shape = Vec<Vec<(u8, bool)>>;
 
     fn log(shape: &Shape) -> Vec<Batch> {
@@ -273,7 +281,7 @@ mod tests {
             };
             prop_assert_eq!(records(&after_one), expected(once, 0));
             prop_assert_eq!(records(&after_two), expected(twice, settled.min(once)));
-            // The log is still one piece, and says everywhere who led.
+            // The log is still contiguous, and every offset keeps its leader epoch.
             for log in [&after_one, &after_two] {
                 let spans = |log: &[Batch]| -> Vec<_> {
                     log.iter().flat_map(|at| (at.base_offset()..at.end_offset()).map(|offset| (offset, at.leader_epoch()))).collect()

@@ -1,12 +1,16 @@
-//! Whether a broker is still in contact with its cluster, and what it may claim when it is not.
+//! Tracks whether a broker is still in contact with its cluster, and which partitions it may serve
+//! when it is not.
 //!
-//! A broker without a controller cannot tell whether it was replaced, or whether nobody has a controller. But a partition commits
-//! nothing without a member of its ISR. So the broker's view of a partition stays current while all those members respond, and
-//! none of them knows that the broker was fenced.
+//! A broker without a controller cannot tell whether it was replaced, or whether the whole cluster
+//! has no controller. However, a partition commits nothing without a member of its ISR. So the
+//! broker's view of a partition stays current while all ISR members respond, and none of them knows
+//! that the broker was fenced.
 //!
-//! A broker with a controller knows each partition's leader, but cannot serve a partition whose leader it does not reach.
+//! A broker with a controller knows each partition's leader, but cannot serve a partition whose
+//! leader it cannot reach.
 //!
-//! Time is counted in ticks that the process has run, so that a pause of its own is not taken for silence of the others.
+//! Time is counted in ticks that the process has run, so that a pause of this process is not
+//! mistaken for other brokers being unresponsive.
 
 use crate::control::Status;
 use crate::control::image::{Image, PartitionEntry};
@@ -18,11 +22,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Time between two ticks, before scaling.
 pub const TICK_MS: u64 = 250;
-/// Ticks between two requests to a controller that responds.
+/// The number of ticks between two requests to a responsive controller.
 const PROBE_TICKS: u64 = 4;
-/// Ticks without a controller after which all brokers and discovery are asked.
+/// The number of ticks without a controller after which all brokers and discovery are queried.
 const SEARCH_TICKS: u64 = 8;
-/// Ticks for which a response counts. Several elections fit into them.
+/// The number of ticks for which a response stays valid. This is long enough for several elections.
 const TIMEOUT_TICKS: u64 = 20;
 
 /// The live brokers according to one broker. Peers exchange it directly and through discovery.
@@ -38,23 +42,23 @@ pub struct Membership {
     pub is_serving: bool,
 }
 
-/// What a broker knows without asking.
+/// The state that a broker knows locally, without querying others.
 #[derive(Clone, Debug)]
 pub struct Local {
-    /// Its own view.
+    /// This broker's view of the membership.
     pub membership: Membership,
-    /// The controller whose heartbeats it receives, or itself.
+    /// The controller whose heartbeats this broker receives, or this broker itself.
     pub controller: Option<BrokerId>,
-    /// Whether its disk has stopped completing writes.
+    /// Whether this broker's disk has stopped completing writes.
     pub is_disk_stalled: bool,
-    /// The live brokers to which its links are down.
+    /// The live brokers to which this broker's links are down.
     pub cut_from: BTreeSet<BrokerId>,
-    /// Whether more of its links are down than of each of those brokers.
+    /// Whether this broker has more links down than each of the brokers in `cut_from`.
     pub has_most_cuts: bool,
 }
 
 impl Local {
-    /// Collects it from the broker's applied image, control plane and health monitor.
+    /// Collects the state from the broker's applied image, control plane and health monitor.
     pub fn new(me: BrokerId, image: &Image, status: &Status, health: &Assessment) -> Self {
         let is_disk_stalled = health.is_stalled(me);
         let membership = Membership {
@@ -84,23 +88,23 @@ impl Local {
     }
 }
 
-/// Where a [`Membership`] is requested.
+/// Where a [`Membership`] is requested from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Source {
     /// Another broker.
     Broker(BrokerId),
-    /// The discovery service, which repeats what the controller has recently sent it.
+    /// The discovery service, which returns the membership that the controller recently sent it.
     Discovery,
 }
 
 /// The state of a broker that has lost contact with the controller or another live broker, or whose disk is stalled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Detached {
-    /// This broker, and those that respond and have not seen it fenced.
+    /// This broker, and the brokers that respond and do not know it to be fenced.
     pub reachable: BTreeSet<BrokerId>,
     /// Whether other brokers are known to serve without this one.
     pub is_excluded: bool,
-    /// Whether the controller keeps its image current.
+    /// Whether the controller still keeps this broker's image current.
     pub has_controller: bool,
 }
 
@@ -115,8 +119,8 @@ impl Detached {
         !needed.iter().all(|member| self.reachable.contains(member))
     }
 
-    /// Returns whether a client of these partitions should use another broker. While some of them work here, that
-    /// takes evidence that another broker can do better.
+    /// Returns whether a client of these partitions should use another broker. If this broker can
+    /// still serve some of them, that requires evidence that another broker can do better.
     pub fn turns_away<'a>(&self, entries: impl IntoIterator<Item = &'a PartitionEntry>) -> bool {
         let (mut has_stale, mut has_current) = (false, false);
         for entry in entries {
@@ -143,7 +147,8 @@ pub struct Contact {
 }
 
 impl Contact {
-    /// Starts in contact, because a broker gets its first image from a controller.
+    /// Creates a tracker that starts in contact, because a broker gets its first image from a
+    /// controller.
     pub fn new(me: BrokerId, rules: Rules) -> Self {
         Self {
             me,
@@ -155,7 +160,8 @@ impl Contact {
         }
     }
 
-    /// Advances the time, and returns whom to ask. `brokers` are all that are registered, including fenced ones.
+    /// Advances the time, and returns the sources to query. `brokers` are all registered brokers,
+    /// including fenced ones.
     pub fn tick(&mut self, local: &Local, brokers: &BTreeSet<BrokerId>) -> Vec<Source> {
         self.now += 1;
         self.reached_at
@@ -164,7 +170,8 @@ impl Contact {
 
         if local.controller == Some(self.me) && local.membership.is_serving {
             self.confirm();
-            // A fenced broker may be running, and reach nothing but discovery.
+            // Report to discovery, because a fenced broker may be running and able to reach only
+            // discovery.
             let reports =
                 local.membership.alive != *brokers && self.now.is_multiple_of(PROBE_TICKS);
             return Vec::from_iter(reports.then_some(Source::Discovery));
@@ -187,7 +194,8 @@ impl Contact {
         }
     }
 
-    /// Records a response. It has no membership if its sender has none yet, or runs an older release.
+    /// Records a response. `theirs` is `None` if the sender has no membership yet, or runs an older
+    /// release.
     pub fn responded(&mut self, local: &Local, source: Source, theirs: Option<&Membership>) {
         let own = &local.membership;
         if theirs.is_some_and(|theirs| theirs.cluster_id != own.cluster_id) {
@@ -221,7 +229,8 @@ impl Contact {
             return self.partly_cut_off(local);
         }
 
-        // A broker that cannot write learns of no records and no images, whomever it reaches.
+        // A broker that cannot write receives no new records or images, whichever brokers it can
+        // reach.
         let peers = self
             .reached_at
             .keys()
@@ -301,7 +310,7 @@ mod tests {
         }
     }
 
-    /// Runs for one timeout, in which only these sources respond.
+    /// Runs for one timeout period, during which only these sources respond.
     fn run(
         contact: &mut Contact,
         local: &Local,

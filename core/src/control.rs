@@ -1,4 +1,5 @@
-//! The control plane of one broker: election, register, registration, sessions, gossip, composed into one machine.
+//! The control plane of one broker. It combines election, the metadata register, registration,
+//! sessions and gossip in one state machine.
 
 mod allowance;
 mod backups;
@@ -73,73 +74,76 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Feature levels that this program reads and writes, oldest and newest.
+/// The oldest and newest feature levels that this program can read and write.
 pub const VERSIONS: (u16, u16) = (1, 9);
 /// The feature level from which the image holds partitioners and Kafka settings.
 pub const EXTRAS_LEVEL: u16 = 8;
-/// The feature level from which on brokers keep the state of work queues, and delayed records.
+/// The feature level from which brokers store work queue state and delayed records.
 pub const QUEUES_LEVEL: u16 = 7;
 
-/// Names one admin request until its reply.
+/// Matches an admin request with its reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
-/// What a broker may never forget (E2): written whole, synced, before any later action runs.
+/// A broker's durable state (E2). It is written as a whole and synced before any later action runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hard {
-    /// The cluster this volume belongs to, once it does.
+    /// The cluster that this volume belongs to, if it has joined one.
     pub cluster_id: Option<ClusterId>,
     /// The broker this volume belongs to.
     pub broker_id: BrokerId,
-    /// This volume.
+    /// The id of this volume.
     pub storage_id: StorageId,
-    /// How many processes were started on it, this one included.
+    /// The number of processes that were started on this volume, including this one.
     pub boot: u64,
     /// Highest controller epoch promised or seen.
     pub epoch: ControllerEpoch,
-    /// To whom `epoch` was promised; a broker that comes back on another volume is somebody else.
+    /// The candidate to which `epoch` was promised. A broker that returns with another volume
+    /// counts as a different candidate.
     pub voted_for: Option<Voter>,
     /// The newest accepted image.
     pub accepted: Option<Arc<Image>>,
-    /// Newest place known to be committed.
+    /// The position of the newest image that is known to be committed.
     pub committed: At,
 }
 
-/// What makes up one control machine; see [`Control::new`].
+/// The configuration of a control machine. See [`Control::new`].
 #[derive(Clone, Debug)]
 pub struct ControlConfig {
-    /// This process.
+    /// The id of this process.
     pub run_id: RunId,
-    /// Base URL of the client listener, to be told to others.
+    /// The advertised base URL of the client listener.
     pub api_base: String,
     /// Base URL of the peer listener.
     pub peer_base: String,
-    /// Where this process speaks Kafka's protocol, `host:port`, to be told to others.
+    /// The advertised address of the Kafka listener, as `host:port`.
     pub kafka: Option<String>,
     /// Failure domain.
     pub zone: Option<String>,
     /// Oldest and newest feature level that this program reads and writes; [`VERSIONS`] in production.
     pub versions: (u16, u16),
-    /// Whether the shell seals the records that it stores.
+    /// Whether the shell encrypts the records that it stores.
     pub sealed: bool,
-    /// Whether clients of a cluster that is founded must say who they are.
+    /// Whether a newly created cluster requires clients to authenticate.
     pub identity: bool,
-    /// Founders of a new cluster; `None`: never founds one. May become known later ([`Input::Genesis`]).
+    /// The founders (initial voters) of a new cluster. With `None`, this broker does not create a
+    /// cluster. The list may become known later ([`Input::Genesis`]).
     pub genesis: Option<Vec<BrokerId>>,
-    /// As controller, hand the role to a higher voter that has been back for a while (Bully's preemption, never by force).
+    /// Whether a controller hands over its role to a voter with a higher id that has been back for
+    /// a while. This is Bully's preemption, but never by force.
     pub preempt: bool,
     /// Multiplies every timeout: 1 on a LAN, more on starved machines or a WAN.
     pub timeout_scale: u32,
-    /// Seed of all randomness in the machine.
+    /// The seed for all randomness in the machine.
     pub seed: u64,
-    /// The rules that hold; all of them in production.
+    /// The enabled rules. All are enabled in production.
     pub rules: Rules,
 }
 
-/// What happens to a control machine.
+/// An input to a control machine.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// Time passed. Due at [`Control::deadline`], and harmless more often.
+    /// Time has passed. A tick is due at [`Control::deadline`], and extra ticks are harmless.
     Tick,
     /// A message arrived. `from` is authenticated by the shell.
     Message {
@@ -147,86 +151,92 @@ pub enum Input {
         from: BrokerId,
         /// The sender's volume.
         from_storage: StorageId,
-        /// The message.
         message: Message,
     },
-    /// A connection to the peer listener was refused: its process is gone.
+    /// A connection to a broker's peer listener was refused, so its process is not running.
     Unreachable {
-        /// Whose.
+        /// The broker that refused the connection.
         peer: BrokerId,
     },
-    /// Founders became known from discovery. Ignored once they are known, or the volume belongs to a cluster.
+    /// Discovery has reported the founders. Ignored if they are already known, or if the volume
+    /// belongs to a cluster.
     Genesis(Vec<BrokerId>),
-    /// Brokers that the shell has addresses of, from configuration or discovery. Hints: an unregistered process
-    /// announces itself to them. Added to those known already.
+    /// Brokers whose addresses the shell knows from configuration or discovery. They are added to
+    /// the known brokers. They are only hints: an unregistered process announces itself to them.
     Peers(Vec<BrokerId>),
-    /// A request to discovery has ended. Follows its [`Input::Peers`], and precedes its [`Input::Genesis`].
+    /// A request to discovery has completed. This input follows the request's [`Input::Peers`], and
+    /// precedes its [`Input::Genesis`].
     Discovery {
-        /// Whether it succeeded.
+        /// Whether the request succeeded.
         responded: bool,
     },
-    /// An admin request that reached this broker. Answered by [`Action::Reply`] with the same ticket.
+    /// An admin request that reached this broker. The response is an [`Action::Reply`] with the
+    /// same ticket.
     Propose {
-        /// For the reply.
+        /// Identifies the reply.
         ticket: Ticket,
-        /// What to do.
+        /// The requested change.
         command: Command,
     },
-    /// Several admin requests, as if one after the other, but for the one image that they are committed in.
+    /// Several admin requests. They are processed in order, but committed in a single image.
     ProposeAll(Vec<(Ticket, Command)>),
-    /// Go on as the only voter: most of the others lost their volumes for good. Answered by [`Action::Reply`].
+    /// Continue as the only voter, because most other voters have permanently lost their volumes.
+    /// The response is an [`Action::Reply`].
     FoundAnew {
-        /// For the reply.
+        /// Identifies the reply.
         ticket: Ticket,
-        /// Whose volumes are gone.
+        /// The brokers whose volumes are lost.
         lost: BTreeSet<BrokerId>,
     },
-    /// A leader on this broker wants its ISR changed; sent on to the controller. Never answered: the image tells.
+    /// A leader on this broker requests an ISR change, which is forwarded to the controller. There
+    /// is no reply, because the image shows the result.
     AlterIsr(AlterIsr),
-    /// This broker was asked for something that needs a feature level. The controller raises it once all brokers can follow.
+    /// This broker received a request that needs a feature level. The controller raises the level
+    /// once all brokers support it.
     Need {
-        /// The level.
+        /// The required feature level.
         level: u16,
     },
-    /// Whether this broker's storage takes writes.
+    /// Reports the health of this broker's storage.
     Storage {
-        /// It does.
+        /// Whether the storage accepts writes.
         healthy: bool,
     },
     /// Elected replicas refuse to lead.
     Declined(Vec<Decline>),
     /// The health monitor's conclusions changed.
     Health(Assessment),
-    /// The last [`Action::Persist`] took this long.
+    /// The last [`Action::Persist`] has completed.
     Persisted {
-        /// Its duration.
+        /// How long the write took.
         took_ms: u64,
     },
     /// The response to [`Action::Pause`]: the same request, with only the partitions that have no publish in flight.
     Paused(Pause),
-    /// The process is about to stop: hand over what it leads. [`Action::Stopped`] says when that is done or given up.
+    /// The process is about to stop and must hand over its leaderships. [`Action::Stopped`] reports
+    /// when the handover has finished or timed out.
     Stop,
 }
 
-/// What the shell must do, in order. A failed [`Action::Persist`] ends the process: nothing after it may happen.
+/// An action for the shell, which must perform actions in order. If an [`Action::Persist`] fails,
+/// the process must exit without performing any later action.
 #[derive(Clone, Debug)]
 pub enum Action {
-    /// Write and sync.
+    /// Write and sync the durable state.
     Persist(Box<Hard>),
-    /// Send; loss is fine.
+    /// Send a message. It may be lost.
     Send {
-        /// To whom.
+        /// The recipient.
         to: BrokerId,
-        /// What.
         message: Message,
     },
-    /// This image is committed, newer than any applied before, and to be obeyed.
+    /// Apply this image. It is committed, and newer than any image that was applied before.
     Apply(Arc<Image>),
     /// The outcome of [`Input::Propose`].
     Reply {
-        /// As given.
+        /// The ticket of the request.
         ticket: Ticket,
-        /// What was committed, or why not.
+        /// The committed result, or the reason for the rejection.
         result: Result<Outcome, Refusal>,
     },
     /// Refuse new publishes to partitions whose leadership is about to move, and respond with [`Input::Paused`].
@@ -238,13 +248,14 @@ pub enum Action {
         /// When to accept publishes again if leadership has not moved.
         lasts_ms: u64,
     },
-    /// Something to log, count and show.
+    /// An event to log, count and display.
     Event(Event),
-    /// Leaderships and the controller's role are handed over, or that took too long.
+    /// The partition leaderships and the controller role were handed over, or the handover timed
+    /// out.
     Stopped,
-    /// This process may not go on, e.g. because a newer one has its id.
+    /// This process must exit, for example because a newer process has its broker id.
     Halt {
-        /// For the exit message.
+        /// The reason, for the exit message.
         reason: String,
     },
 }
@@ -253,244 +264,247 @@ pub enum Action {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "command", rename_all = "snake_case")]
 pub enum Command {
-    /// Creates a topic. The same name with the same settings succeeds with `created: false`.
+    /// Creates a topic. If the topic already exists with the same settings, succeeds with
+    /// `created: false`.
     CreateTopic {
-        /// Name.
         name: TopicName,
-        /// Identity to be given to it; made by the shell.
+        /// The id for the new topic, generated by the shell.
         id: TopicId,
-        /// What it is to be; the rest gets its default, or is as the topic has it.
+        /// The requested settings. Omitted settings get their defaults, or keep the values of an
+        /// existing topic.
         settings: TopicSettings,
         /// Preferred leader of partition 0 (the seed's `owner_id`).
         leader: Option<BrokerId>,
-        /// Replace the owner of a topic that is there already, whoever that is.
+        /// Replace the current owner if the topic already exists.
         #[serde(default)]
         take_ownership: bool,
     },
     /// Deletes a topic.
     DeleteTopic {
-        /// Name.
         name: TopicName,
-        /// Only if this is the owner's `uid`, or there is none.
+        /// Delete the topic only if its owner has this `uid`, or if it has no owner.
         #[serde(default)]
         owner_uid: Option<String>,
-        /// Only if these lead its partitions still: each said in its epoch that it holds no record.
+        /// Delete the topic only if these brokers still lead its partitions in these epochs. Each
+        /// has reported that its partition is empty.
         #[serde(default)]
         empty: Option<Vec<(BrokerId, LeaderEpoch)>>,
     },
-    /// Changes a topic's settings, and grows its partitions if asked for.
+    /// Changes a topic's settings, and adds partitions if requested.
     AlterTopic {
-        /// Name.
         name: TopicName,
-        /// What to change of what the image has when it is committed.
+        /// The changes. They apply to the settings that the image has at commit time.
         change: TopicSettings,
-        /// Only if this is the owner's `uid`, or there is none.
+        /// Change the topic only if its owner has this `uid`, or if it has no owner.
         owner_uid: Option<String>,
-        /// Replace the owner, whoever that is.
+        /// Replace the current owner.
         take_ownership: bool,
     },
     /// Adds a replica to every partition of a topic; it joins the ISR once it has caught up.
     AddReplica {
-        /// Topic.
+        /// The topic's name.
         name: TopicName,
-        /// Where.
+        /// The broker that gets the new replicas.
         broker: BrokerId,
     },
-    /// Drops a replica from every partition of a topic; refused for the leader or below the ISR floor.
+    /// Removes a replica from every partition of a topic. Rejected if the replica is a leader, or
+    /// if the ISR would fall below its minimum size.
     RemoveReplica {
-        /// Topic.
+        /// The topic's name.
         name: TopicName,
-        /// Where.
+        /// The broker whose replicas are removed.
         broker: BrokerId,
     },
-    /// Moves partitions of a topic to other brokers: the new replicas catch up and join the ISR, then the others are
-    /// dropped in one commit. Partitions that are there, or on their way there, already stay as they are.
+    /// Moves partitions of a topic to other brokers. The new replicas catch up and join the ISR,
+    /// and then the old replicas are removed in one commit. Partitions that are already on the
+    /// target brokers, or moving there, are unchanged.
     Reassign {
-        /// Topic.
+        /// The topic's name.
         name: TopicName,
-        /// Partitions, and which brokers shall hold each, preferred leader first.
+        /// Each partition with its target brokers, preferred leader first.
         moves: Vec<(u32, Vec<BrokerId>)>,
     },
-    /// Takes back all moves of a topic that are under way: the added replicas are dropped, the others stay.
+    /// Cancels all of a topic's moves that are in progress. The added replicas are removed, and the
+    /// original replicas stay.
     CancelMoves {
-        /// Topic.
+        /// The topic's name.
         name: TopicName,
     },
-    /// Replaces a grant, or takes it away. The outcome names no topic.
+    /// Creates, replaces or deletes a grant. The outcome has no topic.
     SetGrant {
-        /// Its name.
+        /// The grant's name.
         name: String,
-        /// The new one.
+        /// The new grant. `None` deletes it.
         grant: Option<GrantSpec>,
     },
-    /// Replaces the keys of service accounts' tokens. The outcome names no topic.
+    /// Replaces the keys that verify service account tokens. The outcome has no topic.
     SetAccountKeys {
-        /// As Kubernetes publishes them.
+        /// The keys, as Kubernetes publishes them.
         keys: serde_json::Value,
     },
-    /// Records that a scheduled backup has succeeded. The outcome names no topic.
+    /// Records that a scheduled backup has succeeded. The outcome has no topic.
     RecordBackup {
-        /// When, ms since 1970.
+        /// The time of the backup, in milliseconds since 1970.
         at_ms: i64,
     },
-    /// Replaces a tenant, or deletes it. The outcome names no topic.
+    /// Creates, replaces or deletes a tenant. The outcome has no topic.
     SetTenant {
-        /// Its name.
+        /// The tenant's name.
         name: String,
-        /// The new one.
+        /// The new tenant. `None` deletes it.
         tenant: Option<Box<Tenant>>,
     },
-    /// Empties a broker: its leaderships and then its replicas go to others, and nothing is placed on it any more. It
-    /// keeps its vote, if it has one. The outcome names no topic.
+    /// Drains a broker. Its leaderships and then its replicas move to other brokers, and no new
+    /// replicas are placed on it. A voter remains a voter. The outcome has no topic.
     Drain {
-        /// Which.
         broker: BrokerId,
     },
-    /// Lets a broker that was being emptied take part again. The outcome names no topic.
+    /// Cancels a drain and returns the broker to service. The outcome has no topic.
     CancelDrain {
-        /// Which.
         broker: BrokerId,
     },
-    /// Removes a drained and stopped broker from the image. The outcome names no topic.
+    /// Removes a drained and stopped broker from the image. The outcome has no topic.
     ForgetBroker {
-        /// Which.
         broker: BrokerId,
     },
-    /// Starts, continues or cancels a rebalance. The outcome names no topic.
+    /// Starts, continues or cancels a rebalance. The outcome has no topic.
     Rebalance {
-        /// What to do.
         request: rebalance::Rebalance,
     },
     /// Lets rebalances move a topic's manually placed partitions.
     Unpin {
-        /// Topic.
+        /// The topic's name.
         name: TopicName,
     },
-    /// Gives partitions of a topic another leader.
+    /// Elects new leaders for partitions of a topic.
     Elect {
-        /// Topic.
+        /// The topic's name.
         name: TopicName,
-        /// One partition; all if not given.
+        /// The partition. `None` means all partitions.
         partition: Option<u32>,
-        /// Who shall lead; the preferred replica, or without a clean choice any live one, if not given.
+        /// The new leader. The default is the preferred replica, or any live replica if no clean
+        /// election is possible.
         broker: Option<BrokerId>,
-        /// Give partitions without a leader to a replica that is not in sync: acknowledged records are lost.
+        /// Elect an out-of-sync replica for partitions without a leader. Acknowledged records that
+        /// it lacks are lost.
         unclean: bool,
     },
-    /// Does what is wanted of a topic only if this is its owner's `uid`, or there is none.
+    /// Runs a command only if the topic's owner has this `uid`, or if the topic has no owner.
     ForOwner {
-        /// Topic.
+        /// The topic's name.
         name: TopicName,
-        /// Expected.
+        /// The expected `uid` of the owner.
         owner_uid: String,
-        /// What is wanted.
+        /// The command to run.
         wanted: Box<Command>,
     },
-    /// Creates, alters or deletes a topic with extras.
+    /// Creates, alters or deletes a topic with additional options, such as its partitioner.
     WithExtras {
-        /// The extras.
+        /// The additional options.
         extras: Extras,
-        /// What is wanted.
+        /// The command to run.
         wanted: Box<Command>,
     },
 }
 
-/// What an admin request led to; committed when seen.
+/// The result of an admin request. It is returned only after it is committed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcome {
-    /// The image that holds the result.
+    /// The position of the image that contains the result.
     pub at: At,
-    /// The topic concerned.
+    /// The affected topic.
     pub topic: TopicId,
     /// Whether anything was changed.
     pub changed: bool,
 }
 
-/// Why an admin request was not done.
+/// Why an admin request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(tag = "refusal", rename_all = "snake_case")]
 pub enum Refusal {
-    /// Another broker is controller (or none is known). Definite: nothing was changed.
+    /// Another broker is the controller, or no controller is known. Nothing was changed.
     #[error("this broker is not the controller")]
     NotController {
-        /// Who may be.
+        /// The broker that is believed to be the controller.
         controller: Option<BrokerId>,
     },
-    /// Leadership was lost while it was proposed. Ambiguous: it may yet be committed.
+    /// The controller lost its role while the change was being proposed. The change may still be
+    /// committed.
     #[error(
         "the controller changed before the request was committed; it may or may not take effect"
     )]
     Unknown,
-    /// A topic of that name is not as it was to be.
+    /// The topic already exists with different settings.
     #[error("topic {name} exists with different settings: {}", differs.join(", "))]
     TopicExists {
-        /// Its name.
+        /// The topic's name.
         name: TopicName,
-        /// The settings that differ, as they are called in the API.
+        /// The API names of the settings that differ.
         differs: Vec<String>,
     },
-    /// The topic belongs to somebody else.
+    /// The topic has a different owner.
     #[error("topic {name} has another owner")]
     TopicOwned {
-        /// Its name.
+        /// The topic's name.
         name: TopicName,
-        /// Whose it is.
+        /// The current owner.
         owner: serde_json::Value,
     },
-    /// Too many changes are waiting. Definite: nothing was changed.
+    /// Too many changes are pending. Nothing was changed.
     #[error("too many changes are pending, and nothing was changed; retry in a second")]
     Overloaded,
-    /// The topic's leaders are not those any more that were asked whether it is empty. Definite: nothing was changed.
+    /// The topic's leaders have changed since they reported that the topic is empty. Nothing was
+    /// changed.
     #[error(
         "the leaders of topic {name} changed while the topic was being checked for records; nothing was \
         deleted, try again"
     )]
     LeadersMoved {
-        /// Its name.
+        /// The topic's name.
         name: TopicName,
     },
-    /// The cluster is not far enough yet; the text says with what. Definite: nothing was changed.
+    /// The cluster is not ready for the request yet. Nothing was changed.
     #[error("{detail}")]
     NotYet {
-        /// What is missing.
+        /// A message that explains what is missing.
         detail: String,
     },
     /// There is no such topic.
     #[error("topic {name} does not exist")]
     TopicNotFound {
-        /// As asked for.
+        /// The requested topic name.
         name: TopicName,
     },
     /// There is no such broker.
     #[error("broker {broker} is not registered")]
     BrokerNotFound {
-        /// As asked for.
+        /// The requested broker id.
         broker: BrokerId,
     },
-    /// Fewer brokers are alive than the replicas that were asked for need.
+    /// There are fewer live brokers than requested replicas.
     #[error("{wanted} live brokers are needed, but the cluster has {alive}")]
     TooFewBrokers {
-        /// As many are needed.
+        /// The number of brokers that are needed.
         wanted: u32,
-        /// Live brokers.
+        /// The number of live brokers.
         alive: u32,
     },
-    /// The request can't be done in the present state; the text says why and what to do.
+    /// The request conflicts with the current state.
     #[error("{detail}")]
     Conflict {
-        /// Why, and what to do.
+        /// A message that explains the conflict and how to resolve it.
         detail: String,
     },
-    /// The change would take a tenant over a quota. Definite: nothing was changed.
+    /// The change would exceed a tenant's quota. Nothing was changed.
     #[error("{detail}")]
     QuotaExceeded {
         /// The tenant, the quota and its limit.
         detail: String,
     },
-    /// The request itself is wrong.
+    /// The request is invalid.
     #[error("{detail}")]
     Invalid {
-        /// Which field, and what it may be.
+        /// A message that names the invalid field and its allowed values.
         detail: String,
     },
 }

@@ -4,7 +4,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Most bytes of [`AccountKeys`] as JSON: about 12,000 accounts. Every broker stores it again with each metadata change.
+/// The maximum size of [`AccountKeys`] as JSON, which is enough for about 12,000 accounts. Every
+/// broker stores it again with each metadata change.
 pub const ACCOUNT_KEYS_BYTES_MAX: usize = 512 << 10;
 /// The names of the Kubernetes API that most clusters use as the audience of a pod's default token.
 const USUAL_AUDIENCES: [&str; 2] = [
@@ -36,14 +37,16 @@ pub struct AccountKeys {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ServiceAccounts {
-    /// Their uids. An account that is recreated under the same name gets a new one.
+    /// The accounts' uids. An account that is recreated under the same name gets a new uid.
     pub uids: BTreeSet<String>,
-    /// Accounts that were created at or after this time may be missing, in ms since 1970.
+    /// Accounts that were created at or after this time, in milliseconds since 1970, may be missing
+    /// from the list.
     pub complete_before_ms: i64,
 }
 
 impl ServiceAccounts {
-    /// Returns the list that has every existing account that was created before a time, in ms since 1970.
+    /// Creates a list that contains every existing account that was created before
+    /// `complete_before_ms`, in milliseconds since 1970.
     pub fn new(uids: BTreeSet<String>, complete_before_ms: i64) -> Self {
         Self {
             uids,
@@ -52,18 +55,17 @@ impl ServiceAccounts {
     }
 }
 
-/// What a token says about its service account, besides the name.
+/// A token's claims about its service account, other than the name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct AccountToken {
     /// The account's uid.
     pub uid: String,
-    /// When the token was issued, in ms since 1970.
+    /// When the token was issued, in milliseconds since 1970.
     pub issued_ms: i64,
 }
 
 impl AccountToken {
-    /// Describes a token.
     pub fn new(uid: String, issued_ms: i64) -> Self {
         Self { uid, issued_ms }
     }
@@ -87,9 +89,9 @@ impl AccountKeys {
 pub struct AccountPolicy {
     /// The audience of tokens that are meant for this Pubsub cluster.
     pub audience: String,
-    /// The other accepted audiences. If empty, those of the Kubernetes API.
+    /// The other accepted audiences. If empty, the audiences of the Kubernetes API are accepted.
     pub audiences: Vec<String>,
-    /// The accepted issuers. If empty, those that the operator reports.
+    /// The accepted issuers. If empty, the issuers that the operator reports are accepted.
     pub issuers: Vec<String>,
 }
 
@@ -103,7 +105,8 @@ impl AccountPolicy {
         }
     }
 
-    /// Returns the accepted audiences of a token of that issuer. Unless told otherwise, Kubernetes uses its issuer as its audience.
+    /// Returns the accepted audiences for a token from `issuer`. By default, Kubernetes uses its
+    /// issuer as its audience.
     pub fn audiences<'a>(
         &'a self,
         supplied: &'a AccountKeys,

@@ -1,4 +1,4 @@
-//! What one caller may do: its grants, its tenants, and whether it is an administrator.
+//! A caller's permissions, derived from its grants, its tenants and whether it is an administrator.
 
 use crate::access::{
     DEAD_LETTERS, GrantSpec, GrantSpecs, Identity, Permission, TokenHash, User, What, fits,
@@ -10,18 +10,18 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-/// What an administrator's entry starts with if it names an OIDC user, or a group of users.
+/// The prefixes of administrator entries that name an OIDC user or a user group.
 const USER: &str = "user:";
 const GROUP: &str = "group:";
 
-/// What gives a caller a permission.
+/// The source of a caller's permission.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source {
-    /// Being an administrator.
+    /// The caller is an administrator.
     Administrator,
-    /// The grant of that name.
+    /// The grant with this name.
     Grant(Arc<str>),
-    /// Being a member of the tenant of that name.
+    /// Membership in the tenant with this name.
     Tenant(Arc<str>),
 }
 
@@ -35,25 +35,25 @@ impl fmt::Display for Source {
     }
 }
 
-/// What one caller may do at one time.
+/// A caller's permissions at one point in time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rights {
     administrator: bool,
-    /// Its grants, then its memberships, each by name.
+    /// The caller's grants, followed by its tenant memberships, each sorted by name.
     held: Vec<(Source, GrantSpec)>,
     /// All tenants of the cluster.
     tenants: Arc<Tenants>,
-    /// Groups of a user that are enough for all of these rights.
+    /// A subset of the user's groups that is sufficient for all of these rights.
     used_groups: BTreeSet<String>,
-    /// When a token in them ends, ms since 1970.
+    /// When the first token entry that these rights depend on expires, in milliseconds since 1970.
     pub until_ms: Option<i64>,
 }
 
-/// The callers that a grant or a tenant names: service accounts, tokens, users and groups of users.
+/// The principals that a grant or a tenant lists: service accounts, tokens, users and user groups.
 type Named<'a> = (&'a [String], &'a [TokenHash], &'a [String], &'a [String]);
 
 impl Rights {
-    /// Gathers the rights of a caller. [`administrators_fault`] describes `administrators`.
+    /// Collects a caller's rights. See [`administrators_fault`] for the format of `administrators`.
     pub fn of(
         identity: &Identity,
         grants: &GrantSpecs,
@@ -94,7 +94,8 @@ impl Rights {
         rights
     }
 
-    /// Returns whether a caller is named, and notes the group or the expiring token that this depends on.
+    /// Returns whether the lists include a caller, and records the group or token expiry that the
+    /// match depends on.
     fn admit(
         &mut self,
         identity: &Identity,
@@ -126,7 +127,7 @@ impl Rights {
         }
     }
 
-    /// Returns what allows something, if anything does.
+    /// Returns the source that grants `permission` on `what`, or `None` if it is not allowed.
     pub fn allow(&self, permission: impl Into<Permission>, what: What<'_>) -> Option<&Source> {
         if self.administrator {
             return Some(&Source::Administrator);
@@ -165,8 +166,9 @@ impl Rights {
         }
     }
 
-    /// `a.dead` starts with the prefix of a tenant `a.`, but holds the dead letters of `a`, which is not that tenant's. So a pattern
-    /// that the tenant controls does not name it.
+    /// Returns whether a pattern covers a topic. The topic `a.dead` starts with the tenant prefix
+    /// `a.`, but holds the dead letters of `a`, which does not belong to that tenant. So a pattern
+    /// that the tenant controls does not cover it.
     fn names_topic(&self, pattern: &str, name: &str) -> bool {
         let source = source_topic(name);
         let intrudes = |tenant: &Tenant| {
@@ -175,21 +177,22 @@ impl Rights {
         fits(pattern, name) && (source == name || !self.tenants.values().any(intrudes))
     }
 
-    /// Returns whether a topic is to be seen: whoever has any permission on it may know of it.
+    /// Returns whether a topic is visible to the caller. Any permission on a topic makes it
+    /// visible.
     pub fn sees(&self, topic: &str) -> bool {
         Permission::ALL
             .iter()
             .any(|permission| self.allow(*permission, What::Topic(topic)).is_some())
     }
 
-    /// Returns whether something may be described with its offsets and lag.
+    /// Returns whether the caller may view a resource's offsets and lag.
     pub fn monitors(&self, what: What<'_>) -> bool {
         self.allow(Permission::Read, what)
             .or_else(|| self.allow(Permission::Monitor, what))
             .is_some()
     }
 
-    /// Returns whether there is any topic name that may be managed.
+    /// Returns whether the caller may manage at least one topic name.
     pub fn manages_some_topic(&self) -> bool {
         let manages = |grant: &GrantSpec| {
             grant.allow.contains(&Permission::Manage) && !grant.topics.is_empty()
@@ -197,12 +200,12 @@ impl Rights {
         self.administrator || self.held.iter().any(|(_, grant)| manages(grant))
     }
 
-    /// Returns whether anything at all is allowed.
+    /// Returns whether the caller has any permission at all.
     pub fn is_known(&self) -> bool {
         self.administrator || !self.held.is_empty()
     }
 
-    /// Returns the names of the grants.
+    /// Returns the names of the caller's grants.
     pub fn names(&self) -> Vec<String> {
         let name = |source: &Source| {
             if let Source::Grant(name) = source {
@@ -228,12 +231,12 @@ impl Rights {
         })
     }
 
-    /// Returns whether everything is allowed.
+    /// Returns whether the caller is an administrator, who has all permissions.
     pub fn is_administrator(&self) -> bool {
         self.administrator
     }
 
-    /// Returns the caller of these rights without the groups that it does not need for them.
+    /// Returns the caller's identity without the groups that these rights do not depend on.
     pub fn without_unused_groups(&self, identity: &Identity) -> Identity {
         let Identity::User(user) = identity else {
             return identity.clone();
@@ -250,7 +253,7 @@ fn any_fits(patterns: &[String], name: &str) -> bool {
     patterns.iter().any(|pattern| fits(pattern, name))
 }
 
-/// Returns what the members of a tenant may do.
+/// Returns the implicit grant that a tenant's members have.
 fn membership(tenant: &Tenant) -> GrantSpec {
     let names = vec![format!("{}*", tenant.prefix)];
     let allow = Permission::ALL.iter().copied().collect();
@@ -262,7 +265,7 @@ fn membership(tenant: &Tenant) -> GrantSpec {
     }
 }
 
-/// Returns the service accounts, the users and the groups of users among the administrators.
+/// Splits the administrator entries into service accounts, users and user groups.
 fn by_kind(administrators: &[String]) -> [Vec<String>; 3] {
     let mut kinds: [Vec<String>; 3] = Default::default();
     for entry in administrators {
@@ -275,11 +278,12 @@ fn by_kind(administrators: &[String]) -> [Vec<String>; 3] {
     kinds
 }
 
-/// Returns what is wrong with the entries `user:ISSUER:NAME` and `group:ISSUER:NAME` among the administrators. Any other entry is
-/// a pattern for service accounts.
+/// Validates the administrator entries `user:ISSUER:NAME` and `group:ISSUER:NAME`, and returns an
+/// error message if one is invalid. Any other entry is a pattern for service accounts.
 pub fn administrators_fault(administrators: &[String]) -> Option<String> {
     let [accounts, users, groups] = by_kind(administrators);
-    // The list is split at commas. The rest of a name like `cn=ops,dc=corp` would be ignored, and `cn=ops` get all rights.
+    // The list is split at commas. Without this check, the rest of a name like `cn=ops,dc=corp`
+    // would be ignored, and `cn=ops` would get all rights.
     let is_stray =
         |entry: &&String| !(entry.is_empty() || entry.contains('/') || entry.ends_with('*'));
     if let Some(entry) = accounts

@@ -1,17 +1,20 @@
-//! How an incremental backup cuts a partition into objects, and which objects of earlier backups it keeps.
+//! How an incremental backup splits a partition into objects, and which objects of earlier backups
+//! it reuses.
 //!
-//! A chunk is kept in one of two ways. If the partition still has the chunk's last batch, the chunk and all before it are kept
-//! without being read: a batch's offset and leader epoch determine the log before it. Otherwise the records are read again and cut
-//! at the same offsets, and a chunk is kept if its checksum is unchanged.
+//! A chunk is reused in one of two ways. If the partition still has the chunk's last batch, that
+//! chunk and all earlier ones are reused without being read, because a batch's offset and leader
+//! epoch determine the log before it. Otherwise the records are read again and split at the same
+//! offsets, and a chunk is reused if its checksum is unchanged.
 
 use crate::ids::{LeaderEpoch, Offset};
 use crate::record::Batch;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// Most bytes of a chunk, unless it holds a single batch or line.
+/// The maximum size of a chunk, unless it holds a single batch or line.
 pub const CHUNK_BYTES: usize = 8 << 20;
-/// This many small chunks in a row are replaced by one. Otherwise every backup would add an object per partition for ever.
+/// This many consecutive small chunks are merged into one. Otherwise every backup would add an
+/// object per partition forever.
 pub const MERGE_CHUNKS: usize = 16;
 
 /// One object of a backup: whole batches, or whole lines.
@@ -24,7 +27,7 @@ pub struct Chunk {
     pub bytes: u64,
     /// Checksum of the content, in hexadecimal.
     pub sha256: String,
-    /// Its records; empty for lines.
+    /// The records in the chunk. Empty for a chunk of lines.
     #[serde(default, skip_serializing_if = "Extent::is_empty")]
     pub extent: Extent,
 }
@@ -49,11 +52,12 @@ pub struct Extent {
     pub start: Offset,
     /// Where the last batch ends.
     pub end: Offset,
-    /// Fewer than the offsets where there are gaps.
+    /// The number of records, which is less than the number of offsets if there are gaps.
     pub records: u64,
     /// The leader epoch of the last batch.
     pub epoch: LeaderEpoch,
-    /// When the last batch was appended. Epochs repeat after all volumes were restored from a copy.
+    /// When the last batch was appended. The epoch alone is not enough, because epochs repeat after
+    /// all volumes were restored from a copy.
     pub appended_ms: i64,
 }
 
@@ -69,7 +73,7 @@ impl Extent {
         }
     }
 
-    /// Returns whether this is its last batch.
+    /// Returns whether `batch` is this extent's last batch.
     pub fn ends_with(&self, batch: &Batch) -> bool {
         (self.end, self.epoch, self.appended_ms)
             == (
@@ -84,22 +88,25 @@ impl Extent {
     }
 }
 
-/// What a bucket holds of one partition.
+/// The chunks of one partition that a bucket holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Uploaded {
     /// The offset from which the chunks are complete.
     pub start: Offset,
-    /// In the order of their offsets.
+    /// The chunks, in offset order.
     pub chunks: Vec<Chunk>,
-    /// How many of them, from the first, follow each other without a missing record. The others need their checksum compared.
+    /// The number of leading chunks that are contiguous, with no record missing. The remaining
+    /// chunks need a checksum comparison.
     pub complete: usize,
 }
 
 impl Uploaded {
-    /// Describes chunks that hold everything from `start`, followed by those of `others` that lie after them.
+    /// Describes `chunks`, which hold everything from `start`, followed by the chunks in `others`
+    /// that come after them.
     ///
-    /// Chunks of a `compacted` topic never count as complete: they may hold a key whose tombstone has come and gone since.
+    /// Chunks of a `compacted` topic never count as complete, because they may hold a key whose
+    /// tombstone has since been written and removed.
     pub fn new(start: Offset, chunks: &[Chunk], others: &[Chunk], compacted: bool) -> Self {
         let end = chunks.last().map_or(0, |last| last.extent.end);
         let later = others.iter().filter(|other| other.extent.start >= end);
@@ -111,7 +118,7 @@ impl Uploaded {
         }
     }
 
-    /// Returns what is of use for a partition that now starts at `log_start`.
+    /// Returns the chunks that can be reused for a partition that now starts at `log_start`.
     #[must_use]
     pub fn usable(self, log_start: Offset, exists: impl Fn(&Chunk) -> bool) -> Self {
         let expired = self
@@ -152,7 +159,8 @@ fn to_merge(chunks: &[Chunk]) -> BTreeSet<usize> {
         {
             (end, bytes) = (end + 1, bytes + next.bytes);
         }
-        // A chunk is uploaded again only if that at least doubles it, which bounds how often it happens to a record.
+        // Upload a chunk again only if the merge at least doubles its size. That bounds how often a
+        // record is uploaded.
         while first < end && chunks[first].bytes * 2 > bytes {
             (first, bytes) = (first + 1, bytes - chunks[first].bytes);
         }
@@ -173,7 +181,7 @@ pub struct Cutter {
 }
 
 impl Cutter {
-    /// Creates one that is empty.
+    /// Creates an empty cutter with the boundaries of the `known` chunks.
     pub fn new(known: &[Chunk]) -> Self {
         let boundaries = known
             .iter()
@@ -186,7 +194,7 @@ impl Cutter {
         }
     }
 
-    /// Adds the next batch. Returns the chunk that ends before it, if one does.
+    /// Adds the next batch. Returns the finished chunk if one ends before this batch.
     pub fn push(&mut self, batch: &Batch, records: u64) -> Option<(Vec<u8>, Extent)> {
         let boundary = self.boundaries.range(self.extent.start + 1..).next();
         let crosses = boundary.is_some_and(|offset| *offset <= batch.base_offset());
@@ -324,7 +332,8 @@ mod tests {
                 match step {
                     0 => world.start = world.start.max(offset),
                     1 => {
-                        // An unclean election: the new leader has less, and may have deleted less.
+                        // An unclean election. The new leader has fewer records, and may have
+                        // deleted fewer.
                         world.log.retain(|batch| batch.base_offset() < offset);
                         (world.start, world.end) = (world.start.min(offset) / 2, offset);
                         world.epoch += 1;

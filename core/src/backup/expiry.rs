@@ -1,11 +1,12 @@
-//! Which backups are deleted by age.
+//! Selects the backups that are deleted because of their age.
 
 use std::collections::BTreeMap;
 
-/// Returns the indices of the backups that started before `cutoff_ms`, except the newest one of each series.
+/// Returns the indices of the backups that started before `cutoff_ms`, except the newest one of
+/// each series.
 ///
-/// A series is the backups of the same topics of one cluster. Without it, the backups of a reinstalled, empty cluster would
-/// displace the last one that has the data.
+/// A series consists of the backups of the same topics of one cluster. Without series, the backups
+/// of a reinstalled, empty cluster would displace the last backup that has the data.
 pub fn expired<S: Ord>(backups: &[(i64, S)], cutoff_ms: i64) -> Vec<usize> {
     let mut newest = BTreeMap::new();
     for (index, (started_ms, series)) in backups.iter().enumerate() {

@@ -9,23 +9,24 @@ use crate::record::{Batch, BatchBuilder, ValueKind};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Records with these keys from a producer, or without keys a marker that commits or not. Producer 0 has no transactions.
+/// A producer id, record keys and a commit flag. A step without keys is a commit or abort marker.
+/// Producer 0 is not transactional.
 type Step = (u64, Vec<u8>, bool);
 
 /// A log in which every transaction has ended.
 #[derive(Clone, Default)]
 struct Log {
     batches: Vec<Batch>,
-    /// Where the aborted batches begin.
+    /// The base offsets of the aborted batches.
     aborted: BTreeSet<Offset>,
-    /// The offsets and keys of the other records.
+    /// The offsets and keys of the committed records.
     committed: BTreeMap<Offset, u8>,
 }
 
 fn records(producer: u64, keys: &[u8]) -> Batch {
     let mut builder = BatchBuilder::new();
     for key in keys {
-        // The keys of markers must not be mistaken for these.
+        // These keys resemble the keys of markers, which compaction must not confuse with them.
         builder.push(Some(&[0, 0, 0, *key]), b"", ValueKind::Bytes, b"x");
     }
     let plain = builder.build(0, LeaderEpoch(1), 5).unwrap();
@@ -111,7 +112,8 @@ impl Log {
         compaction.deletions
     }
 
-    /// Reads as librdkafka does, which is the strictest about the list, in responses of so many batches.
+    /// Reads the log in responses of `response_batches` batches, as librdkafka does. That client is
+    /// the strictest about the list of aborted transactions.
     fn consume(&self, response_batches: usize) -> BTreeMap<Offset, u8> {
         let mut seen = BTreeMap::new();
         for response in self.batches.chunks(response_batches) {

@@ -8,9 +8,10 @@ use crate::health::assessment::Assessment;
 use crate::health::{ALLOWANCE_MS_MAX, ALLOWANCE_STEP_MS};
 use crate::rules::Weakening;
 
-/// Failed attempts alone raise the allowance up to this: they may have another cause than slowness.
+/// Failed attempts alone raise the allowance only up to this limit, because their cause may not be
+/// slowness.
 const BACKOFF_MS_MAX: Mono = 400;
-/// A delay that this broker has met counts for so long.
+/// How long a delay that this broker has observed affects its timeouts.
 const REMEMBERED_MS: Mono = 15_000;
 
 impl Control {
@@ -23,14 +24,16 @@ impl Control {
         }
     }
 
-    /// Learns how long the last write took, which includes the effect of the image's size. The other voters need as long.
+    /// Adapts the timeouts to the duration of the last write, which reflects the image's size. The
+    /// other voters need as long for their writes.
     pub(super) fn persisted(&mut self, now: Mono, took_ms: Mono) {
         if took_ms < ALLOWANCE_STEP_MS || self.config.rules.without(Weakening::FixedTimeouts) {
             return;
         }
         self.allow_for(now, took_ms);
 
-        // The messages that these waits are about were sent only now.
+        // Restart the timers, because the messages that they wait on were sent only after the
+        // write.
         let wait = self.election_wait();
         match &mut self.election.role {
             Role::Follower => (self.election.timer, self.election.wait) = (now, wait),
@@ -50,7 +53,7 @@ impl Control {
         );
     }
 
-    /// Sets the timeouts for the longest recent delay, `delay_ms` included.
+    /// Sets the timeouts according to the longest recent delay, including `delay_ms`.
     pub(super) fn allow_for(&mut self, now: Mono, delay_ms: Mono) {
         let (slowest_ms, at) = self.slowest;
         if delay_ms >= slowest_ms {
@@ -64,7 +67,7 @@ impl Control {
         }
     }
 
-    /// Returns whether this broker is as fit as any to be controller.
+    /// Returns whether this broker is healthy enough to be the controller.
     pub(super) fn is_fit(&self) -> bool {
         self.healthy && !self.health.impaired.contains(&self.me)
     }

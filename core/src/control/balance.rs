@@ -10,16 +10,18 @@ use crate::Mono;
 use crate::ids::{At, BrokerId, TopicPartition};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Partitions in one group. It bounds the size of a metadata change, and how many partitions are paused at once.
+/// The maximum number of partitions in one group. It bounds the size of a metadata change, and how
+/// many partitions are paused at once.
 pub(super) const GROUP_MAX: usize = 100;
 
 /// The controller's progress in returning leadership.
 #[derive(Debug, Default)]
 pub(super) struct Balance {
-    /// The partitions of the current group that still wait for their leaders.
+    /// The partitions of the current group that are still waiting for their current leaders to
+    /// pause.
     group: Vec<TopicPartition>,
     next_group: Mono,
-    /// Partitions that are left alone, and until when.
+    /// Partitions that are exempt from balancing, and until when.
     held: BTreeMap<TopicPartition, Mono>,
     /// The image in which the running rebalance last had no move to start.
     pub(super) rebalanced: Option<At>,
@@ -56,7 +58,7 @@ impl Balance {
         ops
     }
 
-    /// Leaves a partition with its leader for a while, because an administrator chose that leader.
+    /// Keeps a partition's current leader for a while, because an administrator chose that leader.
     pub(super) fn hold(&mut self, now: Mono, timing: &Timing, partition: TopicPartition) {
         self.held.insert(partition, now + timing.hold);
         self.group.retain(|other| *other != partition);
@@ -82,7 +84,8 @@ impl Balance {
             !self.held.contains_key(partition) && to_preferred(image, *partition, stable).is_some()
         });
         self.group = due.take(GROUP_MAX).collect();
-        // A partition that cannot be handed over must neither be paused again and again, nor keep others out of the groups.
+        // Hold these partitions, so that one that cannot be handed over is not paused repeatedly
+        // and does not keep others out of later groups.
         self.held.extend(
             self.group
                 .iter()

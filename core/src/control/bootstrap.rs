@@ -1,7 +1,8 @@
-//! Before empty founders create a cluster, they ask every other known broker whether one exists.
+//! Before empty founders (the initial voters) create a cluster, they ask every other known broker
+//! whether a cluster already exists.
 //!
-//! The list of founders is configuration, and can be older than the cluster. If it names one broker, the loss of that broker's volume
-//! would otherwise be enough for a second cluster.
+//! The list of founders comes from the configuration, and may be outdated. If it names a single
+//! broker, losing that broker's volume would otherwise be enough to create a second cluster.
 
 use super::machine::Control;
 use super::state::{Bootstrap, Membership, Role};
@@ -13,7 +14,7 @@ use crate::wire::internal::Message;
 /// Why an empty founder does not create a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BootstrapObstacle {
-    /// Discovery may not have named all brokers yet.
+    /// Discovery may not have reported all brokers yet.
     #[error(
         "waiting for other brokers to register with the discovery service (PUBSUB_BOOTSTRAP_DELAY)"
     )]
@@ -39,7 +40,7 @@ impl Control {
         self.bootstrap.delay = delay_ms;
     }
 
-    /// Returns what keeps this broker from creating a cluster, apart from the other founders.
+    /// Returns what prevents this broker from creating a cluster, apart from the other founders.
     pub fn bootstrap_obstacle(&self, now: Mono) -> Option<BootstrapObstacle> {
         if !self.may_found() || self.config.rules.without(Weakening::OnlyFoundersAsked) {
             return None;
@@ -97,7 +98,8 @@ impl Control {
         }
     }
 
-    /// Records an OK. It outlasts its round, so a member that falls silent still counts as one.
+    /// Records an OK response. It is kept after its round, so a cluster member that stops
+    /// responding still counts as a member.
     pub(super) fn note_membership(&mut self, from: BrokerId, in_cluster: bool) {
         if let Some(response) = self.bootstrap.responses.get_mut(&from) {
             *response = if in_cluster {

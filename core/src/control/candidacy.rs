@@ -1,4 +1,4 @@
-//! One candidacy, from the first question to the last promise: probe, claim, win.
+//! One candidacy for controller, in three phases: probe, claim and win.
 
 use super::Event;
 use super::image::Image;
@@ -37,7 +37,8 @@ impl Control {
         self.end_probe(now);
     }
 
-    /// Ends the probe once everybody answered or refused, or the wait is over.
+    /// Ends the probe once every rival has responded or refused the connection, or the probe has
+    /// timed out.
     pub(super) fn end_probe(&mut self, now: Mono) {
         let rivals = self.rivals();
         let Role::Probing(probe) = &self.election.role else {
@@ -56,7 +57,7 @@ impl Control {
             None => self.all_found(&rivals, &answers) && self.bootstrap_obstacle(now).is_none(),
         };
         if !goes {
-            // Founders look for each other often: a cold start waits for the last of them only.
+            // Founders probe often, so that a cold start only has to wait for the last founder.
             let wait = if self.may_found() {
                 let joined = answers.values().any(|answer| answer.in_cluster);
                 let least = if joined {
@@ -88,7 +89,7 @@ impl Control {
         }
     }
 
-    /// Returns whether a majority hears no controller.
+    /// Returns whether a majority of the voters have no contact with a controller.
     fn pre_vote(&mut self, now: Mono, image: &Image, answers: &BTreeMap<BrokerId, Answer>) -> bool {
         let voters = answers
             .iter()
@@ -108,13 +109,15 @@ impl Control {
         !self.awaits_all_voters() || have_all_responded || now >= since + self.timing.all_voters
     }
 
-    /// Returns whether all voters may have restarted. One of a majority may then run on a snapshot that nobody can detect, and
-    /// the newest image may be on another voter only.
+    /// Returns whether to wait for all voters, because all of them may have restarted. One voter of
+    /// a majority may then run on an undetectable snapshot, and the newest image may exist only on
+    /// another voter.
     fn awaits_all_voters(&self) -> bool {
         self.registered_as.is_none() && !self.config.rules.without(Weakening::NoWaitForVoters)
     }
 
-    /// Returns whether every founder answered, is empty and holds the same list.
+    /// Returns whether every founder has responded, has an empty volume, and has the same list of
+    /// founders.
     fn all_found(&self, rivals: &[BrokerId], answers: &BTreeMap<BrokerId, Answer>) -> bool {
         let agrees = |id: &&BrokerId| {
             let answer = answers.get(id);
@@ -126,7 +129,7 @@ impl Control {
         self.may_found() && (agreed == rivals.len() || enough)
     }
 
-    /// Stands for the next epoch.
+    /// Stands for election in the next epoch.
     fn claim(&mut self, now: Mono, handover: bool, answers: &BTreeMap<BrokerId, Answer>) {
         self.hard.epoch = ControllerEpoch(self.hard.epoch.max(self.seen_epoch).0 + 1);
         self.hard.voted_for = Some(self.voter());
@@ -161,7 +164,7 @@ impl Control {
         self.try_win(now);
     }
 
-    /// Asks every voter that has not granted yet.
+    /// Sends CLAIM to every voter that has not granted it yet.
     pub(super) fn send_claims(&mut self) {
         let Role::Claiming(claim) = &self.election.role else {
             return;
@@ -284,7 +287,8 @@ impl Control {
         if stale && self.config.rules.without(Weakening::ObeyStaleCoordinator) {
             self.follow(now, from, epoch);
         } else if !stale && matches!(self.election.role, Role::Probing(_) | Role::Yielding { .. }) {
-            // A hint: it postpones campaigns, but only HEARTBEAT and ACCEPT make a lease.
+            // COORDINATOR is only a hint. It postpones campaigns, but only HEARTBEAT and ACCEPT
+            // renew a lease.
             let wait = self.election_wait();
             self.withdraw(now, wait);
         }
@@ -328,7 +332,7 @@ impl Control {
             genesis: self.genesis.clone(),
         };
         self.send(from, answer);
-        // Bully: a higher id that is asked takes over.
+        // As in Bully, a broker that receives ELECTION from a lower id starts its own election.
         if !hears && can_lead && self.me > from && matches!(self.election.role, Role::Follower) {
             self.probe(now);
         }
@@ -427,7 +431,7 @@ impl Control {
             return;
         }
         if fresher {
-            // A promise counts only together with what its giver accepted before.
+            // A promise counts only together with the image that the voter had accepted.
             let Some(image) = image.filter(|image| image.at == at) else {
                 return;
             };
@@ -449,7 +453,8 @@ impl Control {
         self.try_win(now);
     }
 
-    /// Becomes controller if the grants are a majority of the freshest image's voters; or, for genesis, of everybody.
+    /// Becomes controller if a majority of the newest image's voters have granted the claim. A new
+    /// cluster needs the grants of all founders.
     pub(super) fn try_win(&mut self, now: Mono) {
         let Role::Claiming(claim) = &self.election.role else {
             return;

@@ -1,11 +1,12 @@
-//! How long a broker that has started reports itself as not ready while its replicas catch up.
+//! Decides how long a newly started broker reports itself as not ready while its replicas catch up.
 
 use crate::Mono;
 use crate::ids::{Offset, TopicPartition};
 use std::collections::BTreeMap;
 
-/// How long replicas may make no progress, ms. A broker that cannot catch up, for example because of a corrupt file, must
-/// become ready in the end: other brokers may need what it has.
+/// How long to wait for replicas that make no progress, in milliseconds. A broker that cannot catch
+/// up, for example because of a corrupt file, must become ready eventually, because other brokers
+/// may need its data.
 const STALL_MS_MAX: Mono = 600_000;
 
 /// The progress of the replicas that are not in sync.

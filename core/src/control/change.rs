@@ -1,4 +1,4 @@
-//! What single decisions about the image are made of.
+//! Shared helpers for the functions that compute changes to the image.
 
 use super::Refusal;
 use super::image::{Image, Op, PartitionEntry, TopicEntry};
@@ -7,12 +7,12 @@ use crate::rules::{Rules, Weakening};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Operations that do an admin request; none if there is nothing to do.
+/// The operations that implement an admin request.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Change {
-    /// The topic concerned.
+    /// The affected topic.
     pub(crate) topic: TopicId,
-    /// What to do.
+    /// The operations. Empty if there is nothing to change.
     pub(crate) ops: Vec<Op>,
 }
 
@@ -61,7 +61,7 @@ pub(super) fn size(count: u32) -> usize {
     usize::try_from(count).expect("a count of at most some thousands fits")
 }
 
-/// Returns the operation that makes `next` of `entry`, if they differ.
+/// Returns the operation that changes `entry` to `next`, if they differ.
 pub(super) fn changed(
     partition: TopicPartition,
     entry: &PartitionEntry,

@@ -1,4 +1,4 @@
-//! Whole clusters of control machines over a perfect network in virtual time.
+//! Runs whole clusters of control machines over a perfect network in virtual time.
 #![allow(clippy::unwrap_used)]
 
 mod balance;
@@ -44,24 +44,24 @@ struct Cluster {
     faults: Option<Faults>,
     /// Hash of the committed image of every version (M1).
     chain: BTreeMap<u64, ImageHash>,
-    /// Who proposed in every epoch (E1).
+    /// The broker that proposed in each epoch (E1).
     proposers: BTreeMap<ControllerEpoch, BrokerId>,
     newest: Option<Arc<Image>>,
-    /// Who ever accepted an image.
+    /// The brokers that have ever accepted each image.
     holders: BTreeMap<(ImageHash, At), BTreeSet<BrokerId>>,
     rules: Rules,
-    /// Feature levels that programs started from now on read.
+    /// The feature levels that brokers started from now on support.
     versions: (u16, u16),
-    /// Partitions whose publishes in flight do not end when they are paused.
+    /// Partitions whose publishes in flight never complete when they are paused.
     busy: BTreeSet<TopicPartition>,
 }
 
-/// What the network does to messages.
+/// The faults to inject.
 struct Faults {
     rng: StdRng,
     loss_percent: u32,
     delay_ms_max: Mono,
-    /// Chance per thousand actions that the process dies right before one.
+    /// The probability, in thousandths, that the process crashes just before an action.
     crash_permille: u32,
 }
 
@@ -197,7 +197,8 @@ impl Cluster {
         }
     }
 
-    /// An image is chosen once a majority of its voters ever accepted it, whether or not anybody knows.
+    /// An image is chosen once a majority of its voters have ever accepted it, even if no broker
+    /// knows that.
     fn check_accepted(&mut self, id: BrokerId, accepted: Option<Arc<Image>>) {
         let Some(image) = accepted else { return };
         let holders = self.holders.entry((image.hash, image.at)).or_default();

@@ -1,4 +1,5 @@
-//! Planned changes of leaders: how fast leadership returns after a restart, when it does not, and the pause before a change.
+//! Tests of planned leader changes: how fast leadership returns after a restart, when it does not,
+//! and the pause before a change.
 
 use super::*;
 use crate::control::balance::GROUP_MAX;
@@ -9,7 +10,7 @@ use crate::wire::internal::AlterIsr;
 const ALL: [u32; 3] = [1, 2, 3];
 
 impl Cluster {
-    /// Three brokers with topics `t0`, `t1`, … that have so many partitions together.
+    /// Starts three brokers with topics `t0`, `t1`, … that have this many partitions in total.
     fn with_partitions(partitions: u32) -> Self {
         let mut cluster = Self::ready(&ALL);
         for topic in 0..partitions.div_ceil(PARTITIONS_MAX) {
@@ -29,7 +30,7 @@ impl Cluster {
         self.until(5_000, |cluster| cluster.image(3).is_alive(b(id)));
     }
 
-    /// Does what leaders do once all their followers have caught up.
+    /// Requests full ISRs, as leaders do once all their followers have caught up.
     fn rejoin(&mut self) {
         self.run(10);
         let image = self.image(3).clone();
@@ -75,7 +76,7 @@ impl Cluster {
                 (away..=away + GROUP_MAX).contains(&before),
                 "from {before} to {away} at once"
             );
-            // They hold every image.
+            // Free memory, because the recorded actions hold every image.
             self.nodes
                 .values_mut()
                 .for_each(|node| node.actions.clear());
@@ -105,7 +106,8 @@ fn restarted(partitions: u32) -> Cluster {
     cluster
 }
 
-/// Leaves broker 3 leading everything, and returns how long the balance takes to return.
+/// Makes broker 3 the leader of every partition, and returns how long it takes to restore the
+/// balance.
 fn time_to_balance(partitions: u32, most: Mono) -> Mono {
     let mut cluster = Cluster::with_partitions(partitions);
     cluster.restart(1);
