@@ -1,4 +1,5 @@
-//! The broker's operations, whatever the protocol. Each validates, authorizes, routes and executes a typed request.
+//! The broker's operations, independent of the protocol. Each validates, authorizes, routes and
+//! executes a typed request.
 
 pub(crate) mod admin;
 pub(crate) mod authorization;
@@ -63,9 +64,9 @@ pub(crate) struct ServiceState {
     access: Access,
     /// The state of Kafka group members.
     members: Members,
-    /// Rotates among equally good partitions and replicas.
+    /// A round-robin counter for choosing among equally good partitions and replicas.
     turns: AtomicU32,
-    /// Pages that readers have not finished.
+    /// A cache of pages that readers have only partly consumed.
     pages: Pages,
     pub(crate) memory: Memory,
     quotas: quotas::Quotas,

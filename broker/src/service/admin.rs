@@ -25,13 +25,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Pause before the controller is looked for again.
+/// The delay before another attempt to reach the controller.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// How long a broker that was taken for the controller waits to become it.
+/// How long a broker waits to become the controller after another broker has forwarded changes to
+/// it as the controller.
 const FORWARDED_WAIT: Duration = Duration::from_millis(1_000);
 
-/// How long a broker waits for the image with a change that was committed.
+/// How long a broker waits for the image that contains a committed change.
 const COMMITTED_WAIT: Duration = Duration::from_secs(5);
 
 /// The result of each change, in order.
@@ -54,10 +55,10 @@ impl Service {
             .0)
     }
 
-    /// Makes one change, and returns an image that has it.
+    /// Applies one change, and returns an image that contains it.
     ///
     /// # Errors
-    /// Why it was refused, or that its outcome is unknown.
+    /// Fails if the change was rejected, or if its outcome is unknown.
     ///
     /// # Cancel safety
     /// Dropping the future does not undo the change.
@@ -113,10 +114,11 @@ impl Service {
         }
     }
 
-    /// Commits the valid, authorized changes together, and refuses the others individually.
+    /// Commits the valid, authorized changes together, and rejects the others individually.
     ///
     /// # Errors
-    /// What applies to all of them: there is no controller, or the outcome is unknown.
+    /// Fails with an error that applies to all changes: there is no controller, or the outcome is
+    /// unknown.
     ///
     /// # Cancel safety
     /// Dropping the future does not undo the changes.
@@ -142,7 +144,8 @@ impl Service {
             .zip(&checked)
             .filter(|(_, checked)| checked.is_ok());
         let allowed: Vec<_> = allowed.map(|(change, _)| change.clone()).collect();
-        // A task, so that a client that disconnects cannot keep its change out of the audit log.
+        // Spawn a task, so that a client that disconnects cannot keep its change out of the audit
+        // log.
         let (service, cx, audited) = (
             self.clone(),
             cx.clone(),
@@ -176,7 +179,7 @@ impl Service {
             .and_then(|()| self.may_place(cx, change))
     }
 
-    /// Takes changes to the controller, and retries while there is none.
+    /// Sends changes to the controller, and retries while there is none.
     async fn route(
         &self,
         cx: &Context,
@@ -238,7 +241,7 @@ impl Service {
         }
     }
 
-    /// Returns the feature level that a change can use, if it is not the first.
+    /// Returns the feature level to request for a change, or `None` if the initial level is enough.
     fn level_for(&self, change: &Change) -> Option<u16> {
         let (name, change) = match change {
             Change::Topic { extras, .. } if !extras.is_empty() => return Some(EXTRAS_LEVEL),
@@ -272,7 +275,8 @@ impl Service {
             {
                 Some(LARGE_RECORD_LEVEL)
             }
-            // The level records manual placement. A move is not worth waiting for it, or ending the chance of a rollback.
+            // This level records manual placement. Request it only if it is reachable, because a
+            // move does not justify waiting for it or giving up the option of a rollback.
             TopicChange::Reassign(_)
             | TopicChange::AddReplica(_)
             | TopicChange::RemoveReplica(_)
@@ -307,7 +311,8 @@ impl Service {
         deadline: Instant,
     ) -> ServiceResult<Results> {
         let timeout = deadline.saturating_duration_since(Instant::now());
-        // The controller gives up a little earlier, so that its more exact error still arrives.
+        // The controller gets a slightly shorter timeout, so that its more precise error still
+        // arrives.
         let theirs = timeout.saturating_sub((timeout / 10).min(Duration::from_millis(200)));
         let request = Request::Propose {
             changes: changes.to_vec(),
@@ -367,10 +372,10 @@ impl Service {
         Ok(results.collect())
     }
 
-    /// Returns the image once this broker acts on what was committed at `at`.
+    /// Waits until this broker has applied what was committed at `at`, and returns the image.
     ///
     /// # Errors
-    /// `OUTCOME_UNKNOWN` if it does not arrive in time.
+    /// `OUTCOME_UNKNOWN` if the image does not arrive in time.
     pub(super) async fn known_here(&self, at: At) -> ServiceResult<Arc<Image>> {
         let detail = "your change was saved, but this broker has not received the updated cluster metadata \
             yet";
@@ -472,7 +477,8 @@ fn is_transient(error: &ServiceError) -> bool {
         )
 }
 
-/// Returns what to say once a try may have made the change, whatever became of a later one: it does not undo the former.
+/// Converts an error to `OUTCOME_UNKNOWN`, for use once an attempt may have applied the change. The
+/// failure of a later attempt does not undo an earlier one.
 fn unknown(failed: ServiceError) -> ServiceError {
     if failed.code() == ErrorCode::OutcomeUnknown {
         return failed;

@@ -10,7 +10,8 @@ use pubsub_core::group::kafka::CONSUMER;
 use pubsub_core::group::transactions::Participants;
 use pubsub_core::ids::{GroupId, TopicId};
 
-/// What a kind of request requires, as far as its names show.
+/// The permission that a kind of request requires, as far as it can be checked from the topic and
+/// group names alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Requires {
     /// A valid token. The operation checks the rest.
@@ -30,7 +31,8 @@ pub(crate) enum Requires {
 }
 
 impl Context {
-    /// Refuses a request that its operation would refuse, so that its body need not be read. It replaces no operation's own check.
+    /// Rejects a request that its operation would deny, so that its body need not be read. This
+    /// does not replace the operation's own check.
     ///
     /// # Errors
     /// 401, 403 or 503.
@@ -40,7 +42,7 @@ impl Context {
         topic: Option<&str>,
         group: Option<&str>,
     ) -> ServiceResult<()> {
-        // The operation refuses a request that names no topic.
+        // If the request names no topic, the operation itself rejects it.
         let on_topic = |may: fn(&Self, &str) -> ServiceResult<()>| {
             topic.map_or_else(|| self.is_authenticated(), |topic| may(self, topic))
         };
@@ -68,7 +70,7 @@ impl Context {
         })
     }
 
-    /// Requires one permission, by the grants that this broker knows now.
+    /// Requires one permission, according to the grants that this broker currently knows.
     pub(super) fn require(&self, action: Action, what: What<'_>) -> ServiceResult<()> {
         Ok(self.principal.may(action, what)?)
     }
@@ -205,7 +207,7 @@ impl Context {
             .is_some_and(|entry| self.lists_topic(entry.name.as_str()))
     }
 
-    /// Removes the topics and groups that may not be seen from those of a transaction.
+    /// Removes the topics and groups that the caller may not see from a transaction's participants.
     pub(super) fn hide_unseen_participants(&self, participants: &mut Participants, image: &Image) {
         participants
             .topics
@@ -215,7 +217,7 @@ impl Context {
             .retain(|group| self.lists_group(group.as_str()));
     }
 
-    /// Removes the topics that may not be seen from a group's description.
+    /// Removes the topics that the caller may not see from a group's description.
     pub(super) fn hide_unseen(&self, group: &mut GroupDescription, image: &Image) {
         let sees = |topic: &TopicId| self.sees_topic(*topic, image);
         let is_consumer = group

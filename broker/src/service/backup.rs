@@ -32,10 +32,11 @@ pub(crate) fn success() -> Change {
     Change::RecordBackup(crate::clock::trusted_ms())
 }
 
-/// Refuses an export that would be incomplete.
+/// Rejects an export that would be incomplete.
 async fn allow_export(service: &Service) -> ServiceResult<()> {
     let image = service.image().await?;
-    // Its metadata may lack topics and grants, and the export would silently lack their entries.
+    // An unregistered broker's metadata may lack topics and grants, and the export would silently
+    // omit their entries.
     if !service.broker.status().registered {
         return Err(unavailable("this broker has not joined the cluster yet"));
     }
@@ -52,8 +53,8 @@ async fn import_topic(service: &Service, name: &str, cx: &Context) -> ServiceRes
     service.user_topic(cx, name).await
 }
 
-/// Returns whether a topic's entries belong in the caller's page. Asking `sees` first keeps other teams' topics out of the log
-/// of refusals.
+/// Returns whether a topic's entries belong in the caller's page. Checking `sees` first avoids
+/// logging denials for other teams' topics.
 fn may_read(who: &Principal, topic: &str) -> bool {
     who.sees(topic) && who.may(Action::Read, What::Topic(topic)).is_ok()
 }
@@ -100,7 +101,8 @@ fn no_leader() -> ServiceError {
     unavailable("the partition has no leader right now, and nothing was done; try again")
 }
 
-/// Reports a change of leader as any other reason to retry: these routes work on every broker.
+/// Converts a definite not-leader error into an ordinary retryable error, because these routes work
+/// on every broker.
 fn retriable(error: ServiceError) -> ServiceError {
     if error.code() == ErrorCode::NotLeader && error.0.ambiguous == Some(false) {
         no_leader()
@@ -117,13 +119,14 @@ fn local_view(service: &Service, partition: TopicPartition) -> ServiceResult<Rep
     })
 }
 
-/// As [`local_view`], once everything that was acknowledged is readable. A partition with too few replicas never gets there,
-/// and must still be exported.
+/// Like [`local_view`], but first waits until all acknowledged records are readable. The wait is
+/// bounded, because a partition with too few replicas never reaches that state and must still be
+/// exported.
 async fn settled_view(service: &Service, partition: TopicPartition) -> ServiceResult<ReplicaView> {
     if let Some(mut view) = service.broker.view(partition) {
         let acked_end = view.borrow().acked_end;
         let settled = view.wait_for(|view| view.high_watermark >= acked_end);
-        // Either way the current state is used.
+        // After a timeout, the current state is used anyway.
         let _ = tokio::time::timeout(NEW_LEADER_WAIT, settled).await;
     }
     local_view(service, partition)

@@ -1,4 +1,5 @@
-//! What only the console needs: logging in at an OIDC provider, and which of its controls the caller can use.
+//! Operations that only the console needs: logging in with an OIDC provider, and finding out which
+//! controls the caller may use.
 
 use crate::auth::{Denied, LoginProvider};
 use crate::login::{Attempt, Callback, LoginError};
@@ -8,14 +9,15 @@ use crate::service::error::{ServiceError, ServiceResult, unavailable};
 use pubsub_core::access::{Action, What};
 use serde::Serialize;
 
-/// What the caller may do. The console hides everything else; each operation still checks for itself.
+/// The caller's permissions. The console hides all other controls, but each operation still does
+/// its own check.
 #[derive(Serialize)]
 pub(crate) struct Permissions {
-    /// `None` if nobody is signed in.
+    /// The caller's name, or `None` if the caller is not signed in.
     subject: Option<String>,
     administer: bool,
     monitor: bool,
-    /// Whether the caller may create a topic of some name.
+    /// Whether the caller may create a topic under at least one name.
     create: bool,
     /// The permissions on the topic or group that the request names.
     read: bool,
@@ -96,10 +98,11 @@ impl Service {
         ))
     }
 
-    /// Returns the context of the user who logged in.
+    /// Completes a login, and returns the context of the user.
     ///
     /// # Errors
-    /// 401 if the provider refuses, or its response is not valid for the attempt; 503 if it is not available.
+    /// 401 if the provider rejects the login, or its response is not valid for the attempt. 503 if
+    /// the provider is not available.
     pub(crate) async fn finish_login(
         &self,
         cx: &Context,
@@ -116,7 +119,7 @@ impl Service {
             .access()
             .who_logged_in(&provider.name, &token, cx.via)
             .await;
-        // Unlike `is_authenticated`, this also refuses while authentication only warns.
+        // Unlike `is_authenticated`, this also fails in `warn` mode.
         principal.rights().transpose()?;
         Ok(Context {
             principal,

@@ -38,7 +38,8 @@ impl Service {
         self.broker.ends().is_stale(partition)
     }
 
-    /// Returns the leader to name to clients. A broker that may have been replaced does not name itself.
+    /// Returns the leader to report to clients. A broker that may have been replaced does not
+    /// report itself.
     pub(crate) fn reported_leader(
         &self,
         partition: TopicPartition,

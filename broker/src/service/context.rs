@@ -1,4 +1,4 @@
-//! Who sent a request and how, and the audit log.
+//! The context of a request, such as its principal and protocol, and the audit log.
 
 use crate::auth::{Principal, Via};
 use crate::net::connection::Connection;
@@ -21,16 +21,17 @@ pub(crate) struct Context {
     pub(crate) via: Option<Via>,
     pub(crate) request_id: Option<String>,
     pub(crate) routing: Routing,
-    /// Where the response goes; `None` for work of the brokers themselves.
+    /// The client's connection, or `None` for the brokers' own work.
     pub(crate) connection: Option<Connection>,
 }
 
-/// Whether a request may go on to another broker.
+/// Whether a request may be forwarded to another broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Routing {
-    /// It may.
+    /// The request may be forwarded.
     Anywhere,
-    /// It has had its one hop. The sender may name the topic that it means, because names are reused.
+    /// The request has already been forwarded once. The sender may include the topic's id, because
+    /// topic names can be reused.
     Forwarded(Option<TopicId>),
 }
 
@@ -54,7 +55,8 @@ impl Context {
         self.routing != Routing::Anywhere
     }
 
-    /// Runs a change, and writes its audit line if the caller has no grant for it. Changes that are sent on write their own.
+    /// Runs a change, and writes an audit line if the caller lacks the grant for it. A change that
+    /// passes authorization writes its own audit line.
     pub(super) async fn audit_if_forbidden<T>(
         &self,
         action: &str,
@@ -68,8 +70,8 @@ impl Context {
         })
     }
 
-    /// Writes the audit line of a change or login, on the broker that the client reached. It has the error's code only,
-    /// because an error's text may quote the request.
+    /// Writes the audit line of a change or login, on the broker that the client connected to. It
+    /// includes only the error's code, because an error's message may quote the request.
     pub(crate) fn audit(&self, action: &str, resource: &str, error: Option<&ServiceError>) {
         if self.protocol == PEER {
             return;

@@ -1,4 +1,4 @@
-//! Asking the coordinator of a group, for whoever reads or looks.
+//! Sends requests to a group's coordinator, on behalf of consumers and administrative callers.
 
 use crate::service::Service;
 use crate::service::context::Context;
@@ -29,18 +29,19 @@ pub(crate) fn reader(
     }
 }
 
-/// Who polls, streams or subscribes.
+/// The identity of a consumer that polls, streams or subscribes.
 pub(crate) struct Identity {
     pub(crate) reader: Reader,
     pub(crate) consumer: Option<ConsumerId>,
-    /// Which of the consumers of that name, if it says so.
+    /// An optional id that distinguishes processes with the same consumer name.
     pub(crate) instance: Option<String>,
-    /// The last epoch that it received, if it was a member before.
+    /// The last member epoch that the consumer received, if it was a member before.
     pub(crate) member_epoch: Option<u64>,
 }
 
 impl Identity {
-    /// Returns the request that takes or renews its membership. `held` replaces what it says of itself.
+    /// Returns the request that acquires or renews this consumer's membership. `held` overrides the
+    /// consumer's own `member_epoch`.
     pub(super) fn join(
         &self,
         topic: &Topic,
@@ -73,10 +74,10 @@ impl Identity {
     }
 }
 
-/// Checks the name by which one of the consumers that share a name tells itself from the others.
+/// Validates an instance id, which distinguishes consumers that share a name.
 ///
 /// # Errors
-/// 422 with its place.
+/// 422 with the location of the field.
 pub(crate) fn instance(text: String, place: &str) -> ServiceResult<String> {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     if (1..=INSTANCE_BYTES_MAX).contains(&text.len()) && text.bytes().all(plain) {
@@ -93,7 +94,7 @@ pub(crate) fn instance(text: String, place: &str) -> ServiceResult<String> {
     ))
 }
 
-/// The coordinator answered something else than was asked.
+/// Returns the error for a coordinator response of the wrong kind.
 pub(crate) fn unexpected_reply() -> ServiceError {
     ServiceError::new(
         ErrorCode::Internal,
@@ -102,10 +103,11 @@ pub(crate) fn unexpected_reply() -> ServiceError {
 }
 
 impl Service {
-    /// Asks a coordinator; while there is none, again until `until`.
+    /// Sends a request to a coordinator, and retries until `until` while there is none.
     ///
     /// # Errors
-    /// What the coordinator says; a refusal that follows a try of unknown outcome says that it is ambiguous.
+    /// The coordinator's error. It is marked as ambiguous if an earlier attempt had an unknown
+    /// outcome.
     pub(super) async fn group(
         &self,
         mut request: GroupRequest,
@@ -138,7 +140,8 @@ impl Service {
                 None => GroupError::Unknown,
             };
             perhaps_done |= error == GroupError::Unknown;
-            // A position that may have been kept can be set again, unless the reader has gone on meanwhile.
+            // A commit that may have been applied can be retried. Mark it as a retry, because the
+            // consumer may have committed a later offset in the meantime.
             request.sent_again();
             let again = matches!(
                 (&error, &request),
@@ -157,7 +160,8 @@ impl Service {
     }
 }
 
-/// Returns what a caller is told of the last try, if one of them may have been done: that one does not unmake another.
+/// Converts the error of the last attempt, and marks it as ambiguous if any attempt may have been
+/// applied. A later failure does not undo an earlier attempt.
 fn told(error: &GroupError, perhaps_done: bool) -> ServiceError {
     let told = group_error(error);
     if perhaps_done {

@@ -1,4 +1,4 @@
-//! Which topic receives a queue's dead letters, and on whose authority.
+//! Determines the dead-letter topic of a queue, and authorizes writes to it.
 
 use crate::service::Service;
 use crate::service::context::{Context, SYSTEM};
@@ -19,17 +19,17 @@ use tokio::time::Instant;
 /// How long the creation of a dead-letter topic may take.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns the topic of a name that was not found, if it is where records of a topic that exists will go: a worker may wait there
-/// before the first one dies.
+/// If `name`, which was not found, is the default dead-letter topic of an existing topic, creates
+/// and returns it. A worker may wait on that topic before the first record is dead-lettered.
 ///
 /// # Errors
-/// What was said before, for any other name.
+/// Returns `missing` for any other name.
 pub(crate) async fn expected(
     service: &Service,
     name: &str,
     missing: ServiceError,
 ) -> ServiceResult<Topic> {
-    // Dead letters are never dead-lettered again, so nobody can expect a topic for theirs.
+    // Dead letters are never dead-lettered again, so a dead-letter topic has none of its own.
     let Some(of) = name
         .strip_suffix(DEAD_LETTERS)
         .filter(|of| !of.ends_with(DEAD_LETTERS))
@@ -42,17 +42,18 @@ pub(crate) async fn expected(
     }
 }
 
-/// Makes sure that a group's hopeless records have a topic to go to: else they would stay open for ever.
+/// Checks that a group's permanently failed records have a dead-letter topic to go to. Otherwise
+/// they would stay open forever.
 ///
 /// # Errors
-/// When the usual name would be too long, and the group has named no other.
+/// Fails if the default name would be too long and the group has not configured another topic.
 pub(crate) async fn require_place(
     service: &Service,
     topic: &Topic,
     group: &GroupId,
 ) -> ServiceResult<()> {
     let name = topic.name.as_str();
-    // Nothing dies a second time.
+    // Records of a dead-letter topic are never dead-lettered again.
     if name.len() + DEAD_LETTERS.len() <= TOPIC_NAME_BYTES_MAX || name.ends_with(DEAD_LETTERS) {
         return Ok(());
     }
@@ -73,7 +74,7 @@ pub(crate) async fn require_place(
     Err(ServiceError::field("value_error", &["body", "topic"], msg))
 }
 
-/// Returns the topic for records that were given up, and makes it if need be.
+/// Returns the dead-letter topic, and creates it if necessary.
 pub(crate) async fn letters(
     service: &Service,
     of: &Topic,
@@ -101,7 +102,8 @@ pub(crate) async fn letters(
     }
 }
 
-/// Requires what copying a group's failed records to another topic amounts to: reading them, and publishing there.
+/// Requires the permissions for copying a group's failed records to another topic: to read them,
+/// and to publish to that topic.
 pub(super) fn may_redirect(
     cx: &Context,
     topic: &str,
@@ -112,10 +114,12 @@ pub(super) fn may_redirect(
     cx.may_consume(topic, Some(group))
 }
 
-/// Checks that a group's dead letters may be written now. `principal` is who set the dead-letter topic `named`.
+/// Checks that a group's dead letters may be written now. `principal` is the caller that configured
+/// the dead-letter topic `named`.
 ///
-/// Every worker may append to `<topic>.dead`. Another topic, or a compacted one, where a dead letter would replace the record
-/// of its key, needs the principal's grants. Settings from 0.2.0, or from when authentication was off, have no principal.
+/// Every worker may append to `<topic>.dead`. Any other topic needs the principal's grants, and so
+/// does a compacted one, where a dead letter would replace the record with the same key. Settings
+/// from 0.2.0, or from when authentication was off, have no principal.
 pub(crate) fn authorize(
     service: &Service,
     topic: &TopicName,

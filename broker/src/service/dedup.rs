@@ -20,21 +20,23 @@ use tokio::time::Instant;
 
 /// How long one broker may take to respond, before the search starts again with the newest metadata.
 const RESPONSE_WAIT: Duration = Duration::from_secs(1);
-/// The pause before that, unless newer metadata arrives.
+/// The delay before the search is retried, unless newer metadata arrives first.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// What a broker knows of a key, and the newest metadata by which it may have judged which of its replicas are in sync.
+/// A broker's record of a key's use, and the newest metadata version that it may have used to
+/// decide which of its replicas are in sync.
 pub(super) type KeyReport = (Option<KeyUse>, At);
 
 impl Service {
-    /// Returns the claim that the pieces of a request carry. `describe` adds the request to its fingerprint.
+    /// Returns the claim that the batches of a request carry. `describe` adds the request to its
+    /// fingerprint.
     ///
     /// # Errors
-    /// 401 or 403; 422 if the key was used for another request, or below the feature level; 503 if a partition that may hold the
-    /// key cannot be searched. Nothing was published.
+    /// 401 or 403; 422 if the key was used for another request, or the cluster is below the feature
+    /// level; 503 if a partition that may hold the key cannot be searched. Nothing was published.
     ///
     /// # Cancel safety
-    /// Safe.
+    /// This method is cancel safe.
     pub(crate) async fn claim(
         &self,
         cx: &Context,
@@ -115,7 +117,8 @@ impl Service {
         }
     }
 
-    /// Searches the partitions that may hold this very request, and those of the `others` that are online.
+    /// Searches the `required` partitions, which may hold this same request, and those of the
+    /// `others` that are online.
     async fn search(
         &self,
         image: &Image,
@@ -140,7 +143,7 @@ impl Service {
             return Ok(Some(found));
         }
         for report in reports {
-            // By newer metadata, that broker may no longer be in sync.
+            // According to newer metadata, that broker may no longer be in sync.
             if report?.1 != image.at {
                 return Err(unavailable("the cluster's metadata is changing"));
             }

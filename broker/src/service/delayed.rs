@@ -1,5 +1,5 @@
-//! Counting, listing and cancelling a topic's delayed records. Every partition of their internal topic is asked, because this
-//! broker may not know all partitions of the topic yet.
+//! Counting, listing and cancelling a topic's delayed records. Every partition of the internal
+//! delay topic is queried, because this broker may not know all partitions of the target topic yet.
 
 mod leader;
 pub(crate) mod read;
@@ -30,11 +30,11 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 const CANCEL_ALL: &str = "topic.cancel_delayed";
-/// For how long a query is repeated that failed without effect. It outlasts a failover.
+/// How long a query that failed without effect is retried. This is longer than a failover.
 const RETRY_WAIT: Duration = Duration::from_secs(5);
-/// Pause between its attempts.
+/// The delay between attempts of a query.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// For how long a cancellation of many records begins further commits.
+/// How long a cancellation of many records keeps starting new commits.
 const CANCEL_WAIT: Duration = Duration::from_secs(20);
 
 /// One page of a topic's pending records.
@@ -57,7 +57,7 @@ pub(crate) struct PendingPublish {
 }
 
 impl PendingPublish {
-    /// Iterates over those of its records that are on the page.
+    /// Iterates over the records of this publish that are on the page.
     pub(crate) fn records(&self) -> impl Iterator<Item = Record<'_>> {
         self.batch
             .records()
@@ -217,7 +217,8 @@ impl Service {
         .await?;
         let Topic { name, id, .. } = self.user_topic(cx, name).await?;
         let (service, cx) = (self.clone(), cx.clone());
-        // A task, so that a client that disconnects cannot keep its cancellation out of the audit log.
+        // Spawn a task, so that a client that disconnects cannot keep its cancellation out of the
+        // audit log.
         let task = tokio::spawn(async move {
             let result = service.cancel_matching(id, None).await;
             cx.audit(CANCEL_ALL, name.as_str(), result.as_ref().err());
@@ -248,7 +249,8 @@ impl Service {
         }
     }
 
-    /// Returns how many records were cancelled in one source, and why there may be more.
+    /// Cancels records in one partition of the internal topic. Returns the number cancelled, and an
+    /// error if some may remain.
     async fn cancel_in(
         &self,
         source: TopicPartition,
@@ -296,7 +298,7 @@ impl Service {
         }
     }
 
-    /// Sends a query to a source's leader, and repeats it while it fails without effect.
+    /// Sends a query to the leader of `source`, and retries while it fails without effect.
     async fn query_delayed<T: DeserializeOwned>(
         &self,
         source: TopicPartition,

@@ -25,7 +25,7 @@ impl Service {
         self.topic(cx, name).await
     }
 
-    /// Returns the grants, to an administrator.
+    /// Returns the grants. The caller must be an administrator.
     ///
     /// # Errors
     /// 401 or 403.
@@ -34,7 +34,7 @@ impl Service {
         Ok(self.image().await?.grants.as_ref().clone())
     }
 
-    /// Returns what verifies service account tokens, to an administrator.
+    /// Returns the keys that verify service account tokens. The caller must be an administrator.
     ///
     /// # Errors
     /// 401 or 403.
@@ -181,7 +181,8 @@ fn describe_partition(
     }
 }
 
-/// Adds where partitions begin and end of which this broker has no replica, as far as their leaders say in time.
+/// Adds the start and end offsets of partitions that have no replica on this broker, if their
+/// leaders respond in time.
 pub(crate) async fn add_ends(service: &Service, topics: &mut [TopicDescription]) {
     let at = |topic, partition: &PartitionDescription| TopicPartition {
         topic,
@@ -205,7 +206,7 @@ pub(crate) async fn add_ends(service: &Service, topics: &mut [TopicDescription])
     }
 }
 
-/// Describes every broker, with one look at the partitions.
+/// Describes every broker, in one pass over the partitions.
 pub(crate) fn describe_brokers(
     image: &Image,
     controller: Option<BrokerId>,

@@ -1,4 +1,5 @@
-//! Why an operation failed: a code, whether it may have been applied, and a sentence that a person can act on.
+//! Service errors. Each has a code, states whether the operation may have been applied, and has an
+//! actionable message.
 
 use crate::auth::Denied;
 use crate::peer::link::LinkError;
@@ -9,41 +10,43 @@ use pubsub_core::ids::{BrokerId, InvalidName, Offset};
 use pubsub_core::partition::AppendError;
 use pubsub_core::wire::error::{Detail, ErrorCode, ExtendedCode, FieldError, Problem};
 
-/// A request that was not done, ready to be answered. Boxed, because the good path carries its size too.
+/// The error of a failed request, ready to be sent as a response. It is boxed because its size
+/// would otherwise also enlarge every successful `Result`.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct ServiceError(pub(crate) Box<Problem>);
 
-/// Kind of the fault of a field that is not known.
+/// The validation error kind for an unknown field.
 pub(crate) const UNKNOWN_FIELD: &str = "extra_forbidden";
 
-/// Longest text in an error, in bytes. Texts may quote a request, which can be megabytes long.
+/// The maximum length of a text in an error, in bytes. Texts may quote a request, which can be
+/// megabytes long.
 const TEXT_BYTES_MAX: usize = 4 << 10;
 
-/// What handlers return.
+/// The result of a service operation or handler.
 pub(crate) type ServiceResult<T> = Result<T, ServiceError>;
 
 impl ServiceError {
-    /// Makes an error with a sentence.
+    /// Creates an error with a code and a message.
     pub(crate) fn new(code: ErrorCode, detail: impl Into<String>) -> Self {
         let mut detail = detail.into();
         shorten(&mut detail);
         Self(Box::new(Problem::new(code, detail)))
     }
 
-    /// Makes an error whose code [`ErrorCode`] does not have.
+    /// Creates an error with a code that is not in [`ErrorCode`].
     pub(crate) fn extended(code: ExtendedCode, detail: impl Into<String>) -> Self {
         let mut detail = detail.into();
         shorten(&mut detail);
         Self(Box::new(Problem::extended(code, detail)))
     }
 
-    /// Returns whether it has this extended code.
+    /// Returns whether the error has this extended code.
     pub(crate) fn is(&self, code: ExtendedCode) -> bool {
         self.0.extended_code() == Some(code)
     }
 
-    /// Makes a validation error of one field.
+    /// Creates a validation error for one field.
     pub(crate) fn field(kind: &str, loc: &[&str], msg: impl Into<String>) -> Self {
         let loc = loc.iter().map(|part| (*part).to_owned()).collect();
         Self::fields(vec![FieldError {
@@ -53,7 +56,7 @@ impl ServiceError {
         }])
     }
 
-    /// Makes a validation error of several fields.
+    /// Creates a validation error for several fields.
     pub(crate) fn fields(mut fields: Vec<FieldError>) -> Self {
         fields
             .iter_mut()
@@ -64,37 +67,39 @@ impl ServiceError {
         error
     }
 
-    /// Says that trying again is worth it after `ms`.
+    /// Marks the error as worth retrying after `ms` milliseconds.
     pub(crate) fn retry_after_ms(mut self, ms: u64) -> Self {
         self.0.retry_after_ms = Some(ms);
         self
     }
 
-    /// Says that the request may have taken effect all the same, by an earlier try or in part, whatever the code says of this one.
+    /// Marks the error as ambiguous regardless of its code: the request may have taken effect in an
+    /// earlier attempt, or in part.
     pub(crate) fn perhaps_done(mut self) -> Self {
         self.0.ambiguous = Some(true);
         self
     }
 
-    /// Names the partition that failed.
+    /// Sets the partition that failed.
     pub(crate) fn partition(mut self, partition: u32) -> Self {
         self.0.partition = Some(partition);
         self
     }
 
-    /// Names the leader and its address.
+    /// Sets the leader and its address.
     pub(crate) fn leader(mut self, leader: Option<BrokerId>, api_base: Option<String>) -> Self {
         self.0.leader = leader;
         self.0.leader_api_base = api_base;
         self
     }
 
-    /// Whether a body is refused because it is no JSON.
+    /// Returns whether a body was rejected because it is not JSON.
     pub(crate) fn is_no_json(&self) -> bool {
         matches!(&self.0.detail, Detail::Fields(fields) if fields.iter().any(|field| field.kind == "json_invalid"))
     }
 
-    /// Whether the only fault is a field whose name begins with `_`: libraries add such ones.
+    /// Returns whether the only error is an unknown field whose name starts with `_`. Libraries add
+    /// such fields.
     pub(crate) fn is_of_added_field(&self) -> bool {
         let Detail::Fields(fields) = &self.0.detail else {
             return false;
@@ -118,7 +123,7 @@ fn shorten(text: &mut String) {
     }
 }
 
-/// No topic of that name.
+/// Returns the error for a topic that does not exist.
 pub(crate) fn topic_not_found(name: &str) -> ServiceError {
     let given: String = name.chars().take(80).collect();
     ServiceError::new(
@@ -129,7 +134,7 @@ pub(crate) fn topic_not_found(name: &str) -> ServiceError {
     )
 }
 
-/// The topic has no such partition.
+/// Returns the error for a partition that does not exist.
 pub(crate) fn partition_not_found(topic: &str, partition: u32, partitions: usize) -> ServiceError {
     ServiceError::new(
         ErrorCode::PartitionNotFound,
@@ -140,14 +145,14 @@ pub(crate) fn partition_not_found(topic: &str, partition: u32, partitions: usize
     )
 }
 
-/// An offset is past the end of its partition.
+/// Returns the error for an offset past the end of its partition.
 pub(crate) fn past_the_end(detail: String, partition: u32, log_end: Offset) -> ServiceError {
     let mut error = ServiceError::new(ErrorCode::OffsetOutOfRange, detail).partition(partition);
     error.0.log_end = Some(log_end);
     error
 }
 
-/// A group without a consumer.
+/// Returns the error for a `group_id` without a `consumer_id`.
 pub(crate) fn consumer_required() -> ServiceError {
     ServiceError::new(
         ErrorCode::ConsumerRequired,
@@ -155,24 +160,24 @@ pub(crate) fn consumer_required() -> ServiceError {
     )
 }
 
-/// This broker can't serve right now, and nothing was done.
+/// Returns the error for a request that this broker can't serve right now. Nothing was changed.
 pub(crate) fn unavailable(detail: impl Into<String>) -> ServiceError {
     ServiceError::new(ErrorCode::Unavailable, detail).retry_after_ms(500)
 }
 
-/// A name that is not valid, at its place in the request.
+/// Returns the error for an invalid name at the location `loc` in the request.
 pub(crate) fn invalid_name(error: &InvalidName, loc: &[&str]) -> ServiceError {
     ServiceError::field("value_error", loc, error.to_string())
 }
 
-/// An idempotency key belongs to another request.
+/// Returns the error for an idempotency key that was used for a different request.
 pub(crate) fn key_reused() -> ServiceError {
     let detail = "this Idempotency-Key was already used for a request with different records, partition or \
         delay, and nothing was written: use a new key for each new request";
     ServiceError::extended(ExtendedCode::IdempotencyKeyReused, detail)
 }
 
-/// Why records were not acknowledged.
+/// Converts the error of an append.
 pub(crate) fn append(error: &AppendError, partition: u32) -> ServiceError {
     let text = error.to_string();
     match error {
@@ -237,7 +242,7 @@ pub(crate) fn append(error: &AppendError, partition: u32) -> ServiceError {
     .partition(partition)
 }
 
-/// Why an admin request was not done.
+/// Converts the controller's rejection of an admin request.
 pub(crate) fn refusal(refusal: &Refusal) -> ServiceError {
     let text = refusal.to_string();
     match refusal {
@@ -288,7 +293,7 @@ pub(crate) fn refusal(refusal: &Refusal) -> ServiceError {
     }
 }
 
-/// Why a group's coordinator did not do it.
+/// Converts the error of a group's coordinator.
 pub(crate) fn group(error: &GroupError) -> ServiceError {
     let text = error.to_string();
     match error {
@@ -338,7 +343,7 @@ pub(crate) fn group(error: &GroupError) -> ServiceError {
     }
 }
 
-/// A fault of this broker. The cause goes to the log, not to the client.
+/// Returns an internal error. The cause is logged, and is not sent to the client.
 pub(crate) fn internal(
     what: &'static str,
     cause: &(dyn std::error::Error + 'static),
@@ -353,7 +358,8 @@ pub(crate) fn internal(
     )
 }
 
-/// What readers are told when the log could not be read. A damaged batch is named: it is a matter for a person.
+/// Converts an error from reading the log. A corrupt batch is identified, because it may need an
+/// operator's attention.
 pub(crate) fn unreadable(error: &StoreError) -> ServiceError {
     let StoreError::Corrupt {
         partition,
@@ -381,7 +387,7 @@ impl From<Denied> for ServiceError {
     }
 }
 
-/// Another broker did not respond to a write.
+/// Returns the error for a write that another broker did not respond to.
 pub(crate) fn unanswered_write(to: BrokerId, error: LinkError) -> ServiceError {
     match error {
         LinkError::Older => ServiceError::new(
@@ -403,7 +409,7 @@ pub(crate) fn unanswered_write(to: BrokerId, error: LinkError) -> ServiceError {
     }
 }
 
-/// Another broker did not respond to a read.
+/// Returns the error for a read that another broker did not respond to.
 pub(crate) fn unanswered_read(to: BrokerId, error: LinkError) -> ServiceError {
     let what = if error == LinkError::NoAnswer {
         "no response from"

@@ -6,12 +6,12 @@ use crate::service::error::{ServiceResult, internal};
 use crate::store::{EventPage, StoredEvent};
 use pubsub_core::wire::admin::{ClusterEvent, EventList};
 
-/// Where a reader wants to go on.
+/// The position at which a reader resumes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum GoOn {
-    /// Behind this event of this broker and volume.
+    /// After the event with this number, on this broker and volume.
     Behind(u64),
-    /// With what comes now; it may have missed something.
+    /// The position is unknown. The reader resumes with new events, and may have missed some.
     Unknown,
 }
 
@@ -22,7 +22,7 @@ impl Service {
         format!("{}-{}-{number}", self.id, &volume[..8])
     }
 
-    /// Returns what an id means here.
+    /// Converts an event id into a position on this broker.
     pub(crate) fn event_place(&self, id: &str) -> GoOn {
         let number = id
             .rsplit_once('-')
@@ -42,14 +42,15 @@ impl Service {
     }
 }
 
-/// Returns whether a reader that is behind event `after` has missed some, or never was there.
+/// Returns whether a reader that resumes after event `after` has missed events, or is at a position
+/// that does not exist.
 fn missed(page: &EventPage, after: u64) -> bool {
     after != 0 && (after > page.newest || after + 1 < page.oldest)
 }
 
 impl Service {
-    /// Returns the events after a place, or the newest ones, and the place after them. If some were missed, the list is empty,
-    /// has `reset` set, and ends at the newest event.
+    /// Returns the events after `from`, or the newest ones, and the position after them. If some
+    /// were missed, the list is empty, has `reset` set, and ends at the newest event.
     ///
     /// # Errors
     /// 401 or 403; 500 if the events cannot be read.

@@ -1,4 +1,5 @@
-//! Reading committed records, for all protocols: who reads what, and which replicas may serve it.
+//! Reads committed records for all protocols: the parameters of a read, and the choice of replicas
+//! to serve it.
 
 mod admit;
 mod minimum;
@@ -25,14 +26,16 @@ use pubsub_core::wire::moment::time_meant;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a reader looks for a replica that serves it.
+/// How long a read keeps trying to find a replica that can serve it.
 pub(crate) const WAIT_MAX: Duration = Duration::from_millis(1_000);
-/// What the network may add to another broker's wait.
+/// The allowance for network delay, on top of another broker's wait time.
 const NETWORK_GRACE: Duration = Duration::from_millis(1_000);
-/// The same for records from a replica that has just responded: they may queue behind megabytes for other readers.
+/// The allowance for reading records from a replica that has just responded. It is longer because
+/// the records may queue behind megabytes for other readers.
 const TRANSFER_GRACE: Duration = Duration::from_millis(3_000);
 
-/// An offset so many records past the end is no place that a reader waits for, but a slip.
+/// An offset more than this many records past the end is treated as a mistake, rather than as a
+/// position to wait for.
 const BEYOND: Offset = 1_000_000;
 
 /// The results of a [`Fetch`], each with the index of its partition.
@@ -41,15 +44,15 @@ type Fetched = Vec<(usize, ServiceResult<Page>)>;
 /// Where one partition is read from next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Cursor {
-    /// The partition.
     pub(crate) at: TopicPartition,
     /// The first record wanted.
     pub(crate) from: Offset,
-    /// What the reader has finished (−1: none).
+    /// The reader's committed offset, or −1 if there is none.
     pub(crate) committed: i64,
-    /// About so many bytes of this partition, but one batch at least.
+    /// The approximate size limit for this partition. It never prevents reading the first batch.
     pub(crate) bytes_max: usize,
-    /// The epoch that an exact reader expects; in any other it gets watermarks only.
+    /// The leader epoch that an exact reader expects. In any other epoch, the reader gets only
+    /// watermarks.
     pub(crate) leader_epoch: Option<LeaderEpoch>,
 }
 
@@ -64,47 +67,51 @@ impl Cursor {
         }
     }
 
-    /// Returns whether the log has this offset, or gets it next.
+    /// Returns whether this cursor's offset is in the log, or is the next to be written.
     pub(crate) fn is_in_log(&self, page: &Page) -> bool {
         (page.log_start..=page.log_end).contains(&self.from)
     }
 }
 
-/// How pages are to be read for one request.
+/// The parameters for reading the pages of one request.
 #[derive(Clone, Copy)]
 pub(crate) struct Reading<'a> {
-    /// The broker.
     pub(crate) service: &'a Service,
     /// The topics of the cursors.
     pub(crate) topics: &'a [Topic],
-    /// Serve from there, if it is a live replica.
+    /// The preferred broker to read from, if it is a live replica.
     pub(crate) prefer: Option<BrokerId>,
-    /// Spreads readers over replicas, the same reader to the same one.
+    /// A hash that spreads readers over replicas, and keeps each reader on the same one.
     pub(crate) sticky: u32,
-    /// Who reads. The grants are checked again before each delivery.
+    /// The caller. Its grants are checked again before each delivery.
     pub(crate) cx: &'a Context,
-    /// The group on whose behalf it reads.
+    /// The group on whose behalf the caller reads.
     pub(crate) group: Option<&'a GroupId>,
-    /// Whether a reader that comes to a follower's end has the leader asked for what was acknowledged a moment ago.
+    /// Whether to check with the leader for just-acknowledged records when the read reaches a
+    /// follower's end.
     pub(crate) newest: bool,
-    /// Whether only the replica here may serve, unless it is corrupt and the reader is exact.
+    /// Whether only the local replica may serve the read, unless it is corrupt and the reader is
+    /// exact.
     pub(crate) only_here: bool,
     /// See [`Fetch::exact`]. The partitions are read in the order given.
     pub(crate) exact: bool,
     /// See [`Fetch::isolation`].
     pub(crate) isolation: Isolation,
-    /// Most records of all pages together.
+    /// The maximum number of records in all pages together.
     pub(crate) records_max: u32,
-    /// About so many bytes of all pages together, but one batch at least.
+    /// The approximate size limit for all pages together. It never prevents reading the first
+    /// batch.
     pub(crate) bytes_max: usize,
-    /// Whether the reader gets the batches themselves, so that nothing of them is left for its next request.
+    /// Whether the reader receives whole batches, so that no partial batch is left for its next
+    /// request.
     pub(crate) whole_batches: bool,
-    /// How long replicas are looked for, even past the wait for records.
+    /// How long to keep trying replicas, even after the wait for records has ended.
     pub(crate) retry_for: Duration,
 }
 
 impl<'a> Reading<'a> {
-    /// Reads one record of any replica, and the newest there are.
+    /// Returns the parameters for reading one record from any replica, including just-acknowledged
+    /// records.
     pub(crate) fn of(service: &'a Service, topic: &'a Topic, cx: &'a Context) -> Self {
         Self {
             topics: std::slice::from_ref(topic),
@@ -117,7 +124,7 @@ impl<'a> Reading<'a> {
         }
     }
 
-    /// Reads one stored batch, for a reader that retries by itself.
+    /// Returns the parameters for reading one stored batch, for a reader that does its own retries.
     pub(crate) fn exact(service: &'a Service, topics: &'a [Topic], cx: &'a Context) -> Self {
         Self {
             service,
@@ -137,7 +144,8 @@ impl<'a> Reading<'a> {
         }
     }
 
-    /// Returns who may serve a cursor, the best first. `last` is the replica that served it before.
+    /// Returns the replicas that may serve a cursor, best first. `last` is the replica that served
+    /// it before.
     fn candidates(
         &self,
         image: &Image,
@@ -158,7 +166,7 @@ impl<'a> Reading<'a> {
                 .service
                 .has_readable(cursor.at, cursor.from, self.isolation)
         {
-            // A Kafka client would only ask this broker again.
+            // Fall back to other replicas, because a Kafka client would only retry at this broker.
             candidates(image, entry, me, Some(me), self.sticky)
         } else if self.only_here {
             vec![me]
@@ -194,7 +202,8 @@ impl Service {
             .fold(READ_BYTES, usize::max)
     }
 
-    /// Returns a cached page with a record, unless this broker knows that the log has changed there.
+    /// Returns a cached page that contains `offset`, unless this broker knows that the log has
+    /// changed there.
     pub(crate) fn current_page(
         &self,
         place: TopicPartition,
@@ -210,7 +219,8 @@ impl Service {
         (is_same_leader && !is_trimmed).then_some(page)
     }
 
-    /// Reads from one broker's replicas. `has_responded` says that it did so a moment ago.
+    /// Reads from one broker's replicas. `has_responded` is set if that broker responded a moment
+    /// ago.
     async fn fetch_at(&self, replica: BrokerId, fetch: Fetch, has_responded: bool) -> Fetched {
         if replica == self.id {
             return self.fetch_here(&fetch).await;
@@ -268,7 +278,7 @@ fn decode_fetched(
     heads.into_iter().map(decode).collect()
 }
 
-/// Returns what spreads readers over replicas.
+/// Returns the hash that assigns a reader to a replica.
 pub(crate) fn sticky(reader: &Reader, consumer: Option<&ConsumerId>) -> u32 {
     let name = match (consumer, reader) {
         (Some(consumer), _) | (None, Reader::Consumer(consumer)) => consumer.as_str(),
@@ -278,7 +288,8 @@ pub(crate) fn sticky(reader: &Reader, consumer: Option<&ConsumerId>) -> u32 {
     partition_of_key(name.as_bytes(), u32::MAX)
 }
 
-/// Returns the replicas that may serve a reader: the preferred one, this broker, then the others by turns of readers.
+/// Returns the replicas that may serve a reader: the preferred one, then this broker, then the
+/// other in-sync replicas, rotated by `sticky`.
 pub(crate) fn candidates(
     image: &Image,
     entry: &PartitionEntry,
@@ -307,7 +318,7 @@ pub(crate) fn candidates(
     preferred.into_iter().chain(rest).collect()
 }
 
-/// Splits batches that stand one behind the other; `None` if they are damaged.
+/// Splits concatenated batches. Returns `None` if they are corrupt.
 fn split_batches(mut bytes: Bytes) -> Option<Vec<Batch>> {
     let mut batches = vec![];
     while bytes.len() >= HEADER_BYTES {
@@ -318,12 +329,13 @@ fn split_batches(mut bytes: Bytes) -> Option<Vec<Batch>> {
     bytes.is_empty().then_some(batches)
 }
 
-/// Whether an offset is so far past the end of a log that nobody would wait for it.
+/// Returns whether an offset is so far past the end of a log that it must be a mistake.
 pub(crate) fn is_beyond(offset: Offset, log_end: Offset) -> bool {
     offset > log_end.saturating_add(BEYOND)
 }
 
-/// Says that an offset is far past the end, and that a time was meant if it looks like one.
+/// Returns the error for an offset far past the end. If the offset looks like a timestamp, the
+/// message suggests that syntax.
 pub(crate) fn beyond(
     topic: &TopicName,
     partition: u32,
@@ -340,7 +352,7 @@ pub(crate) fn beyond(
     past_the_end(detail, partition, log_end)
 }
 
-/// Returns an error for a page that nobody serves.
+/// Returns the error for a partition that no replica can serve.
 pub(crate) fn nobody(partition: u32) -> ServiceError {
     unavailable("no replica of the partition can serve reads right now").partition(partition)
 }

@@ -68,7 +68,7 @@ pub(crate) async fn subscribe(
             partition,
             start_offset: request.from_offset.unwrap_or_else(|| behind(committed)),
             committed,
-            // A coordinator of the version before does not name them.
+            // A coordinator of the previous release does not report `positioned`.
             has_position: committed >= 0 || positioned.contains(&partition),
             leader: usize::try_from(partition)
                 .ok()
@@ -179,12 +179,13 @@ pub(crate) async fn commit(
     })
 }
 
-/// Returns the offset that is read after a committed one.
+/// Returns the next offset to read after a committed offset.
 pub(super) fn behind(committed: i64) -> Offset {
     u64::try_from(committed.saturating_add(1)).unwrap_or_default()
 }
 
-/// Returns the offset of the last record that is finished, however the request says it.
+/// Returns the offset of the last processed record, from either `offset` or `next_offset` of the
+/// request.
 fn finished(request: &CommitRequest) -> ServiceResult<i64> {
     let before = request
         .next_offset
@@ -210,7 +211,8 @@ fn finished(request: &CommitRequest) -> ServiceResult<i64> {
     }
 }
 
-/// Refuses a commit of a record that does not exist: the group would miss whatever is published there later.
+/// Rejects a commit of an offset that does not exist yet. The group would skip the records that are
+/// later published up to that offset.
 async fn check_end(
     service: &Service,
     topic: &Topic,
@@ -219,7 +221,8 @@ async fn check_end(
 ) -> ServiceResult<()> {
     if let Some(view) = service.broker.view(tp) {
         let seen = view.borrow();
-        // A new leader may know less of the high watermark than readers were told, but never less of the log.
+        // A new leader's high watermark may be lower than what readers have already seen, but its
+        // log end never is.
         let known = if seen.role == Role::Leader {
             seen.log_end
         } else {
@@ -344,7 +347,8 @@ pub(crate) async fn describe(
 pub(crate) async fn delete(service: &Service, cx: &Context, group: &GroupId) -> ServiceResult<()> {
     let deletion = async {
         cx.may_manage_group(group.as_str())?;
-        // Deleting a group resets its offsets in every topic. One that is not found may still hold state that it does not describe.
+        // Deleting a group resets its offsets in every topic. A group that is not found is deleted
+        // anyway, because it may hold state that its description omits.
         match service.describe_group(group).await {
             Ok(description) => {
                 let image = service.image().await?;

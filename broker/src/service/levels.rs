@@ -13,7 +13,8 @@ use tokio::time::Instant;
 const LEVEL_WAIT: Duration = Duration::from_secs(2);
 
 impl Service {
-    /// Requests a feature level and waits a moment for it; a new cluster reaches it at once. Returns whether it is reached.
+    /// Requests a feature level and waits briefly for it. A new cluster reaches it immediately.
+    /// Returns whether the level is reached.
     pub(crate) async fn await_level(&self, level: u16, deadline: Instant) -> bool {
         if !self.reaches(level) {
             let is_decided = |image: &Image| {
@@ -40,10 +41,11 @@ impl Service {
         Err(ServiceError::new(ErrorCode::Unsupported, detail))
     }
 
-    /// Has the cluster keep the state of workers and delayed records, which older brokers would lose.
+    /// Requires the feature level for work queues and delayed records, whose state older brokers
+    /// would lose.
     ///
     /// # Errors
-    /// As [`Service::require_level`].
+    /// See [`Service::require_level`].
     pub(crate) async fn allow_queues(&self) -> ServiceResult<()> {
         self.require_level(QUEUES_LEVEL, "work queues and delays")
             .await

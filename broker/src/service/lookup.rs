@@ -1,7 +1,7 @@
 //! Looking up the newest record of a key in a compacted topic.
 //!
-//! A key can be in any partition, so each leader is asked for its newest record of the key. Only the newest of those is then read,
-//! which keeps the memory budget out of the wait for leaders.
+//! A key can be in any partition, so each leader is asked to locate its newest record of the key.
+//! Only the newest of those is then read, so no memory is reserved while waiting for the leaders.
 
 use crate::service::Service;
 use crate::service::context::Context;
@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// For how long attempts begin while a leader changes or an index catches up.
+/// How long new attempts are started while a leader changes or an index catches up.
 const RETRY_FOR: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long a leader may take to confirm its leadership and update its indexes.
@@ -33,21 +33,23 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The result of a lookup.
 pub(crate) struct Found {
     pub(crate) partition: u32,
-    /// A plain batch of the one record.
+    /// A plain batch that contains only the record.
     pub(crate) batch: Batch,
     /// The memory for the response.
     pub(crate) lease: Lease,
 }
 
 impl Service {
-    /// Returns the newest committed record of a key. It reflects every publish that was acknowledged before the call.
+    /// Returns the newest committed record of a key. The result reflects every publish that was
+    /// acknowledged before the call.
     ///
     /// # Errors
-    /// `KEY_NOT_FOUND` if there is none, or it is a tombstone; `CONFLICT` if the topic is not compacted; `UNSUPPORTED` during an
-    /// upgrade; 503 while any partition cannot be searched; 401, 403, 404, 422 or 429.
+    /// `KEY_NOT_FOUND` if there is none, or it is a tombstone; `CONFLICT` if the topic is not
+    /// compacted; `UNSUPPORTED` during an upgrade; 503 while any partition cannot be searched; 401,
+    /// 403, 404, 422 or 429.
     ///
     /// # Cancel safety
-    /// Safe: nothing is changed.
+    /// This method is cancel safe, because it changes nothing.
     pub(crate) async fn look_up(
         &self,
         cx: &Context,
@@ -71,7 +73,7 @@ impl Service {
             topic = self.compacted_topic(cx, name).await?;
         };
         cx.may_consume(name, None)?;
-        // A miss counts like a record without a value, so that misses are limited too.
+        // A miss is charged like a record without a value, so that misses are rate-limited too.
         let bytes = found.as_ref().map_or(FRAME_BYTES + key.len(), |found| {
             found.batch.bytes().len() - HEADER_BYTES
         });
@@ -211,7 +213,8 @@ impl Service {
             let view = views.borrow();
             (view.leader_epoch, view.acked_end)
         };
-        // The high watermark of a replaced leader, and at first that of a new one, is below what was acknowledged.
+        // The high watermark of a replaced leader, and initially that of a new leader, can be below
+        // the acknowledged records.
         let is_complete = |view: &ReplicaView| {
             view.role == Role::Leader
                 && view.leader_epoch == epoch

@@ -1,5 +1,5 @@
-//! Group members that keep a generation, and hear of a new assignment through their heartbeat, as Kafka's do. They retry by
-//! themselves.
+//! Kafka-style group members, which have a generation and learn of a new assignment through their
+//! heartbeat. These clients do their own retries.
 
 mod admin;
 mod rebalance;
@@ -27,7 +27,7 @@ use pubsub_core::group::{GroupError, GroupReply, GroupRequest, Reader};
 use pubsub_core::ids::{BrokerId, ConsumerId, GroupId, TopicName};
 use pubsub_core::wire::error::ErrorCode;
 
-/// Why a member's request was refused.
+/// The reason why a member's request was rejected.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum Refused {
     #[error("the client may not use this group")]
@@ -56,7 +56,9 @@ pub(crate) enum Refused {
 }
 
 impl Refused {
-    /// A member that the coordinator assigns to, and that this broker does not know, keeps its partitions by joining again.
+    /// Converts the error for a member that is unknown to this broker, in a group where the
+    /// coordinator assigns partitions, into a request to rejoin. The member keeps its partitions by
+    /// rejoining.
     pub(crate) fn rejoin_if_assigned_to(self) -> Self {
         match self {
             Self::Member(MemberError::Coordinator(GroupError::Polls)) => MemberError::Rejoin.into(),
@@ -77,7 +79,7 @@ impl From<GroupError> for Refused {
     }
 }
 
-/// A member, as its requests name it.
+/// A member, as identified in its requests.
 pub(crate) struct Member {
     pub(crate) group: String,
     pub(crate) name: String,
@@ -101,7 +103,8 @@ impl Service {
         coordinator(&*self.broker.image()?, partition_of(&Reader::Group(group)))
     }
 
-    /// Returns the broker that coordinates a group or a transactional id, for a caller who has a permission on it.
+    /// Returns the broker that coordinates a group or a transactional id. The caller must have a
+    /// permission on that name.
     pub(crate) fn find_coordinator(
         &self,
         cx: &Context,
@@ -125,7 +128,8 @@ impl Service {
         self.reaches(KAFKA_GROUPS_LEVEL)
     }
 
-    /// As [`Service::has_kafka_groups`], and waits a moment in a new cluster.
+    /// Like [`Service::has_kafka_groups`], but waits briefly for the feature level, which a new
+    /// cluster has yet to reach.
     pub(crate) async fn await_kafka_groups(&self) -> bool {
         self.await_level(KAFKA_GROUPS_LEVEL, coordinator_deadline())
             .await
@@ -143,7 +147,8 @@ impl Service {
             .await?)
     }
 
-    /// During an upgrade this fails as if the coordinator were away, so that clients retry until it is over.
+    /// Sends an operation to the coordinator. During an upgrade this fails as if the coordinator
+    /// were unavailable, so that clients retry until the upgrade is over.
     async fn send_operation(
         &self,
         group: GroupId,
@@ -245,7 +250,8 @@ impl Service {
                 generation,
             })
             .await?;
-        // No member leads the group, so none would notice a new topic.
+        // The group has no leader member that would notice a new topic, so the broker checks for
+        // one.
         let has_appeared = missing
             .iter()
             .any(|name| self.topic_to_read(cx, name.as_str()).is_ok());
@@ -287,7 +293,8 @@ impl Service {
         self.commit_with(cx, member, offsets, None, true).await
     }
 
-    /// As [`Service::commit_all`], perhaps in a verified transaction. Without `forward`, only this broker's coordinator is asked.
+    /// Like [`Service::commit_all`], optionally in a verified transaction. If `forward` is false,
+    /// only a coordinator on this broker is used.
     pub(super) async fn commit_with(
         &self,
         cx: &Context,
@@ -342,7 +349,8 @@ impl Service {
     }
 }
 
-/// Returns a function that maps the error of a grant check. Clients give up after a refusal, so one that is undecided is none.
+/// Returns a function that maps the error of a grant check to `refusal`. An undecided check becomes
+/// `Unavailable` instead, because clients give up after an authorization error.
 pub(super) fn forbidden_as(refusal: Refused) -> impl FnOnce(ServiceError) -> Refused {
     |error| {
         if error.code() == ErrorCode::Unavailable {
@@ -359,7 +367,8 @@ pub(super) fn authorized_group(cx: &Context, group: &str) -> Result<GroupId, Ref
     GroupId::try_from(group).map_err(|_| Refused::InvalidGroup)
 }
 
-/// A member that lost a topic's grant joins again, and learns of it then.
+/// Makes a member rejoin if it has lost the grant for one of its topics. It gets the authorization
+/// error when it rejoins.
 fn may_keep(cx: &Context, assignment: &Assignment) -> Result<(), Refused> {
     let mut topics = assignment.topics.iter();
     topics

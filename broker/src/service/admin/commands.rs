@@ -1,4 +1,4 @@
-//! From a requested change to the controller's command.
+//! Converts a requested change into a command for the controller.
 
 use super::empty::empty;
 use crate::service::Service;
@@ -213,7 +213,8 @@ fn holds(partition: &PartitionEntry, broker: BrokerId) -> bool {
     partition.replicas.contains(&broker) && !partition.removing.contains(&broker)
 }
 
-/// Returns whether proposing a command again after an unknown outcome changes nothing more.
+/// Returns whether a command is idempotent, so that it can be proposed again after an unknown
+/// outcome.
 pub(super) fn repeatable(command: &Command) -> bool {
     match command {
         Command::ForOwner { wanted, .. } | Command::WithExtras { wanted, .. } => repeatable(wanted),

@@ -17,10 +17,11 @@ use pubsub_core::wire::link::Kind;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How long a leader may take to say what it holds.
+/// The timeout for a leader to report the state of its partitions.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(1_000);
 
-/// Asks the leader of every partition whether it holds no record, and returns who said so in which term.
+/// Asks the leader of every partition to confirm that the partition is empty. Returns the leader
+/// and epoch of each confirmation.
 pub(super) async fn empty(
     service: &Service,
     image: &Image,
@@ -29,7 +30,8 @@ pub(super) async fn empty(
     let (id, entry) = image
         .topic_by_name(name)
         .ok_or_else(|| topic_not_found(name.as_str()))?;
-    // First the delayed records: one that becomes due meanwhile is in its partition before it stops counting there.
+    // Check delayed records first. One that becomes due in the meantime is in its partition before
+    // it stops counting as pending.
     require_no_delayed(service, image, id, entry).await?;
     let leaders: BTreeSet<_> = entry
         .partitions
@@ -77,7 +79,7 @@ async fn is_all_hidden(
     found.is_some_and(|found| found.ends.leader_epoch == epoch && found.is_all_hidden())
 }
 
-/// Refuses a topic for which delayed records wait.
+/// Fails if the topic has pending delayed records.
 async fn require_no_delayed(
     service: &Service,
     image: &Image,
@@ -116,7 +118,7 @@ async fn require_no_delayed(
     }
 }
 
-/// Asks the leader of a partition of delayed records how many publishes wait for a topic.
+/// Asks the leader of a partition of the delay topic how many publishes are pending for a topic.
 async fn delayed(service: &Service, leader: BrokerId, led: Led, topic: TopicId) -> Option<usize> {
     let inner = &service.broker.inner;
     if leader == service.id {
@@ -145,7 +147,7 @@ fn not_empty(name: &TopicName, partition: u32, offsets: u64) -> ServiceError {
     ServiceError::new(ErrorCode::TopicNotEmpty, detail).partition(partition)
 }
 
-/// Returns what a broker says of the partitions of a topic; nothing if it does not answer.
+/// Returns a broker's description of a topic's partitions, or an empty list if it does not respond.
 async fn said(
     service: &Service,
     broker: BrokerId,

@@ -80,7 +80,8 @@ pub(crate) async fn export(
     Err(corrupt)
 }
 
-/// Returns a page of this broker's replica. Committed transactions become ordinary records, and the rest of transactions gaps.
+/// Returns a page of this broker's replica. Records of committed transactions become ordinary
+/// records. Aborted records and markers become gaps.
 pub(crate) async fn page(
     service: &Service,
     partition: TopicPartition,
@@ -98,7 +99,8 @@ pub(crate) async fn page(
             .await;
         batches = read.map_err(|error| unreadable(&error))?;
     }
-    // After the read, so that it covers whatever retention or compaction removed before.
+    // Get the view after the read, so that it reflects everything that retention or compaction
+    // removed before then.
     let view = local_view(service, partition)?;
     let next = batches
         .last()
@@ -224,7 +226,7 @@ async fn start_at(
         .broker
         .trim(partition, view.leader_epoch, start)
         .await;
-    // The proof of leadership also carries the new start to the followers.
+    // Confirming leadership also sends the new log start to the followers.
     match service.broker.leads(partition, view.leader_epoch).await {
         true => Ok(()),
         false => Err(append_error(&AppendError::Unknown, partition.partition)),

@@ -13,7 +13,7 @@ use serde::Serialize;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// How long the partition's task may take to accept a question, and again to respond.
+/// How long the partition's task may take to accept a request, and again to respond.
 pub(super) const TASK_WAIT: Duration = Duration::from_secs(7);
 
 impl Service {
@@ -55,7 +55,7 @@ impl Service {
                     .await?;
                 let cancelled = result.ok_or_else(unconfirmed)?.map_err(|error| {
                     let mut error = append(&error, source.partition);
-                    // It is not one of the topic's partitions.
+                    // The partition belongs to the internal topic, not to the client's topic.
                     error.0.partition = None;
                     error
                 })?;
@@ -79,7 +79,8 @@ impl Service {
             .await?;
         let (origins, offsets): (Vec<_>, Vec<_>) =
             located.ok_or_else(no_leader)?.into_iter().unzip();
-        // Records that were delivered and trimmed in this moment are not located by the next attempt.
+        // The read fails if records were delivered and trimmed in the meantime. The next attempt no
+        // longer locates those records.
         let waiting = read(&self.broker, led.0, &offsets).await;
         let waiting = waiting
             .ok_or_else(|| unavailable("the delayed records cannot be read now; try again"))?;
@@ -96,7 +97,8 @@ impl Service {
         Ok(response)
     }
 
-    /// Returns `None` if the task has got the question, but has not responded.
+    /// Sends a request to the partition's task. Returns `None` if the task received it but did not
+    /// respond.
     async fn ask_task<T>(
         &self,
         led: Led,

@@ -6,12 +6,13 @@ use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::record::Batch;
 use std::collections::BTreeMap;
 
-/// Bytes read at once.
+/// The number of bytes to read at a time.
 pub(crate) const READ_BYTES: usize = 1 << 20;
-/// Records between two that are wanted, up to which they are read together.
+/// The maximum offset gap between two wanted records that are still read together.
 const HOLE_MAX: u64 = 16;
 
-/// Returns what waits at these offsets, in their order; `None` if not all of it can be read now.
+/// Returns the pending publishes at `offsets`, in the same order. Returns `None` if any of them
+/// can't be read now.
 pub(crate) async fn read(
     broker: &Broker,
     partition: TopicPartition,

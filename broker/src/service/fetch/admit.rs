@@ -6,15 +6,18 @@ use pubsub_core::quota::Rate;
 use tokio::time::Instant;
 
 impl Reading<'_> {
-    /// Returns a page or an error for every cursor: at once if one has records, else when one has, or at `until`, or when this
-    /// broker stops. A reader that is over its rate beyond `until` gets 429, or only watermarks if it is exact.
+    /// Returns a page or an error for every cursor. Returns as soon as any cursor has records, or
+    /// at `until`, or when this broker stops. A reader that would still be over its rate at `until`
+    /// gets 429, or only watermarks if it is exact.
     ///
-    /// Whole batches are counted against the rate here. A caller that delivers single records charges those that fit its response.
+    /// Whole batches are counted against the rate here. A caller that delivers single records
+    /// charges those that fit its response.
     ///
     /// # Cancel safety
-    /// Safe: nothing is changed.
+    /// This method is cancel safe, because it changes nothing.
     pub(crate) async fn each(&self, cursors: Vec<Cursor>, until: Instant) -> Filled {
-        // A caller without a grant hears that, and nothing about the topic's tenant.
+        // A caller without a grant gets an authorization error, and learns nothing about the
+        // topic's tenant.
         let may_read = || {
             self.topics
                 .iter()
@@ -57,7 +60,7 @@ impl Reading<'_> {
         Filled::default().with(slots)
     }
 
-    /// Counts the batches of a response.
+    /// Charges the batches of a response to the read quota.
     fn charge(&self, filled: &Filled) {
         for (cursor, page) in filled
             .pages

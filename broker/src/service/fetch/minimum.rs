@@ -14,11 +14,11 @@ use tokio::time::Instant;
 type Ranges = Vec<(TopicPartition, Range<Offset>)>;
 
 impl Reading<'_> {
-    /// Waits until about `bytes_min` can be read, or `until`. It returns early if the reader must hear of an error, or if this
-    /// broker stops.
+    /// Waits until about `bytes_min` bytes can be read, or until `until`. Returns early if there is
+    /// an error to report to the reader, or if this broker stops.
     ///
     /// # Cancel safety
-    /// Safe: nothing is changed.
+    /// This method is cancel safe, because it changes nothing.
     pub(crate) async fn await_bytes(&self, cursors: &[Cursor], bytes_min: u64, until: Instant) {
         let mut slots: Vec<Slot> = cursors.iter().copied().map(Slot::new).collect();
         let mut missing = bytes_min;
@@ -33,7 +33,8 @@ impl Reading<'_> {
                 uncounted.entry(replica).or_default().push((at, offsets));
             }
             for (replica, ranges) in uncounted {
-                // The read that follows reports a failure, if it has one too.
+                // On an error, stop waiting. The read that follows reports the error if it also
+                // fails.
                 let bytes = self
                     .service
                     .count_bytes_at(replica, ranges, missing)
@@ -72,7 +73,8 @@ impl Service {
         }
     }
 
-    /// Returns about how many bytes these offsets take in this broker's replicas, counting no further than `enough`.
+    /// Returns the approximate size in bytes of these offset ranges in this broker's replicas.
+    /// Stops counting at `enough`.
     ///
     /// # Errors
     /// 500 if a replica cannot be read.

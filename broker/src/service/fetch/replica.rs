@@ -18,10 +18,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 impl Service {
-    /// Serves a fetch. Its caller has authorized it, and reserved its memory.
+    /// Serves a fetch. The caller has authorized it and reserved its memory.
     ///
     /// # Cancel safety
-    /// Safe: nothing is changed.
+    /// This method is cancel safe, because it changes nothing.
     pub(in crate::service) async fn fetch_here(&self, fetch: &Fetch) -> Fetched {
         if fetch.newest {
             let reaches_end = |wanted: &&FetchPartition| {
@@ -67,7 +67,7 @@ impl Service {
         fetched
     }
 
-    /// Returns whether the replica here has a batch for an exact reader at this offset.
+    /// Returns whether the local replica has a batch for an exact reader at this offset.
     pub(super) fn has_readable(
         &self,
         at: TopicPartition,
@@ -126,7 +126,8 @@ impl Service {
             })
         });
         match page {
-            // A leader that was replaced may be behind, and a reader that is told that it is past the end starts over.
+            // Confirm leadership before reporting that an offset is past the end. A replaced leader
+            // may be behind, and the reader would reset its offset.
             Some(page)
                 if !exact
                     || from <= page.log_end
@@ -175,7 +176,8 @@ impl Service {
         );
         page.batches = store.read_visible(at, view, page.from..end, bytes).await?;
         if page.is_empty() && end < page.readable_end {
-            // They were aborted, or compaction removed them, and the next record may be far.
+            // The records in the range were aborted or removed by compaction, and the next record
+            // may be far ahead.
             page.batches = store
                 .read_visible(at, view, end..page.readable_end, 1)
                 .await?;
@@ -187,7 +189,8 @@ impl Service {
         Ok(())
     }
 
-    /// Fills a page with batches as they are stored, without those that compaction has emptied: some clients never get past one.
+    /// Fills a page with batches as they are stored. Batches that compaction has emptied are
+    /// omitted, because some clients never get past one.
     async fn read_stored(
         &self,
         at: TopicPartition,

@@ -24,45 +24,50 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// After this time a response with records is sent although further partitions have some.
+/// After this time, a response that has records is sent even if more partitions have records to
+/// read.
 pub(super) const FILL_TIME_MAX: Duration = Duration::from_millis(1_000);
-/// Longest wait before grants and replicas are checked again.
+/// The longest wait before grants and replicas are checked again.
 pub(super) const SLICE: Duration = Duration::from_millis(2_000);
-/// Pause before the replicas of a partition that none served are tried again.
+/// The delay before retrying a partition that no replica could serve.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// Shortest wait that finds nothing. A broker that is stopping ends waits at once.
+/// The minimum duration of a wait that finds nothing. It prevents a busy loop, because a stopping
+/// broker ends waits immediately.
 const WAIT_MIN: Duration = Duration::from_millis(20);
 
-/// What was read for one response.
+/// The data that was read for one response.
 #[derive(Default)]
 pub(crate) struct Filled {
-    /// In the order in which their records go into the response. Pages for which it has no space are empty.
+    /// The pages, in the order in which their records go into the response. Pages that do not fit
+    /// into the response are empty.
     pub(crate) pages: Vec<(Cursor, Page)>,
     /// The partitions that could not be read.
     pub(crate) failed: Vec<(Cursor, ServiceError)>,
-    /// The size limit of the response, which is less than was wanted while memory is scarce.
+    /// The size limit of the response. It is lower than requested while memory is scarce.
     pub(crate) bytes_max: usize,
     pub(crate) lease: Lease,
     /// Whether there are records, but there was no memory for them.
     is_starved: bool,
 }
 
-/// A partition while a response is filled.
+/// The state of one partition while a response is being filled.
 pub(super) struct Slot {
     cursor: Cursor,
-    /// Its watermarks and the records read so far.
+    /// The partition's watermarks and the records read so far.
     page: Option<Page>,
     /// Why the last attempt failed.
     error: Option<ServiceError>,
     /// The replicas that have failed since the last pause.
     failed_at: Vec<BrokerId>,
-    /// Whether those are all that there are.
+    /// Whether all candidate replicas have failed.
     is_exhausted: bool,
-    /// Whether its page or error cannot change by waiting.
+    /// Whether waiting can no longer change the page or the error.
     is_final: bool,
-    /// A read found nothing below this offset, because compaction removed it; 0 if none came back empty.
+    /// A read found no records below this offset, because compaction removed them. It is 0 if no
+    /// read came back empty.
     empty_below: Offset,
-    /// When records were last added, counted within the response; 0 if none were.
+    /// The order in which records were last added to this slot, within the response. It is 0 if
+    /// none were added.
     rank: usize,
 }
 
@@ -96,7 +101,8 @@ impl Slot {
         self.is_open() && self.page.as_ref().is_none_or(is_behind)
     }
 
-    /// Makes waits ignore the records that are committed now, and returns where those are that they did not ignore before.
+    /// Makes later waits ignore the records that are committed now. Returns the replica, partition
+    /// and offsets of the newly ignored records.
     pub(super) fn skip_to_end(&mut self) -> Option<(BrokerId, TopicPartition, Range<Offset>)> {
         let page = self.page.as_ref()?;
         let offsets = page.from.max(self.empty_below)..page.readable_end;
@@ -112,7 +118,8 @@ impl Slot {
 
     fn fail(&mut self, replica: BrokerId, error: ServiceError) {
         self.failed_at.push(replica);
-        // If no other replica serves, the corruption is what the consumer must hear.
+        // Keep a corruption error. If no other replica can serve the read, that is the error that
+        // the consumer must get.
         if self
             .error
             .as_ref()
@@ -123,7 +130,7 @@ impl Slot {
     }
 }
 
-/// What a response can still hold.
+/// The remaining capacity of a response.
 struct Space {
     records: u64,
     bytes: usize,
@@ -135,7 +142,7 @@ impl Space {
         self.records == 0 || self.bytes == 0
     }
 
-    /// Appends a page that continues that of a slot.
+    /// Appends a page that continues a slot's page.
     fn add(&mut self, slot: &mut Slot, mut more: Page) {
         slot.error = None;
         let (records, bytes) = more.size();
@@ -167,14 +174,14 @@ impl Space {
     }
 }
 
-/// A broker, and the indices of the slots that it is asked for.
+/// A broker, and the indices of the slots to request from it.
 type Share = (BrokerId, Vec<usize>);
 
 impl Reading<'_> {
-    /// As [`Reading::each`], for a reader that does without the partitions that cannot be read now.
+    /// Like [`Reading::each`], for a reader that can skip the partitions that cannot be read now.
     ///
     /// # Errors
-    /// When no partition could be read, or there was no memory.
+    /// Fails if no partition could be read, or there was no memory.
     pub(crate) async fn pages(
         &self,
         cursors: Vec<Cursor>,
@@ -183,10 +190,11 @@ impl Reading<'_> {
         self.each(cursors, until).await.unless_failed()
     }
 
-    /// As [`Reading::pages`] for one partition: returns its page, the size limit of the response, and the lease.
+    /// Like [`Reading::pages`], for one partition. Returns its page, the size limit of the
+    /// response, and the lease.
     ///
     /// # Errors
-    /// When it could not be read, or there was no memory.
+    /// Fails if the partition could not be read, or there was no memory.
     pub(crate) async fn leased_page(
         &self,
         cursor: Cursor,
@@ -205,7 +213,7 @@ impl Reading<'_> {
     /// Returns the page of one partition, for a caller that needs little memory or has reserved it.
     ///
     /// # Errors
-    /// 503 if no replica serves it, after a moment of trying; 404 if the topic is gone.
+    /// 503 if no replica serves the partition after brief retries; 404 if the topic was deleted.
     pub(crate) async fn page(&self, cursor: Cursor, until: Instant) -> ServiceResult<Page> {
         let reading = Self {
             whole_batches: true,
@@ -263,7 +271,8 @@ impl Reading<'_> {
                     give_up.min(now + RETRY_PAUSE),
                 ),
             };
-            // Only an exact reader hears of each partition by itself.
+            // Only an exact reader gets a separate result for each partition, so only it returns
+            // early when just some are final.
             let finals = slots.iter().filter(|slot| slot.is_final).count();
             if is_over
                 || self.service.is_stopping()
@@ -297,7 +306,8 @@ impl Reading<'_> {
             .await
     }
 
-    /// Refuses the partitions that the caller may not read, or no longer, and those of deleted topics.
+    /// Fails the partitions that the caller may not, or may no longer, read, and those of deleted
+    /// topics.
     pub(super) fn authorize(&self, slots: &mut [Slot]) {
         let image = self.service.broker.image();
         let refusal = |topic: &Topic| {
@@ -318,7 +328,7 @@ impl Reading<'_> {
         }
     }
 
-    /// Gets the watermarks that are missing, from one replica after the other.
+    /// Fetches the missing watermarks, trying one replica after another.
     pub(super) async fn probe(&self, slots: &mut [Slot]) {
         loop {
             let shares = self.shares(slots, 0..slots.len(), |slot| slot.page.is_none());
@@ -341,7 +351,7 @@ impl Reading<'_> {
     /// Waits until a partition has records, or something else changes.
     pub(super) async fn wait(&self, slots: &mut [Slot], until: Instant) {
         let began = Instant::now();
-        // Rounded up, so that the time is over when the response comes.
+        // Round up, so that the deadline has passed when the response arrives.
         let wait_ms = until
             .saturating_duration_since(began)
             .as_micros()
@@ -360,7 +370,8 @@ impl Reading<'_> {
             return tokio::time::sleep_until(until).await;
         }
         while let Some((fetched, share)) = waits.next().await {
-            // A broker that stops gives its replicas up, which must not look like a failure to whoever waits here.
+            // A stopping broker gives up its replicas, which must not look like a failure to a
+            // waiting reader.
             if self.service.is_stopping() {
                 return;
             }
@@ -396,7 +407,8 @@ impl Reading<'_> {
         }
     }
 
-    /// Returns whether a reader has nothing to wait for where it is.
+    /// Returns whether a cursor's offset or epoch is invalid, so that waiting for records is
+    /// pointless.
     fn is_misplaced(&self, cursor: Cursor, page: &Page) -> bool {
         if !self.exact {
             return is_beyond(page.from, page.log_end);
@@ -407,7 +419,8 @@ impl Reading<'_> {
                 .is_some_and(|expected| expected != page.leader_epoch)
     }
 
-    /// Reads until the response is full: first the cached rest of batches, then the partitions in rotation.
+    /// Reads until the response is full: first the cached remainders of batches, then the
+    /// partitions in rotation.
     async fn fill(&self, slots: &mut [Slot], bytes_max: usize) {
         let mut space = Space {
             records: self.records_max.into(),
@@ -448,7 +461,7 @@ impl Reading<'_> {
         }
     }
 
-    /// Reads from one broker, and returns the slots that another one must be asked for.
+    /// Reads from one broker, and returns the slots that failed and must be requested from another.
     async fn read(
         &self,
         slots: &mut [Slot],
@@ -511,7 +524,7 @@ impl Reading<'_> {
         shares
     }
 
-    /// Returns the replica to ask next, or notes that there is none.
+    /// Returns the replica to try next. If there is none, marks the slot as exhausted.
     fn route(&self, image: Option<&Image>, slot: &mut Slot) -> Option<BrokerId> {
         let at = slot.cursor.at;
         let last = slot.page.as_ref().map(|page| page.replica);
@@ -525,7 +538,7 @@ impl Reading<'_> {
         let next = untried.min_by_key(|replica| self.service.is_cut_from(*replica));
         if next.is_none() {
             let error = slot.error.get_or_insert_with(|| nobody(at.partition));
-            // An exact reader that is bound to this broker looks for the leader itself.
+            // An exact reader that is restricted to this broker finds the leader itself.
             slot.is_final = self.exact && (self.only_here || error.0.status != 503);
             slot.is_exhausted = true;
         }
@@ -559,7 +572,7 @@ impl Reading<'_> {
         }
     }
 
-    /// Returns the cached batch that a reader has begun.
+    /// Returns the cached batch that a reader has partly consumed.
     fn remainder(&self, cursor: Cursor) -> Option<Arc<Indexed>> {
         let cached =
             (!self.whole_batches).then(|| self.service.pages.find(cursor.at, cursor.from))??;

@@ -8,10 +8,11 @@ use pubsub_core::ids::{GroupId, TopicPartition};
 use pubsub_core::wire::error::ErrorCode;
 use pubsub_core::wire::work::LagTotal;
 
-/// Returns the lag over all partitions. A group that does not exist yet has everything left to do.
+/// Returns the lag over all partitions. For a group that does not exist yet, every record counts as
+/// lag.
 ///
 /// # Errors
-/// 503 if a partition cannot be counted: an autoscaler would act on a sum that is too low.
+/// 503 if a partition cannot be counted, because an autoscaler would act on a sum that is too low.
 pub(crate) async fn total(
     service: &Service,
     cx: &Context,

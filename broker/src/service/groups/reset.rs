@@ -93,7 +93,7 @@ fn start_of(to: &ResetTo) -> ServiceResult<Start> {
     }
 }
 
-/// Returns the partitions that are meant.
+/// Returns the partitions that a reset request applies to.
 async fn places(
     service: &Service,
     request: &ResetGroupRequest,
@@ -130,7 +130,7 @@ async fn places(
     let mut all: Vec<(TopicId, u32)> = read.chain(held).collect();
     all.sort_unstable();
     all.dedup();
-    // Positions of a topic that is being deleted are of no use any more.
+    // Skip the offsets of a topic that is being deleted.
     let known = all.into_iter().filter_map(|(topic, partition)| {
         Some((
             Topic::of(&image, topic)?,
@@ -152,7 +152,7 @@ fn last_finished(next: Offset) -> i64 {
     i64::try_from(next).map_or(i64::MAX, |next| next - 1)
 }
 
-/// Returns what the group is to read next in one partition.
+/// Returns the offset that the group should read next in one partition.
 async fn next_offset(
     service: &Service,
     (topic, tp): (&Topic, TopicPartition),

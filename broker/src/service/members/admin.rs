@@ -15,7 +15,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Service {
-    /// Fails while a partition of the internal topic has no leader: no broker would list what it holds, as if that were gone.
+    /// Fails while a partition of the internal topic has no leader. No broker would list that
+    /// partition's contents, as if they had been deleted.
     pub(in crate::service) fn require_coordinators(&self) -> Result<(), GroupError> {
         let image = self.broker.image().ok_or(GroupError::Unavailable)?;
         (0..GROUP_PARTITIONS)
@@ -46,7 +47,8 @@ impl Service {
             .collect())
     }
 
-    /// Returns a group, if it exists, without the topics that the caller may not see; and an image that has the others.
+    /// Returns a group, if it exists, without the topics that the caller may not see. Also returns
+    /// an image that contains the remaining topics.
     pub(crate) async fn group_state(
         &self,
         cx: &Context,
@@ -69,7 +71,8 @@ impl Service {
         }
     }
 
-    /// Deletes committed offsets, and returns one result for each partition. It requires what a reset does.
+    /// Deletes committed offsets, and returns one result for each partition. It requires the same
+    /// permissions as a reset.
     pub(crate) async fn delete_offsets(
         &self,
         cx: &Context,

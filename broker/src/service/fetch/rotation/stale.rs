@@ -1,11 +1,12 @@
-//! Reads on a broker that is cut off. It may return the records that it has, but an empty page would claim that there are no more.
+//! Reads on a broker that is cut off. The broker may return the records that it has, but an empty
+//! page would wrongly claim that there are no more.
 
 use super::{Reading, Slot};
 
 impl Reading<'_> {
     /// Fails the partitions that returned no records, and that may have some elsewhere.
     pub(super) fn refuse_stale(&self, slots: &mut [Slot]) {
-        // Such a reader asks what this replica holds, not what the partition holds.
+        // A local reader asks for the contents of this replica, not of the partition.
         let is_local = self.only_here && !self.exact;
         if is_local || !self.service.is_detached() {
             return;
@@ -18,7 +19,8 @@ impl Reading<'_> {
             if is_turned_away || self.service.is_stale(slot.cursor.at) {
                 slot.page = None;
                 slot.error = Some(self.service.cut_off().partition(slot.cursor.at.partition));
-                // A reader that stays retries the partition while it waits for the others.
+                // A reader that stays connected retries this partition while it waits for the
+                // others.
                 slot.is_exhausted = true;
                 slot.is_final |= is_turned_away || self.exact;
             }
