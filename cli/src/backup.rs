@@ -1,4 +1,4 @@
-//! `pubsub backup`: saves a running cluster in a directory or in a bucket.
+//! `pubsub backup`: backs up a running cluster to a directory or a bucket.
 
 mod bucket;
 pub(crate) mod catalog;
@@ -63,15 +63,16 @@ command lists it. Files in a directory are not encrypted, so restrict access to 
 Credentials for S3 come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, the AWS credentials file, or the role \
 of the pod, container or instance. Set AWS_REGION to the bucket's region.";
 
-/// What a backup in the first format lacks.
+/// The note that lists what a backup in the first format omits.
 const OLD_BROKERS: &str = "grants, delayed records, offsets of consumers without a group, out-of-order work queue acknowledgements, \
 and the exact bytes and timestamps of Kafka records. These are missing because a broker is older than 0.3.0: \
 take a new backup after you upgrade the brokers";
-/// How long a command looks for brokers that answer: longer than the loss of some.
+/// How long a command retries to reach a broker. It is long enough to outlast the failure of some
+/// brokers.
 const RETRY_DEADLINE: Duration = Duration::from_secs(60);
-/// Partitions that are copied at the same time; each takes some MiB of memory.
+/// Maximum number of partitions that are copied concurrently. Each uses a few MiB of memory.
 pub(crate) const AT_ONCE: usize = 4;
-/// How often the manifest tells what is done.
+/// How often progress is saved to the manifest.
 const STORE_EVERY: Duration = Duration::from_secs(1);
 
 /// Arguments of `pubsub backup`.
@@ -113,7 +114,7 @@ struct Outcome {
     omitted: Vec<String>,
 }
 
-/// Makes a progress bar; without a length it only counts.
+/// Creates a progress bar. Without a length, it only shows a count.
 pub(crate) fn progress(quiet: bool, length: Option<u64>, template: &str) -> ProgressBar {
     let target = if quiet {
         ProgressDrawTarget::hidden()
@@ -127,7 +128,7 @@ pub(crate) fn progress(quiet: bool, length: Option<u64>, template: &str) -> Prog
     bar
 }
 
-/// Returns whether brokers refused because some of them are too old to export or import.
+/// Returns whether a request was rejected because some brokers are too old to export or import.
 pub(crate) fn is_unsupported(error: &CallError) -> bool {
     matches!(
         error.code(),
@@ -135,7 +136,7 @@ pub(crate) fn is_unsupported(error: &CallError) -> bool {
     )
 }
 
-/// Saves what is not saved yet.
+/// Runs a backup, or resumes an interrupted one.
 pub(crate) async fn run(args: BackupArgs) -> Result<(), Failure> {
     let bucket = Bucket::at(&args.dir, &args.storage)?;
     let client = args.connection.client(RETRY_DEADLINE).await?;
@@ -172,7 +173,8 @@ async fn to_bucket(client: &Client, args: &BackupArgs, bucket: &Bucket) -> Resul
         )
         .hint("upgrade the brokers, or back up into a directory"));
     }
-    // It would count as the successor of the backups that the token made while it had rights.
+    // Reject an empty backup. It would count as the successor of the backups that were made while
+    // the token still had its grants.
     if manifest.topics.is_empty() && !manifest.omitted.is_empty() {
         return Err(Failure::refused(
             ErrorCode::Forbidden,
@@ -187,7 +189,8 @@ async fn to_bucket(client: &Client, args: &BackupArgs, bucket: &Bucket) -> Resul
     };
     if let Err(failure) = saved {
         if !bucket.has_failed() {
-            // Without it, the next run only uploads a little more.
+            // The error is ignored: without the checkpoint, the next run only uploads a little
+            // more.
             let _ = upload.write_checkpoint().await;
         }
         return Err(failure.hint(
@@ -249,7 +252,8 @@ async fn to_directory(client: &Client, args: &BackupArgs) -> Result<(), Failure>
     Ok(())
 }
 
-/// Writes all that the manifest lacks, and marks it as finished.
+/// Saves everything that the manifest does not list as saved yet, and marks the manifest as
+/// finished.
 async fn save(
     client: &Client,
     to: Destination<'_>,
@@ -311,12 +315,13 @@ async fn begin(client: &Client, args: &BackupArgs) -> Result<Manifest, Failure> 
         return Err(Failure::usage(text).hint("choose another directory"));
     }
     let manifest = plan(client, args).await?;
-    // Before any other file: a directory with files and no manifest could not be resumed.
+    // Write the manifest before any other file, because a directory with files and no manifest
+    // could not be resumed.
     manifest.store(dir)?;
     Ok(manifest)
 }
 
-/// Looks up what there is to save.
+/// Determines what to save, and returns the initial manifest.
 async fn plan(client: &Client, args: &BackupArgs) -> Result<Manifest, Failure> {
     let admin = client.admin();
     let cluster_id = admin.metadata().await?.cluster_id;
@@ -366,7 +371,7 @@ async fn groups(client: &Client, omitted: &mut Vec<String>) -> Result<Vec<SavedG
                 found.partitions,
                 found.work.into_iter().map(Into::into).collect(),
             ),
-            // It ended since.
+            // The group was deleted after it was listed.
             Err(error) if error.code() == Some(ErrorCode::GroupNotFound) => continue,
             Err(error) if error.code() == Some(ErrorCode::ValidationFailed) => {
                 omitted.push(format!(
@@ -395,7 +400,8 @@ async fn groups(client: &Client, omitted: &mut Vec<String>) -> Result<Vec<SavedG
     Ok(groups)
 }
 
-/// Leaves out what a caller who is no administrator may not read, and records that. A topic that was `named` is an error.
+/// Omits the topics that a non-administrator may not read, and records the omissions. If the topics
+/// were `named` explicitly, an unreadable one is an error.
 async fn leave_out_unreadable(
     client: &Client,
     manifest: &mut Manifest,
@@ -412,7 +418,7 @@ async fn leave_out_unreadable(
                     topic.name
                 ));
             }
-            // Any other error shows again when the topic is saved.
+            // Any other error recurs when the topic is saved.
             Ok(_) | Err(_) => manifest.topics.push(topic),
         }
     }
@@ -454,7 +460,7 @@ async fn save_all(
     while let Some((index, saved)) = saving.next().await {
         let topic = &mut manifest.topics[index];
         match saved {
-            // A topic that was deleted meanwhile has no log, and is left out at the end.
+            // A topic that was deleted in the meantime has no log, and is omitted at the end.
             Ok(log) => topic.logs.extend(log),
             Err(failure) => {
                 failures.add(&topic.name, failure);
@@ -475,7 +481,8 @@ async fn save_all(
     failures.into_result()
 }
 
-/// Leaves out topics that were deleted while they were saved, also if others of their names are there now.
+/// Omits topics that were deleted during the backup, even if they have been recreated with the same
+/// name.
 async fn leave_out_replaced(client: &Client, manifest: &mut Manifest) -> Result<(), Failure> {
     let there: BTreeMap<String, TopicId> = client
         .admin()
@@ -500,7 +507,7 @@ async fn leave_out_replaced(client: &Client, manifest: &mut Manifest) -> Result<
     Ok(())
 }
 
-/// Names the topics in which an open transaction may keep acknowledged records out of the backup.
+/// Warns about topics in which an open transaction may keep acknowledged records out of the backup.
 async fn warn_of_transactions(client: &Client, manifest: &Manifest) {
     // Brokers of 0.2.0 have no such route, and no transactions.
     let Ok(all) = client.admin().transactions(None).await else {
@@ -525,7 +532,7 @@ async fn warn_of_transactions(client: &Client, manifest: &Manifest) {
     }
 }
 
-/// Prints what a backup lacks.
+/// Prints what a backup omits.
 pub(crate) fn warn_of_omissions(manifest: &Manifest) {
     manifest
         .omitted
@@ -533,7 +540,7 @@ pub(crate) fn warn_of_omissions(manifest: &Manifest) {
         .for_each(|omitted| say(&format!("[WARN] not in the backup: {omitted}")));
 }
 
-/// Lists what a backup holds.
+/// Formats a table of a backup's contents.
 pub(crate) fn shown(manifest: &Manifest) -> String {
     let entries = |file: &Option<SavedFile>| file.as_ref().map_or(0, |file| file.entries);
     let mut rows = table(&["topic", "partitions", "records", "size", "delayed"]);

@@ -1,4 +1,4 @@
-//! `pubsub check`: reads every replica of a topic by itself and names the first difference.
+//! `pubsub check`: reads each replica of a topic separately, and reports the first difference.
 
 mod compare;
 
@@ -19,9 +19,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const RETRY_DEADLINE: Duration = Duration::from_secs(10);
-/// A replica that holds less than another one is given this long to catch up.
+/// How long a replica that lags behind another one may take to catch up.
 const CATCH_UP: Duration = Duration::from_secs(10);
-/// Pause between two looks at such a replica.
+/// Pause between two reads of a lagging replica.
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(200);
 
 /// Arguments of `pubsub check`.
@@ -41,14 +41,15 @@ pub(crate) struct CheckArgs {
     connection: Connection,
 }
 
-/// What was found in one partition.
+/// The result of checking one partition.
 #[derive(Debug, Serialize)]
 struct PartitionReport {
     partition: u32,
     replicas: Vec<BrokerId>,
-    /// Records that every replica that was compared holds alike.
+    /// The number of records that are identical on all compared replicas.
     compared: u64,
-    /// Replicas outside the ISR may lag behind: no difference, but worth knowing.
+    /// Notes about lagging replicas outside the ISR. Their lag does not count as a difference, but
+    /// is worth reporting.
     notes: Vec<String>,
     finding: Option<Finding>,
 }
@@ -156,7 +157,8 @@ impl PartitionCheck<'_> {
         report
     }
 
-    /// Goes through all replicas side by side; ends at the end of the longest, or at the first difference.
+    /// Compares all replicas side by side, up to the end of the longest one or the first
+    /// difference.
     async fn walk(
         &self,
         replicas: &mut Vec<Replica>,
@@ -170,7 +172,8 @@ impl PartitionCheck<'_> {
             let step = compare::step(replicas, superseded.as_mut()).map_err(Finding::Difference)?;
             *compared += step;
             self.bar.inc(step);
-            // All that was read of a replica may lie before the others' begin: then nothing was compared, and more is to come.
+            // Everything read from one replica may be below the log start of the others. Then
+            // nothing was compared, but there is more to read.
             if step > 0 || read_on {
                 behind_since = None;
                 continue;
@@ -208,7 +211,8 @@ impl PartitionCheck<'_> {
         }
     }
 
-    /// Reads on in every replica that has nothing left to compare, and returns whether one of them had more.
+    /// Reads more from every replica that has nothing left to compare. Returns whether any of them
+    /// had more.
     async fn fill(&self, replicas: &mut [Replica]) -> Result<bool, Finding> {
         let reads = replicas
             .iter_mut()
@@ -244,7 +248,8 @@ impl PartitionCheck<'_> {
             .await;
         let page = read.map_err(|error| error.to_string())?;
         if page.replica_id != broker {
-            // Comparing another replica with itself would find nothing, whatever this one holds.
+            // Otherwise another replica would be compared with itself, which would find no
+            // difference, whatever this replica holds.
             return Err(format!(
                 "broker {} responded instead of the requested broker",
                 page.replica_id

@@ -1,4 +1,4 @@
-//! `pubsub cluster`: what the brokers are, how they see each other, what happened, balancing them, and removing one.
+//! `pubsub cluster`: broker status, cluster events, rebalancing, and removing a broker.
 
 mod drain;
 mod events;
@@ -21,7 +21,7 @@ use serde::Serialize;
 use std::time::Duration;
 
 const RETRY_DEADLINE: Duration = Duration::from_secs(10);
-/// A broker that does not answer a question about itself within this time is shown as silent.
+/// A broker that does not respond to a status request within this time is shown as unresponsive.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Commands on the whole cluster.
@@ -112,7 +112,7 @@ pub(crate) async fn run(command: ClusterCommand) -> Result<(), Failure> {
 
 async fn status(output: OutputArgs, client: &Client) -> Result<(), Failure> {
     let mut status = observe(client, client.transport(), client.admin().brokers().await?).await;
-    // The first broker to respond may be cut off, and know only an earlier state.
+    // The first broker to respond may be cut off and have outdated metadata.
     if let Some(controller) = better_source(client, &status)
         && let Ok(brokers) = controller.json(once("/admin/brokers")).await
     {
@@ -144,7 +144,8 @@ async fn observe(client: &Client, source: &Transport, brokers: BrokerList) -> St
     }
 }
 
-/// Returns the broker that reports being the controller, if the list of brokers does not show it as that.
+/// Returns the broker that reports being the controller, if the broker list does not show it as the
+/// controller.
 fn better_source(client: &Client, status: &Status) -> Option<Transport> {
     let (controller, _) =
         status
@@ -173,7 +174,7 @@ async fn warnings(source: &Transport) -> Vec<String> {
         .unwrap_or_default()
 }
 
-/// Asks a broker about itself, without a second try.
+/// Builds a status request to a broker, without retries.
 fn once(path: &str) -> Request {
     Request::get(path)
         .deadline(Duration::ZERO)

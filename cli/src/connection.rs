@@ -1,4 +1,4 @@
-//! Which brokers a command talks to.
+//! Selecting and connecting to the brokers that a command uses.
 
 use crate::exit::Failure;
 use crate::signals::say_after;
@@ -11,16 +11,17 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Where `pubsub local` puts its brokers.
+/// The addresses of the brokers that `pubsub local` starts.
 const DEFAULT_BROKERS: &str = "http://127.0.0.1:8081,http://127.0.0.1:8082,http://127.0.0.1:8083";
 
-/// How long a broker may take to respond before a command starts at the next address.
+/// How long a broker may take to respond before a command starts with the next address instead.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Whether the command was told to be quiet. It belongs to the process: some commands have the option, all connect here.
+/// Whether `--quiet` was given. This is process-wide, because only some commands have the option,
+/// but all connect through this module.
 static QUIET: AtomicBool = AtomicBool::new(false);
 
-/// Says nothing of brokers that do not answer while the command still tries.
+/// Suppresses the notices about unresponsive brokers while the command is still retrying.
 pub(crate) fn be_quiet() {
     QUIET.store(true, Ordering::Relaxed);
 }
@@ -37,12 +38,12 @@ fn tell(notice: &Notice) {
     }
 }
 
-/// Reported even with `--quiet`: it is about where records go.
+/// Prints a warning even with `--quiet`, because it concerns where records are sent.
 fn warn(text: &str) {
     say_after(line_start(), &format!("[WARN] {text}"));
 }
 
-/// Returns what clears the progress line of a terminal.
+/// Returns the escape sequence that clears the progress line, if standard error is a terminal.
 fn line_start() -> &'static str {
     if std::io::stderr().is_terminal() {
         "\r\x1b[K"
@@ -68,7 +69,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Returns the addresses to begin with, as options and environment say.
+    /// Returns the initial broker addresses, from the options or the environment.
     fn list(&self, environment: impl Fn(&str) -> Option<String>) -> String {
         match (&self.broker, &self.brokers) {
             (Some(first), Some(others)) => format!("{first},{others}"),
@@ -81,7 +82,8 @@ impl Connection {
         }
     }
 
-    /// Makes a client that tries for `patience` before it says that no broker can be reached.
+    /// Creates a client that retries for `patience` before it reports that no broker can be
+    /// reached.
     pub(crate) async fn client(&self, patience: Duration) -> Result<Client, Failure> {
         let urls = parse_list(&self.list(|name| std::env::var(name).ok()))
             .map_err(|error| Failure::usage(error.to_string()))?;
@@ -107,8 +109,8 @@ impl Connection {
         Ok(client)
     }
 
-    /// As [`Connection::client`], for a command that runs for long: it discovers the other brokers right away, so that it
-    /// survives the loss of the one that was given.
+    /// Like [`Connection::client`], for a long-running command. The client discovers the other
+    /// brokers immediately, so that it survives the loss of the given broker.
     pub(crate) async fn lasting_client(&self, patience: Duration) -> Result<Client, Failure> {
         let client = self.client(patience).await?;
         let transport = client.transport().clone();
@@ -117,8 +119,9 @@ impl Connection {
     }
 }
 
-/// Starts at the first address that responds. A hung broker still accepts connections, so a request would spend the command's
-/// whole time there, and the outcome of a change would be unknown.
+/// Makes the transport start with the first address that responds. A hung broker still accepts
+/// connections, so a request to it would use up the command's whole timeout, and the outcome of a
+/// change would be unknown.
 async fn skip_hung_brokers(transport: &Transport) {
     let urls = transport.brokers();
     if urls.len() < 2 {

@@ -1,4 +1,5 @@
-//! The objects below one prefix of a bucket: manifests in `backups/`, checkpoints in `runs/` and chunks in `data/`.
+//! The objects under one prefix of a bucket: manifests in `backups/`, checkpoints in `runs/` and
+//! chunks in `data/`.
 
 use super::encryption::{Key, OVERHEAD_BYTES, Undecrypted, decrypt};
 use super::manifest::{FORMAT_CHUNKED, Manifest, checksum};
@@ -31,10 +32,10 @@ pub(crate) struct Bucket {
     failed: Cell<bool>,
 }
 
-/// The objects of a folder, by their names in it.
+/// The objects in a folder, by name relative to the folder.
 pub(crate) type Listing = BTreeMap<String, Listed>;
 
-/// What a listing says of an object.
+/// An object's metadata from a listing.
 pub(crate) struct Listed {
     bytes: u64,
     pub(crate) modified_ms: i64,
@@ -44,7 +45,8 @@ pub(crate) struct Listed {
 pub(crate) enum Unread {
     Missing(Failure),
     Corrupt(Failure),
-    /// The key, the format's version or the storage: other objects would fail too.
+    /// A problem with the key, the format version or the storage, which would affect other objects
+    /// too.
     Other(Failure),
 }
 
@@ -65,7 +67,7 @@ struct Document<'a> {
     content: &'a RawValue,
 }
 
-/// Returns a new id of a run, which its backup keeps. Ids sort by time.
+/// Returns a new run id, which also becomes the id of the run's backup. Ids sort by time.
 pub(super) fn new_id() -> String {
     format!(
         "{}-{:08x}",
@@ -118,7 +120,8 @@ impl Bucket {
         }))
     }
 
-    /// Returns whether a request has failed for good. Every further one would be retried for as long.
+    /// Returns whether a request has failed permanently. Each further request would be retried for
+    /// just as long.
     pub(crate) fn has_failed(&self) -> bool {
         self.failed.get()
     }
@@ -132,7 +135,7 @@ impl Bucket {
 
     fn failure(&self, what: &str, name: &str, error: &object_store::Error) -> Failure {
         self.failed.set(true);
-        // Only the innermost error tells a refused connection from an unknown certificate.
+        // Only the innermost error distinguishes a refused connection from an unknown certificate.
         let causes = std::iter::successors(Some(error as &dyn std::error::Error), |error| {
             error.source()
         });
@@ -160,7 +163,8 @@ impl Bucket {
         Unread::Missing(Failure::local(format!("{}/{name} is missing", self.url)))
     }
 
-    /// Lists a folder. Objects with names that no backup would give are left out, so that they are never deleted.
+    /// Lists a folder. Objects whose names a backup would not generate are omitted, so that they
+    /// are never deleted.
     pub(crate) async fn list(&self, folder: &str) -> Result<Listing, Failure> {
         let path = self.path(folder);
         let is_ours = if folder == DATA { is_chunk } else { is_id };
@@ -205,7 +209,7 @@ impl Bucket {
         };
         decrypt(self.key.as_ref(), name, object.into()).map_err(|error| match error {
             Undecrypted::Corrupt => self.corrupt(name, "it cannot be decrypted"),
-            // Chunks are read after their manifest, which the key has opened.
+            // Chunks are read after their manifest, so the key is already known to be correct.
             Undecrypted::Key(_) if name.starts_with(DATA) => self.corrupt(name, "it is not encrypted like its manifest"),
             Undecrypted::Key(why) => Unread::Other(Failure::local(format!("{}/{name} {why}", self.url)).hint(
                 "all backups below one prefix use the same key, or none: check --key-file and PUBSUB_BACKUP_KEY",

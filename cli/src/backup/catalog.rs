@@ -89,14 +89,14 @@ impl CatalogArgs {
     }
 }
 
-/// A backup in a list.
+/// A backup's entry in a listing.
 #[derive(Debug, Serialize)]
 pub(super) struct Summary {
     id: String,
     cluster_id: Option<ClusterId>,
     started: String,
     finished: Option<String>,
-    /// What `--topic` named; empty if all topics were saved.
+    /// The topics selected with `--topic`; empty if all topics were saved.
     selected: Vec<String>,
     topics: usize,
     records: u64,
@@ -193,7 +193,7 @@ pub(crate) async fn run(command: BackupsCommand) -> Result<(), Failure> {
     }
 }
 
-/// Prints the backups that are sound, and reports the others.
+/// Prints the intact backups, and reports errors for the others.
 async fn report(
     bucket: &Bucket,
     ids: Vec<String>,
@@ -231,7 +231,8 @@ async fn report(
     failures.into_result()
 }
 
-/// Returns the named backup, or else the newest. It does not choose between series: the newest could be of an empty cluster.
+/// Returns the named backup, or else the newest. Without a name, it fails if the bucket has several
+/// series of backups, because the newest could be of an empty cluster.
 pub(crate) async fn choose(
     bucket: &Bucket,
     named: Option<&str>,

@@ -1,8 +1,9 @@
-//! Finds the pending delayed records, and for each of their partitions an end such that every record is saved exactly once: as
-//! pending, or below that end.
+//! Finds the pending delayed records. For each of their target partitions, it also finds an end
+//! offset such that every record is saved exactly once: either as pending, or below that end.
 //!
-//! Each partition of the internal topic is read to its end. Then the ends of its target partitions are looked up, and the reading
-//! continues until the deliveries that were in flight have logged their offsets. Records that were stored after the end stay pending.
+//! Each partition of the internal topic is read to its end. Then the ends of its target partitions
+//! are looked up, and reading continues until the deliveries that were in flight have logged their
+//! offsets. Records that were delivered after the end stay pending.
 
 use super::manifest::Manifest;
 use super::partition::Source;
@@ -17,32 +18,35 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Partitions whose end is requested at the same time.
+/// Maximum number of partitions whose end is requested concurrently.
 const ENDS_AT_ONCE: usize = 32;
-/// How often the ends are looked up again because the log was trimmed before it was read.
+/// Maximum number of attempts to look up the ends. The lookup is repeated if the log was trimmed
+/// before it was read.
 const ATTEMPTS_MAX: u32 = 5;
-/// How long deliveries in flight are awaited. Their records then stay pending, and may be restored twice.
+/// How long to wait for deliveries in flight. After that their records stay pending, and may be
+/// restored twice.
 const DELIVERY_WAIT: Duration = Duration::from_secs(5);
 const POLL_PAUSE: Duration = Duration::from_millis(20);
 
 /// A delayed batch in the spool.
 pub(super) struct Waiting {
-    /// Index in the manifest.
+    /// The topic's index in the manifest.
     pub(super) topic: usize,
     partition: u32,
     due_ms: i64,
     pub(super) place: Location,
     pub(super) records: u32,
-    /// Its delivery has begun.
+    /// Whether its delivery has begun.
     is_claimed: bool,
-    /// It was delivered after its partition's end.
+    /// Whether it was delivered at or after its partition's saved end.
     is_after_end: bool,
 }
 
 /// The ends by topic index and partition; `None` if the lookup failed.
 type Ends = BTreeMap<(usize, u32), Option<Offset>>;
 
-/// Spools the delayed records, and enters the ends in the manifest. Returns the pending ones by topic, partition and due time.
+/// Spools the delayed records, and stores the end offsets in the manifest. Returns the pending
+/// batches, sorted by topic, partition and due time.
 pub(super) async fn collect(
     client: &Client,
     manifest: &mut Manifest,
@@ -80,7 +84,7 @@ pub(super) async fn collect(
         }
         waiting.extend(reader.by_id.into_values());
     }
-    // Stable, so that records with the same due time keep their order.
+    // The sort is stable, so records with the same due time keep their order.
     waiting.sort_by_key(|one: &Waiting| (one.topic, one.partition, one.due_ms));
     Ok(waiting)
 }
@@ -92,7 +96,8 @@ async fn ends(client: &Client, manifest: &Manifest, waiting: &BTreeMap<u64, Wait
         .collect();
     let ends = partitions.into_iter().map(|(index, partition)| async move {
         let source = Source::new(client, manifest.version, &manifest.topics[index], partition);
-        // An error shows again when the partition is saved, and must not stop the other topics.
+        // Ignore errors. They recur when the partition is saved, and must not stop the other
+        // topics.
         ((index, partition), source.end().await.ok())
     });
     futures::stream::iter(ends)
@@ -107,16 +112,17 @@ struct Reader<'a> {
     topics: &'a BTreeMap<String, usize>,
     cursor: u64,
     by_id: BTreeMap<u64, Waiting>,
-    /// Empty until they are looked up, and after a trim has made them useless.
+    /// Empty until the ends are looked up, and again after a trim has invalidated them.
     ends: Ends,
 }
 
 impl Reader<'_> {
-    /// Returns the first cursor of the next partition.
+    /// Reads this partition to its end, and returns the first cursor of the next partition.
     async fn read_to_end(&mut self, spool: &mut Spool<'_>) -> Result<Option<u64>, Failure> {
         loop {
             let page = self.backup.export_delayed(self.cursor).await?;
-            // The first range is what was trimmed. It does not say where its records were stored.
+            // The first removed range is the trimmed part of the log. It does not record where its
+            // records were delivered.
             if page
                 .removed
                 .first()
@@ -130,7 +136,8 @@ impl Reader<'_> {
                     continue;
                 };
                 let (partition, due_ms) = (added.partition, added.due_ms);
-                // Without an end, it was published during the backup.
+                // If its partition has no end, the batch was published during the backup and is
+                // skipped.
                 if self.ends.is_empty() || self.ends.contains_key(&(topic, partition)) {
                     let place = spool
                         .add(&serde_json::to_vec(added).expect("plain data"))
@@ -185,7 +192,8 @@ impl Reader<'_> {
         one.is_after_end |= offset.zip(end).is_some_and(|(offset, end)| offset >= end);
     }
 
-    /// Reads on until every delivery that began before the ends were looked up has finished. Returns whether the ends still hold.
+    /// Continues reading until every delivery that began before the ends were looked up has
+    /// finished. Returns whether the ends are still valid.
     async fn await_deliveries(&mut self, spool: &mut Spool<'_>) -> Result<bool, Failure> {
         let deadline = Instant::now() + DELIVERY_WAIT;
         self.read_to_end(spool).await?;

@@ -11,7 +11,7 @@ use serde::Serialize;
 use sha2::{Digest, Sha256};
 use std::path::{Path, PathBuf};
 
-/// The place of one backup.
+/// The destination of one backup.
 #[derive(Clone, Copy)]
 pub(super) enum Destination<'a> {
     Directory(&'a Path),
@@ -27,12 +27,12 @@ impl<'a> Destination<'a> {
         }
     }
 
-    /// Returns whether nothing more can be written.
+    /// Returns whether the destination has failed, so that nothing more can be written.
     pub(super) fn has_failed(self) -> bool {
         matches!(self, Self::Bucket(upload) if upload.bucket.has_failed())
     }
 
-    /// Starts a file of lines.
+    /// Starts a file of JSON lines.
     pub(super) fn lines(self, file: PathBuf) -> Result<LineWriter<'a>, Failure> {
         let to = match self {
             Self::Directory(dir) => LinesTo::File(FileWriter::create(dir.join(&file))?),
@@ -51,7 +51,7 @@ impl<'a> Destination<'a> {
         })
     }
 
-    /// Writes values as lines of JSON; nothing if there are none.
+    /// Writes values as lines of JSON. Creates no file if there are no values.
     pub(super) async fn write_lines<T: Serialize>(
         self,
         file: PathBuf,
@@ -134,12 +134,12 @@ pub(super) enum LogWriter<'a> {
     Chunks(ChunkWriter<'a>),
 }
 
-/// Cuts a partition into chunks, and uploads those that the bucket lacks.
+/// Splits a partition into chunks, and uploads those that the bucket lacks.
 pub(super) struct ChunkWriter<'a> {
     upload: &'a Upload<'a>,
     partition: (TopicId, u32),
     compacted: bool,
-    /// Its `complete` chunks are taken as they are.
+    /// The chunks that were uploaded earlier. The first `complete` of them are reused unchanged.
     known: Uploaded,
     done: Vec<Chunk>,
     cutter: Cutter,

@@ -1,4 +1,5 @@
-//! Authenticated encryption of objects. An object is bound to its name, so that none can stand in for another.
+//! Authenticated encryption of objects. An object is bound to its name, so that one cannot be
+//! substituted for another.
 
 use crate::exit::Failure;
 use aes_gcm::aead::{Aead, Payload};
@@ -14,7 +15,7 @@ const KEY_ID_BYTES: usize = 8;
 const SALT_BYTES: usize = 32;
 const HEADER_BYTES: usize = MAGIC.len() + KEY_ID_BYTES + SALT_BYTES;
 const TAG_BYTES: usize = 16;
-/// By how much an encrypted object is longer than its content.
+/// The number of bytes that encryption adds to an object.
 pub(super) const OVERHEAD_BYTES: u64 = (HEADER_BYTES + TAG_BYTES) as u64;
 const VARIABLE: &str = "PUBSUB_BACKUP_KEY";
 
@@ -24,13 +25,14 @@ pub(super) struct Key(Hmac<Sha256>);
 /// Why an object cannot be decrypted.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Undecrypted {
-    /// The key does not fit; the text completes a sentence about the object.
+    /// The key does not match. The text completes a sentence that begins with the object's name.
     Key(&'static str),
     Corrupt,
 }
 
 impl Key {
-    /// Returns the key in the file, or else in the variable. An empty one is an error: it must not turn encryption off.
+    /// Loads the key from the file, or else from the environment variable. An empty key is an
+    /// error, because it must not silently turn encryption off.
     pub(super) fn load(file: Option<&Path>) -> Result<Option<Self>, Failure> {
         let (text, source) = match (file, std::env::var_os(VARIABLE)) {
             (Some(file), _) => {
@@ -82,7 +84,7 @@ impl Key {
         self.derive(b"pubsub backup key id", b"")[..KEY_ID_BYTES].to_vec()
     }
 
-    /// Returns the object for this content.
+    /// Encrypts `content` for the object with this name.
     pub(super) fn encrypt(&self, name: &str, content: &[u8]) -> Vec<u8> {
         let salt: [u8; SALT_BYTES] = rand::random();
         let payload = Payload {
@@ -100,7 +102,8 @@ impl Key {
     }
 }
 
-/// Returns an object's content. With a key, an unencrypted object is refused: anybody could have written it.
+/// Returns an object's content. If a key is given, an unencrypted object is rejected, because
+/// anybody could have written it.
 pub(super) fn decrypt(
     key: Option<&Key>,
     name: &str,

@@ -1,10 +1,10 @@
-//! Errors of single topics, collected so that the other topics continue.
+//! Errors of individual topics, collected so that the other topics can continue.
 
 use crate::exit::Failure;
 use pubsub_client::Client;
 use std::collections::BTreeMap;
 
-/// The first error of each subject.
+/// The first error for each subject, such as a topic.
 #[derive(Debug, Default)]
 pub(crate) struct Failures(BTreeMap<String, Failure>);
 
@@ -25,7 +25,7 @@ impl Failures {
             .contains_key(&format!("topic {topic}, group {group}"))
     }
 
-    /// Records an error of anything else.
+    /// Records an error for any other subject.
     pub(crate) fn add_about(&mut self, subject: String, failure: Failure) {
         self.0.entry(subject).or_insert(failure);
     }

@@ -9,7 +9,7 @@ use std::fs::File;
 use std::io::{BufWriter, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 
-/// Read at once for a checksum.
+/// Number of bytes read at a time to compute a checksum.
 const CHUNK_BYTES: usize = 1 << 20;
 
 /// Writes one file.
@@ -21,7 +21,7 @@ pub(super) struct FileWriter {
 }
 
 impl FileWriter {
-    /// Begins the file anew, whatever an earlier try left.
+    /// Creates the file, replacing anything that an earlier attempt left.
     pub(super) fn create(path: PathBuf) -> Result<Self, Failure> {
         let create = || {
             path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
@@ -86,7 +86,8 @@ pub(super) fn next_batch(from: &mut impl Read, path: &Path) -> Result<Batch, Fai
     Batch::decode(bytes.into()).map_err(|error| damaged(error.to_string()))
 }
 
-/// Compares a file with what the manifest says of it; `read` is told how many bytes were looked at.
+/// Verifies a file's length and checksum against the manifest. Calls `read` with the number of
+/// bytes after each read.
 pub(super) fn verify(
     dir: &Path,
     Stored {

@@ -1,4 +1,5 @@
-//! What a backup holds: `manifest.json`, beside the files that it names.
+//! `manifest.json`, which describes a backup's contents and is stored beside the files that it
+//! lists.
 
 use crate::exit::Failure;
 use pubsub_core::backup::chunks::Chunk;
@@ -13,7 +14,7 @@ use std::fs::File;
 use std::io::Write;
 use std::path::{Component, Path, PathBuf};
 
-/// Says what could not be done with a file.
+/// Returns the error for a failed operation on a file.
 pub(crate) fn at_path(what: &str, path: &Path, error: &std::io::Error) -> Failure {
     Failure::local(format!("can't {what} {}: {error}", path.display()))
 }
@@ -32,41 +33,44 @@ pub(super) fn checksum(bytes: &[u8]) -> String {
 }
 
 const NAME: &str = "manifest.json";
-/// The first format: batches as HTTP readers get them. It is still written for brokers that cannot export.
+/// The first format, with batches as HTTP readers receive them. It is still written for brokers
+/// that cannot export.
 pub(crate) const FORMAT_PLAIN: u32 = 1;
-/// The current format: batches as they are stored, with progress, delayed records and grants.
+/// The current format, with batches as they are stored, plus consumer progress, delayed records and
+/// grants.
 pub(crate) const FORMAT_STORED: u32 = 2;
-/// The format in buckets: the same files, each cut into chunks that backups share.
+/// The format in buckets: the same files, each split into chunks that backups share.
 pub(crate) const FORMAT_CHUNKED: u32 = 3;
-/// Characters of a topic's name that its directory begins with.
+/// Maximum number of characters of a topic's name that are used in its directory name.
 const NAME_CHARACTERS: usize = 200;
 
-/// The content of a backup. Times are as in RFC 3339.
+/// The contents of a backup. Times are in RFC 3339 format.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     pub(crate) version: u32,
     pub(super) cluster_id: Option<ClusterId>,
     pub(crate) started: String,
-    /// `None`: it was cut off, and the same command goes on with it.
+    /// `None` if the backup was interrupted. Running the same command again resumes it.
     pub(crate) finished: Option<String>,
     pub(crate) topics: Vec<SavedTopic>,
     pub(crate) groups: Vec<SavedGroup>,
-    /// Whether progress and delayed records are saved. They come before the records, so that they never run ahead of them.
+    /// Whether consumer progress and delayed records are saved. They are saved before the records,
+    /// so that they are never ahead of the records.
     #[serde(default)]
     pub(super) state_saved: bool,
-    /// Whether the grants and tenants are to be saved with them.
+    /// Whether the grants and tenants are to be saved along with that state.
     #[serde(default)]
     pub(super) with_grants: bool,
-    /// Lines of a name and its grant.
+    /// One line per grant, with its name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) grants: Option<SavedFile>,
-    /// Lines of a name and its tenant.
+    /// One line per tenant, with its name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) tenants: Option<SavedFile>,
     /// The topics that the user named, sorted; empty if all were saved.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) selected: Vec<String>,
-    /// What the backup lacks, and why.
+    /// What the backup omits, and why.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) omitted: Vec<String>,
 }
@@ -83,7 +87,7 @@ pub(crate) struct SavedFile {
     pub(crate) chunks: Vec<Chunk>,
 }
 
-/// What is known of the bytes of any file.
+/// The path, length, checksum and chunks of any file of a backup.
 #[derive(Clone, Copy)]
 pub(crate) struct Stored<'a> {
     pub(super) file: &'a Path,
@@ -110,7 +114,8 @@ pub(crate) struct SavedTopic {
     /// The number of records in those lines.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) delayed_records: Option<u64>,
-    /// Where partitions ended when their delayed records were saved. What comes after may be those records again.
+    /// The end offset of each partition when its delayed records were saved. Records after it may
+    /// be deliveries of those same delayed records.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) ends: BTreeMap<u32, Offset>,
 }
@@ -131,19 +136,22 @@ impl From<TopicDescription> for SavedTopic {
     }
 }
 
-/// The records of a partition: all that were committed at one moment, and not deleted yet.
+/// The saved records of a partition: all that were committed and not yet deleted at one point in
+/// time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SavedLog {
     pub(crate) partition: u32,
-    /// Batches as brokers store them, one behind the other; docs/internals/record-batch.md describes the bytes.
+    /// The file of batches, concatenated in the form in which brokers store them.
+    /// docs/internals/record-batch.md describes the format.
     pub(crate) file: PathBuf,
-    /// When the end was looked up.
+    /// The time at which the end offset was looked up.
     pub(crate) at: String,
     /// Offset of the first record.
     pub(crate) start: Offset,
-    /// Offset behind the last one.
+    /// Offset after the last record.
     pub(crate) end: Offset,
-    /// Fewer than the offsets where compaction removed some; older backups do not say.
+    /// The number of records, which is less than `end - start` if compaction removed some. Older
+    /// backups do not have it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) records: Option<u64>,
     pub(crate) bytes: u64,
@@ -154,22 +162,23 @@ pub(crate) struct SavedLog {
     pub(crate) chunks: Vec<Chunk>,
 }
 
-/// How far a consumer group has come. Looked up before the records, so that it never lies behind their end.
+/// A consumer group's committed offsets and queue settings. They are looked up before the records,
+/// so that no offset is past the end of the saved records.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct SavedGroup {
     pub(crate) group: GroupId,
     pub(crate) positions: Vec<SavedPosition>,
-    /// How its workers take single records, for each topic where they do.
+    /// The work queue settings for each topic that the group uses as a queue.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) work: Vec<WorkSettings>,
 }
 
-/// The same in one partition.
+/// A group's committed offset in one partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SavedPosition {
     pub(crate) topic: String,
     pub(crate) partition: u32,
-    /// The last record that was finished (−1: none).
+    /// The offset of the last record that was processed, or −1 if there is none.
     pub(crate) committed: i64,
 }
 
@@ -211,8 +220,8 @@ impl SavedTopic {
         )
     }
 
-    /// Returns the path of one of the topic's files. Names alone would collide where case does not count, and after a topic was
-    /// made anew.
+    /// Returns the path of one of the topic's files. It includes part of the topic id, because
+    /// names alone would collide on case-insensitive file systems, and after a topic is recreated.
     pub(super) fn file(&self, file: &str) -> PathBuf {
         let id = self.id.0.simple().to_string();
         let name: String = self.name.chars().take(NAME_CHARACTERS).collect();
@@ -223,7 +232,7 @@ impl SavedTopic {
 }
 
 impl SavedFile {
-    /// Returns its path, length and checksum.
+    /// Returns the file's path, length and checksum.
     pub(crate) fn stored(&self) -> Stored<'_> {
         Stored {
             file: &self.file,
@@ -303,7 +312,8 @@ impl Manifest {
         Ok(Some(manifest))
     }
 
-    /// Writes the manifest; at each moment the old one or the new one is there, whole.
+    /// Writes the manifest atomically, so that either the old or the new one is always there in
+    /// full.
     pub(super) fn store(&self, dir: &Path) -> Result<(), Failure> {
         let (path, new) = (dir.join(NAME), dir.join("manifest.json.new"));
         let text = serde_json::to_vec_pretty(self).expect("keys are strings");
@@ -317,7 +327,7 @@ impl Manifest {
         write().map_err(|error| at_path("write", &path, &error))
     }
 
-    /// If topics are named, leaves out all others, and the grants and tenants.
+    /// If `names` is not empty, removes all other topics, and the grants and tenants.
     pub(crate) fn only(&mut self, names: &[String]) -> Result<(), Failure> {
         let is_missing = |name: &&String| !self.topics.iter().any(|topic| topic.name == **name);
         if let Some(name) = names.iter().find(is_missing) {
@@ -333,7 +343,7 @@ impl Manifest {
         Ok(())
     }
 
-    /// Leaves out positions and settings for topics that are not there.
+    /// Removes committed offsets and queue settings for topics that are not in the backup.
     pub(super) fn drop_lost_positions(&mut self) {
         for group in &mut self.groups {
             group
@@ -347,7 +357,7 @@ impl Manifest {
             .retain(|group| !group.positions.is_empty() || !group.work.is_empty());
     }
 
-    /// Gives the only topic another name. A default dead-letter topic follows it.
+    /// Renames the only topic. A default dead-letter topic follows the new name.
     pub(crate) fn rename(&mut self, name: &str) {
         self.topics
             .iter_mut()
@@ -365,7 +375,8 @@ impl Manifest {
         }
     }
 
-    /// Returns what the backups that replace each other have in common. One with omissions never replaces one without.
+    /// Returns the key of the backup's series. Backups in the same series supersede each other. A
+    /// backup with omissions never supersedes one without.
     pub(super) fn series(&self) -> (Option<ClusterId>, Vec<String>, bool) {
         (
             self.cluster_id,

@@ -16,10 +16,10 @@ use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Cursor};
 use std::path::{Path, PathBuf};
 
-/// Chunks that are downloaded at the same time to be verified.
+/// Maximum number of chunks that are downloaded concurrently for verification.
 const VERIFY_AT_ONCE: usize = 4;
 
-/// The place of a backup.
+/// The location of a backup.
 #[derive(Clone, Copy)]
 pub(crate) enum Origin<'a> {
     Directory(&'a Path),
@@ -36,7 +36,7 @@ impl<'a> Origin<'a> {
         self.open(&log.file, &log.chunks[first..], log.start)
     }
 
-    /// Opens a file of lines.
+    /// Opens a file of JSON lines.
     pub(crate) fn lines(self, saved: &'a SavedFile) -> Result<Reader<'a>, Failure> {
         self.open(&saved.file, &saved.chunks, 0)
     }
@@ -72,7 +72,8 @@ pub(crate) struct Reader<'a> {
     path: PathBuf,
     current: Box<dyn BufRead>,
     rest: Option<(&'a Bucket, std::slice::Iter<'a, Chunk>)>,
-    /// An inherited chunk may hold deleted records before this offset.
+    /// Records before this offset are skipped. A chunk inherited from an earlier backup may hold
+    /// deleted records.
     start: Offset,
 }
 
@@ -124,17 +125,18 @@ impl Reader<'_> {
     }
 }
 
-/// Compares what is stored with manifests.
+/// Verifies stored files and chunks against manifests.
 pub(crate) struct Verifier<'a> {
     origin: Origin<'a>,
     /// Set if only the lengths of chunks are compared.
     data: Option<Listing>,
-    /// Backups share chunks, which need to be read only once.
+    /// The chunks verified so far. Backups share chunks, and each needs to be read only once.
     verified: RefCell<BTreeSet<String>>,
 }
 
 impl<'a> Verifier<'a> {
-    /// Creates one. Unless it is `thorough`, it does not download chunks, which are verified anyway when they are read.
+    /// Creates a verifier. Unless it is `thorough`, it does not download chunks, which are verified
+    /// anyway when they are read.
     pub(crate) async fn new(origin: Origin<'a>, thorough: bool) -> Result<Self, Failure> {
         let data = match origin {
             Origin::Bucket(bucket) if !thorough => Some(bucket.list(DATA).await?),
@@ -147,7 +149,7 @@ impl<'a> Verifier<'a> {
         })
     }
 
-    /// Takes what is missing or corrupt out of the manifest, and returns why.
+    /// Removes missing or corrupt entries from the manifest, and returns their errors.
     pub(crate) async fn check(
         &self,
         manifest: &mut Manifest,
@@ -175,7 +177,7 @@ impl<'a> Verifier<'a> {
         Ok(failures)
     }
 
-    /// Fails only if the storage does.
+    /// Returns the first problem found in `files`. Returns `Err` only if the storage itself fails.
     async fn first_fault(
         &self,
         files: impl Iterator<Item = Stored<'_>>,

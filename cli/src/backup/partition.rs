@@ -1,4 +1,4 @@
-//! Saves one partition while records are published to it, expire and are compacted.
+//! Saves one partition while its records are concurrently published, expired and compacted.
 
 use super::destination::{ChunkWriter, Destination, LogWriter};
 use super::files::FileWriter;
@@ -16,9 +16,9 @@ use pubsub_core::wire::error::ErrorCode;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Pages without progress after which a partition fails.
+/// Number of pages without progress after which saving a partition fails.
 const STALLED_MAX: u32 = 60;
-/// Pause after such a page.
+/// Pause after a page without progress.
 const STALLED_PAUSE: Duration = Duration::from_millis(500);
 
 /// Where a partition is read from.
@@ -56,7 +56,8 @@ impl Source {
         };
         let read = plain.read(Some(from).filter(|from| *from > 0)).await?;
         let mut page = ExportPage::default();
-        // These brokers do not report the log start, and in a compacted topic it cannot be told from a gap.
+        // These brokers do not report the log start, and in a compacted topic it cannot be
+        // distinguished from a gap.
         let first = |page: &BatchPage| {
             page.batches
                 .first()
@@ -65,7 +66,7 @@ impl Source {
         if from == 0 {
             page.log_start = first(&read);
         } else if !self.compacted && first(&read) > from {
-            // Gaps remain in a topic that was compacted once.
+            // Check the real log start, because a topic that was once compacted still has gaps.
             page.log_start = first(&plain.read(None).await?);
         }
         page.next = read
@@ -76,7 +77,8 @@ impl Source {
         Ok(page)
     }
 
-    /// Returns whether the log still has the last of these batches, and so everything before it, unless that has expired.
+    /// Returns whether the log still has the last batch of `saved`, which implies that it has all
+    /// earlier ones. Also returns true if those batches have expired.
     async fn still_has(&self, saved: &Extent) -> Result<bool, CallError> {
         let page = self.page(saved.end - 1).await?;
         Ok(page.log_start >= saved.end
@@ -86,7 +88,8 @@ impl Source {
                 .is_some_and(|batch| saved.ends_with(batch)))
     }
 
-    /// Returns the writer, and what it has already: the log start and the batches after it.
+    /// Returns the writer and, if part of the log is already saved, the log start and the last
+    /// saved extent.
     async fn writer<'a>(
         &self,
         to: Destination<'a>,
@@ -118,7 +121,8 @@ impl Source {
         Ok((LogWriter::Chunks(writer), saved.map(|saved| (start, saved))))
     }
 
-    /// Refuses to join two histories: a new leader's batch may follow a log that an unclean election has cut.
+    /// Fails rather than joining two diverged logs. A new leader's batch may follow a log that an
+    /// unclean election has truncated.
     async fn check_continues(&self, last: Option<Extent>, batch: &Batch) -> Result<(), Stop> {
         let comparable = !self.compacted && self.plain.is_none();
         match last.filter(|last| comparable && last.epoch != batch.leader_epoch()) {
@@ -133,7 +137,8 @@ impl Source {
         }
     }
 
-    /// Saves the partition up to `end`, or else to where it ends now. Returns `None` if its topic is gone.
+    /// Saves the partition up to `end`, or else up to its current end. Returns `None` if its topic
+    /// was deleted.
     pub(super) async fn save(
         &self,
         to: Destination<'_>,
@@ -248,7 +253,7 @@ fn records_in(batch: &Batch) -> Result<u64, Failure> {
     counted.map_err(|error| Failure::local(format!("{batch:?} is corrupt: {error}")))
 }
 
-/// The offsets to save, and how far that has come.
+/// The offsets to save, and the progress so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Span {
     start: Offset,
@@ -257,7 +262,8 @@ struct Span {
 }
 
 impl Span {
-    /// Starts over if retention has overtaken the backup, so that it has no hole. Returns whether it did.
+    /// Starts over if retention has overtaken the backup, so that the backup has no hole. Returns
+    /// whether it started over.
     fn skip_expired(&mut self, log_start: Offset) -> bool {
         let overtaken = log_start > self.next;
         if overtaken {
@@ -297,7 +303,7 @@ mod tests {
     use pubsub_core::ids::LeaderEpoch;
     use pubsub_core::record::{BatchBuilder, ValueKind};
 
-    /// Returns how many batches are taken of a page that has one record at each of these offsets.
+    /// Returns how many batches are taken from a page that has one record at each of these offsets.
     fn take(span: &mut Span, offsets: &[Offset], next: Offset, high_watermark: Offset) -> usize {
         let mut page = ExportPage::default();
         for offset in offsets {

@@ -1,7 +1,8 @@
-//! Deletes old backups from a bucket, and the chunks that nothing refers to any more.
+//! Deletes old backups from a bucket, and the chunks that are no longer referenced.
 //!
-//! A run can refer to another's chunk only while a manifest or a checkpoint does, and names are never used again. A chunk that is
-//! unreferenced once therefore stays so, and may be deleted at any later time.
+//! A run can reference another run's chunk only while a manifest or a checkpoint references it, and
+//! names are never reused. A chunk that becomes unreferenced therefore stays unreferenced, and may
+//! be deleted at any later time.
 
 use super::bucket::{BACKUPS, Bucket, DATA, RUNS, Unread};
 use super::upload::{ABANDONED_AFTER, Checkpoint};
@@ -11,7 +12,8 @@ use serde::Serialize;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// How often references are looked up again because runs started or ended meanwhile.
+/// Maximum number of passes over the references. A pass is repeated if runs started or ended in the
+/// meantime.
 const PASSES_MAX: usize = 10;
 
 /// What was deleted.
@@ -27,7 +29,8 @@ fn ago(age: Duration) -> i64 {
         .saturating_sub(i64::try_from(age.as_millis()).unwrap_or(i64::MAX))
 }
 
-/// Nothing is deleted while a manifest is unreadable: it may refer to any chunk.
+/// Returns the error that stops pruning. Nothing is deleted while a manifest is unreadable, because
+/// it may reference any chunk.
 fn stops(bucket: &Bucket, folder: &str, id: &str, unread: Unread) -> Failure {
     match unread {
         Unread::Corrupt(failure) if folder == BACKUPS => failure.hint(format!(
@@ -73,7 +76,8 @@ pub(crate) async fn prune(bucket: &Bucket, keep: Duration) -> Result<Pruned, Fai
 }
 
 async fn unreferenced(bucket: &Bucket) -> Result<Vec<String>, Failure> {
-    // First: a run writes its checkpoint before any chunk, so each of these has an owner that the passes can find.
+    // List the chunks first. A run writes its checkpoint before any chunk, so each listed chunk has
+    // an owner that the passes can find.
     let mut chunks = bucket.list(DATA).await?;
     let mut seen = BTreeSet::new();
     // References move between checkpoints and manifests, so only a pass that finds nothing new has seen them all.

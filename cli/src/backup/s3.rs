@@ -1,4 +1,4 @@
-//! How a bucket is reached: its URL, the endpoint and the credentials.
+//! Connecting to a bucket: its URL, the endpoint and the credentials.
 
 use crate::exit::Failure;
 use clap::Args;
@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Time for one request, which carries up to 32 MiB.
+/// Timeout for one request, which transfers up to 32 MiB.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
-/// More attempts than `--retry-for` has time for.
+/// High enough that `--retry-for` is the effective limit on retries.
 const RETRIES_MAX: usize = 10_000;
 
 /// Options of the commands that use object storage.
@@ -69,7 +69,7 @@ pub(super) fn parse(
     }
 }
 
-/// Creates the client of a bucket, from the options and the `AWS_` variables.
+/// Creates the client for a bucket, from the options and the `AWS_` environment variables.
 pub(super) fn connect(bucket: &str, args: &StorageArgs) -> Result<AmazonS3, Failure> {
     let text = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
         Some((name.into_string().ok()?, value.into_string().ok()?))
@@ -116,20 +116,22 @@ pub(super) fn connect(bucket: &str, args: &StorageArgs) -> Result<AmazonS3, Fail
         .with_retry(retry);
     for (name, value) in &settings {
         if let Ok(key) = name.to_ascii_lowercase().parse() {
-            // A Secret that was made from a file ends with a line feed.
+            // Trim the value, because a Kubernetes Secret that was created from a file ends with a
+            // line feed.
             builder = builder.with_config(key, value.trim());
         }
     }
     if let Some(endpoint) = endpoint {
         builder = builder.with_endpoint(endpoint);
     }
-    // It fails only if a provider is installed already.
+    // This fails only if a provider is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let built = builder.with_bucket_name(bucket).build();
     built.map_err(|error| Failure::usage(format!("can't configure the S3 client: {error}")))
 }
 
-/// Adds the keys in the shared credentials file, which `object_store` does not read, unless variables give credentials.
+/// Adds the keys from the shared credentials file, which `object_store` does not read, unless
+/// environment variables provide credentials.
 fn add_profile(settings: &mut BTreeMap<String, String>) -> Result<(), Failure> {
     if ["AWS_ACCESS_KEY_ID", "AWS_WEB_IDENTITY_TOKEN_FILE"]
         .iter()
@@ -157,7 +159,7 @@ fn add_profile(settings: &mut BTreeMap<String, String>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns the keys of one profile, under the names of their variables.
+/// Returns the keys of one profile, named like the corresponding environment variables.
 fn profile(text: &str, name: &str) -> Vec<(String, String)> {
     let heading = format!("[{name}]");
     let section = text

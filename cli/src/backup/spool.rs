@@ -1,4 +1,4 @@
-//! Temporary storage for delayed records: there may be more than fit in memory, and they arrive unsorted.
+//! Temporary storage for delayed records. They may not fit in memory, and they arrive unsorted.
 
 use super::bucket::DATA;
 use super::destination::Destination;
@@ -10,10 +10,10 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
-/// Bytes that are kept in memory, and that are read back at once.
+/// Maximum number of bytes that are kept in memory, and that are read back at a time.
 pub(super) const SPOOL_BYTES: usize = 32 << 20;
 
-/// Where an entry is.
+/// The location of an entry in the spool.
 #[derive(Clone, Copy)]
 pub(super) struct Location {
     position: u64,
@@ -92,7 +92,8 @@ impl<'a> Spool<'a> {
         })
     }
 
-    /// Returns entries, and downloads each chunk that has some of them once.
+    /// Returns the entries at these locations. Downloads each chunk that contains any of them only
+    /// once.
     pub(super) async fn read(&self, places: &[Location]) -> Result<Vec<Vec<u8>>, Failure> {
         let mut entries = vec![Vec::new(); places.len()];
         match &self.backing {

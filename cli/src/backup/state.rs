@@ -1,4 +1,5 @@
-//! Saves everything besides records and settings: grants, tenants, consumers' progress and delayed records.
+//! Saves everything other than records and settings: grants, tenants, consumer progress and delayed
+//! records.
 
 use super::delayed::{Waiting, collect};
 use super::destination::Destination;
@@ -12,7 +13,7 @@ use pubsub_core::backup::Progress;
 use pubsub_core::wire::error::ErrorCode;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Writes the files and enters them in the manifest.
+/// Writes the files and adds them to the manifest.
 pub(super) async fn save(
     client: &Client,
     to: Destination<'_>,
@@ -77,7 +78,8 @@ async fn add_new_topics(client: &Client, manifest: &mut Manifest) -> Result<(), 
         .map(SavedTopic::from)
     {
         let end = Source::new(client, manifest.version, &topic, 0).end().await;
-        // The manifest already says that it lacks what the token may not read.
+        // Skip a forbidden topic. The manifest already states that it omits what the token may not
+        // read.
         if !end.is_err_and(|error| error.code() == Some(ErrorCode::Forbidden)) {
             manifest.topics.push(topic);
         }

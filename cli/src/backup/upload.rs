@@ -1,7 +1,8 @@
 //! One run of a backup into a bucket.
 //!
-//! Runs need no lock, and no conditional writes, which not every server has. Each writes only names of its own. Its checkpoint
-//! protects these and the chunks that it inherits from pruning, until its manifest does.
+//! Runs need neither a lock nor conditional writes, which not every server supports. Each run
+//! writes only objects with its own names. Its checkpoint protects those objects and its inherited
+//! chunks from pruning, until its manifest takes over.
 
 use super::bucket::{BACKUPS, Bucket, DATA, Listing, RUNS, Unread, json, new_id};
 use super::manifest::{Manifest, checksum};
@@ -20,18 +21,20 @@ pub(crate) const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3_600);
 /// Bounds of the time between checkpoints.
 const CHECKPOINT_PAUSE_MIN: Duration = Duration::from_secs(1);
 const CHECKPOINT_PAUSE_MAX: Duration = Duration::from_secs(600);
-/// Most manifests and checkpoints that are searched for chunks to inherit.
+/// Maximum number of manifests and checkpoints that are searched for chunks to inherit.
 const SOURCES_MAX: usize = 16;
-/// How often a start is repeated because what it inherits from was deleted meanwhile.
+/// Maximum number of attempts to start. A start is retried if a run that it inherits from was
+/// deleted in the meantime.
 const STARTS_MAX: usize = 5;
 
 /// The content of `runs/ID`.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Checkpoint {
-    /// Every object of other runs that this one may use. It never changes, so any version of the checkpoint protects enough.
+    /// Every object of other runs that this run may use. The set never changes, so any version of
+    /// the checkpoint protects them all.
     pub(crate) pinned: BTreeSet<String>,
     logs: BTreeMap<TopicId, BTreeMap<u32, Uploaded>>,
-    /// Chunks of lines.
+    /// The chunks of JSON lines files.
     lines: Vec<Chunk>,
 }
 
@@ -61,7 +64,8 @@ impl Checkpoint {
         }
     }
 
-    /// Takes each of the manifest's topics from the newest run that has it. Returns the folders and ids of the runs used.
+    /// Inherits the chunks of each of the manifest's topics from the newest run that has the topic.
+    /// Also returns the folders and ids of the runs used.
     async fn inherit(
         bucket: &Bucket,
         manifest: &Manifest,
@@ -149,7 +153,7 @@ pub(super) struct Upload<'a> {
 }
 
 impl<'a> Upload<'a> {
-    /// Announces a run. A `full` one inherits nothing.
+    /// Starts a run by writing its first checkpoint. A `full` run inherits nothing.
     pub(super) async fn start(
         bucket: &'a Bucket,
         manifest: &Manifest,
@@ -160,14 +164,15 @@ impl<'a> Upload<'a> {
             if full {
                 (checkpoint, used) = (Checkpoint::default(), Vec::new());
             }
-            // Whoever resumes this run then looks no further back.
+            // List every topic, so that a run that resumes this one does not search older runs.
             manifest
                 .topics
                 .iter()
                 .for_each(|topic| _ = checkpoint.logs.entry(topic.id).or_default());
             let (id, renewed) = (new_id(), SystemTime::now());
             bucket.put_document(RUNS, &id, json(&checkpoint)).await?;
-            // If its sources still exist, the inherited chunks have been protected without a break.
+            // If the source runs still exist, the inherited chunks have been protected
+            // continuously.
             let (runs, backups) = (bucket.list(RUNS).await?, bucket.list(BACKUPS).await?);
             if used
                 .iter()
@@ -192,7 +197,8 @@ impl<'a> Upload<'a> {
         )
     }
 
-    /// Returns what the bucket has of a partition that starts at `log_start`.
+    /// Returns the usable chunks that the bucket already has for a partition that starts at
+    /// `log_start`.
     pub(super) fn inherited(&self, topic: TopicId, partition: u32, log_start: Offset) -> Uploaded {
         let checkpoint = self.checkpoint.borrow();
         let log = checkpoint
@@ -208,7 +214,7 @@ impl<'a> Upload<'a> {
         self.bucket.check_listed(&self.data, chunk).is_ok()
     }
 
-    /// Notes a partition's progress for the next checkpoint.
+    /// Records a partition's progress for the next checkpoint.
     pub(super) fn note(&self, topic: TopicId, partition: u32, uploaded: Uploaded) {
         self.checkpoint
             .borrow_mut()
@@ -242,7 +248,7 @@ impl<'a> Upload<'a> {
         Ok(chunk)
     }
 
-    /// Uploads lines, unless the previous run has the same.
+    /// Uploads a chunk of lines, unless a chunk with the same content was already uploaded.
     pub(super) async fn add_lines(&self, content: Vec<u8>) -> Result<Chunk, Failure> {
         let sha256 = checksum(&content);
         let is_same = |chunk: &&Chunk| chunk.sha256 == sha256 && self.exists(chunk);
@@ -254,7 +260,7 @@ impl<'a> Upload<'a> {
         Ok(chunk)
     }
 
-    /// Writes checkpoints until that fails.
+    /// Writes checkpoints periodically until a write fails.
     pub(super) async fn keep_checkpointing(&self) -> Failure {
         let (mut pause, mut last) = (CHECKPOINT_PAUSE_MIN, Instant::now());
         loop {
@@ -264,7 +270,7 @@ impl<'a> Upload<'a> {
                 if let Err(failure) = self.write_checkpoint().await {
                     return failure;
                 }
-                // Large checkpoints take no more than a twentieth of the time.
+                // Spend at most a twentieth of the time on writing checkpoints.
                 pause = (began.elapsed() * 20).clamp(CHECKPOINT_PAUSE_MIN, CHECKPOINT_PAUSE_MAX);
                 last = Instant::now();
             }
@@ -290,7 +296,7 @@ impl<'a> Upload<'a> {
         ))
     }
 
-    /// Writes the manifest, which makes the run a backup.
+    /// Writes the manifest, which turns the run into a finished backup.
     pub(super) async fn commit(&self, manifest: &Manifest) -> Result<(), Failure> {
         self.check_protected()?;
         self.bucket

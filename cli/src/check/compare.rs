@@ -1,4 +1,4 @@
-//! Replicas side by side: pure.
+//! Comparing replicas side by side. This module does no IO.
 
 use pubsub_core::ids::{BrokerId, Offset};
 use pubsub_core::wire::client::{Polled, ReadRecord};
@@ -6,10 +6,10 @@ use serde::Serialize;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 
-/// Characters of a value that are shown.
+/// Maximum number of characters of a value that are shown.
 const SHOWN_MAX: usize = 60;
 
-/// One replica: what was read of it and not compared yet.
+/// One replica, with the records that were read from it and not compared yet.
 #[derive(Debug)]
 pub(super) struct Replica {
     /// The broker that holds it.
@@ -21,7 +21,7 @@ pub(super) struct Replica {
 }
 
 impl Replica {
-    /// Makes a replica of which nothing was read.
+    /// Creates a replica from which nothing has been read yet.
     pub(super) fn new(broker: BrokerId) -> Self {
         Self {
             broker,
@@ -42,8 +42,9 @@ impl Replica {
         self.next
     }
 
-    /// Returns the offset behind the last record that consumers may read of it, as far as is known. Where it gave nothing more,
-    /// that is how far it was read, whatever its high watermark promises.
+    /// Returns the offset after the last record that consumers may read from this replica, as far
+    /// as is known. If the replica returned no more records, this is the offset reached so far,
+    /// regardless of its high watermark.
     pub(super) fn end(&self) -> Offset {
         if self.records.is_empty() {
             self.next
@@ -52,7 +53,7 @@ impl Replica {
         }
     }
 
-    /// Adds what was read, and returns whether that leads further.
+    /// Adds a page, and returns whether it advanced the read position.
     pub(super) fn extend(&mut self, page: Polled) -> bool {
         let before = self.next;
         self.high_watermark = self.high_watermark.max(page.high_watermark);
@@ -67,7 +68,7 @@ impl Replica {
     }
 }
 
-/// Why a partition is not known to be alike everywhere.
+/// The reason why a partition's replicas could not be confirmed as identical.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub(super) enum Finding {
@@ -77,9 +78,9 @@ pub(super) enum Finding {
     Unreadable {
         /// The broker that holds it.
         broker: BrokerId,
-        /// From here on.
+        /// The first offset that can't be read.
         offset: Offset,
-        /// As the broker, or the way to it, tells.
+        /// The error from the broker or the connection.
         reason: String,
     },
 }
@@ -87,22 +88,21 @@ pub(super) enum Finding {
 /// The first difference of a partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Difference {
-    /// Where.
     pub(super) offset: Offset,
-    /// In what: `offset`, `timestamp`, `key`, `headers`, `value`.
+    /// The field that differs: `offset`, `timestamp`, `key`, `headers` or `value`.
     pub(super) field: &'static str,
     /// One replica.
     pub(super) left: BrokerId,
-    /// What it holds.
+    /// A description of what `left` holds.
     pub(super) left_holds: String,
-    /// The other one.
+    /// The other replica.
     pub(super) right: BrokerId,
-    /// What that one holds.
+    /// A description of what `right` holds.
     pub(super) right_holds: String,
 }
 
 impl Difference {
-    /// Says that an in-sync replica lacks records.
+    /// Returns the difference for an in-sync replica that lacks records.
     pub(super) fn behind(broker: BrokerId, holds_below: Offset, end: Offset) -> Self {
         Self {
             offset: holds_below,
@@ -167,15 +167,17 @@ impl fmt::Display for Finding {
     }
 }
 
-/// What must still follow in a compacted topic: each replica takes older records out on its own, but keeps the newest of each key.
+/// Tracks the keys for which a newer record must still follow in a compacted topic. Each replica
+/// removes older records independently, but keeps the newest record of each key.
 #[derive(Debug, Default)]
 pub(super) struct Superseded {
-    /// Replicas without a record that another one has, by its key: where that is. A newer one takes its place, or deletes the key.
+    /// The offsets of records that a replica lacks but another one has, by broker and key. A newer
+    /// record must supersede each of them or delete its key.
     owed: BTreeMap<(BrokerId, String), Offset>,
 }
 
 impl Superseded {
-    /// Passes over the record at `offset`, which some replicas have.
+    /// Skips the record at `offset`, which only some replicas have.
     fn pass_over(&mut self, replicas: &mut [Replica], offset: Offset) -> Result<(), Difference> {
         let has = |replica: &&Replica| replica.first() == Some(offset);
         let holder = replicas.iter().find(has).expect("one has the lowest");
@@ -209,17 +211,18 @@ impl Superseded {
         }
     }
 
-    /// Returns the first record that a replica lacks though no newer one has its key.
+    /// Returns the first record that a replica lacks although no newer record has its key.
     pub(super) fn left(self) -> Option<Difference> {
         let first = self.owed.into_iter().min_by_key(|(_, offset)| *offset);
         first.map(|((broker, _), offset)| Difference::missing(broker, offset))
     }
 }
 
-/// Compares records while every replica has some, and returns how many offsets were alike.
+/// Compares records for as long as every replica has some, and returns how many offsets were
+/// identical.
 ///
-/// Replicas may begin at different offsets (each deletes old records on its own), so what lies before the highest begin
-/// is passed over at the start.
+/// Replicas may start at different offsets, because each deletes old records independently. Records
+/// below the highest log start are therefore skipped at the beginning.
 pub(super) fn step(
     replicas: &mut [Replica],
     mut superseded: Option<&mut Superseded>,

@@ -1,4 +1,4 @@
-//! `pubsub cluster drain`: empties a broker before it is taken away.
+//! `pubsub cluster drain`: moves all replicas off a broker before it is removed.
 
 use super::RETRY_DEADLINE;
 use crate::connection::Connection;
@@ -11,7 +11,7 @@ use pubsub_core::ids::BrokerId;
 use pubsub_core::wire::admin::{BrokerDescription, BrokerStanding};
 use std::time::Duration;
 
-/// Between two looks at the broker.
+/// Interval between checks of the broker's state.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Arguments of `pubsub cluster drain`.
@@ -31,7 +31,7 @@ pub(crate) struct DrainArgs {
     connection: Connection,
 }
 
-/// Begins or cancels the drain, and waits for its end if asked to.
+/// Starts or cancels the drain. With `--wait`, waits until it has finished.
 pub(super) async fn run(args: DrainArgs) -> Result<(), Failure> {
     let client = args.connection.client(RETRY_DEADLINE).await?;
     let broker = BrokerId(args.id);

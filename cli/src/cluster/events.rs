@@ -1,4 +1,4 @@
-//! `pubsub cluster events`: what happened, as one broker saw it.
+//! `pubsub cluster events`: the cluster events that one broker has recorded.
 
 use super::RETRY_DEADLINE;
 use crate::connection::Connection;
@@ -50,7 +50,7 @@ pub(super) async fn run(args: EventsArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Prints events as they come, one a line.
+/// Prints events as they arrive, one per line.
 async fn follow(admin: &Admin, after: Option<String>, output: OutputArgs) -> Result<(), Failure> {
     let mut events = admin.follow_events(after);
     loop {

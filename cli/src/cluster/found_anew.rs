@@ -1,4 +1,5 @@
-//! `pubsub cluster recover`: goes on with what is left after most voters lost their volumes.
+//! `pubsub cluster recover`: recovers a cluster from the surviving brokers after most voters have
+//! lost their volumes.
 
 use super::{RETRY_DEADLINE, once};
 use crate::connection::Connection;
@@ -30,9 +31,10 @@ Records that were stored only on the lost volumes are LOST.
 After the recovery, start the lost brokers with empty volumes. These brokers then copy their partitions from
 the other brokers and become voters again.";
 
-/// How long partitions without a copy in sync are given to others: some of those must register first.
+/// How long to keep trying to elect leaders for partitions without an in-sync replica. Some of the
+/// candidates must register first.
 const LEADERS_WITHIN: Duration = Duration::from_secs(60);
-/// Between two looks at them.
+/// Interval between checks of the partitions that lack a leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Arguments of `pubsub cluster recover`.
@@ -47,23 +49,23 @@ pub(crate) struct FoundAnewArgs {
     connection: Connection,
 }
 
-/// A broker that still knows the cluster.
+/// A broker that still has the cluster's metadata.
 struct Survivor {
     address: String,
     has: Remains,
 }
 
-/// What goes on, and what will be missing.
+/// The recovery plan: which broker continues the cluster, and which data will be missing.
 #[derive(Debug, PartialEq, Serialize)]
 struct Plan {
-    /// Who goes on.
+    /// The broker that becomes the only voter.
     broker: BrokerId,
     address: String,
-    /// Voters that did not show their volume.
+    /// Voters that did not report any surviving state.
     lost: Vec<BrokerId>,
-    /// Partitions without a copy that was in sync.
+    /// Partitions without a surviving in-sync replica.
     incomplete: Vec<Incomplete>,
-    /// Whether it was done.
+    /// Whether the recovery was performed.
     founded: bool,
 }
 
@@ -71,12 +73,12 @@ struct Plan {
 struct Incomplete {
     topic: String,
     partition: u32,
-    /// Who has the longest copy, if anybody, and where that ends.
+    /// The broker with the longest replica, if any. `log_end` is the end of that replica.
     best: Option<BrokerId>,
     log_end: Option<u64>,
 }
 
-/// Says what is left, and goes on with it if the lost voters are named.
+/// Reports what has survived, and performs the recovery if the lost voters are named.
 pub(super) async fn run(args: FoundAnewArgs) -> Result<(), Failure> {
     let client = args.connection.client(RETRY_DEADLINE).await?;
     let mut plan = plan(&survivors(&client).await?)?;
@@ -105,7 +107,7 @@ async fn survivors(client: &Client) -> Result<Vec<Survivor>, Failure> {
         .filter(|address| asked.insert(address.clone()))
         .collect();
     found.extend(ask(client, &others).await?);
-    // One broker may have been asked by two addresses.
+    // One broker may have been queried at two addresses.
     let mut seen = BTreeSet::new();
     found.retain(|survivor| seen.insert(survivor.has.broker_id));
     Ok(found)
@@ -116,7 +118,7 @@ async fn ask(client: &Client, addresses: &BTreeSet<String>) -> Result<Vec<Surviv
     answers.into_iter().filter_map(Result::transpose).collect()
 }
 
-/// Returns what a broker has of the cluster; nothing if it does not answer or began anew.
+/// Returns a broker's surviving state, or `None` if it does not respond or has a new volume.
 async fn survivor(client: &Client, address: &str) -> Result<Option<Survivor>, Failure> {
     let Ok(only) = client.transport().only(address) else {
         return Ok(None);
@@ -143,7 +145,8 @@ async fn survivor(client: &Client, address: &str) -> Result<Option<Survivor>, Fa
     }))
 }
 
-/// Chooses the one with the newest metadata, and finds what no survivor is known to have whole.
+/// Chooses the survivor with the newest metadata, and finds the partitions of which no survivor is
+/// known to have a complete replica.
 fn plan(survivors: &[Survivor]) -> Result<Plan, Failure> {
     let newest = |survivor: &&Survivor| {
         (
@@ -187,7 +190,8 @@ fn plan(survivors: &[Survivor]) -> Result<Plan, Failure> {
     })
 }
 
-/// Returns where the longest copy of a partition ends, and who has it. Most survivors list it at the same place.
+/// Returns the log end of a partition's longest replica, and its broker. `index` is a shortcut,
+/// because most survivors list the partition at the same position.
 fn longest(
     survivors: &[Survivor],
     index: usize,
@@ -206,7 +210,8 @@ fn longest(
     copies.max()
 }
 
-/// Gives partitions that lost their in-sync copies to whoever has the most of them. Returns those that are still without.
+/// For each partition that lost its in-sync replicas, elects the broker with the longest replica.
+/// Returns the partitions that still have no leader.
 async fn give_leaders(
     heir: &Client,
     mut open: Vec<Incomplete>,
@@ -229,7 +234,8 @@ async fn give_leaders(
             return Ok(open);
         }
         for partition in &open {
-            // Refused while nobody who has a copy takes part again: that passes, or is told in the end.
+            // The election is rejected until a broker with a replica has rejoined. It is retried,
+            // and a partition that stays without a leader is reported at the end.
             let _ = heir
                 .admin()
                 .elect(

@@ -1,5 +1,5 @@
-//! `pubsub cluster leave`: waits until a broker that is about to be stopped can be spared. The chart has every broker's pod
-//! call it before the signal to stop.
+//! `pubsub cluster leave`: waits until a broker can be stopped safely. The Helm chart makes every
+//! broker's pod run it before the stop signal is sent.
 
 use crate::exit::Failure;
 use crate::signals::say;
@@ -10,9 +10,9 @@ use pubsub_client::transport::CallError;
 use pubsub_core::control::leave::LeaveRequest;
 use std::time::{Duration, Instant};
 
-/// Between two questions.
+/// Interval between requests to the broker.
 const ASK_EVERY: Duration = Duration::from_secs(1);
-/// A broker that says nothing for so long serves nobody.
+/// A broker that does not respond for this long is not serving any clients, so it may be stopped.
 const SILENT_MAX: Duration = Duration::from_secs(5);
 
 /// Arguments of `pubsub cluster leave`.
@@ -36,7 +36,7 @@ pub(crate) struct LeaveArgs {
     now: bool,
 }
 
-/// Asks until the broker may be stopped.
+/// Polls the broker until it may be stopped.
 pub(super) async fn run(args: LeaveArgs) -> Result<(), Failure> {
     let broker = Leaving::new(&args.broker, &args.peer, secret()?);
     let broker = broker.map_err(|error| Failure::usage(error.to_string()))?;

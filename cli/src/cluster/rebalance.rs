@@ -11,9 +11,9 @@ use pubsub_core::ids::BrokerId;
 use pubsub_core::wire::rebalance::RebalancePlan;
 use std::time::Duration;
 
-/// Time between two requests for the state.
+/// Interval between requests for the state.
 const POLL_EVERY: Duration = Duration::from_secs(1);
-/// Moves that the table lists.
+/// Maximum number of moves that the table lists.
 const MOVES_SHOWN_MAX: usize = 50;
 
 /// Arguments of `pubsub cluster rebalance`.
@@ -45,7 +45,7 @@ pub(crate) struct ForgetArgs {
     connection: Connection,
 }
 
-/// Shows, starts or cancels a rebalance, and waits for its end if asked to.
+/// Shows, starts or cancels a rebalance. With `--wait`, waits until it has finished.
 pub(super) async fn run(args: RebalanceArgs) -> Result<(), Failure> {
     let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
     let mut plan = match (args.dry_run, args.cancel) {
