@@ -1,4 +1,4 @@
-//! The HTTP surface: `GET /brokers`, `POST /register`, `POST /membership`, probes and metrics.
+//! The HTTP API: `GET /brokers`, `POST /register`, `POST /membership`, probes and metrics.
 
 use crate::listener::Encrypted;
 use crate::registry::{Listed, RegisterError};
@@ -20,7 +20,7 @@ use serde::Serialize;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-/// What the handlers share.
+/// State shared by the handlers.
 #[derive(Clone)]
 pub struct State {
     service: Service,
@@ -58,7 +58,7 @@ pub(crate) fn router(state: State, tls_only: bool) -> Router {
         .merge(monitoring(state))
 }
 
-/// Returns the probes and metrics, which are all that the metrics port serves.
+/// Returns the routes for probes and metrics, which are the only routes on the metrics port.
 pub(crate) fn monitoring(state: State) -> Router {
     Router::new()
         .route("/livez", get(async || "ok\n"))
@@ -79,7 +79,8 @@ async fn require_tls(
     }
 }
 
-/// A [`DiscoveryMap`] with what people want to know beside it; readers of the map skip the rest.
+/// A [`DiscoveryMap`] with additional fields for administrators. Programs that read the map ignore
+/// those fields.
 #[derive(Serialize)]
 struct BrokersReply {
     instance: Uuid,
@@ -142,7 +143,7 @@ async fn register_signed(
     Ok(Json(DiscoveryMap::clone(&map)))
 }
 
-/// Passes the controller's list of live brokers on to those that cannot reach it.
+/// Relays the controller's list of live brokers to brokers that cannot reach the controller.
 async fn membership(
     Extract(state): Extract<State>,
     uri: Uri,
@@ -158,7 +159,7 @@ async fn membership(
     Ok(Json(state.service.exchange_membership(report).await?))
 }
 
-/// Returns the body of a request that a broker has signed.
+/// Authenticates a broker's request and returns its body.
 fn authenticated(
     state: &State,
     uri: &Uri,
@@ -204,7 +205,7 @@ async fn metrics(Extract(state): Extract<State>) -> Result<impl IntoResponse, Pr
     ))
 }
 
-/// An error answer as of RFC 9457.
+/// An error response in the format of RFC 9457.
 struct Problem {
     status: StatusCode,
     code: &'static str,

@@ -1,8 +1,9 @@
-//! The discovery service: brokers register where they can be reached, and learn of each other.
+//! The discovery service, where brokers register their addresses and learn about each other.
 //!
-//! It holds no state on disk and no authority. A restarted, empty service is refilled by the brokers, which register again
-//! every few seconds; brokers merge what they are told and never forget a peer because a map lacks it. Nothing that is
-//! said here can change who votes, who leads or what is committed (invariant D1).
+//! The service has no persistent state and no authority. After a restart it is refilled by the
+//! brokers, which register again every few seconds. Brokers merge the maps that they receive, and
+//! never forget a peer because a map lacks it. Nothing that this service reports can change the
+//! voters, the leaders or committed data (invariant D1).
 
 pub mod config;
 pub mod http;
@@ -24,15 +25,17 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// How long open requests may take once the service is told to stop.
+/// How long requests in flight may take during shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs the program until SIGTERM, SIGINT or (if asked for) the end of standard input. `args` begins with the program's name.
+/// Runs the program until SIGTERM, SIGINT or, if requested, the end of standard input. `args`
+/// begins with the program's name.
 ///
-/// It blocks, and builds a runtime of its own. Bad arguments and `--help` end the process, as usual for a command line.
+/// This function blocks, and creates its own runtime. Invalid arguments and `--help` exit the
+/// process.
 ///
 /// # Errors
-/// When the configuration can't be used, the address can't be bound, or the server fails.
+/// Fails if the configuration is invalid, the address cannot be bound, or the server fails.
 pub fn cli_main(args: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
     let arguments = Arguments::parse_from(args);
     start_log();
@@ -63,13 +66,14 @@ pub struct Discovery {
 }
 
 impl Discovery {
-    /// Binds the listener and starts to serve; the service ends soon after `stop` is cancelled.
+    /// Binds the listener and starts serving. The service stops soon after `stop` is cancelled.
     ///
     /// # Errors
-    /// When the address can't be bound, or is reachable from outside while no secret is configured; nothing runs then.
+    /// Fails without starting anything if the address cannot be bound, or if it is reachable from
+    /// other machines and no secret is configured.
     ///
     /// # Cancel safety
-    /// Dropping the future before it is done starts nothing.
+    /// Dropping the future before it completes starts nothing.
     pub async fn start(config: Config, stop: CancellationToken) -> anyhow::Result<Self> {
         let listener = bind(&config, config.port, "DISCOVERY_PORT").await?;
         let address = listener.local_addr().context("read the bound address")?;
@@ -118,16 +122,16 @@ impl Discovery {
     /// Stops the service and waits for it.
     ///
     /// # Errors
-    /// When the server failed before.
+    /// Returns the server's error if it had already failed.
     pub async fn stop(self) -> anyhow::Result<()> {
         self.stop.cancel();
         self.stopped().await
     }
 
-    /// Waits until the service has ended.
+    /// Waits until the service has stopped.
     ///
     /// # Errors
-    /// When it ended because it failed.
+    /// Returns the error if the service stopped because of a failure.
     pub async fn stopped(self) -> anyhow::Result<()> {
         self.server.await.context("the server task")?
     }
@@ -193,7 +197,8 @@ async fn serve(
         () = late => Ok(()),
         _ = &mut service => Err(anyhow::anyhow!("the task that keeps the registry ended")),
     };
-    // The router is gone by now, and with it every sender to the service; pushes under way are only hints.
+    // The router has been dropped, and with it every sender to the service. Pushes in flight can be
+    // aborted, because they are only hints.
     service.abort();
     tracing::info!("discovery stopped");
     result
@@ -207,7 +212,7 @@ fn start_log() {
         .with_env_filter(filter)
         .with_writer(std::io::stderr);
     let log = log.with_target(false).with_ansi(colours);
-    // A process that embeds the service may have set up its own log already; that one is used then.
+    // If a process that embeds the service has already set up logging, its logger is used.
     let _ = log.try_init();
 }
 
@@ -225,11 +230,12 @@ fn cancel_on_signal(stop: CancellationToken) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A parent that dies closes our standard input, however it died; a thread of its own waits for that, because a read from a
-/// terminal can't be interrupted and would hold up the end of the runtime.
+/// Cancels `stop` when standard input closes, which happens however the parent process dies. The
+/// wait runs on a dedicated thread, because a read from a terminal cannot be interrupted and would
+/// block the runtime's shutdown.
 fn cancel_on_stdin_eof(stop: CancellationToken) -> anyhow::Result<()> {
     let wait = move || {
-        // Whether it ends or fails: there is no parent to serve any more.
+        // Both end of input and a read error mean that the parent is gone.
         let _ = std::io::copy(&mut std::io::stdin().lock(), &mut std::io::sink());
         stop.cancel();
     };

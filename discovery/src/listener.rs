@@ -1,4 +1,5 @@
-//! Plain and encrypted connections on one port: brokers encrypt, probes and scrapers do not.
+//! Accepts plain and TLS connections on one port. Brokers use TLS, while probes and scrapers do
+//! not.
 
 use axum::extract::connect_info::Connected;
 use axum::serve::IncomingStream;
@@ -12,28 +13,29 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 
-/// How long a new connection may take to begin.
+/// The timeout for a new connection's first byte and TLS handshake.
 const GREETING: Duration = Duration::from_secs(10);
-/// Connections that wait for a free hand.
+/// The maximum number of established connections queued for the HTTP server.
 const WAITING_MAX: usize = 128;
 
 type Socket = Either<TcpStream, TlsStream<TcpStream>>;
 
-/// Hands out connections once their encryption stands, so that a slow one holds up no other.
+/// Yields connections after their TLS handshake has completed, so that a slow handshake does not
+/// block other connections.
 pub(crate) struct Listener {
     address: SocketAddr,
     greeted: mpsc::Receiver<(Socket, SocketAddr)>,
 }
 
 impl Listener {
-    /// Accepts until it is dropped.
+    /// Starts a task that accepts connections until the listener is dropped.
     pub(crate) fn new(address: SocketAddr, mut plain: TcpListener, tls: Option<PeerTls>) -> Self {
         let (greeted, taken) = mpsc::channel(WAITING_MAX);
         let acceptor = tls.map(|tls| TlsAcceptor::from(tls.server()));
         tokio::spawn(async move {
             loop {
                 let (stream, from) = tokio::select! {
-                    // It waits where there are no descriptors left.
+                    // This `accept` waits and retries when file descriptors are exhausted.
                     accepted = axum::serve::Listener::accept(&mut plain) => accepted,
                     () = greeted.closed() => return,
                 };
@@ -41,7 +43,7 @@ impl Listener {
                 tokio::spawn(async move {
                     let greeting = tokio::time::timeout(GREETING, greet(stream, acceptor)).await;
                     if let Ok(Ok(stream)) = greeting {
-                        // Closed: the service stops.
+                        // The send fails only when the service is stopping.
                         let _ = greeted.send((stream, from)).await;
                     }
                 });
@@ -80,7 +82,7 @@ impl axum::serve::Listener for Listener {
     async fn accept(&mut self) -> (Socket, SocketAddr) {
         match self.greeted.recv().await {
             Some(accepted) => accepted,
-            // The task that accepts ends only with this.
+            // Cannot happen, because the accept task exits only after this listener is dropped.
             None => std::future::pending().await,
         }
     }

@@ -4,7 +4,7 @@ use crate::registry::{Listed, Registered};
 use std::fmt::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Counts since the process started.
+/// Counters since the process started.
 #[derive(Debug, Default)]
 pub struct Metrics {
     registrations_changed: AtomicU64,
@@ -16,7 +16,7 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Counts a registration that was understood.
+    /// Counts a valid registration.
     pub fn registered(&self, outcome: &Registered) {
         let counter = match outcome {
             Registered::Added | Registered::Updated | Registered::TakenOver { .. } => {
@@ -28,17 +28,18 @@ impl Metrics {
         counter.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts a registration that was refused: bad, unsigned or too many.
+    /// Counts a registration that was rejected because it was invalid, unsigned or over the broker
+    /// limit.
     pub fn refused(&self) {
         self.registrations_refused.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts a broker that was told of a change.
+    /// Counts a successful push to a broker.
     pub fn pushed(&self) {
         self.pushes_ok.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts a broker that could not be told of a change.
+    /// Counts a push to a broker that failed on every attempt.
     pub fn push_failed(&self) {
         self.pushes_failed.fetch_add(1, Ordering::Relaxed);
     }

@@ -1,4 +1,5 @@
-//! Telling brokers what changed: one task a broker, so that a broker that hangs holds up nobody else.
+//! Pushes changes to brokers. Each broker has its own task, so that an unresponsive broker does not
+//! delay the others.
 
 use crate::metrics::Metrics;
 use anyhow::Context;
@@ -15,14 +16,15 @@ use tokio::sync::watch;
 /// Path of a push on a broker's peer listener.
 pub const UPDATE_PATH: &str = "/internal/discovery/update";
 
-/// One attempt at one broker.
+/// The timeout for one push attempt.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Attempts at one broker for one change; after them it learns the map when it registers next.
+/// The maximum number of attempts to push one change to one broker. If all fail, the broker gets
+/// the map at its next registration.
 const ATTEMPTS_MAX: u32 = 5;
 const BACKOFF_MIN: Duration = Duration::from_millis(200);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// What all pushes share.
+/// State shared by all push tasks.
 #[derive(Clone)]
 pub struct Pusher {
     client: reqwest::Client,
@@ -32,19 +34,21 @@ pub struct Pusher {
 }
 
 impl Pusher {
-    /// Makes a pusher; with a secret, pushes are signed and encrypted.
+    /// Creates a pusher. With a secret, pushes are signed and encrypted.
     ///
     /// # Errors
-    /// When the HTTP client can't be built.
+    /// Fails if the HTTP client cannot be built.
     pub fn new(
         secret: Option<PeerSecret>,
         tls: Option<PeerTls>,
         metrics: Arc<Metrics>,
     ) -> anyhow::Result<Self> {
-        // Fails when another part of the process has chosen a provider already, which serves as well.
+        // This fails if another part of the process has already installed a provider, which works
+        // equally well.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        // Brokers are reached directly: a proxy of the environment is meant for the outside world. The list of
-        // authorities is given (empty), because looking for the system's fails in images that have none.
+        // Connect to brokers directly, because a proxy from the environment is meant for external
+        // traffic. Pass an empty list of certificate authorities, because loading the system's list
+        // fails in container images that have none.
         let builder = match &tls {
             Some(tls) => reqwest::Client::builder().tls_backend_preconfigured(tls.client()),
             None => reqwest::Client::builder().tls_certs_only([]),
@@ -63,11 +67,12 @@ impl Pusher {
         })
     }
 
-    /// Sends the present map and then every later one to the broker at `peer_url`. Maps that appear while one is under way
-    /// are skipped but for the newest. Ends when `maps` is closed.
+    /// Sends the current map, and then every later one, to the broker at `peer_url`. Of the maps
+    /// that appear while a push is in flight, only the newest is sent. Returns when `maps` is
+    /// closed.
     ///
     /// # Cancel safety
-    /// May be dropped at any time; a request under way may or may not have arrived.
+    /// May be dropped at any time. A request in flight may or may not have arrived.
     pub async fn keep_told(
         self,
         broker: BrokerId,

@@ -1,4 +1,4 @@
-//! The rules of the registry: what a registration changes. Pure: time is an argument.
+//! The rules by which registrations change the registry. Pure: time is an argument.
 
 use pubsub_core::Mono;
 use pubsub_core::contact::Membership;
@@ -8,13 +8,15 @@ use pubsub_core::wire::discovery::{DiscoveryEndpoint, DiscoveryMap};
 use std::collections::BTreeMap;
 use uuid::Uuid;
 
-/// A broker that did not register for this long is shown as stale, milliseconds. Brokers register every ten seconds, so that
-/// this is thirty of them missed; it is kept all the same, because being silent towards discovery says nothing about its health.
+/// A broker that has not registered for this long is shown as stale. Brokers register every ten
+/// seconds, so this is thirty missed registrations. The entry is still kept, because missed
+/// registrations imply nothing about the broker's health.
 pub const STALE_AFTER_MS: Mono = 300_000;
-/// How long a controller's membership report is repeated, milliseconds. It reports every second while a broker is fenced.
+/// How long a controller's membership report is relayed. The controller reports every second while
+/// a broker is fenced.
 const MEMBERSHIP_TTL_MS: Mono = 5_000;
 
-/// Who is where, as far as brokers said.
+/// The brokers' addresses, as they registered them.
 #[derive(Debug)]
 pub struct Registry {
     instance: Uuid,
@@ -31,21 +33,21 @@ struct Entry {
     last_seen: Mono,
 }
 
-/// What a registration did.
+/// The effect of a registration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Registered {
     /// The broker was not known before.
     Added,
-    /// The broker's entry says something else now.
+    /// The broker's entry changed.
     Updated,
     /// Another volume took over the id: a replaced disk, or two brokers configured with one id.
     TakenOver {
         /// The entry that was replaced.
         previous: Box<DiscoveryEndpoint>,
     },
-    /// Nothing new was said.
+    /// The registration matches the existing entry.
     Same,
-    /// A process that started later has registered already; this word was late and is ignored.
+    /// The registration is ignored, because a process that started later has already registered.
     Outdated,
 }
 
@@ -62,32 +64,32 @@ impl Registered {
 /// Why a registration was refused; nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RegisterError {
-    /// A field holds something that can't be an address.
+    /// A field is not a valid address.
     #[error("{field} must be {expected}")]
     Field {
         /// Name of the field.
         field: &'static str,
-        /// What it may be.
+        /// A description of the valid values.
         expected: &'static str,
     },
-    /// As many brokers are known as may be.
+    /// The maximum number of brokers is registered.
     #[error("the limit of {DISCOVERY_BROKERS_MAX} registered brokers is reached")]
     Full,
 }
 
-/// One broker as shown to people.
+/// A broker's entry as shown to administrators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listed {
-    /// What it said.
+    /// The broker's last registration.
     pub endpoint: DiscoveryEndpoint,
-    /// Milliseconds since it said so.
+    /// Milliseconds since that registration.
     pub silent_ms: Mono,
-    /// Whether that is longer than [`STALE_AFTER_MS`].
+    /// Whether `silent_ms` exceeds [`STALE_AFTER_MS`].
     pub stale: bool,
 }
 
 impl Registry {
-    /// Makes an empty registry; `instance` must be new for every process.
+    /// Creates an empty registry. `instance` must be unique to each process.
     pub fn new(instance: Uuid, genesis_voters: Option<Vec<BrokerId>>) -> Self {
         Self {
             instance,
@@ -112,8 +114,8 @@ impl Registry {
         (now.saturating_sub(*reported_at) < MEMBERSHIP_TTL_MS).then(|| membership.clone())
     }
 
-    /// Takes a broker's word. Of two words about the same volume the one with the higher start counter holds; otherwise
-    /// the last one does.
+    /// Applies a broker's registration. Of two registrations for the same volume, the one with the
+    /// higher start counter wins. Otherwise the most recent one wins.
     ///
     /// # Errors
     /// See [`RegisterError`].
@@ -144,7 +146,7 @@ impl Registry {
         Ok(outcome)
     }
 
-    /// Returns everything known, as brokers are told it.
+    /// Returns the map that is sent to brokers.
     pub fn map(&self) -> DiscoveryMap {
         DiscoveryMap {
             instance: self.instance,
@@ -158,7 +160,7 @@ impl Registry {
         }
     }
 
-    /// Returns every broker in order of id, with how long it has been silent.
+    /// Returns every broker in order of id, with the time since its last registration.
     pub fn list(&self, now: Mono) -> Vec<Listed> {
         let listed = |entry: &Entry| {
             let silent_ms = now.saturating_sub(entry.last_seen);

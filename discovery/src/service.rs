@@ -1,4 +1,4 @@
-//! The task that owns the registry and one push task a broker.
+//! The task that owns the registry and runs one push task per broker.
 
 use crate::metrics::Metrics;
 use crate::push::Pusher;
@@ -17,14 +17,14 @@ use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 use tokio::time::Instant;
 use uuid::Uuid;
 
-/// A handle onto the task; cloning is cheap.
+/// A handle to the task. Cloning is cheap.
 #[derive(Clone)]
 pub(crate) struct Service {
     inbox: mpsc::Sender<Request>,
     metrics: Arc<Metrics>,
 }
 
-/// What a registration is answered with.
+/// The result of a registration.
 pub(crate) type RegisterReply = Result<Arc<DiscoveryMap>, RegisterError>;
 
 enum Request {
@@ -41,13 +41,13 @@ enum Request {
     },
 }
 
-/// The task is gone: the process is about to end.
+/// The task has exited, so the process is about to exit too.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("the service is stopping")]
 pub(crate) struct Stopping;
 
 impl Service {
-    /// Takes a broker's word and returns everything known.
+    /// Applies a broker's registration and returns the current map.
     ///
     /// # Cancel safety
     /// Dropping the future does not undo the registration.
@@ -64,10 +64,10 @@ impl Service {
         answer.await.map_err(|_| Stopping)
     }
 
-    /// Returns everything known, and how long each broker has been silent.
+    /// Returns the current map, and the time since each broker last registered.
     ///
     /// # Cancel safety
-    /// Nothing is changed.
+    /// Safe to cancel, because it changes nothing.
     pub(crate) async fn list(&self) -> Result<(Arc<DiscoveryMap>, Vec<Listed>), Stopping> {
         let (reply, answer) = oneshot::channel();
         self.inbox
@@ -95,7 +95,7 @@ impl Service {
     }
 }
 
-/// Starts the task, which ends when every handle is gone.
+/// Starts the task, which exits when all handles are dropped.
 pub(crate) fn spawn(
     secret: Option<PeerSecret>,
     tls: Option<PeerTls>,
@@ -130,7 +130,7 @@ struct Task {
 impl Task {
     async fn run(mut self, mut requests: mpsc::Receiver<Request>) {
         while let Some(request) = requests.recv().await {
-            // Replies whose asker has gone away are of no use to anybody.
+            // Send errors are ignored, because they only mean that the caller has stopped waiting.
             match request {
                 Request::Membership { report, reply } => {
                     let _ = reply.send(self.registry.exchange_membership(self.now(), report));

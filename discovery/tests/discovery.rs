@@ -1,4 +1,4 @@
-//! The discovery service over real sockets, with brokers that are small servers of the test.
+//! Tests the discovery service over real sockets, with small HTTP servers as mock brokers.
 #![allow(clippy::unwrap_used)]
 
 use axum::body::Bytes;
@@ -47,7 +47,7 @@ fn client() -> reqwest::Client {
         .unwrap()
 }
 
-/// A broker's peer listener: hands out every push that it gets.
+/// A mock of a broker's peer listener, which passes every push to the test.
 struct Listener {
     endpoint: DiscoveryEndpoint,
     pushes: mpsc::Receiver<(DiscoveryMap, Vec<u8>, Option<String>)>,
@@ -84,7 +84,7 @@ impl Listener {
             .0
     }
 
-    /// Waits for a push that lists exactly these brokers; maps in between may be skipped or seen.
+    /// Waits for a push that lists exactly these brokers, ignoring any earlier pushes.
     async fn told_of(&mut self, ids: &[u32]) -> DiscoveryMap {
         loop {
             let map = self.next_push().await;
@@ -319,7 +319,8 @@ async fn a_port_in_use_is_explained() {
     assert!(error.to_string().contains("DISCOVERY_PORT"), "{error:#}");
 }
 
-/// Starts the real program on a free port and returns it with the end of its input and the first line of its log.
+/// Starts the real program on a free port. Returns the process, its standard input and the first
+/// line of its log.
 async fn program() -> (tokio::process::Child, tokio::process::ChildStdin, String) {
     let mut child = tokio::process::Command::new(env!("CARGO_BIN_EXE_pubsub-discovery"))
         .args(["--port", "0", "--stop-on-stdin-eof"])

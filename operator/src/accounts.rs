@@ -1,7 +1,8 @@
-//! What brokers need to check the tokens of service accounts: Kubernetes' signing keys, its issuer and audiences, and the accounts
-//! that exist.
+//! Sends brokers the data that they need to verify service account tokens: Kubernetes' signing
+//! keys, its issuer and audiences, and the existing accounts.
 //!
-//! Each pass compares with what the brokers have, so a cluster that has lost its volumes gets everything again.
+//! Each pass compares this with the brokers' copy, so a cluster that has lost its volumes gets
+//! everything again.
 
 mod roll;
 
@@ -31,17 +32,17 @@ use tracing::{debug, info, warn};
 /// Where Kubernetes publishes its keys and its issuer. Every service account may read both.
 const KEYS: &str = "/openid/v1/jwks";
 const DISCOVERY: &str = "/.well-known/openid-configuration";
-/// Between passes. It is how long brokers may lack a new key.
+/// The interval between passes, and therefore how long brokers may lack a new key.
 const PERIOD: Duration = Duration::from_secs(5);
-/// Longest pass: a connection to the API server can hang for minutes.
+/// The timeout for a pass. A connection to the API server can hang for minutes.
 const PASS_TIME_MAX: Duration = Duration::from_secs(20);
-/// A watch is renewed this often, so that a dead connection hides no deletion for longer.
+/// A watch is renewed this often, which bounds how long a dead connection can hide a deletion.
 const WATCH_SECONDS: u32 = 25;
-/// Longest time for reading the watches' events before a pass.
+/// The time limit for reading pending watch events before a pass.
 const CATCH_UP: Duration = Duration::from_millis(200);
-/// What a controller of version 0.2.0 accepts.
+/// The largest document that a controller of version 0.2.0 accepts.
 const RELEASED_BYTES_MAX: usize = 64 << 10;
-/// Issuers that are kept, the former ones included.
+/// The maximum number of issuers to keep, including former ones.
 const ISSUERS_MAX: usize = 4;
 
 type Account = PartialObjectMeta<ServiceAccount>;
@@ -53,7 +54,7 @@ struct Accounts {
     rolls: Vec<Roll>,
     /// The operator's own token, which Kubernetes renews.
     token_file: Option<String>,
-    /// What was sent last. Brokers of version 0.2.0 cannot be asked.
+    /// The document that was sent last. Brokers of version 0.2.0 cannot return their copy.
     sent: Option<AccountKeys>,
 }
 
@@ -128,7 +129,8 @@ pub(crate) async fn follow(context: Arc<Context>, client: Client) {
                 "brokers may lack signing keys or accept revoked tokens; retrying"
             );
         }
-        // Brokers that are starting refuse every pod until they have the keys.
+        // Retry sooner after a failure, because starting brokers reject every pod until they have
+        // the keys.
         wait = if failure.is_some() {
             PERIOD / 2
         } else {
@@ -159,7 +161,8 @@ impl Accounts {
     async fn pass(&mut self) -> anyhow::Result<()> {
         // The lists are current as of now; the requests below may take a while.
         let now_ms = Timestamp::now().as_millisecond();
-        // The first use raises the feature level, which keeps older brokers out: not for clusters without authentication.
+        // Skip clusters without authentication. Sending keys for the first time raises the feature
+        // level, which locks out older brokers.
         let session: Value = self
             .client
             .transport()
@@ -236,7 +239,8 @@ impl Accounts {
         document.audiences = texts(&claims["aud"]);
         // The discovery document has a new issuer before the operator's token is renewed, but access to it may be restricted.
         let announced = read(DISCOVERY).await.unwrap_or_default();
-        // After a change of the issuer, pods keep their tokens for a while. Other keys mean another Kubernetes cluster.
+        // Keep former issuers, because pods keep their tokens for a while after the issuer changes.
+        // If no key matches, this is a different Kubernetes cluster, so they are dropped.
         let same_cluster =
             held.filter(|held| held.keys.iter().any(|key| document.keys.contains(key)));
         document.issuers = same_cluster
@@ -255,7 +259,8 @@ impl Accounts {
         Ok(document)
     }
 
-    /// Fits the document into a size, and returns the namespaces that were left out although their accounts have rights.
+    /// Shrinks the document to `bytes_max`. Returns the namespaces that were omitted although their
+    /// accounts have permissions.
     async fn trim(
         &self,
         document: &mut AccountKeys,
@@ -296,7 +301,7 @@ impl Accounts {
     }
 }
 
-/// Returns the claims of the operator's own token, or null if it is no JSON web token.
+/// Returns the claims of the operator's own token, or null if it is not a JSON Web Token.
 fn claims(token: &str) -> Value {
     let payload = token
         .split('.')
@@ -307,7 +312,7 @@ fn claims(token: &str) -> Value {
         .unwrap_or_default()
 }
 
-/// Reads a claim that is a text or a list of texts.
+/// Reads a claim that is a string or an array of strings.
 fn texts(claim: &Value) -> Vec<String> {
     let all = claim
         .as_array()

@@ -1,9 +1,10 @@
-//! What the operator asks of the brokers.
+//! The operator's requests to the brokers.
 //!
-//! Looking is done by one task that answers everybody who waits at that moment at once: for a few topics by asking for
-//! each, for many by asking for the list. So a thousand topics that are looked at together cost a few dozen requests, and
-//! every look is still younger than the question. Only a failure is told to whoever asks right after it as well: else each
-//! of a thousand topics would wait for brokers that do not answer.
+//! One task observes topics, and serves all waiting callers together. It requests a few topics
+//! individually, and many topics as one list. Reconciling a thousand topics together therefore
+//! costs a few dozen requests, and every observation is still newer than the call that requested
+//! it. Only a failure is also returned to callers that arrive shortly afterwards. Otherwise each of
+//! a thousand topics would wait for unresponsive brokers.
 
 pub mod work;
 
@@ -28,19 +29,20 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-/// Questions that wait for the task; past it askers wait in front of it.
+/// The capacity of the task's request queue. Further callers wait for space.
 const ASKS_MAX: usize = 512;
-/// Topics that are asked for one by one; for more the list is asked for.
+/// The maximum number of topics to request individually. For more, the whole list is requested.
 const SINGLE_MAX: usize = 4;
-/// How old what is known of the brokers themselves may be.
+/// How long information about the brokers themselves is cached.
 const CLUSTER_AGE_MAX: Duration = Duration::from_secs(1);
-/// How old a failure may be for it to be the answer to a new question.
+/// How long a failure is cached and returned to new callers.
 const FAILURE_AGE_MAX: Duration = Duration::from_secs(1);
-/// Groups that are asked for at the same time.
+/// The number of groups that are requested concurrently.
 const GROUPS_AT_ONCE: usize = 8;
-/// Most groups that are asked for in one round.
+/// The maximum number of groups to request in one round.
 const GROUPS_MAX: usize = 1_000;
-/// Longest round: each group whose coordinator is away takes as long as a request is tried again.
+/// The time limit for one round. Each group whose coordinator is unavailable takes the full retry
+/// time of a request.
 const GROUPS_TIME_MAX: Duration = Duration::from_secs(30);
 
 struct Ask {
@@ -48,7 +50,7 @@ struct Ask {
     answer: oneshot::Sender<Result<Observed, CallError>>,
 }
 
-/// The way to the brokers; cloning is cheap.
+/// The operator's handle to the brokers. Cloning is cheap.
 #[derive(Clone)]
 pub struct Brokers {
     client: Client,
@@ -56,7 +58,8 @@ pub struct Brokers {
 }
 
 impl Brokers {
-    /// Starts the task that looks, with a client of its own that does not wait for long; it ends with `stop`.
+    /// Starts the observer task, which exits when `stop` is cancelled. The task uses `polls`, a
+    /// separate client with short timeouts.
     pub fn start(client: Client, polls: Client, stop: CancellationToken) -> Self {
         let (asks, inbox) = mpsc::channel(ASKS_MAX);
         let looker = Looker {
@@ -68,10 +71,10 @@ impl Brokers {
         Self { client, asks }
     }
 
-    /// Returns what the brokers say of a topic, not before this call.
+    /// Returns the brokers' view of a topic, read after this call began.
     ///
     /// # Errors
-    /// When no broker answers, or none did a moment ago.
+    /// Fails if no broker responds, or if none responded a moment ago.
     ///
     /// # Cancel safety
     /// Dropping the future loses nothing.
@@ -92,10 +95,10 @@ impl Brokers {
         answered.await.map_err(|_| ended())?
     }
 
-    /// Returns a topic, or `None` if the controller has confirmed that there is none of that name.
+    /// Returns a topic, or `None` if the controller has confirmed that it does not exist.
     ///
     /// # Errors
-    /// When no broker answers, or none can ask the controller.
+    /// Fails if no broker responds, or none can reach the controller.
     ///
     /// # Cancel safety
     /// Dropping the future loses nothing.
@@ -107,13 +110,13 @@ impl Brokers {
         }
     }
 
-    /// Makes a topic; one of the very same shape may be there already.
+    /// Creates a topic. Also succeeds if an identical topic already exists.
     ///
     /// # Errors
     /// See [`CallError`].
     ///
     /// # Cancel safety
-    /// Dropping the future leaves open whether the topic is made; asking again does no harm.
+    /// If the future is dropped, the topic may or may not be created. Retrying is safe.
     pub async fn create(
         &self,
         request: &CreateTopicRequest,
@@ -125,13 +128,14 @@ impl Brokers {
             .await
     }
 
-    /// Changes a topic that nobody or `owner_uid` owns; with `take_ownership`, whoever owns it.
+    /// Changes a topic that is unowned or owned by `owner_uid`. With `take_ownership`, changes it
+    /// regardless of its owner.
     ///
     /// # Errors
-    /// `TOPIC_OWNED` if it has another owner, and whatever [`CallError`] tells.
+    /// `TOPIC_OWNED` if the topic has another owner. See also [`CallError`].
     ///
     /// # Cancel safety
-    /// As [`Brokers::create`].
+    /// Same as [`Brokers::create`].
     pub async fn alter(
         &self,
         topic: &str,
@@ -150,13 +154,13 @@ impl Brokers {
             .await
     }
 
-    /// Deletes a topic that `owner_uid` owns; returns whether it was there.
+    /// Deletes a topic that `owner_uid` owns, and returns whether it existed.
     ///
     /// # Errors
-    /// `TOPIC_OWNED`, `TOPIC_NOT_EMPTY` with `if_empty`, and whatever [`CallError`] tells.
+    /// `TOPIC_OWNED`, or `TOPIC_NOT_EMPTY` with `if_empty`. See also [`CallError`].
     ///
     /// # Cancel safety
-    /// As [`Brokers::create`].
+    /// Same as [`Brokers::create`].
     pub async fn delete(
         &self,
         topic: &str,
@@ -175,13 +179,14 @@ impl Brokers {
         }
     }
 
-    /// Gives up a topic if `owner` owns it. It stays with the owner's namespace; `home` is that of the operator.
+    /// Releases a topic if `owner` owns it. The topic stays assigned to the owner's namespace.
+    /// `home` is the operator's namespace.
     ///
     /// # Errors
-    /// As [`Brokers::set_owner`].
+    /// Same as [`Brokers::set_owner`].
     ///
     /// # Cancel safety
-    /// As [`Brokers::create`].
+    /// Same as [`Brokers::create`].
     pub async fn disown(&self, topic: &str, owner: &Owner, home: &str) -> Result<(), CallError> {
         // The brokers' guard also passes for an unmanaged topic, which an object that was refused must not mark as its own.
         if self
@@ -196,13 +201,13 @@ impl Brokers {
             .await
     }
 
-    /// Replaces the owner of a topic that nobody or `owner_uid` owns.
+    /// Replaces the owner of a topic that is unowned or owned by `owner_uid`.
     ///
     /// # Errors
-    /// `TOPIC_OWNED` if another owner has it, and whatever [`CallError`] tells.
+    /// `TOPIC_OWNED` if the topic has another owner. See also [`CallError`].
     ///
     /// # Cancel safety
-    /// As [`Brokers::create`].
+    /// Same as [`Brokers::create`].
     pub async fn set_owner(
         &self,
         topic: &str,
@@ -218,10 +223,10 @@ impl Brokers {
             .map(drop)
     }
 
-    /// Returns the owner that each topic has, as the brokers keep it.
+    /// Returns each topic's owner as stored on the brokers.
     ///
     /// # Errors
-    /// When no broker answers.
+    /// Fails if no broker responds.
     pub async fn owners(&self) -> Result<BTreeMap<String, Option<Value>>, CallError> {
         let list = self.client.admin().topics(false).await?;
         Ok(list
@@ -231,10 +236,11 @@ impl Brokers {
             .collect())
     }
 
-    /// Returns what the groups of each topic are about. A group that nobody tells of in time is left out.
+    /// Returns a summary of each topic's consumer groups. A group whose request fails or times out
+    /// is omitted.
     ///
     /// # Errors
-    /// When no broker answers.
+    /// Fails if no broker responds.
     pub async fn groups(&self) -> Result<BTreeMap<String, GroupsStatus>, CallError> {
         let admin = self.client.admin();
         let ids: Vec<String> = admin
@@ -258,9 +264,11 @@ impl Brokers {
     }
 }
 
-/// Returns (topic, group, lag of a partition) as far as it is known: a lag of zero would say that all was read.
+/// Returns (topic, group, lag) for each partition whose lag is known. Unknown lags are omitted,
+/// because zero would imply that everything was read.
 fn known_lags(answer: Result<GroupDetail, CallError>) -> Vec<(String, String, i64)> {
-    // It has ended meanwhile, or its coordinator is away; that says nothing of the others.
+    // The group was deleted meanwhile, or its coordinator is unavailable. Other groups are
+    // unaffected.
     let answer = answer.inspect_err(|error| debug!(%error, "a group was skipped"));
     let Ok(GroupDetail {
         group_id,
@@ -277,7 +285,7 @@ fn known_lags(answer: Result<GroupDetail, CallError>) -> Vec<(String, String, i6
     known.collect()
 }
 
-/// Sums up (topic, group, lag of a partition) by topic.
+/// Aggregates (topic, group, partition lag) tuples by topic.
 fn by_topic(lags: impl Iterator<Item = (String, String, i64)>) -> BTreeMap<String, GroupsStatus> {
     let mut worst: BTreeMap<String, BTreeMap<String, i64>> = BTreeMap::new();
     for (topic, group, lag) in lags {
@@ -308,12 +316,12 @@ fn is_not_found(error: &CallError) -> bool {
     is(error, ErrorCode::TopicNotFound)
 }
 
-/// The task that looks.
+/// The task that observes topics on the brokers.
 struct Looker {
     client: Client,
-    /// What was seen of the cluster apart from its topics, and when.
+    /// The last observation of the cluster, without topics, and its time.
     cluster: Option<(Instant, Arc<Observed>)>,
-    /// What went wrong when the cluster was asked last without success, and when.
+    /// The error from the last failed request about the cluster, and its time.
     failed: Option<(Instant, CallError)>,
 }
 
@@ -330,7 +338,7 @@ impl Looker {
             Ok(seen) => seen,
             Err(error) => {
                 for ask in asks {
-                    // Whoever hung up does not want to know any more.
+                    // A send error only means that the caller has stopped waiting.
                     let _ = ask.answer.send(Err(error.clone()));
                 }
                 return;
@@ -351,7 +359,8 @@ impl Looker {
     ) -> Result<(Arc<Observed>, BTreeMap<String, TopicDescription>), CallError> {
         let facts = self.cluster().await?;
         let admin = self.client.admin();
-        // Without a controller a broker can't tell whether a topic that it does not know is missing; the list it has.
+        // Without a controller, a broker cannot confirm that an unknown topic is missing, but it
+        // can still return its list.
         if asks.len() > SINGLE_MAX || !facts.controller {
             let answer = self
                 .client
@@ -359,7 +368,7 @@ impl Looker {
                 .send(Request::get("/admin/topics"))
                 .await?;
             if !facts.controller {
-                // A broker that is cut off from the others answers too: ask another one next time.
+                // This broker may be cut off from the others, so use another one next time.
                 self.client.transport().avoid(&answer.broker);
             }
             let list: TopicList = answer.json()?;
@@ -396,7 +405,8 @@ impl Looker {
         match self.ask_cluster().await {
             Ok(facts) => {
                 let facts = Arc::new(facts);
-                // That an election is over shows at once.
+                // Cache only while there is a controller, so that the end of an election is seen
+                // immediately.
                 self.cluster = facts
                     .controller
                     .then(|| (Instant::now(), Arc::clone(&facts)));
@@ -419,7 +429,8 @@ impl Looker {
 
     async fn ask_cluster(&self) -> Result<Observed, CallError> {
         let list = self.client.admin().brokers().await?;
-        // One address may lead to all of them, but also to one that has just vanished.
+        // Learn the brokers' own addresses. A single load-balanced address reaches all of them, but
+        // may also route to a broker that has just vanished.
         self.client
             .transport()
             .learn(list.brokers.iter().map(|broker| &broker.api_base));
@@ -452,7 +463,7 @@ mod tests {
         };
         let failed_at = Instant::now();
         let failed = Some((failed_at, error));
-        // Nobody is there, and it would wait for a minute.
+        // Nothing listens at this address, so a real request would be retried for a minute.
         let client = Client::new(&["http://127.0.0.1:1"]).unwrap();
         let mut looker = Looker {
             client,

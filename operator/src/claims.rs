@@ -1,7 +1,8 @@
-//! Protects the brokers' claims from pruning.
+//! Protects the brokers' persistent volume claims from pruning.
 //!
-//! Claims inherit the label `app.kubernetes.io/instance`, by which Argo CD can mistake them for a part of the application. The chart
-//! cannot annotate them, because the claim template of an existing StatefulSet is immutable.
+//! Claims inherit the label `app.kubernetes.io/instance`, so Argo CD can mistake them for a part of
+//! the application. The chart cannot annotate them, because the claim template of an existing
+//! StatefulSet is immutable.
 
 use crate::keep;
 use crate::reconcile::Context;
@@ -14,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tracing::{info, warn};
 
-/// Longest pass: a connection to the API server can hang for minutes.
+/// The timeout for a pass. A connection to the API server can hang for minutes.
 const PASS_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Annotates new claims until it is dropped, which is safe at any point.

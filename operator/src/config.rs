@@ -1,4 +1,5 @@
-//! Flags and environment of the operator, checked once into real types.
+//! Command-line flags and environment variables of the operator, validated once into a typed
+//! configuration.
 
 use anyhow::{Context, bail};
 use clap::{Args, Parser, Subcommand};
@@ -7,9 +8,10 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Most topics that are looked after at the same time: enough to keep brokers and API server busy, and no more.
+/// The default number of topics that are reconciled concurrently. It is just enough to keep the
+/// brokers and the API server busy.
 const CONCURRENCY_DEFAULT: usize = 32;
-/// Most that may be asked for.
+/// The highest concurrency that can be configured.
 const CONCURRENCY_MAX: usize = 256;
 
 /// Manages the topics of a Pubsub cluster from Kubernetes Topic resources, and reports their status.
@@ -131,12 +133,12 @@ pub struct ReleaseArguments {
     pub except: Vec<String>,
 }
 
-/// Whose Topics are looked after.
+/// A set of namespaces, such as those whose Topics are reconciled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Watched {
-    /// Those of these namespaces.
+    /// Only these namespaces.
     Namespaces(BTreeSet<String>),
-    /// All.
+    /// All namespaces.
     All,
 }
 
@@ -150,23 +152,22 @@ impl Watched {
     }
 }
 
-/// Where the operator lives and what it watches.
+/// Where the operator runs and which namespaces it watches.
 #[derive(Clone, Debug)]
 pub struct Installation {
-    /// Whose Topics are looked after.
+    /// The namespaces whose Topics are reconciled.
     pub watched: Watched,
     /// Namespace of the Lease and of the brokers.
     pub namespace: String,
-    /// Holder of the Lease.
+    /// The name under which this operator holds the Lease.
     pub identity: String,
     /// Name of the Lease.
     pub lease: String,
 }
 
-/// What the operator runs with.
+/// The validated configuration of the operator.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Where it lives.
     pub place: Installation,
     /// Namespaces whose Topics may adopt topics that belong to no namespace.
     pub adopters: Watched,
@@ -174,27 +175,29 @@ pub struct Config {
     pub tenancy: Option<Watched>,
     /// Addresses of brokers.
     pub brokers: Vec<String>,
-    /// What lets it in, if not what the environment has.
+    /// The cluster secret for authenticating to the brokers. Without it, credentials come from the
+    /// environment.
     pub secret: Option<PeerSecret>,
-    /// Certificates of authorities.
+    /// Trusted CA certificates in PEM format.
     pub ca_pem: Option<Vec<u8>>,
-    /// Brokers are told nothing in clear text.
+    /// Whether to connect to brokers only with TLS.
     pub tls_only: bool,
     /// The brokers' StatefulSet.
     pub statefulset: Option<String>,
-    /// Between two looks at the same topic.
+    /// The interval between periodic passes over the same topic.
     pub resync: Duration,
-    /// From deletion until a topic is let go without its brokers.
+    /// How long the deletion of a Topic waits for unavailable brokers before its finalizer is
+    /// removed anyway.
     pub deletion_deadline: Duration,
-    /// How old an observation may be for Ready to say what was observed.
+    /// How long the `Ready` condition may rely on the last observation of the brokers.
     pub observation_age: Duration,
-    /// Topics at the same time.
+    /// The number of topics that are reconciled concurrently.
     pub concurrency: usize,
-    /// Validity of the Lease.
+    /// How long the Lease is valid without renewal.
     pub lease_duration: Duration,
-    /// Where to listen.
+    /// The host name or address to listen on.
     pub host: String,
-    /// Where to listen; 0 takes a free port.
+    /// The port to listen on. 0 picks a free port.
     pub port: u16,
 }
 

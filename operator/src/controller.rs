@@ -1,5 +1,6 @@
-//! The loop: who is looked at when. It watches objects, listens to the brokers' feed, lets every object be looked at again
-//! after a while, and decides nothing about topics: that is [`crate::plan`].
+//! The reconcile loop, which schedules a pass for each object. It watches objects, listens to the
+//! brokers' event feed, and resyncs every object periodically. Decisions about topics are made in
+//! [`crate::plan`].
 
 pub mod objects;
 mod survey;
@@ -27,22 +28,23 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error, info};
 use watch::Watch;
 
-/// How soon something that is under way is looked at again, if no event comes first.
+/// The delay before the next pass over an object whose change is in progress, unless an event
+/// arrives first.
 const SOON: Duration = Duration::from_millis(500);
-/// How much later than the first event all objects are looked at, at most: they spread out over it.
+/// When an event affects all objects, their passes are spread randomly over this period.
 const SPREAD: Duration = Duration::from_secs(1);
-/// How long passes that are under way may take once the operator is told to stop.
+/// How long running passes may take during shutdown.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(5);
-/// How long after an observation has become too old its object is looked at.
+/// The delay between an observation becoming stale and the next pass over its object.
 const MOMENT: Duration = Duration::from_millis(50);
-/// Waits after failures in a row.
+/// The backoff after consecutive failures.
 const BACK_OFF: RetryPolicy = RetryPolicy {
     first: Duration::from_secs(1),
     cap: Duration::from_secs(30),
     deadline: Duration::MAX,
 };
 
-/// What readiness and liveness are told of the loop.
+/// The loop's state for the readiness and liveness probes.
 #[derive(Debug, Default)]
 pub struct Pulse {
     turns: AtomicU64,
@@ -50,7 +52,7 @@ pub struct Pulse {
 }
 
 impl Pulse {
-    /// Returns how often the loop has turned.
+    /// Returns the number of loop iterations so far.
     pub fn turns(&self) -> u64 {
         self.turns.load(Ordering::Relaxed)
     }
@@ -77,7 +79,7 @@ pub struct Controller {
 }
 
 impl Controller {
-    /// Makes a loop that knows nothing yet.
+    /// Creates a loop with empty state.
     pub fn new(context: Arc<Context>, pulse: Arc<Pulse>) -> Self {
         Self {
             context,
@@ -91,7 +93,8 @@ impl Controller {
         }
     }
 
-    /// Runs until `stop`, and then lets passes end that are under way; or until `lost`, and then cuts them off.
+    /// Runs until `stop` or `lost` is cancelled. After `stop`, running passes may finish. After
+    /// `lost`, they are aborted.
     pub async fn run(
         mut self,
         mut feed: mpsc::Receiver<Heard>,
@@ -133,7 +136,7 @@ impl Controller {
             let ended = async { while self.passes.join_next().await.is_some() {} };
             tokio::select! {
                 () = lost.cancelled() => {}
-                // A pass that takes longer is cut off; the next operator goes on with it.
+                // A pass that takes longer is aborted, and the next operator continues its work.
                 _ = tokio::time::timeout(DRAIN_TIME_MAX, ended) => {}
             }
         }
@@ -143,7 +146,8 @@ impl Controller {
     }
 
     fn may_begin(&self) -> bool {
-        // What is listed first would be judged without knowing who else wants the same topic.
+        // Wait for the complete list. Otherwise the first objects would be reconciled without
+        // knowing which others declare the same topic.
         self.pulse.synced() && self.passes.len() < self.context.config.concurrency
     }
 
@@ -187,7 +191,8 @@ impl Controller {
         let (key, done) = match ended {
             Ok(ended) => ended,
             Err(panic) => {
-                // Its key is lost with it, so the object would never be looked at again.
+                // The pass's key is lost in the panic, so its object would never be reconciled
+                // again.
                 error!(%panic, "a pass panicked");
                 std::process::abort();
             }
@@ -202,8 +207,9 @@ impl Controller {
             .topic
             .filter(|topic| known == Some(topic.metadata.uid.clone()))
         {
-            // What this pass wrote is known; the watch tells it once more, and that changes nothing. So what others changed
-            // just before it was written shows only here.
+            // Store the version that this pass wrote. The watch will deliver the same version,
+            // which is then ignored. So changes that others made just before the write can be
+            // detected only here.
             if self.objects.put(topic, now) {
                 self.queue.ask(key.clone(), now);
             }
@@ -292,7 +298,8 @@ impl Controller {
             return;
         };
         let now = Instant::now();
-        // Its topic was left then. Giving it up lets others see that nobody owns it, also those of other operators.
+        // In these cases the topic outlives its object. Releasing the topic shows other objects,
+        // including those of other operators, that it has no owner.
         let left =
             topic.spec.deletion_policy == crate::crd::DeletionPolicy::Retain || !others.is_empty();
         for other in others {
@@ -342,7 +349,8 @@ impl Controller {
         }
     }
 
-    /// Counts objects, and namespaces that can't be looked into. On its own time: in an outage nothing else comes.
+    /// Updates the gauges for objects and for namespaces that cannot be listed. Runs on a timer,
+    /// because no other events arrive during an outage.
     fn count(&self, refused: usize) {
         self.context
             .metrics

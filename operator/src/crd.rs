@@ -1,8 +1,9 @@
-//! The `Topic` resource as Kubernetes keeps it: fields, defaults, columns and the rules that the API server checks itself.
+//! The `Topic` custom resource: fields, defaults, columns and the validation rules that the API
+//! server checks.
 //!
-//! The definition that is installed is made from these types; `manifests/crd.yaml` is what [`yaml`] prints, and a test
-//! fails when they differ. What only the brokers can judge is no rule here but a condition ([`crate::status`]): a topic may
-//! be declared before its cluster is up.
+//! The CRD is generated from these types. `manifests/crd.yaml` is the output of [`yaml`], and a
+//! test fails if they differ. Checks that need the brokers are reported as conditions
+//! ([`crate::status`]) instead of rules, because a topic may be declared before its cluster is up.
 
 #![allow(
     unreachable_pub,
@@ -31,7 +32,8 @@ pub const GROUP: &str = "pubsub.dev";
 pub const VERSION: &str = "v1alpha1";
 /// The finalizer that holds a `Topic` until its topic is deleted. It is set only where the deletion policy needs it.
 pub const FINALIZER: &str = "pubsub.dev/topic";
-/// Partitions that the status describes; of topics with more it says `truncated`.
+/// The maximum number of partitions that the status describes. For a topic with more, the status
+/// sets `truncated`.
 pub const STATUS_PARTITIONS_MAX: usize = 64;
 
 /// The desired state of a topic.
@@ -68,7 +70,8 @@ pub const STATUS_PARTITIONS_MAX: usize = 64;
     printcolumn(name = "Epoch", type_ = "integer", json_path = ".status.maxLeaderEpoch", priority = 1),
     printcolumn(name = "Lag", type_ = "integer", json_path = ".status.groups.maxLag", priority = 1),
     printcolumn(name = "Policy", type_ = "string", json_path = ".spec.deletionPolicy", priority = 1),
-    // The last one, so that whoever counts columns finds the others where they were.
+    // This column comes last, so that scripts that select columns by position are not affected by
+    // it.
     printcolumn(name = "Observed", type_ = "date", json_path = ".status.lastObserved"),
     validation = Rule::new(
         "(has(self.spec.topicName) ? self.spec.topicName : self.metadata.name) == \
@@ -419,8 +422,10 @@ pub fn definition() -> CustomResourceDefinition {
             .as_mut()
             .and_then(|schema| schema.open_api_v3_schema.as_mut());
         let Some(schema) = schema else { continue };
-        // No field of the spec is required, so it is not either. Filled in, it is always there for the rules that compare with
-        // the object before. The server tries them on this very value when it takes the definition: so it names every default.
+        // The spec is optional, because none of its fields is required. Its default ensures that it
+        // always exists for the rules that compare with the old object. The API server evaluates
+        // those rules on this default when it accepts the CRD, so the default must include every
+        // field's default.
         schema.required = None;
         if let Some(spec) = schema
             .properties
@@ -433,17 +438,17 @@ pub fn definition() -> CustomResourceDefinition {
     definition
 }
 
-/// Returns the spec of an object that has none.
+/// Returns the default spec for an object that has none.
 fn spec_default() -> Value {
     let spec: TopicSpec =
         serde_json::from_value(json!({})).expect("no field of a spec is required");
     serde_json::to_value(spec).expect("plain fields always serialise")
 }
 
-/// Returns all definitions as YAML, as `pubsub-operator crd` prints them.
+/// Returns all CRDs as YAML, as `pubsub-operator crd` prints them.
 ///
 /// # Errors
-/// None that was ever seen: definitions are trees of plain values.
+/// Not expected to fail, because CRDs are trees of plain values.
 pub fn yaml() -> Result<String, serde_yaml::Error> {
     let [tenant, usage] = tenant::definitions();
     let mut definitions = [
@@ -505,7 +510,7 @@ mod tests {
         assert_eq!(columns.len(), 12);
         for column in columns {
             let path = column["jsonPath"].as_str().unwrap();
-            // What every object has is not in the schema of a resource.
+            // Standard object metadata is not part of a resource's schema.
             if path == ".metadata.creationTimestamp" {
                 continue;
             }
@@ -612,7 +617,7 @@ mod tests {
 
     #[test]
     fn no_word_of_the_definition_is_a_boolean_to_older_readers() {
-        // `kubectl` reads YAML 1.1, where these bare words are no text.
+        // `kubectl` reads YAML 1.1, where these unquoted words are booleans.
         const BOOLEANS: [&str; 6] = ["on", "off", "yes", "no", "y", "n"];
         let yaml = yaml().unwrap();
         let words = yaml

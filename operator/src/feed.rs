@@ -1,8 +1,9 @@
-//! The brokers' event feed: a hint to look again. What it says is never believed, only looked up; while it is not there,
-//! topics are looked at as often as the resync says.
+//! Listens to the brokers' event feed. Events only trigger a pass, which reads the actual state.
+//! While the feed is unavailable, topics are reconciled at the resync interval.
 //!
-//! Each broker tells what it sees. Two are listened to: a machine that vanishes does not close its connections, so that the
-//! one that it served stays silent for a while, and what happened just then is what matters most.
+//! Each broker reports its own view, and the operator listens to two. A machine that vanishes does
+//! not close its connections, so its feed goes silent for a while, exactly when the most important
+//! events occur.
 
 use crate::metrics::Metrics;
 use pubsub_client::Client;
@@ -15,17 +16,18 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tracing::{debug, info};
 
-/// Brokers that are listened to at the same time.
+/// The number of brokers to listen to at the same time.
 const LANES: usize = 2;
-/// Waits between tries; the feed never gives up. A broker that is back is soon listened to: until then nobody would notice
-/// the loss of the other one.
+/// The backoff between connection attempts, which never stop. The cap is low so that the operator
+/// soon reconnects to a recovered broker. Until then, the loss of the other broker would go
+/// unnoticed.
 const RETRY: RetryPolicy = RetryPolicy {
     first: Duration::from_millis(250),
     cap: Duration::from_secs(3),
     deadline: Duration::MAX,
 };
 
-/// What the feed is about.
+/// What an event affects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Heard {
     /// Something happened to a topic.
@@ -41,18 +43,20 @@ fn heard(observed: Observed) -> Heard {
     }
 }
 
-/// The brokers that are listened to, so that no two lanes share one: both would be deaf together.
+/// The brokers that lanes are listening to. No two lanes may share a broker, because both would
+/// fail together.
 #[derive(Clone, Default)]
 struct Taken(Arc<Mutex<BTreeSet<String>>>);
 
-/// A broker that one lane listens to, until this is dropped.
+/// Reserves a broker for one lane until it is dropped.
 struct TakenBroker {
     broker: String,
     taken: Taken,
 }
 
 impl Taken {
-    /// Takes a live broker that nobody listens to, another one each turn; `None` if there is none.
+    /// Reserves a live broker that no lane is listening to, rotating by `turn`. Returns `None` if
+    /// there is none.
     fn take(&self, brokers: &[BrokerDescription], turn: usize) -> Option<TakenBroker> {
         let mut taken = self
             .0
@@ -84,7 +88,7 @@ impl Drop for TakenBroker {
     }
 }
 
-/// Listens for as long as somebody reads from the other end; who reads slowly slows the feed.
+/// Forwards events until the receiver is dropped. A slow receiver slows the feed.
 ///
 /// # Cancel safety
 /// Dropping the future closes the connections.
@@ -127,12 +131,12 @@ async fn follow(
         }
         drop(place);
         turn += 1;
-        // With an endless deadline there is always one more try.
+        // The deadline is infinite, so there is always another attempt.
         backoff.wait(Duration::ZERO).await;
     }
 }
 
-/// Passes on what one broker tells, until that ends or nobody reads.
+/// Forwards one broker's events until its stream ends or the receiver is dropped.
 async fn hear(
     mut stream: EventStream,
     metrics: &Metrics,
@@ -144,7 +148,7 @@ async fn hear(
         match stream.next().await {
             Ok(observed) => {
                 debug!(?observed, "event heard");
-                // Nobody told what happened before the first one.
+                // Events before the first one were missed, so any topic may have changed.
                 let said = if missed {
                     Heard::Anything
                 } else {
@@ -193,7 +197,7 @@ mod tests {
         let (up, down) = (BrokerStanding::Active, BrokerStanding::Fenced);
         let taken = Taken::default();
         let of = |place: &Option<TakenBroker>| place.as_ref().map(|place| place.broker.clone());
-        // One lane began while the first broker was away, the other one once it was back.
+        // One lane started while the first broker was down, and the other after it came back.
         let early = taken.take(&[broker(1, down), broker(2, up), broker(3, up)], 1);
         assert_eq!(of(&early).as_deref(), Some("http://b:3"));
         let three = [broker(1, up), broker(2, up), broker(3, up)];

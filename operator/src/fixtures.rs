@@ -1,4 +1,4 @@
-//! What unit tests of several rooms start from.
+//! Fixtures shared by the unit tests of several modules.
 
 use crate::brokers::Brokers;
 use crate::config::{Arguments, Command, Config, Watched};
@@ -30,18 +30,18 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Nobody listens there.
+/// An address where nothing listens.
 const NOWHERE: &str = "http://127.0.0.1:1";
 
-/// The way to an API server.
+/// Returns a client for the API server at this address.
 pub(crate) fn api_server(address: &str) -> kube::Client {
-    // Fails only if a provider was installed before, and then that one serves as well.
+    // This fails only if a provider is already installed, which works equally well.
     let _ = rustls::crypto::ring::default_provider().install_default();
     kube::Client::try_from(kube::Config::new(address.parse().expect("an address")))
         .expect("a client")
 }
 
-/// Starts an API server that answers method, path and body of a request as a function says.
+/// Starts a mock API server that calls `answer` with each request's method, path and body.
 pub(crate) async fn scripted_api_server(
     answer: impl Fn(&Method, &str, String) -> (StatusCode, String) + Clone + Send + Sync + 'static,
 ) -> kube::Client {
@@ -49,15 +49,15 @@ pub(crate) async fn scripted_api_server(
     let address = format!("http://{}", listener.local_addr().expect("a bound address"));
     let answer =
         async move |method: Method, uri: Uri, body: String| answer(&method, uri.path(), body);
-    // It ends with the test's runtime.
+    // The server stops with the test's runtime.
     tokio::spawn(async { axum::serve(listener, Router::new().fallback(answer)).await });
     api_server(&address)
 }
 
-/// What an API server says that refuses a request.
+/// Returns an API server's error response for a status code.
 pub(crate) fn refusal(code: u16) -> (StatusCode, String) {
     let status = StatusCode::from_u16(code).expect("a status");
-    // The same words without blanks, as in NotFound.
+    // The reason is the status text without spaces, as in `NotFound`.
     let reason = status
         .canonical_reason()
         .unwrap_or_default()
@@ -66,7 +66,8 @@ pub(crate) fn refusal(code: u16) -> (StatusCode, String) {
     (status, body.to_string())
 }
 
-/// Starts an API server that gives back whatever it is sent, and tells the method and the body of each request.
+/// Starts a mock API server that echoes each request's body, and reports the method and body to the
+/// test.
 pub(crate) async fn agreeing_api_server() -> (kube::Client, mpsc::Receiver<(Method, String)>) {
     let (tx, rx) = mpsc::channel(16);
     let client = scripted_api_server(move |method, _, body| {
@@ -77,7 +78,7 @@ pub(crate) async fn agreeing_api_server() -> (kube::Client, mpsc::Receiver<(Meth
     (client.await, rx)
 }
 
-/// What passes work with while neither brokers nor the API server answer.
+/// Returns a context in which neither the brokers nor the API server are reachable.
 pub(crate) fn cut_off() -> Context {
     let arguments = [
         "pubsub-operator",
@@ -143,7 +144,7 @@ pub(crate) fn object(name: &str, generation: i64) -> Topic {
     topic
 }
 
-/// A Subscription of namespace `n`, created at a second of the epoch.
+/// A Subscription in namespace `n`, created `second` seconds after the Unix epoch.
 pub(crate) fn subscription(name: &str, second: i64, spec: &Value) -> Subscription {
     let spec = serde_json::from_value(spec.clone()).expect("a spec");
     let mut object = Subscription::new(name, spec);
@@ -171,7 +172,7 @@ pub(crate) fn job(topic: Topic) -> Job {
     }
 }
 
-/// An object of namespace `n`, created at a second of the epoch.
+/// An object in namespace `n`, created `second` seconds after the Unix epoch.
 pub(crate) fn owner(name: &str, second: i64, generation: i64) -> Owner {
     Owner {
         kind: KIND.to_owned(),
@@ -186,7 +187,7 @@ pub(crate) fn owner(name: &str, second: i64, generation: i64) -> Owner {
     }
 }
 
-/// The claim of an object in the operator's namespace that nothing contests.
+/// An uncontested claim by an object in the operator's namespace.
 pub(crate) fn claim_of(me: Owner) -> Claim {
     Claim {
         me,
@@ -239,7 +240,7 @@ pub(crate) fn partition(id: u32, replicas: &[u32]) -> PartitionDescription {
     }
 }
 
-/// A topic that is well and that nobody owns.
+/// A healthy topic without an owner.
 pub(crate) fn topic(partitions: u32, replication_factor: u32) -> TopicDescription {
     let replicas: Vec<u32> = (1..=replication_factor).collect();
     let ids: Vec<BrokerId> = replicas.iter().copied().map(BrokerId).collect();

@@ -1,7 +1,8 @@
-//! `Grant` resources: applies those that count to the brokers, and gives every one a status. [`plan`] decides which count.
+//! Applies valid `Grant` resources to the brokers, and writes a status for every one. [`plan`]
+//! decides which are valid.
 //!
-//! Each pass compares all objects with the brokers' grants, so there is no finalizer. Grants that people created on the brokers
-//! under other names are left alone.
+//! Each pass compares all objects with the brokers' grants, so there is no finalizer. Grants that
+//! were created manually on the brokers under other names are left alone.
 
 mod plan;
 
@@ -29,9 +30,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tracing::{info, warn};
 
-/// How often everything is compared without any event.
+/// The interval between passes when no event arrives.
 const RESYNC: Duration = Duration::from_secs(30);
-/// Wait after a failure.
+/// The delay before retrying a failed pass.
 const AGAIN: Duration = Duration::from_secs(3);
 /// How long events are gathered before a pass.
 const TOGETHER: Duration = Duration::from_millis(100);
@@ -66,7 +67,7 @@ impl Grants {
         }
     }
 
-    /// Runs until it is dropped, which loses nothing: it compares all there is each time.
+    /// Runs until it is dropped. That is safe, because every pass compares the complete state.
     pub(crate) async fn follow(self) {
         let mut watch = Watch::<Grant>::start(&self.context.kube, &self.watched);
         let mut tenancy = self.context.tenancy.subscribe();
@@ -158,8 +159,9 @@ impl Grants {
         result
     }
 
-    /// Returns the objects, and the names of the grants that stay as they are because their objects cannot be parsed. Those are
-    /// only the administrator's: a tenant's would stay in force without counting against its limits.
+    /// Returns the objects, and the names of grants to leave unchanged because their objects cannot
+    /// be parsed. Only the administrator's grants are kept that way. A tenant's grant would stay in
+    /// force without counting against the tenant's limits.
     async fn list(&self, scope: &Watched) -> anyhow::Result<(Vec<Grant>, BTreeSet<String>)> {
         let kube = || self.context.kube.clone();
         let apis: Vec<(Api<DeserializeGuard<Grant>>, bool)> = match scope {
@@ -172,7 +174,8 @@ impl Grants {
         let (mut objects, mut unreadable) = (Vec::new(), BTreeSet::new());
         for (api, is_needed) in apis {
             let listed = match api.list(&ListParams::default()).await {
-                // The watch reports it, and Grants of such a namespace would only get a status.
+                // The watch reports this failure, and Grants in such a namespace would only get a
+                // status anyway.
                 Err(_) if !is_needed => continue,
                 listed => listed.context("list grants")?,
             };
@@ -259,7 +262,8 @@ impl Grants {
             object.metadata.generation,
         );
         let namespace = object.namespace().unwrap_or_default();
-        // The operator of another release may manage it, or ignore it too. A tenant's grant has full names in its status.
+        // The operator of another release may manage this object, or may also ignore it. A tenant's
+        // grant that was in force has full names in its status.
         let was_ours = was_known || !before.topics.is_empty() || !before.groups.is_empty();
         let is_settled = before
             .conditions
@@ -301,7 +305,8 @@ impl Grants {
     }
 }
 
-/// Returns the last status of a grant that was in force, and that no operator manages from now on.
+/// Returns the final status for a grant that was in force and that no operator will manage any
+/// more.
 pub(crate) fn farewell(object: &Grant, now: Timestamp) -> Option<GrantStatus> {
     let before = object
         .status

@@ -15,21 +15,20 @@ use tokio::net::TcpListener;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// A loop that acts and has not turned for so long is stuck: it turns every second when nothing happens.
+/// An active loop without an iteration for this long is stuck. Even when idle, it iterates every
+/// second.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
 
-/// What probes are answered from.
+/// The state from which probes and metrics are served.
 #[derive(Clone)]
 pub struct Probes {
-    /// Counts.
     pub metrics: Arc<Metrics>,
-    /// The loop's pulse.
+    /// The reconcile loop's progress.
     pub pulse: Arc<Pulse>,
     last: Arc<Mutex<(u64, Instant)>>,
 }
 
 impl Probes {
-    /// Makes what probes are answered from.
     pub fn new(metrics: Arc<Metrics>, pulse: Arc<Pulse>) -> Self {
         Self {
             metrics,
@@ -38,7 +37,7 @@ impl Probes {
         }
     }
 
-    /// Returns whether the loop turns, or has no reason to.
+    /// Returns whether the loop is making progress, or the operator is on standby.
     fn alive(&self, now: Instant) -> bool {
         let mut last = self
             .last
@@ -51,16 +50,16 @@ impl Probes {
         now.saturating_duration_since(last.1) < STUCK_AFTER
     }
 
-    /// Returns whether it does what is expected of it: it stands by, or knows all objects.
+    /// Returns whether the operator is on standby or has listed all objects.
     fn ready(&self) -> bool {
         self.metrics.leading.get() == 0 || self.pulse.synced()
     }
 }
 
-/// Serves metrics and probes until `stop`.
+/// Serves metrics and probes until `stop` is cancelled.
 ///
 /// # Errors
-/// When the server fails.
+/// Fails if the server fails.
 pub async fn serve(
     listener: TcpListener,
     probes: Probes,

@@ -1,16 +1,20 @@
-//! One operator acts at a time: whoever holds the Lease.
+//! Leader election: only the operator that holds the Lease is active.
 //!
-//! The holder renews it several times in its duration, and stops acting by itself when it could not for
-//! [`RENEW_SHARE`] of it. Everybody else takes it only once it was seen unchanged for all of its duration, by their own
-//! clock: the holder has stopped by then, whatever the clocks of machines say. Each write names the version that was read,
-//! so of two that take it at once one fails.
+//! The holder renews the Lease several times per lease duration. It stops by itself if it could not
+//! renew for [`RENEW_SHARE`] thirds of the duration. Another operator takes the Lease only after
+//! seeing it unchanged for the whole duration, measured on its own clock. By then the holder has
+//! stopped, regardless of clock skew. Each write is conditional on the version that was read, so if
+//! two operators take the Lease at once, one fails.
 //!
-//! The Lease also tells when the API server's database was restored from a backup: then it is older than it was, or gone. The
-//! holder begins anew, since whatever it knows of objects, and from where it watches them, is of a past that is not any more.
+//! The Lease also reveals when the API server's database was restored from a backup, because the
+//! Lease then has an older version or is missing. The holder starts over in that case, since its
+//! cached objects and watch positions are no longer valid.
 //!
-//! One holder does not act with it and does not renew it: what releases all objects before the operator is uninstalled. It
-//! can't give the Lease back when it ends, for the operator that is being removed would take it and begin anew. So it writes
-//! down whose operators it holds off, by their account: an operator with another account came with a later installation.
+//! The `release` command, which releases all objects before the operator is uninstalled, also takes
+//! the Lease, but never renews it. It cannot give the Lease back when it exits, because the
+//! operator that is being removed would take it and start again. Instead, it records the service
+//! account of the operators that it holds off. An operator with a different account belongs to a
+//! later installation.
 
 use jiff::Timestamp;
 use k8s_openapi::api::authentication::v1::SelfSubjectReview;
@@ -21,18 +25,19 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
-/// Renewals in one duration.
+/// The number of renewals per lease duration.
 const RENEWALS: u32 = 5;
-/// Share of the duration, in thirds, after which a holder that could not renew has stopped.
+/// A holder that cannot renew stops after this many thirds of the lease duration.
 pub const RENEW_SHARE: u32 = 2;
-/// Longest wait for one answer.
+/// The timeout for one request to the API server.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How the name of a holder ends that holds operators off.
+/// The suffix of a holder name that only holds operators off.
 const HOLD_OFF_SUFFIX: &str = "-release";
-/// Annotation with the account (its uid) of the operators that are held off.
+/// The annotation with the service account UID of the operators that are held off.
 const HELD_OFF_ACCOUNT: &str = "pubsub.dev/held-off-account";
 
-/// Returns the holder's name for what holds operators off: the operator must not take it for itself.
+/// Returns the holder name to use for holding operators off. It differs from the pod's name, so
+/// that the operator does not mistake the Lease for its own.
 pub fn hold_off_identity(pod: &str) -> String {
     format!("{pod}{HOLD_OFF_SUFFIX}")
 }
@@ -40,19 +45,19 @@ pub fn hold_off_identity(pod: &str) -> String {
 /// What to do about a Lease that was read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Decision {
-    /// It is free, runs out, or is ours: write our name.
+    /// The Lease is free, expired or already ours, so write our name into it.
     Take,
-    /// Somebody else holds it: look again, at the latest after this time.
+    /// Another process holds the Lease. Check again after this time at the latest.
     Wait(Duration),
 }
 
-/// Who looks at a Lease, and when.
+/// The observer of a Lease, and the time of the observation.
 #[derive(Clone, Copy, Debug)]
 struct Observation<'a> {
     me: &'a str,
-    /// The account's uid, if the API server told it.
+    /// The observer's service account UID, if the API server reported it.
     account: Option<&'a str>,
-    /// How long ago the Lease was first seen as it is now.
+    /// How long ago the Lease's current version was first seen.
     unchanged_for: Duration,
     now: Timestamp,
 }
@@ -65,7 +70,7 @@ fn holds_off(lease: &Lease) -> bool {
     holder.is_some_and(|holder| holder.ends_with(HOLD_OFF_SUFFIX))
 }
 
-/// Decides about a Lease.
+/// Decides whether to take a Lease or to wait.
 fn decide(lease: &Lease, observation: Observation<'_>) -> Decision {
     let spec = lease.spec.clone().unwrap_or_default();
     let holder = spec.holder_identity.as_deref().unwrap_or_default();
@@ -89,7 +94,8 @@ fn decide(lease: &Lease, observation: Observation<'_>) -> Decision {
         {
             return Decision::Take;
         }
-        // It wrote once. Whoever came later need not wait from then on; clocks that differ by seconds do no harm here.
+        // This holder writes only once, so an operator that started later can count from that
+        // write. A clock skew of seconds is harmless here.
         let written = spec
             .renew_time
             .map(|time| observation.now.duration_since(time.0));
@@ -105,8 +111,8 @@ fn decide(lease: &Lease, observation: Observation<'_>) -> Decision {
     }
 }
 
-/// Returns the uid of the account that this process has at the API server. A service account has one, and another one after
-/// it was deleted and made anew; a person has none.
+/// Returns the UID of this process's account at the API server. A service account gets a new UID
+/// when it is deleted and recreated. A human user has none.
 async fn account(client: kube::Client) -> Result<Option<String>, LeaseError> {
     let api: Api<SelfSubjectReview> = Api::all(client);
     let (params, review) = (PostParams::default(), SelfSubjectReview::default());
@@ -127,7 +133,8 @@ enum LeaseError {
     Timeout,
 }
 
-/// Returns whether a Lease that was read is of an earlier time than one that was written before.
+/// Returns whether the Lease that was read is missing or older than the one that was written
+/// earlier.
 fn is_older(found: Option<&Lease>, written: &Lease) -> bool {
     let version = |lease: &Lease| {
         lease
@@ -155,16 +162,16 @@ pub struct LeaseLock {
     name: String,
     identity: String,
     duration: Duration,
-    /// Version last seen, and when it was seen first.
+    /// The last version seen, and when it was first seen.
     seen: Option<(String, Instant)>,
-    /// The Lease as it was written by this operator, and when the request for that began.
+    /// The Lease as this operator wrote it, and when that request began.
     held: Option<(Lease, Instant)>,
-    /// Whose operators this one holds off, if it does.
+    /// The service account UID of the operators that this process holds off, if any.
     held_off: Option<String>,
 }
 
 impl LeaseLock {
-    /// Makes a view; nothing is read yet.
+    /// Creates the lock without reading the Lease.
     pub fn new(
         client: kube::Client,
         namespace: &str,
@@ -188,10 +195,10 @@ impl LeaseLock {
         self.duration / RENEWALS
     }
 
-    /// Waits until this operator holds the Lease. An API server that does not answer is asked again.
+    /// Waits until this operator holds the Lease. Failed requests to the API server are retried.
     ///
     /// # Cancel safety
-    /// Dropping the future may leave the Lease in this operator's name; it runs out.
+    /// Dropping the future may leave the Lease in this operator's name until it expires.
     pub async fn acquire(&mut self) {
         let mut told = None;
         loop {
@@ -214,13 +221,15 @@ impl LeaseLock {
         }
     }
 
-    /// Takes the Lease from whoever holds it, for `duration`, and holds off the operators of this process's account.
+    /// Takes the Lease from its current holder for `duration`, and holds off the operators that use
+    /// this process's account.
     ///
     /// # Errors
-    /// When the API server refuses or does not answer.
+    /// Fails if the API server rejects a request or does not respond.
     pub async fn seize(&mut self, duration: Duration) -> anyhow::Result<()> {
         self.duration = duration;
-        // Without it even operators of a later installation wait; all else is as it should be.
+        // If the account is unknown, the only consequence is that operators of a later installation
+        // wait too.
         self.held_off = self.account().await;
         let current = self.read().await?;
         self.write(current.as_ref(), &self.identity.clone(), duration)
@@ -258,7 +267,7 @@ impl LeaseLock {
             .await
         {
             Ok(()) => Ok(Decision::Take),
-            // Somebody was faster.
+            // Another operator took the Lease first.
             Err(error) if is_status(&error, 409) => Ok(Decision::Wait(self.interval())),
             Err(error) => Err(error),
         }
@@ -276,7 +285,7 @@ impl LeaseLock {
         Ok(read.await.map_err(|_| LeaseError::Timeout)??)
     }
 
-    /// Writes the Lease over the version that was read, and keeps what was written.
+    /// Writes the Lease conditionally on the version that was read, and remembers the result.
     async fn write(
         &mut self,
         current: Option<&Lease>,
@@ -317,7 +326,7 @@ impl LeaseLock {
             },
         );
         let annotations = metadata.annotations.get_or_insert_default();
-        // One that an earlier holder left would be about other operators.
+        // An annotation left by an earlier holder would refer to other operators.
         annotations.remove(HELD_OFF_ACCOUNT);
         annotations.extend(
             self.held_off
@@ -342,10 +351,10 @@ impl LeaseLock {
         Ok(())
     }
 
-    /// Renews the Lease until it is lost, and returns why.
+    /// Renews the Lease until it is lost, and returns the reason.
     ///
     /// # Cancel safety
-    /// Dropping the future stops renewing: the Lease runs out.
+    /// Dropping the future stops the renewals, so the Lease expires.
     pub async fn keep(&mut self) -> String {
         loop {
             tokio::time::sleep(self.interval()).await;
@@ -371,7 +380,8 @@ impl LeaseLock {
         why
     }
 
-    /// Renews once; `Err(Some)` if it is to be taken anew or somebody else holds it, `Err(None)` if that is not known.
+    /// Renews the Lease once. Returns `Err(Some)` if the Lease must be acquired again or has
+    /// another holder, and `Err(None)` if its state is unknown.
     async fn renew(&mut self, lease: Lease) -> Result<(), Option<String>> {
         let identity = self.identity.clone();
         let error = match self.write(Some(&lease), &identity, self.duration).await {
@@ -382,7 +392,7 @@ impl LeaseLock {
         if !is_status(&error, 409) && !is_status(&error, 404) {
             return Err(None);
         }
-        // Another version is there: somebody took it, or only touched it.
+        // The version changed. Another process either took the Lease or only modified it.
         let current = self.read().await.map_err(|_| None)?;
         let holder = current
             .as_ref()
@@ -404,7 +414,8 @@ impl LeaseLock {
         }
     }
 
-    /// Gives the Lease back, so that another operator need not wait until it runs out. A failure is harmless: then it does.
+    /// Releases the Lease, so that another operator need not wait for it to expire. A failure is
+    /// harmless, because the Lease then expires.
     pub async fn release(&mut self) {
         let Some((lease, _)) = self.held.take() else {
             return;
@@ -457,7 +468,7 @@ mod tests {
             (held_by("other", -1), 0, Decision::Take),
         ];
         for (lease, unchanged_for, decision) in cases {
-            // Its clock may be far behind, so what it says of the time does not count.
+            // The holder's clock may be far behind, so its renewal time is ignored.
             let observation = Observation {
                 me: "me",
                 account: None,
@@ -492,7 +503,7 @@ mod tests {
             ),
             (of(Some("old")), Some("old"), 1_120, Decision::Take),
             (of(Some("old")), Some("new"), 1_010, Decision::Take),
-            // Who is not known may be that one.
+            // If an account is unknown, this may be the operator that is being removed.
             (of(Some("old")), None, 1_010, Decision::Wait(seconds(110))),
             (of(None), Some("new"), 1_010, Decision::Wait(seconds(110))),
             // A clock that is behind.

@@ -1,8 +1,9 @@
-//! The operator: it turns `Topic` resources of Kubernetes into topics of the brokers, and tells how they are.
-//! `Grant`, `Subscription` and `Tenant` resources are brought to the brokers by tasks of their own.
+//! The Kubernetes operator. It turns `Topic` resources into topics on the brokers, and reports
+//! their status. Separate tasks apply `Grant`, `Subscription` and `Tenant` resources.
 //!
-//! [`controller`] decides who is looked at when, [`mod@reconcile`] looks and acts, and what there is to do and to say is
-//! decided by two pure functions, [`plan`] and [`status`]. Nothing flows back: the brokers never change an object's spec.
+//! [`controller`] schedules the passes, and [`mod@reconcile`] observes and acts. Two pure
+//! functions, [`plan`] and [`status`], decide what to change and what to report. The brokers' state
+//! never changes an object's spec.
 
 mod accounts;
 pub mod brokers;
@@ -38,12 +39,15 @@ use std::ffi::OsString;
 use std::io::Write;
 use tokio_util::sync::CancellationToken;
 
-/// Runs the program until it is done, or until SIGTERM or SIGINT. `args` begins with the program's name.
+/// Runs the program until it is done, or until SIGTERM or SIGINT. `args` begins with the program's
+/// name.
 ///
-/// It blocks, and builds a runtime of its own. Bad arguments and `--help` end the process, as usual for a command line.
+/// This function blocks, and creates its own runtime. Invalid arguments and `--help` exit the
+/// process.
 ///
 /// # Errors
-/// When the configuration can't be used, the API server can't be found, or the listener can't be bound.
+/// Fails if the configuration is invalid, the API server cannot be found, or the listener cannot be
+/// bound.
 pub fn cli_main(args: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
     match Arguments::parse_from(args).command {
         Command::Crd => Ok(std::io::stdout()
@@ -91,7 +95,7 @@ fn start_log(format: &str) {
     let log = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr);
-    // A process that embeds the operator may have set up its own log already; that one is used then.
+    // If a process that embeds the operator has already set up logging, its logger is used.
     let _ = if format == "json" {
         log.json().flatten_event(true).try_init()
     } else {
@@ -114,11 +118,12 @@ fn cancel_on_signal(stop: CancellationToken) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A parent that dies closes our standard input, however it died; a thread of its own waits for that, because a read from a
-/// terminal can't be interrupted and would hold up the end of the runtime.
+/// Cancels `stop` when standard input closes, which happens however the parent process dies. The
+/// wait runs on a dedicated thread, because a read from a terminal cannot be interrupted and would
+/// block the runtime's shutdown.
 fn cancel_on_stdin_eof(stop: CancellationToken) -> anyhow::Result<()> {
     let wait = move || {
-        // Whether it ends or fails: there is no parent to serve any more.
+        // Both end of input and a read error mean that the parent is gone.
         let _ = std::io::copy(&mut std::io::stdin().lock(), &mut std::io::sink());
         stop.cancel();
     };
@@ -129,9 +134,9 @@ fn cancel_on_stdin_eof(stop: CancellationToken) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Finds the API server: by the kubeconfig, or as a pod does.
+/// Creates a client for the API server from the kubeconfig or the in-cluster configuration.
 async fn kubernetes() -> anyhow::Result<kube::Client> {
-    // Fails only if a provider was installed before, and then that one serves as well.
+    // This fails only if a provider is already installed, which works equally well.
     let _ = rustls::crypto::ring::default_provider().install_default();
     kube::Client::try_default()
         .await

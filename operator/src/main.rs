@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-/// The allocator of musl lets one thread in at a time.
+/// Replaces musl's allocator, which serializes all threads.
 #[cfg(target_env = "musl")]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

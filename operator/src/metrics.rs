@@ -7,56 +7,56 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
-/// One label: how a pass ended.
+/// The label for how a pass ended.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct OutcomeLabel {
-    /// Reason of `Programmed`.
+    /// The reason of the `Programmed` condition.
     pub outcome: &'static str,
 }
 
-/// One label: who could not do what was asked.
+/// The label for the component that caused an error.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct SourceLabel {
     /// `brokers` or `api_server`.
     pub source: &'static str,
 }
 
-/// One label: the status of a condition.
+/// The label for the status of the `Ready` condition.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct ReadyLabel {
     /// `True`, `False` or `Unknown`.
     pub ready: &'static str,
 }
 
-/// One label: why a Topic was let go while its topic was perhaps still there.
+/// The label for why a Topic's finalizer was removed although its topic may still exist.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct CauseLabel {
     /// `cluster_gone`, `deadline` or `definition_deleted`.
     pub cause: &'static str,
 }
 
-/// What the operator counts.
+/// The operator's metrics.
 pub struct Metrics {
     registry: Registry,
     /// Passes over an object, by how they ended.
     pub reconciles: Family<OutcomeLabel, Counter>,
-    /// Passes that could not be finished, by who failed.
+    /// Passes that could not be finished, by the component that failed.
     pub errors: Family<SourceLabel, Counter>,
     /// Objects that are due and wait for their turn.
     pub queue_depth: Gauge,
-    /// From when a spec was first seen until it was ready.
+    /// The time from first seeing a spec until its object was ready.
     pub ready_seconds: Histogram,
-    /// Objects, by their condition Ready.
+    /// Objects, by the status of their `Ready` condition.
     pub topics: Family<ReadyLabel, Gauge>,
     /// Topics of the brokers that no object owns.
     pub unmanaged: Gauge,
-    /// Topics that were changed by others and put right.
+    /// Topics that were changed outside the operator and then corrected.
     pub drifts: Counter,
-    /// Objects that were let go without deleting their topic.
+    /// Objects whose finalizer was removed without deleting their topic.
     pub released: Family<CauseLabel, Counter>,
     /// Whether this operator holds the Lease.
     pub leading: Gauge,
-    /// Brokers whose event feed is heard.
+    /// Brokers whose event feed is connected.
     pub feeds_heard: Gauge,
     /// Status writes.
     pub status_writes: Counter,
@@ -64,7 +64,7 @@ pub struct Metrics {
     pub brokers_wanted: Gauge,
     /// The replica count of the managed StatefulSet.
     pub brokers_current: Gauge,
-    /// Whether scaling or expanding volumes needs a person.
+    /// Whether scaling or volume expansion needs manual intervention.
     pub scaling_blocked: Gauge,
     /// Whether the last attempt to give brokers the signing keys and service accounts failed.
     pub account_keys_failing: Gauge,
@@ -168,7 +168,8 @@ impl Metrics {
         registry.register("namespaces_refused", help, self.namespaces_refused.clone());
     }
 
-    /// Forgets what is known of topics: an operator that does not act any more would tell it for ever.
+    /// Resets the topic metrics. Otherwise an operator that is no longer active would report stale
+    /// values forever.
     pub fn forget_topics(&self) {
         self.topics.clear();
         for gauge in [&self.queue_depth, &self.unmanaged, &self.namespaces_refused] {

@@ -1,16 +1,18 @@
-//! Whose a topic is. The brokers keep this with each topic, so that two operators never take turns in changing one. Pure.
+//! Topic ownership. The brokers store the owner with each topic, so that two operators never fight
+//! over one. Pure.
 
 use crate::crd::Topic;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::fmt;
 
-/// Kind that the owner of a topic has.
+/// The `kind` of an owner that is a `Topic` object.
 pub const KIND: &str = "Topic";
-/// Kind of an owner that is a namespace: no object has the topic, and only one of that namespace may adopt it.
+/// The `kind` of an owner that is a namespace. No object owns such a topic, and only an object in
+/// that namespace may adopt it.
 pub const NAMESPACE_KIND: &str = "Namespace";
 
-/// The object that a topic belongs to, as the brokers keep it.
+/// The object that owns a topic, as stored on the brokers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Owner {
     /// Always [`KIND`].
@@ -19,7 +21,7 @@ pub struct Owner {
     pub namespace: String,
     /// The object's name.
     pub name: String,
-    /// The object's identity.
+    /// The object's UID.
     pub uid: String,
     /// Generation of the spec that was written last.
     pub generation: i64,
@@ -38,7 +40,6 @@ pub struct Owner {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Assignment {
-    /// The namespace.
     pub namespace: String,
     /// Another namespace that may adopt the topic.
     #[serde(
@@ -65,7 +66,7 @@ impl Assignment {
 }
 
 impl Owner {
-    /// Returns the owner that an object is; `None` for one that no API server has stored yet.
+    /// Returns an object as an owner, or `None` if the API server has not stored the object yet.
     pub fn of(topic: &Topic) -> Option<Self> {
         let metadata = &topic.metadata;
         Some(Self {
@@ -97,20 +98,21 @@ impl Owner {
         (self.namespace != home || self.transfer_to.is_some()).then_some(stored)
     }
 
-    /// Reads what a broker keeps; `None` if something else than a `Topic` owns the topic.
+    /// Parses the owner that the brokers store. Returns `None` if it is not a `Topic`.
     pub fn read(stored: &Value) -> Option<Self> {
         serde_json::from_value(stored.clone())
             .ok()
             .filter(|owner: &Self| owner.kind == KIND)
     }
 
-    /// Returns what a broker is to keep.
+    /// Returns the value to store on the brokers.
     pub fn to_value(&self) -> Value {
         serde_json::to_value(self).expect("plain fields always serialise")
     }
 
-    /// Returns whether this object goes before another one that wants the same topic: the older one does. Times of creation are
-    /// whole seconds; of two of one second the holder, the one that has the topic already, keeps it.
+    /// Returns whether this object has priority over another that declares the same topic. The
+    /// older object wins. Creation times are whole seconds, so a tie goes to `holder`, the UID of
+    /// the topic's current owner.
     pub fn goes_before(&self, other: &Self, holder: Option<&str>) -> bool {
         let place = |owner: &Self| {
             let created = owner.created.parse::<jiff::Timestamp>().ok();

@@ -1,8 +1,9 @@
-//! What is to be done so that the brokers have what an object declares: a pure function of both.
+//! Plans the changes that make the brokers match an object's spec, as a pure function of both.
 //!
-//! A topic is changed only for the object that owns it. The brokers keep the owner with the generation of its spec that was
-//! written last, in the same change as the settings: if the generation is the present one and a setting differs all the
-//! same, someone else changed it, and it is put right as drift.
+//! A topic is changed only for the object that owns it. The brokers store the owner and the last
+//! applied generation of its spec atomically with the settings. If that generation is current and a
+//! setting still differs, the topic was changed outside the operator, and the difference is
+//! corrected as drift.
 
 pub mod desired;
 pub mod namespaces;
@@ -14,22 +15,24 @@ use pubsub_core::wire::admin::{
     AlterTopicRequest, BrokerDescription, BrokerStanding, CreateTopicRequest, TopicDescription,
 };
 
-/// What the brokers say at one moment.
+/// A snapshot of the state that the brokers report.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Observed {
     /// The topic, if there is one of that name.
     pub topic: Option<TopicDescription>,
     /// The registered brokers.
     pub brokers: Vec<BrokerDescription>,
-    /// Whether a controller is known. Without one a broker tells what it heard last, and all the others may be down by now.
+    /// Whether a controller is known. Without one, a broker reports its last known state, and all
+    /// other brokers may be down by now.
     pub controller: bool,
-    /// Identity of the cluster, if brokers tell it.
+    /// The cluster's id, if the brokers report it.
     pub cluster_id: Option<String>,
 }
 
 impl Observed {
-    /// Returns how many brokers can take a replica. One that is down gets its copies of a new topic once it is back, but holds up
-    /// a topic that is to have more of them.
+    /// Returns how many brokers can accept a replica. A broker that is down counts for a new topic,
+    /// because it gets its replicas when it returns. It does not count for adding replicas to an
+    /// existing topic, which it would stall.
     fn room(&self, is_new: bool) -> u32 {
         let takes = |broker: &&BrokerDescription| match broker.state {
             BrokerStanding::Active => true,
@@ -39,7 +42,7 @@ impl Observed {
         u32::try_from(self.brokers.iter().filter(takes).count()).unwrap_or(u32::MAX)
     }
 
-    /// Returns the owner that the brokers keep of the topic.
+    /// Returns the topic's owner as stored on the brokers.
     pub fn owner(&self) -> Option<Owner> {
         self.topic
             .as_ref()
@@ -48,16 +51,16 @@ impl Observed {
     }
 }
 
-/// Who wants the topic, and who else does.
+/// An object's claim to a topic, and any competing objects.
 #[derive(Clone, Debug)]
 pub struct Claim {
-    /// The object.
+    /// The object that is being reconciled.
     pub me: Owner,
     /// The oldest other object in the same namespace that declares a topic of this name.
     pub rival: Option<Owner>,
     /// The oldest such object in the other watched namespaces. It has priority only for creating the topic.
     pub foreign_rival: Option<Owner>,
-    /// Whether the owner that the brokers keep would be in a watched namespace, and is not there.
+    /// Whether the stored owner belongs to a watched namespace but no longer exists.
     pub owner_is_gone: bool,
     /// The topic's [companion](namespaces::companion), if it exists. Not needed once the object owns the topic.
     pub companion: Option<TopicDescription>,
@@ -70,11 +73,11 @@ pub struct Claim {
 /// Why an object can't have its topic; becomes the reason of `Accepted`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Objection {
-    /// Another object owns the topic or goes before this one.
+    /// Another object owns the topic or has priority over this one.
     NameConflict,
-    /// The topic is there, nobody owns it, and the policy forbids to take it.
+    /// The topic exists without an owner, and the policy forbids adopting it.
     ExistsUnmanaged,
-    /// This cluster can't do what is declared.
+    /// This cluster does not support the spec.
     NotSupported,
     /// The operator does not serve the object's namespace.
     NotATenant,
@@ -85,7 +88,7 @@ pub enum Objection {
 pub enum Obstacle {
     /// Fewer brokers are active than replicas are wanted.
     InsufficientBrokers,
-    /// It could only be done by throwing records away.
+    /// The change would require discarding records.
     RejectedByBroker,
     /// It would exceed a quota of the tenant.
     QuotaExceeded,
@@ -94,50 +97,48 @@ pub enum Obstacle {
 /// Why a topic is changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Why {
-    /// The spec is another one than was written last.
+    /// The spec has changed since it was last applied.
     Updated,
     /// The topic was changed by someone else.
     Drifted,
-    /// Nobody owned it, or an object that is gone.
+    /// The topic had no owner, or its owner no longer exists.
     Adopted,
     /// A younger object owned it.
     TakenOver,
 }
 
-/// A change of a topic that is there.
+/// A change to an existing topic.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Change {
-    /// What is asked of the brokers; contains the owner.
+    /// The request to the brokers, including the owner.
     pub request: AlterTopicRequest,
-    /// Whether the brokers shall take the topic from the owner that they keep.
+    /// Whether the brokers should replace the stored owner.
     pub take_ownership: bool,
-    /// Why.
     pub why: Why,
-    /// What differs.
+    /// The settings that differ from the spec.
     pub differences: Vec<Difference>,
 }
 
 /// What to do.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Plan {
-    /// The brokers have what is declared.
+    /// The topic already matches the spec.
     Nothing,
-    /// Make the topic.
+    /// Create the topic.
     Create(Box<CreateTopicRequest>),
     /// Change the topic.
     Alter(Box<Change>),
-    /// Leave it: it is not this object's, or can never be as declared.
+    /// Change nothing, because the topic does not belong to this object or can never match the
+    /// spec.
     Refuse {
-        /// Why.
         objection: Objection,
-        /// For people.
+        /// A human-readable explanation.
         message: String,
     },
-    /// Leave it for now.
+    /// Change nothing for now.
     Wait {
-        /// Why.
         obstacle: Obstacle,
-        /// For people.
+        /// A human-readable explanation.
         message: String,
     },
 }
@@ -222,7 +223,8 @@ pub fn plan(spec: &TopicSpec, name: &str, claim: &Claim, observed: &Observed) ->
                 let drifted = owner.generation == claim.me.generation;
                 let why = if drifted { Why::Drifted } else { Why::Updated };
                 match change(&desired, claim, topic, observed, why, false) {
-                    // Pausing makes a generation of its own, which is written down once the object goes on.
+                    // Pausing creates a new generation, which is stored on the brokers only when
+                    // the object is resumed.
                     Plan::Alter(change) if spec.paused && change.differences.is_empty() => {
                         Plan::Nothing
                     }
@@ -251,13 +253,15 @@ pub fn plan(spec: &TopicSpec, name: &str, claim: &Claim, observed: &Observed) ->
             Some(owner) if claim.me.goes_before(&owner, holder) => {
                 change(&desired, claim, topic, observed, Why::TakenOver, true)
             }
-            // One that this operator looked after would be the rival.
+            // The owner is managed by another operator. Otherwise it would have been `claim.rival`.
             Some(owner) => refuse(Objection::NameConflict, conflict(name, &owner, false)),
         },
     }
 }
 
-/// `ours` says whether this operator looks after the other object: only then it knows that this one waits for the records.
+/// Returns the message for a name conflict. `ours` is whether this operator manages the other
+/// object. Only then does that object's operator know that this object is waiting to inherit the
+/// records.
 fn conflict(name: &str, other: &Owner, ours: bool) -> String {
     let way_out = if ours {
         "when that Topic is deleted, the topic stays and this Topic adopts it with its records, subject to its adoptionPolicy"
@@ -269,13 +273,14 @@ fn conflict(name: &str, other: &Owner, ours: bool) -> String {
     )
 }
 
-/// Two objects of one name can't be there at once: the owner is what this object was before it was deleted and made anew.
+/// Returns whether both have the same namespace and name. Two such objects cannot coexist, so the
+/// owner is an earlier object that was deleted and recreated as this one.
 fn same_place(owner: &Owner, me: &Owner) -> bool {
     owner.namespace == me.namespace && owner.name == me.name
 }
 
 fn supported(spec: &TopicSpec, observed: &Observed) -> Result<Desired, String> {
-    // Brokers that were taken away stay on the list, as they last were.
+    // Ignore brokers that were removed, which stay in the list with their last known state.
     let stores =
         |broker: &&BrokerDescription| broker.holds > 0 || broker.state == BrokerStanding::Active;
     let brokers: Vec<_> = observed.brokers.iter().filter(stores).collect();
@@ -308,7 +313,8 @@ fn supported(spec: &TopicSpec, observed: &Observed) -> Result<Desired, String> {
     Desired::of(spec)
 }
 
-/// Says so if more replicas are wanted than there are brokers; what the topic has already is not asked for again.
+/// Returns a message if the spec wants more replicas than there are brokers. A topic that already
+/// has that many replicas passes.
 fn too_few(
     desired: &Desired,
     topic: Option<&TopicDescription>,

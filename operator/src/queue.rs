@@ -1,13 +1,13 @@
-//! Which object is looked at when. Pure: time is an argument.
+//! The work queue that schedules passes over objects. Pure: time is an argument.
 //!
-//! Each object is in the queue at most once and is worked on by one pass at a time: what is asked for during a pass is done
-//! after it. Of two times the earlier one counts.
+//! Each object is queued at most once and has at most one pass running. A pass that is requested
+//! during another one runs after it. If an object is scheduled twice, the earlier time wins.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The queue; `K` names an object.
+/// The work queue. `K` identifies an object.
 #[derive(Debug)]
 pub struct Queue<K> {
     due: BTreeMap<K, Instant>,
@@ -26,7 +26,7 @@ impl<K> Default for Queue<K> {
 }
 
 impl<K: Ord + Clone> Queue<K> {
-    /// Asks for a pass at a time, or earlier if that was asked for before.
+    /// Schedules a pass at `at`, unless one is already scheduled earlier.
     pub fn ask(&mut self, key: K, at: Instant) {
         let due = self.due.entry(key).or_insert(at);
         *due = at.min(*due);
@@ -46,7 +46,7 @@ impl<K: Ord + Clone> Queue<K> {
         Some(key)
     }
 
-    /// Says that a pass is over.
+    /// Marks a pass as finished.
     pub fn done(&mut self, key: &K, failed: bool) {
         self.running.remove(key);
         if failed {
@@ -57,18 +57,18 @@ impl<K: Ord + Clone> Queue<K> {
         }
     }
 
-    /// Returns how often the last passes over an object failed in a row.
+    /// Returns the number of consecutive failed passes over an object.
     pub fn failures(&self, key: &K) -> u32 {
         self.failures.get(key).copied().unwrap_or(0)
     }
 
-    /// Forgets an object; a pass under way is not interrupted.
+    /// Removes an object from the queue. A running pass is not interrupted.
     pub fn forget(&mut self, key: &K) {
         self.due.remove(key);
         self.failures.remove(key);
     }
 
-    /// Returns when the next pass is due of those that could begin.
+    /// Returns the earliest due time among the objects that have no pass running.
     pub fn next(&self) -> Option<Instant> {
         self.due
             .iter()
@@ -82,19 +82,20 @@ impl<K: Ord + Clone> Queue<K> {
         self.due.values().filter(|at| **at <= now).count()
     }
 
-    /// Returns how many passes are under way.
+    /// Returns the number of running passes.
     pub fn running(&self) -> usize {
         self.running.len()
     }
 }
 
-/// Returns a time up to a third shorter or longer than `usual`, by a chance from 0 to 1: passes spread out over time.
+/// Returns a duration up to a third shorter or longer than `usual`, so that passes spread out over
+/// time. `chance` is a random number from 0 to 1.
 pub fn jittered(usual: Duration, chance: f64) -> Duration {
     usual.mul_f64(2.0 / 3.0 + chance.clamp(0.0, 1.0) * 2.0 / 3.0)
 }
 
-/// Returns when an object is looked at next that would be after `wait`: in time to say so when what is known of it becomes too
-/// old at `stale_at`.
+/// Returns the time of an object's next pass. That is after `wait`, or at `stale_at` if that comes
+/// first, so that the status reports a stale observation in time.
 pub fn next_poll(now: Instant, wait: Duration, stale_at: Option<Instant>) -> Instant {
     let usual = now + wait;
     stale_at

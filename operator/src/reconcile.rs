@@ -1,7 +1,7 @@
 //! One pass over one object: observe, plan, apply, observe again, write the status.
 //!
-//! A pass holds nothing that the next one needs, but for times: whatever it finds half done, by itself or by another
-//! operator, it goes on with. Each step can be repeated without harm.
+//! Only timestamps carry over between passes. A pass continues any unfinished work that it finds,
+//! whether this operator or another one began it. Every step is idempotent.
 
 mod apply;
 mod definition;
@@ -29,14 +29,14 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
-/// How often counters of one topic are written at most.
+/// The minimum interval between status writes that only update a topic's counters.
 const COUNTERS_INTERVAL: Duration = Duration::from_secs(30);
-/// How old the time of an observation may become in a status that says nothing else that is new.
+/// How old the observation time in an otherwise unchanged status may become before it is rewritten.
 const OBSERVATION_RENEWAL: Duration = Duration::from_secs(240);
-/// Longest pass: an API server that hangs must not hold up an object for ever.
+/// The timeout for a pass. An API server that hangs must not block an object forever.
 const PASS_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// What passes work with.
+/// Clients and state shared by all passes.
 pub struct Context {
     /// The API server.
     pub kube: kube::Client,
@@ -44,11 +44,10 @@ pub struct Context {
     pub brokers: Brokers,
     /// Publishes Kubernetes Events.
     pub recorder: Recorder,
-    /// Counts.
     pub metrics: Arc<Metrics>,
-    /// Settings.
     pub config: Arc<Config>,
-    /// Told when a Topic has become ready or a grant has changed: Subscriptions may have waited for it.
+    /// Notified when a Topic becomes ready or a grant changes, because Subscriptions may be waiting
+    /// for that.
     pub topic_is_ready: Notify,
     /// The tenants; `None` until they have been listed.
     pub tenancy: watch::Sender<Option<Arc<Tenancy>>>,
@@ -56,56 +55,56 @@ pub struct Context {
     pub cluster_id: watch::Sender<Option<String>>,
 }
 
-/// One object, and what is remembered of it.
+/// The input of a pass: one object, and the loop's state for it.
 #[derive(Clone, Debug)]
 pub struct Job {
     /// The object.
     pub topic: Arc<Topic>,
     /// The tenants when the pass began.
     pub tenancy: Arc<Tenancy>,
-    /// The oldest other object of its namespace that wants the same topic.
+    /// The oldest other object in the same namespace that declares the same topic.
     pub rival: Option<Owner>,
-    /// The oldest such object of the other namespaces.
+    /// The oldest such object in the other namespaces.
     pub foreign_rival: Option<Owner>,
-    /// The oldest such object that is not being deleted and may have the records.
+    /// The oldest such object that is not being deleted and may inherit the records.
     pub heir: Option<Owner>,
     /// The groups that read the topic, if known; a count of zero if it is known that there are none.
     pub groups: Option<GroupsStatus>,
-    /// When its current generation was first seen.
+    /// When the object's current generation was first seen.
     pub generation_since: Instant,
-    /// When brokers that know a controller were last seen for it.
+    /// When a broker that knows a controller was last observed for this object.
     pub observed_at: Option<Instant>,
-    /// When its counters were last written.
+    /// When the counters in its status were last written.
     pub counters_at: Option<Instant>,
-    /// Since when its deletion has waited for the brokers, if it does.
+    /// When its deletion began to wait for unavailable brokers, if it is waiting.
     pub held_up_since: Option<Instant>,
 }
 
-/// When to look at an object again.
+/// When to reconcile an object again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Again {
     /// When something happens, or at the next resync.
     Resync,
-    /// Soon: something is under way.
+    /// Soon, because a change is in progress.
     Soon,
-    /// Later with every failure in a row.
+    /// After a backoff that grows with each consecutive failure.
     BackOff,
-    /// Never: it is gone.
+    /// Never, because the object is gone.
     Never,
 }
 
-/// What came of a pass.
+/// The result of a pass.
 #[derive(Debug)]
 pub struct Done {
     /// The newest version of the object, if the pass wrote it.
     pub topic: Option<Topic>,
-    /// When to look again.
+    /// When to reconcile the object again.
     pub again: Again,
-    /// When brokers were last seen for it.
+    /// When the brokers were last observed for this object.
     pub observed_at: Option<Instant>,
-    /// When its counters were last written.
+    /// When the counters in its status were last written.
     pub counters_at: Option<Instant>,
-    /// Since when its deletion has waited for the brokers, if it does.
+    /// When its deletion began to wait for unavailable brokers, if it is waiting.
     pub held_up_since: Option<Instant>,
 }
 
@@ -117,12 +116,12 @@ struct Pass<'a> {
     name: String,
     me: Owner,
     observed: Option<Observed>,
-    /// As for the job, once this pass has found that it still is so.
+    /// The job's `held_up_since`, set only once this pass finds that the deletion is still waiting.
     held_up_since: Option<Instant>,
     wrote: bool,
 }
 
-/// What a pass found out.
+/// The outcome of a pass, and when to run the next one.
 struct Found {
     outcome: Outcome,
     again: Again,
@@ -134,10 +133,11 @@ impl Found {
     }
 }
 
-/// Makes one pass over an object.
+/// Runs one pass over an object.
 ///
 /// # Cancel safety
-/// Dropping the future leaves a step perhaps done and perhaps not; the next pass goes on.
+/// If the future is dropped, the current step may or may not have taken effect. The next pass
+/// continues from there.
 pub async fn reconcile(context: &Context, job: Job) -> Done {
     let Job {
         observed_at,
@@ -170,7 +170,7 @@ pub async fn reconcile(context: &Context, job: Job) -> Done {
     let again = match made {
         Ok(Ok(again)) => again,
         Ok(Err(error)) => {
-            // What is gone or was changed meanwhile comes back by the watch.
+            // If the object was deleted or changed meanwhile, the watch will report that.
             let passing = matches!(&error, kube::Error::Api(status) if status.code == 404 || status.code == 409);
             if passing {
                 debug!(topic = %pass.me, %error, "object changed during reconciliation");
@@ -230,7 +230,7 @@ impl Pass<'_> {
         Ok(found.again)
     }
 
-    /// Looks at the brokers; what they say is kept for the status.
+    /// Observes the brokers, and keeps the observation for the status.
     async fn observe(&mut self) -> Result<Observed, Outcome> {
         match self.context.brokers.observe(&self.name).await {
             Ok(observed) => {
@@ -269,7 +269,8 @@ impl Pass<'_> {
         ))
     }
 
-    /// Says the same each time: a message that counted tries would make each of them a write.
+    /// Returns a message that is the same every time. One that counted attempts would cause a
+    /// status write for each attempt.
     fn unreachable(&self) -> String {
         format!(
             "no broker responds at {}",
@@ -317,7 +318,8 @@ impl Pass<'_> {
     }
 
     async fn arrive(&mut self) -> Result<Found, kube::Error> {
-        // Also while no broker answers: an object that was released, or that kept its topic until now, may be deleted then.
+        // Set the finalizer even while no broker responds. An object that was released, or whose
+        // policy retained its topic until now, may be deleted during the outage.
         if departure::may_leave_a_topic(&self.topic) {
             self.set_finalizer(true).await?;
         }
@@ -342,14 +344,14 @@ impl Pass<'_> {
         let plan = plan(&self.topic.spec, &self.name, &claim, &observed);
         debug!(topic = %self.me, ?plan, "planned");
         let changes = matches!(plan, Plan::Create(_) | Plan::Alter(_)) && !self.topic.spec.paused;
-        // A change waits for a controller and is made by it, if one is elected in time. All else would be judged by what may
-        // be old.
+        // A change can proceed, because it waits for a controller and is applied if one is elected
+        // in time. Any other outcome would be based on possibly stale state.
         if !observed.controller && !changes {
             return Ok(Found::new(no_controller(), Again::BackOff));
         }
         if owns || matches!(plan, Plan::Nothing | Plan::Create(_) | Plan::Alter(_)) {
-            // Before the topic is made: an object that is deleted right after must not leave it behind. It is there also while
-            // a change has to wait.
+            // Set the finalizer before creating the topic, so that an object that is deleted right
+            // afterwards does not orphan it. The finalizer is also set while a change has to wait.
             self.set_finalizer(departure::needs_finalizer(self.topic.spec.deletion_policy))
                 .await?;
         }
@@ -390,7 +392,8 @@ impl Pass<'_> {
         }
     }
 
-    /// Looks whether the brokers have what was just asked of them. `failed` is what came of asking, if it was no success.
+    /// Checks whether the brokers have applied the change that was just requested. `failed` is the
+    /// request's outcome if it failed.
     async fn requeue(
         &mut self,
         claim: &Claim,
@@ -432,7 +435,7 @@ impl Pass<'_> {
         }
     }
 
-    /// Writes the status if it says something new.
+    /// Writes the status if it has changed.
     async fn tell(&mut self, outcome: &Outcome) -> Result<(), kube::Error> {
         let observed_ago = self.job.observed_at.map(|at| at.elapsed());
         if status::still_holds(
@@ -455,7 +458,8 @@ impl Pass<'_> {
             .job
             .counters_at
             .is_none_or(|at| at.elapsed() >= COUNTERS_INTERVAL);
-        // By chance up to half as early, so that objects which were made together are not all written together.
+        // Renew at a random age of 50 to 100 percent of the limit, so that objects which were
+        // created together are not all written together.
         let age = jittered(OBSERVATION_RENEWAL * 3 / 4, rand::random());
         let write = match status::compare(self.topic.status.as_ref(), &status) {
             status::Differs::None => false,

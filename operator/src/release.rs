@@ -1,7 +1,9 @@
-//! Taking the finalizer off all objects, so that they can go without an operator, and telling that nobody looks after them.
+//! Removes the finalizer from all objects, so that they can be deleted without an operator, and
+//! marks them as unmanaged in their status.
 //!
-//! That is done by hand or before the operator is uninstalled, and by the operator itself when its namespace is deleted: a
-//! namespace loses its pods first, and would then wait for ever for Topics that nobody lets go.
+//! This runs manually, before the operator is uninstalled, or in the operator itself when its
+//! namespace is deleted. A namespace loses its pods first, and would then wait forever for Topics
+//! whose finalizers nothing removes.
 
 use crate::config::{Installation, Watched};
 use crate::controller::watch::Kind;
@@ -25,21 +27,26 @@ use serde_json::json;
 use std::time::Duration;
 use tracing::{info, warn};
 
-/// How long a running operator is held off: the uninstallation takes it away in that time. The Lease is not given back before,
-/// or that operator would put the finalizers on again; one of a later installation knows that it is not meant.
+/// How long a running operator is held off, which gives the uninstallation time to remove it. The
+/// Lease is not released earlier, because that operator would add the finalizers again. An operator
+/// of a later installation recognizes that it need not wait.
 const HELD_OFF: Duration = Duration::from_secs(120);
-/// How long a running operator may take to notice that it lost the Lease: it renews it more often than that.
+/// How long a running operator may take to notice that it lost the Lease. Its renewal interval is
+/// shorter than this.
 const NOTICED_AFTER: Duration = Duration::from_secs(4);
-/// Objects that are listed at a time.
+/// The page size for listing objects.
 const PAGE: u32 = 500;
-/// Objects that are written at the same time: an operator that is being ended has seconds for all of them.
+/// The number of concurrent writes. A terminating operator has only seconds for all objects.
 const WRITES_AT_ONCE: usize = 16;
-/// How long telling may take that nobody looks any more. It is worth less than that the uninstallation goes on.
+/// The time limit for marking objects as unmanaged. That is less important than letting the
+/// uninstallation continue.
 const FAREWELL_TIME_MAX: Duration = Duration::from_secs(20);
-/// Longest wait for whether a namespace is being deleted: an operator that ends must not hang.
+/// The timeout for checking whether the namespace is being deleted. A terminating operator must not
+/// hang.
 const ENDING_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Holds a running operator off, and lets all objects of the watched namespaces go but those of `except`.
+/// Holds a running operator off, and releases all objects in the watched namespaces other than
+/// those in `except`.
 pub(crate) async fn release(place: Installation, except: &[String]) -> anyhow::Result<()> {
     let kube = kubernetes().await?;
     let identity = hold_off_identity(&place.identity);
@@ -58,7 +65,8 @@ pub(crate) async fn release(place: Installation, except: &[String]) -> anyhow::R
     abandon(&kube, &place.watched, except).await
 }
 
-/// Takes the finalizer off all objects but those of `except`, and then tells in their status that no operator looks after them.
+/// Removes the finalizer from all objects outside the namespaces in `except`, and then marks them
+/// as unmanaged in their status.
 pub(crate) async fn abandon(
     kube: &kube::Client,
     watched: &Watched,
@@ -97,8 +105,9 @@ pub(crate) async fn abandon(
     Ok(())
 }
 
-/// Returns whether the operator's namespace is being deleted. It may not read namespaces. But it may make Leases, and what would
-/// be new in such a namespace is refused for that reason, also if it is only tried.
+/// Returns whether the operator's namespace is being deleted. The operator may not read namespaces,
+/// but it may create Leases. A terminating namespace rejects new objects with a specific cause,
+/// even in a dry run.
 pub(crate) async fn is_ending(kube: &kube::Client, place: &Installation) -> bool {
     let api: Api<Lease> = Api::namespaced(kube.clone(), &place.namespace);
     let metadata = ObjectMeta {
@@ -129,7 +138,8 @@ where
     }
 }
 
-/// Takes the finalizer off all objects of a namespace, or of all but `except`.
+/// Removes the finalizer from all objects in one namespace, or in all namespaces other than those
+/// in `except`.
 async fn release_all(
     kube: &kube::Client,
     namespace: Option<&str>,
@@ -156,7 +166,8 @@ async fn release_all(
             .buffer_unordered(WRITES_AT_ONCE)
             .collect()
             .await;
-        // One that fails keeps its finalizer, and the others of this page have lost theirs all the same.
+        // If one write fails, that object keeps its finalizer, but the others on this page have
+        // already been released.
         for done in ended {
             released += u32::from(done?);
         }
@@ -180,7 +191,7 @@ fn is_held(object: &ObjectMeta, except: &[String]) -> bool {
             .any(|finalizer| finalizer == FINALIZER)
 }
 
-/// Takes the finalizer off an object; returns whether it was still there.
+/// Removes the finalizer from an object, and returns whether the object still existed.
 async fn let_go(kube: &kube::Client, object: ObjectMeta) -> anyhow::Result<bool> {
     let (name, namespace) = (
         object.name.unwrap_or_default(),
@@ -195,20 +206,21 @@ async fn let_go(kube: &kube::Client, object: ObjectMeta) -> anyhow::Result<bool>
         .await
     {
         Ok(_) => Ok(true),
-        // Deleted or made anew meanwhile: nothing holds the old one any more.
+        // The object was deleted or recreated meanwhile, so the original no longer needs releasing.
         Err(kube::Error::Api(status)) if status.code == 404 || status.code == 409 => Ok(false),
         Err(error) => Err(error).with_context(|| format!("release Topic {namespace}/{name}")),
     }
 }
 
-/// Says in the status of all objects of a kind in a namespace, or of all but `except`, that no operator looks after them.
+/// Marks all objects of a kind as unmanaged in their status, in one namespace or in all namespaces
+/// other than those in `except`.
 async fn tell_all<K: Kind, S: Serialize>(
     kube: &kube::Client,
     namespace: Option<&str>,
     except: &[String],
     farewell: fn(&K, Timestamp) -> Option<S>,
 ) -> Result<(), kube::Error> {
-    // One of a newer version must not keep the others from being told.
+    // An object from a newer version that cannot be parsed must not block the others.
     let api: Api<DeserializeGuard<K>> = objects(kube, namespace);
     let mut params = ListParams::default().limit(PAGE);
     loop {
@@ -244,7 +256,8 @@ async fn tell_all<K: Kind, S: Serialize>(
     }
 }
 
-/// Returns the last status of an object, unless it says nothing that could be wrong later.
+/// Returns the final status for an object, or `None` if its current status has nothing that could
+/// become stale.
 fn farewell(topic: &Topic, now: Timestamp) -> Option<TopicStatus> {
     let before = topic.status.as_ref()?;
     let text = "no operator manages this object any more; the topic is unchanged";
@@ -259,8 +272,9 @@ fn farewell(topic: &Topic, now: Timestamp) -> Option<TopicStatus> {
     (compare(Some(before), &last) != Differs::None).then_some(last)
 }
 
-/// Returns whether a refused listing means that nothing is left there: a namespace takes the Role for it along, and the
-/// definition all Topics. It must not keep the others from being released.
+/// Returns whether a failed listing means that no Topics are left there. Deleting a namespace also
+/// deletes its Role (403), and deleting the CRD deletes all Topics (404). Such a failure must not
+/// block the release of other namespaces.
 fn is_gone(code: u16, namespace: Option<&str>) -> bool {
     code == 404 || code == 403 && namespace.is_some()
 }
@@ -373,7 +387,8 @@ mod tests {
                 true,
             ),
             ((StatusCode::FORBIDDEN, because("Other")), false),
-            // No right to make a Lease, one that is there, and one that could be made.
+            // No permission to create a Lease, a Lease that already exists, and a successful
+            // creation.
             (refusal(403), false),
             (refusal(409), false),
             (

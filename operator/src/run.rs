@@ -1,4 +1,4 @@
-//! The operator's life: stand by, hold the Lease and act, and give it back.
+//! The operator's life cycle: wait on standby, acquire the Lease, reconcile, and release the Lease.
 
 use crate::brokers::Brokers;
 use crate::config::Config;
@@ -25,12 +25,14 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-/// For how long a request to the brokers is tried again: the queue tries again after that, and has others to look after.
+/// How long a request to the brokers is retried. After that, the work queue schedules a retry, so
+/// that other objects get their turn.
 const BROKER_DEADLINE: Duration = Duration::from_secs(5);
-/// Longest wait for what a broker has, and for a connection to it: another one may know as well.
+/// The response and connect timeouts for observing a broker. They are short because another broker
+/// can serve the same request.
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Events of the feed that wait for the loop.
+/// The maximum number of feed events queued for the loop.
 const FEED_MAX: usize = 256;
 
 /// Runs the operator until `stop`.
@@ -46,7 +48,7 @@ pub(crate) async fn run(config: Config, stop: CancellationToken) -> anyhow::Resu
     let address = listener.local_addr().context("read the bound address")?;
     let (metrics, pulse) = (Arc::new(Metrics::default()), Arc::new(Pulse::default()));
     let probes = Probes::new(Arc::clone(&metrics), Arc::clone(&pulse));
-    // Probes are answered until the very end: a pod that is ending is not a dead one.
+    // Serve probes until the very end, so that a terminating pod is not considered dead.
     let served = CancellationToken::new();
     let server = tokio::spawn(serve(listener, probes, served.clone()));
     info!(%address, identity = %config.place.identity, brokers = ?config.brokers, "operator started");
@@ -96,7 +98,8 @@ pub(crate) async fn run(config: Config, stop: CancellationToken) -> anyhow::Resu
     }
     if release::is_ending(&context.kube, place).await {
         info!("namespace is being deleted; removing the finalizers of all Topics");
-        // The Lease goes with the namespace. Given back it would only make another operator begin, which ends as well.
+        // Keep the Lease, which is deleted with the namespace. Releasing it would only activate
+        // another operator that is also terminating.
         release::abandon(&context.kube, &place.watched, &[])
             .await
             .context("remove the finalizers of all Topics")?;
@@ -123,7 +126,8 @@ fn transport(config: &Config) -> TransportConfig {
     }
 }
 
-/// Acts for as long as the Lease is held. Everything that acts has ended when this returns.
+/// Runs all reconcile tasks for as long as the Lease is held. All of them have stopped when this
+/// returns.
 async fn act(
     context: &Arc<Context>,
     pulse: &Arc<Pulse>,
@@ -133,7 +137,7 @@ async fn act(
     stop: &CancellationToken,
 ) {
     let lost = CancellationToken::new();
-    // What an earlier term knew of the tenants may be stale.
+    // The tenants that were cached during an earlier term as Lease holder may be stale.
     context
         .tenancy
         .send_replace(context.config.tenancy.is_none().then(Arc::default));
@@ -166,7 +170,8 @@ async fn act(
     };
     tokio::select! {
         () = &mut acting => {}
-        // Passes may wait for brokers that end as well, and the rights to let Topics go may end soon.
+        // Abort the passes. They may be waiting for brokers that are also terminating, and the
+        // permission to remove finalizers may soon be gone.
         () = ending => {
             lost.cancel();
             acting.await;
@@ -178,7 +183,7 @@ async fn act(
         }
     }
     lost.cancel();
-    // They were told to end, and one that panicked has nothing to say either.
+    // The tasks have been cancelled. Their results, including panics, no longer matter.
     let _ = (listener.await, grants.await, subscriptions.await);
     let _ = (accounts.await, scaling.await, claims.await, tenants.await);
     context.metrics.forget_scaling();

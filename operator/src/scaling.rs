@@ -26,13 +26,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tracing::{debug, warn};
 
-/// Between passes when there is nothing to wait for.
+/// The interval between passes when there is nothing to wait for.
 const IDLE: Duration = Duration::from_secs(10);
-/// Between passes while brokers or Kubernetes are at work.
+/// The interval between passes while waiting for the brokers or Kubernetes.
 const BUSY: Duration = Duration::from_secs(2);
-/// After an action. It bounds the rate of requests if a broker that lags makes the operator repeat one.
+/// The delay after an action. It bounds the request rate if a lagging broker makes the operator
+/// repeat the action.
 const NEXT: Duration = Duration::from_millis(200);
-/// Longest pass: a connection to the API server can hang for minutes.
+/// The timeout for a pass. A connection to the API server can hang for minutes.
 const PASS_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Loads the recorded cluster id, so that no Topic is reconciled with another cluster before the first pass.
@@ -63,7 +64,7 @@ pub(crate) async fn follow(context: Arc<Context>, client: Client) {
             warn!(reason, "the brokers' StatefulSet was not checked; retrying");
         }
         logged = failure;
-        // Without a change it is time for the next pass anyway.
+        // A timeout without a change just means that the next pass is due.
         let _ = tokio::time::timeout(passed.unwrap_or(BUSY), changes.next()).await;
         while changes.next().now_or_never().is_some() {}
     }
@@ -71,15 +72,16 @@ pub(crate) async fn follow(context: Arc<Context>, client: Client) {
 
 /// Returns how long to wait for the next pass.
 async fn pass(context: &Context, client: &Client, name: &str) -> anyhow::Result<Duration> {
-    // The StatefulSet is read first, and written only if it has not changed since. So if Helm takes it back, either that write fails,
-    // or the ConfigMap, which Helm changes before the StatefulSet, already says so.
+    // The StatefulSet is read first, and written only if it has not changed since. So if Helm takes
+    // it back, either that write fails, or the ConfigMap already shows the handover, because Helm
+    // changes it before the StatefulSet.
     let live = statefulsets(context)
         .get_opt(name)
         .await
         .context("read the StatefulSet");
     let manifest = match maps(context).get(name).await {
         Ok(map) => Manifest::read(&map).transpose(),
-        // Manifests other than the chart's have neither the ConfigMap nor the right to read it.
+        // Installations without the chart have neither the ConfigMap nor the permission to read it.
         Err(kube::Error::Api(status)) if [403, 404].contains(&status.code) => None,
         Err(error) => return Err(error).context("read the brokers' ConfigMap"),
     };

@@ -1,7 +1,9 @@
-//! The service accounts that exist, as far as watches have shown, and the lists that brokers get of them.
+//! Tracks the existing service accounts from watch events, and builds the account lists that
+//! brokers get.
 //!
-//! Brokers refuse a token that was issued before its namespace's `complete_before_ms` to an account that is not listed. That time
-//! advances only after a deletion, so the lists stay the same while nothing happens.
+//! Brokers reject a token that was issued to an unlisted account before its namespace's
+//! `complete_before_ms`. That time advances only after a deletion, so the lists stay the same while
+//! nothing happens.
 
 use pubsub_core::access::accounts::{AccountKeys, ServiceAccounts};
 use serde_json::json;
@@ -14,7 +16,7 @@ const MARGIN_MS: i64 = 10_000;
 #[derive(Clone, Debug, Default)]
 struct Namespace {
     uids: BTreeSet<String>,
-    /// When an account was last deleted, ms since 1970.
+    /// When an account was last deleted, in milliseconds since the Unix epoch.
     deleted_ms: i64,
 }
 
@@ -69,7 +71,8 @@ impl Roll {
         namespace.deleted_ms = now_ms;
     }
 
-    /// Updates the brokers' lists of the namespaces in this scope. They stay as they are until the accounts have been listed.
+    /// Updates the brokers' lists for the namespaces in this scope. Does nothing until the accounts
+    /// have been listed once.
     pub(super) fn update(&self, lists: &mut BTreeMap<String, ServiceAccounts>, now_ms: i64) {
         let Some(listed_ms) = self.listed_ms else {
             return;
@@ -89,7 +92,7 @@ impl Roll {
         }
     }
 
-    /// Forgets the deleted namespaces for which the brokers have no room.
+    /// Forgets deleted namespaces that did not fit into the document sent to the brokers.
     pub(super) fn prune(&mut self, sent: &BTreeMap<String, ServiceAccounts>) {
         self.namespaces
             .retain(|name, namespace| !namespace.uids.is_empty() || sent.contains_key(name));
@@ -101,8 +104,9 @@ pub(super) fn size(document: &AccountKeys) -> usize {
     json!(document).to_string().len()
 }
 
-/// Removes namespaces until the document has at most `bytes_max`: first those that do not matter, and the largest first. Returns
-/// those that were removed although they matter.
+/// Removes namespaces until the document fits into `bytes_max`. Namespaces for which `matters` is
+/// false go first, and larger ones before smaller ones. Returns the removed namespaces for which
+/// `matters` is true.
 pub(super) fn trim(
     document: &mut AccountKeys,
     bytes_max: usize,

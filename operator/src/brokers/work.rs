@@ -1,4 +1,4 @@
-//! What the operator asks of the brokers for `Subscription` resources.
+//! The operator's requests to the brokers for `Subscription` resources.
 
 use super::{Brokers, is};
 use pubsub_client::transport::{CallError, Request, segment};
@@ -11,10 +11,11 @@ impl Brokers {
     /// Returns all topics.
     ///
     /// # Errors
-    /// When no broker answers.
+    /// Fails if no broker responds.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing, here and in [`Brokers::group`] and [`Brokers::ends`].
+    /// Dropping the future loses nothing. The same holds for [`Brokers::group`] and
+    /// [`Brokers::ends`].
     pub async fn topics(&self) -> Result<Vec<TopicDescription>, CallError> {
         Ok(self.client.admin().topics(false).await?.topics)
     }
@@ -22,7 +23,7 @@ impl Brokers {
     /// Returns all grants.
     ///
     /// # Errors
-    /// When no broker answers.
+    /// Fails if no broker responds.
     pub async fn grants(&self) -> Result<GrantSpecs, CallError> {
         self.client.admin().grant_specs().await
     }
@@ -39,7 +40,7 @@ impl Brokers {
         }
     }
 
-    /// Returns a topic with the ends of all its partitions, as far as their leaders say.
+    /// Returns a topic with the end offsets of its partitions, as far as their leaders report them.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -48,13 +49,13 @@ impl Brokers {
         self.client.transport().json(request).await
     }
 
-    /// Changes how a group takes single records of a topic, and returns how it does from now on.
+    /// Changes a group's work queue settings for a topic, and returns the resulting status.
     ///
     /// # Errors
-    /// `UNSUPPORTED` while a broker of an older release is left, and whatever [`CallError`] tells.
+    /// `UNSUPPORTED` while any broker runs an older release. See also [`CallError`].
     ///
     /// # Cancel safety
-    /// As [`Brokers::create`].
+    /// Same as [`Brokers::create`].
     pub async fn configure(
         &self,
         group: &str,

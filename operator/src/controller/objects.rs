@@ -1,4 +1,5 @@
-//! The objects that are watched, and who else wants the same topic. Pure: time is an argument.
+//! The cache of watched objects, indexed by topic name to find objects that declare the same topic.
+//! Pure: time is an argument.
 
 use crate::crd::Topic;
 use crate::owner::Owner;
@@ -9,12 +10,10 @@ use std::fmt;
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// Names an object.
+/// Identifies an object by namespace and name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Key {
-    /// Its namespace.
     pub namespace: String,
-    /// Its name.
     pub name: String,
 }
 
@@ -34,20 +33,20 @@ impl fmt::Display for Key {
     }
 }
 
-/// An object, and what this process remembers of it.
+/// A cached object, with this process's state for it.
 #[derive(Clone, Debug)]
 pub struct Entry {
     /// The newest version known.
     pub topic: Arc<Topic>,
-    /// When its present generation was first seen.
+    /// When the object's current generation was first seen.
     pub generation_since: Instant,
-    /// Whether that generation was ready once.
+    /// Whether that generation has ever been ready.
     pub was_ready: bool,
-    /// When the brokers were last seen for it.
+    /// When the brokers were last observed for this object.
     pub observed_at: Option<Instant>,
-    /// When its counters were last written.
+    /// When the counters in its status were last written.
     pub counters_at: Option<Instant>,
-    /// Since when its deletion has waited for the brokers, if it does.
+    /// When its deletion began to wait for unavailable brokers, if it is waiting.
     pub held_up_since: Option<Instant>,
 }
 
@@ -66,8 +65,9 @@ fn version(topic: &Topic) -> Option<u64> {
         .and_then(|version| version.parse().ok())
 }
 
-/// Returns whether an object has changed in what a pass acts on. Passes write status and finalizers themselves; what others
-/// do to these is put right at the next resync.
+/// Returns whether a change to an object requires a pass. Changes to the status and finalizers do
+/// not, because passes write those themselves. If others change them, the next resync corrects
+/// that.
 fn concerns_a_pass(old: &Topic, new: &Topic) -> bool {
     let (was, is) = (&old.metadata, &new.metadata);
     was.uid != is.uid
@@ -76,7 +76,8 @@ fn concerns_a_pass(old: &Topic, new: &Topic) -> bool {
 }
 
 impl Objects {
-    /// Takes a version of an object, unless a newer one is known. Returns whether it has to be looked at.
+    /// Stores a version of an object, unless a newer one is known. Returns whether the object needs
+    /// a pass.
     pub fn put(&mut self, topic: Topic, now: Instant) -> bool {
         let key = Key::of(&topic);
         if let Some(entry) = self.entries.get_mut(&key) {
@@ -85,7 +86,7 @@ impl Objects {
             if same_object && known.is_some() && given.is_some() && given <= known {
                 return false;
             }
-            // An object whose topic got another name is indexed again.
+            // If the topic's name changed, the object is indexed again below.
             if same_object && entry.topic.topic_name() == topic.topic_name() {
                 let concerns = concerns_a_pass(&entry.topic, &topic);
                 if entry.topic.metadata.generation != topic.metadata.generation {
@@ -114,7 +115,7 @@ impl Objects {
         true
     }
 
-    /// Forgets an object, and returns it with the others that want the same topic.
+    /// Removes an object, and returns it with the other objects that declare the same topic.
     pub fn remove(&mut self, key: &Key) -> Option<(Arc<Topic>, Vec<Key>)> {
         let topic = self.entries.remove(key)?.topic;
         let name = topic.topic_name().to_owned();
@@ -136,7 +137,7 @@ impl Objects {
         self.entries.get(key)
     }
 
-    /// Returns an object, to remember something of it.
+    /// Returns an object's entry for updating.
     pub fn get_mut(&mut self, key: &Key) -> Option<&mut Entry> {
         self.entries.get_mut(key)
     }
@@ -146,7 +147,7 @@ impl Objects {
         self.entries.keys().cloned().collect()
     }
 
-    /// Returns the objects that want a topic.
+    /// Returns the objects that declare a topic.
     pub fn wanting(&self, topic: &str) -> Vec<Key> {
         self.by_topic
             .get(topic)
@@ -154,17 +155,18 @@ impl Objects {
             .unwrap_or_default()
     }
 
-    /// Returns the oldest other object of the same namespace that wants the same topic.
+    /// Returns the oldest other object in the same namespace that declares the same topic.
     pub fn rival(&self, key: &Key) -> Option<Owner> {
         self.oldest_other(key, |topic| Key::of(topic).namespace == key.namespace)
     }
 
-    /// Returns the oldest object of another namespace that wants the same topic.
+    /// Returns the oldest object in another namespace that declares the same topic.
     pub fn foreign_rival(&self, key: &Key) -> Option<Owner> {
         self.oldest_other(key, |topic| Key::of(topic).namespace != key.namespace)
     }
 
-    /// Returns the oldest other object that wants the same topic, stays, and may have this object's records.
+    /// Returns the oldest other object that declares the same topic, is not being deleted, and is
+    /// allowed to inherit this object's records.
     pub fn heir(&self, key: &Key, tenancy: &Tenancy) -> Option<Owner> {
         let owner = &self.entries.get(key)?.topic;
         let (name, assignment) = (owner.topic_name(), Owner::of(owner)?.assignment());
@@ -212,7 +214,7 @@ impl Objects {
         })
     }
 
-    /// Returns whether an object of that identity is there.
+    /// Returns whether an object with this key and UID exists.
     pub fn has_uid(&self, key: &Key, uid: &str) -> bool {
         self.entries
             .get(key)

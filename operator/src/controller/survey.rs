@@ -1,4 +1,4 @@
-//! What is looked up now and then for all topics together: consumer groups, and topics that nobody owns.
+//! Periodically fetches information for all topics at once: consumer groups, and unowned topics.
 
 use super::objects::{Key, Objects};
 use crate::brokers::Brokers;
@@ -12,22 +12,23 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tracing::debug;
 
-/// Surveys in a row without an answer after which what was known of groups is forgotten: their lag has moved on.
+/// After this many consecutive failed surveys, the cached group figures are dropped, because their
+/// lag is outdated.
 const UNANSWERED_MAX: u32 = 3;
 
 /// The groups of each topic that has any.
 type Groups = BTreeMap<String, GroupsStatus>;
 
-/// What was found.
+/// The result of one survey.
 #[derive(Debug)]
 pub(super) struct Survey {
-    /// What is known of groups from now on; `None` while what was known before still counts.
+    /// The new group figures, or `None` to keep the previous ones.
     pub(super) groups: Option<Groups>,
-    /// The owner that the brokers keep of each topic; `None` if they could not be looked up.
+    /// Each topic's owner as stored on the brokers, or `None` if the request failed.
     pub(super) owners: Option<BTreeMap<String, Option<Value>>>,
 }
 
-/// Looks again and again, for as long as somebody wants to know.
+/// Runs a survey at every interval until the receiver is dropped.
 pub(super) async fn every(brokers: Brokers, interval: Duration, to: mpsc::Sender<Survey>) {
     let mut unanswered = 0;
     loop {
@@ -47,7 +48,7 @@ pub(super) async fn every(brokers: Brokers, interval: Duration, to: mpsc::Sender
     }
 }
 
-/// Returns what is known of groups from now on, if that changes.
+/// Returns the new group figures, or `None` to keep the previous ones.
 fn renewed(found: Option<Groups>, unanswered: &mut u32) -> Option<Groups> {
     *unanswered = if found.is_some() {
         0
@@ -57,7 +58,8 @@ fn renewed(found: Option<Groups>, unanswered: &mut u32) -> Option<Groups> {
     found.or_else(|| (*unanswered >= UNANSWERED_MAX).then(Groups::new))
 }
 
-/// Returns the topics that no object owns. An owner in a namespace that is not watched is believed to be there.
+/// Returns the topics that no object owns. An owner in a namespace that is not watched is assumed
+/// to exist.
 pub(super) fn unmanaged<'a>(
     owners: &'a BTreeMap<String, Option<Value>>,
     watched: &Watched,
@@ -65,7 +67,8 @@ pub(super) fn unmanaged<'a>(
 ) -> Vec<&'a str> {
     let owned = |stored: &Option<Value>| match stored.as_ref().map(Owner::read) {
         None => false,
-        // Something other than an object of ours manages it, unless it is only assigned to a namespace.
+        // The owner is not a `Topic`. The topic counts as managed by something else, unless it is
+        // only assigned to a namespace.
         Some(None) => stored.as_ref().and_then(Assignment::read).is_none(),
         Some(Some(owner)) => {
             let key = Key {

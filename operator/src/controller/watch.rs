@@ -36,25 +36,26 @@ impl<K> Kind for K where
 {
 }
 
-/// What a watch has seen.
+/// An event from a watch.
 #[derive(Debug)]
 pub(crate) enum Seen<K> {
-    /// An object as it is now.
+    /// The current version of an object.
     Object(Box<K>),
-    /// An object is gone.
+    /// An object was deleted.
     Gone(Key),
-    /// All objects of a namespace (or of all) were listed; others are gone.
+    /// A listing is complete. Objects in its scope that are not in `keys` no longer exist.
     Listed {
-        /// Those that are there.
+        /// The objects that exist.
         keys: BTreeSet<Key>,
-        /// The namespace.
+        /// The listed namespace, or `None` for all.
         namespace: Option<String>,
         /// Whether every watch has listed its objects once.
         complete: bool,
     },
-    /// A namespace can't be looked into. What is known of it stays, and the others do not wait for it.
+    /// A namespace cannot be listed. Its cached objects are kept, and other namespaces do not wait
+    /// for it.
     Refused {
-        /// As for a listing.
+        /// Same as in `Listed`.
         complete: bool,
     },
 }
@@ -64,7 +65,8 @@ struct Scope {
     namespace: Option<String>,
     listing: BTreeSet<Key>,
     listed: bool,
-    /// Whether the last listing was refused: the namespace or the right to look into it is gone.
+    /// Whether the last listing was refused, because the namespace or the permission to list it no
+    /// longer exists.
     refused: bool,
     told: Option<String>,
 }
@@ -110,12 +112,13 @@ impl<K: Kind> Watch<K> {
         }
     }
 
-    /// Returns how many namespaces can't be looked into.
+    /// Returns the number of namespaces that cannot be listed.
     pub(crate) fn refused(&self) -> usize {
         self.scopes.iter().filter(|scope| scope.refused).count()
     }
 
-    /// One of several namespaces that is gone must not hold up the others. If none could be listed, nothing is known.
+    /// Returns whether the initial listing is complete. A deleted namespace must not block the
+    /// others, but at least one must have been listed.
     fn complete(&self) -> bool {
         self.scopes.iter().any(|scope| scope.listed)
             && self
@@ -124,14 +127,14 @@ impl<K: Kind> Watch<K> {
                 .all(|scope| scope.listed || scope.refused)
     }
 
-    /// Waits for the next thing that is seen. It never ends: a watch that fails begins anew.
+    /// Waits for the next event. The stream never ends, because a failed watch is restarted.
     ///
     /// # Cancel safety
-    /// Nothing is lost.
+    /// No event is lost.
     pub(crate) async fn next(&mut self) -> Seen<K> {
         loop {
             let Some((scope, event)) = self.events.next().await else {
-                // Watches have no end; if they had, there would be nothing more to see.
+                // Watches never end. If they did, there would be no further events.
                 return std::future::pending().await;
             };
             if let Some(seen) = self.understand(scope, event) {
@@ -191,7 +194,8 @@ fn key(metadata: &k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta) ->
     }
 }
 
-/// Returns the object if this operator understands it; one of a newer version must not keep it from all others.
+/// Returns the object if this operator can parse it. An object from a newer version must not block
+/// all other objects.
 fn readable<K: Kind>(
     object: DeserializeGuard<K>,
     listing: Option<&mut BTreeSet<Key>>,
@@ -210,8 +214,9 @@ fn readable<K: Kind>(
     read
 }
 
-/// Returns whether a namespace can't be listed although the API server is well: there is no right to, or no namespace. A
-/// definition that is not installed is another 404, and concerns all of them.
+/// Returns whether a namespace cannot be listed because the permission or the namespace is missing.
+/// A CRD that is not installed also causes a 404, but that affects all namespaces and does not
+/// count.
 fn is_refusal(failure: &watcher::Error) -> bool {
     let watcher::Error::InitialListFailed(kube::Error::Api(status)) = failure else {
         return false;

@@ -1,4 +1,4 @@
-//! The `Grant` resource: who may do what with a cluster's topics and groups.
+//! The `Grant` resource, which authorizes access to a cluster's topics and groups.
 
 #![allow(clippy::duplicated_attributes, reason = "columns are alike")]
 

@@ -1,4 +1,4 @@
-//! The `Subscription` resource: how a group's workers take single records of a topic, and how far they are.
+//! The `Subscription` resource: a group's work queue settings for a topic, and its progress.
 
 #![allow(clippy::duplicated_attributes, reason = "columns are alike")]
 

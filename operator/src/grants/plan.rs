@@ -1,7 +1,8 @@
-//! Which `Grant` objects reach the brokers, and in what form. Pure.
+//! Decides which `Grant` objects are applied to the brokers, and in what form. Pure.
 //!
-//! Those of the operator's namespace are the administrator's, and count as written. A tenant's are confined to its prefix. All
-//! others are ignored, because their authors could otherwise grant themselves everything.
+//! Grants in the operator's namespace belong to the administrator and apply as written. A tenant's
+//! Grants are confined to its prefix. All others are ignored, because their authors could otherwise
+//! grant themselves everything.
 
 use crate::crd::grant::{Allowed, Grant};
 use crate::tenancy::{self, Standing, TENANT_NOT_READY, Tenancy, prefixed};
@@ -9,18 +10,19 @@ use kube::ResourceExt;
 use pubsub_core::access::{GRANTS_MAX, GrantSpec};
 use std::collections::BTreeMap;
 
-/// What the brokers' names of tenants' grants start with. No namespace has this name.
+/// The prefix of tenants' grant names on the brokers. No namespace can have this name.
 pub(super) const OF_TENANTS: &str = "_tenants/";
-/// The reason of an object in a namespace whose Grants do not count.
+/// The condition reason for an object in a namespace whose Grants are ignored.
 pub(super) const IGNORED: &str = "Ignored";
-/// Most Grants of one tenant. Every broker holds all grants in its metadata.
+/// The maximum number of Grants per tenant. Every broker holds all grants in its metadata.
 const TENANT_GRANTS_MAX: usize = 32;
-/// Most subjects, topics and groups in one Grant of a tenant.
+/// The maximum number of subjects, topics and groups in one Grant of a tenant.
 const TENANT_ENTRIES_MAX: usize = 64;
-/// Most Grants of all tenants, which leaves room for the administrator's.
+/// The maximum number of Grants of all tenants together, which leaves capacity for the
+/// administrator's.
 const ALL_TENANTS_GRANTS_MAX: usize = GRANTS_MAX * 3 / 4;
 
-/// The grant that the brokers are to have for an object, or the reason and message why they are to have none.
+/// The grant to apply for an object, or the reason and message why none is applied.
 pub(super) type Planned = Result<GrantSpec, (&'static str, String)>;
 
 /// Returns the name of an object's grant on the brokers.
@@ -29,7 +31,8 @@ pub(super) fn name(home: &str, namespace: &str, name: &str) -> String {
     format!("{kind}{namespace}/{name}")
 }
 
-/// Plans all objects, those of the operator's namespace first. Where a limit is reached, the older objects count.
+/// Plans all objects, starting with those in the operator's namespace. When a limit is reached,
+/// older objects take precedence.
 pub(super) fn plan<'a>(
     home: &str,
     tenancy: &Tenancy,
@@ -102,7 +105,8 @@ fn confined(object: &Grant, prefix: &str) -> Planned {
     for pattern in grant.topics.iter_mut().chain(&mut grant.groups) {
         *pattern = prefixed(prefix, pattern);
     }
-    // If the brokers refused it, its previous version would stay in force without counting against the limits.
+    // Validate the grant here. If the brokers rejected it, its previous version would stay in force
+    // without counting against the limits.
     grant.fault().map_or(Ok(grant), refuse)
 }
 

@@ -10,25 +10,26 @@ use pubsub_core::wire::admin::{
 use serde_json::Value;
 use std::fmt;
 
-/// Copies that brokers make unless told otherwise, where there are as many of them.
+/// The brokers' default replication factor, if there are that many brokers.
 const USUAL_REPLICATION_FACTOR: u32 = 3;
 
-/// A spec in the brokers' terms. What is `None` of the first two is left to the brokers.
+/// A spec in the brokers' terms. If `replication_factor` or `min_isr` is `None`, the brokers choose
+/// it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Desired {
     /// Number of partitions.
     pub partitions: u32,
-    /// Copies of each record.
+    /// Replicas per partition.
     pub replication_factor: Option<u32>,
-    /// Fewest in-sync replicas.
+    /// The minimum number of in-sync replicas.
     pub min_isr: Option<u32>,
-    /// Age at which records go; `None` is never.
+    /// The age at which records are deleted. `None` means no limit.
     pub retention_ms: Option<u64>,
-    /// Size past which records go; `None` is never.
+    /// The partition size above which records are deleted. `None` means no limit.
     pub retention_bytes: Option<u64>,
-    /// Largest record; `None` is the brokers' own limit.
+    /// The maximum record size. `None` means the brokers' default limit.
     pub max_record_bytes: Option<u64>,
-    /// How brokers compress what comes plain.
+    /// How brokers compress batches that arrive uncompressed.
     pub compression: Option<Compression>,
     /// Whether only the newest record of each key is kept.
     pub compact: bool,
@@ -40,14 +41,14 @@ pub struct Desired {
     pub dedup_window_ms: Option<u64>,
 }
 
-/// A setting that a topic has otherwise than declared.
+/// A setting whose value on the brokers differs from the spec.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
     /// The spec's field.
     pub field: &'static str,
-    /// What the topic has.
+    /// The topic's value.
     pub found: String,
-    /// What is declared.
+    /// The spec's value.
     pub declared: String,
 }
 
@@ -61,7 +62,7 @@ impl fmt::Display for Difference {
     }
 }
 
-/// Returns differences in one line.
+/// Formats differences as one line.
 pub fn listed(differences: &[Difference]) -> String {
     differences
         .iter()
@@ -77,7 +78,7 @@ pub fn options(spec: &TopicSpec, differences: &[Difference]) -> TopicOptions {
         crd::Partitioner::Murmur2 => Partitioner::Murmur2,
     });
     let window = spec.dedup_window.as_deref().and_then(amount::milliseconds);
-    // Brokers of 0.2.0 refuse the setting, so the default is named only to restore it.
+    // Brokers of 0.2.0 reject this setting, so the default is sent only when it must be restored.
     let is_named = window.is_some()
         || differences
             .iter()
@@ -107,10 +108,11 @@ fn size(field: &str, given: Option<&ByteSize>) -> Result<Option<u64>, String> {
 }
 
 impl Desired {
-    /// Reads a spec.
+    /// Converts a spec.
     ///
     /// # Errors
-    /// Says what no broker can do. The schema lets through only a few such values, such as a duration of zero.
+    /// Returns a message for a value that no broker supports. The schema admits only a few such
+    /// values, such as a duration of zero.
     pub fn of(spec: &TopicSpec) -> Result<Self, String> {
         let duration = |text: &String| {
             amount::milliseconds(text).ok_or_else(|| {
@@ -155,12 +157,12 @@ impl Desired {
         })
     }
 
-    /// Returns the fewest in-sync replicas of a topic with that replication factor.
+    /// Returns the minimum number of in-sync replicas for a topic with this replication factor.
     fn min_isr(&self, replication_factor: u32) -> u32 {
         self.min_isr.unwrap_or(min_isr_default(replication_factor))
     }
 
-    /// Returns the request that makes the topic.
+    /// Returns the request that creates the topic.
     pub fn creation(&self, name: &str, owner: Value) -> CreateTopicRequest {
         let settings = TopicSettings {
             partitions: Some(self.partitions),
@@ -177,7 +179,7 @@ impl Desired {
         CreateTopicRequest::new(name, settings)
     }
 
-    /// Returns what a topic has otherwise than declared.
+    /// Returns the topic's settings that differ from the spec.
     pub fn differences(&self, topic: &TopicDescription) -> Vec<Difference> {
         let mut found = Vec::new();
         let mut compare = |field, is: Option<String>, declared: Option<String>| {
@@ -253,7 +255,8 @@ impl Desired {
         found
     }
 
-    /// Says so if the topic has more partitions than declared: they hold records.
+    /// Returns a message if the topic has more partitions than declared. They cannot be removed,
+    /// because they hold records.
     pub fn shrinks(&self, topic: &TopicDescription) -> Option<String> {
         let declared = usize::try_from(self.partitions).unwrap_or(usize::MAX);
         (topic.partition_count > declared).then(|| {
@@ -264,7 +267,7 @@ impl Desired {
         })
     }
 
-    /// Returns the request that puts differences right and writes the owner down.
+    /// Returns the request that corrects the differences and stores the owner.
     pub fn alteration(&self, differences: &[Difference], owner: Value) -> TopicSettings {
         let differs = |field: &str| {
             differences
@@ -274,7 +277,8 @@ impl Desired {
         let factor = self
             .replication_factor
             .filter(|_| differs("replicationFactor"));
-        // Brokers may choose it anew along with the factor, even where it is as declared: so it is always named with one.
+        // Always send `min_isr` with a new replication factor. Otherwise the brokers may recompute
+        // it, even if it matches the spec.
         let min_isr = factor.map(|factor| self.min_isr(factor)).or_else(|| {
             let found = differences
                 .iter()

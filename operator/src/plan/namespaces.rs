@@ -21,7 +21,7 @@ pub fn companion(name: &str) -> Option<String> {
 /// Checks that the claiming object may create the topic `name`, or adopt it if it exists.
 ///
 /// # Errors
-/// Why it may not, and who can allow it.
+/// Returns the objection, with a message that explains who can allow it.
 pub(super) fn check(
     name: &str,
     topic: Option<&TopicDescription>,

@@ -407,7 +407,8 @@ fn whoever_follows_the_advice_in_a_conflict_loses_no_records() {
         ..claim()
     };
     let advice = |claim: &Claim| format!("{:?}", planned(&spec(), claim, &owned_by(&older)));
-    // It is deleted by the operator that knows of this one, which leaves the topic to it.
+    // The same operator manages both objects, so deleting the older one leaves the topic to this
+    // one.
     assert!(
         advice(&ours).contains("the topic stays"),
         "{}",
@@ -422,7 +423,7 @@ fn whoever_follows_the_advice_in_a_conflict_loses_no_records() {
 
 #[test]
 fn an_object_of_the_same_second_does_not_take_a_topic_from_the_one_that_has_it() {
-    // Its identity would come first.
+    // The other object's UID sorts before the holder's.
     let holder = owner("zz", 10, 1);
     let claim = Claim {
         rival: Some(holder.clone()),
@@ -457,7 +458,7 @@ fn an_owner_that_is_gone_counts_as_none() {
         objection(&planned(&never, &gone, &owned_by(&older))),
         Some(Objection::ExistsUnmanaged)
     );
-    // This object before it was deleted and made anew.
+    // An earlier object with the same name, which was deleted and recreated.
     let earlier = Owner {
         uid: "old".to_owned(),
         ..owner("me", 1, 7)

@@ -1,4 +1,4 @@
-//! Changes of topics: asking for them, and understanding the answers.
+//! Sends topic changes to the brokers and interprets the responses.
 
 use super::{Again, Found, Pass};
 use crate::plan::desired::{listed, options};
@@ -10,7 +10,7 @@ use pubsub_core::wire::error::{ErrorCode, ExtendedCode};
 use tracing::{info, warn};
 
 impl Pass<'_> {
-    /// Makes the topic; returns what came of it if that was no success.
+    /// Creates the topic. Returns an outcome only if that failed.
     pub(super) async fn create(&mut self, request: &CreateTopicRequest) -> Option<Found> {
         let created = match self
             .context
@@ -22,7 +22,7 @@ impl Pass<'_> {
             Err(error) => return Some(self.refused(&error)),
         };
         if !created.created {
-            // Somebody was faster; whose it is now shows at the next look.
+            // The topic was created concurrently. The next observation shows its owner.
             return None;
         }
         info!(topic = %self.me, id = %created.id, "topic created");
@@ -61,7 +61,7 @@ impl Pass<'_> {
         None
     }
 
-    /// Changes the topic; returns what came of it if that was no success.
+    /// Changes the topic. Returns an outcome only if that failed.
     pub(super) async fn alter(&mut self, change: &Change) -> Option<Found> {
         let options = options(&self.topic.spec, &change.differences);
         let sent = self.context.brokers.alter(
@@ -137,7 +137,7 @@ impl Pass<'_> {
                 Outcome::Waiting(Obstacle::InsufficientBrokers, message),
                 Again::BackOff,
             ),
-            // The topic is not as it was a moment ago, or a change of it is under way: look again.
+            // The topic changed since it was observed, or another change is in progress, so retry.
             ErrorCode::TopicOwned
             | ErrorCode::TopicExists
             | ErrorCode::TopicNotFound

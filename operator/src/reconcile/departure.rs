@@ -1,11 +1,13 @@
-//! An object that is being deleted, and what becomes of its topic.
+//! Handles an object that is being deleted, and decides what happens to its topic.
 //!
-//! A finalizer holds the object only while the deletion policy has something to do. It is let go once the topic is gone or
-//! is not this object's, and also when the topic can't be deleted any more: at once if the cluster itself is gone, after a
-//! deadline if its brokers have not answered for that long. No namespace waits for ever because of a topic.
+//! An object has a finalizer only while its deletion policy requires an action. The finalizer is
+//! removed once the topic is gone or does not belong to this object. It is also removed when the
+//! topic cannot be deleted any more: immediately if the cluster itself is gone, or after a deadline
+//! if its brokers do not respond. A topic therefore never blocks the deletion of a namespace
+//! forever.
 //!
-//! A topic is not deleted, whatever the policy, while another object that may have its records declares it too, or if the
-//! CRD itself is deleted.
+//! Regardless of the policy, a topic is not deleted while another object that may inherit its
+//! records also declares it, or if the CRD itself is deleted.
 
 use super::{Again, Found, Pass};
 use crate::crd::{DeletionPolicy, Topic};
@@ -18,7 +20,7 @@ use pubsub_core::wire::error::ErrorCode;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-/// Returns whether a policy has something to do when its object is deleted.
+/// Returns whether a policy requires an action when its object is deleted.
 pub(super) fn needs_finalizer(policy: DeletionPolicy) -> bool {
     match policy {
         DeletionPolicy::Delete | DeletionPolicy::DeleteIfEmpty => true,
@@ -26,22 +28,24 @@ pub(super) fn needs_finalizer(policy: DeletionPolicy) -> bool {
     }
 }
 
-/// Returns whether an object has had a topic that is to go with it. One that never had any needs no finalizer before brokers
-/// answer, and would only be held up by it.
+/// Returns whether an object has had a topic that must be deleted with it. An object that never had
+/// a topic needs no finalizer until the brokers respond, and one would only delay its deletion.
 pub(super) fn may_leave_a_topic(topic: &Topic) -> bool {
     topic.had_topic() && needs_finalizer(topic.spec.deletion_policy)
 }
 
-/// How a topic stands to an object that is being deleted.
+/// The relation between a topic and an object that is being deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Ownership {
-    /// The object owns it.
+    /// The object owns the topic.
     Ours,
-    /// Somebody else owns it, or nobody.
+    /// The topic has another owner, or none.
     Others,
-    /// The broker that was asked does not have it. That broker may be behind: the controller has to confirm it.
+    /// The responding broker does not have the topic. That broker may be lagging, so the controller
+    /// has to confirm this.
     Missing,
-    /// It is not this object's as a broker remembers it that knows no controller.
+    /// The object does not own the topic according to a broker that knows no controller, and may
+    /// therefore be stale.
     Unsure,
 }
 
@@ -59,7 +63,7 @@ impl Ownership {
 }
 
 impl Pass<'_> {
-    /// Deletes the topic as the policy says; `None` once the object is let go.
+    /// Deletes the topic according to the policy. Returns `None` once the finalizer is removed.
     pub(super) async fn depart(&mut self) -> Result<Option<Found>, kube::Error> {
         if !self.has_finalizer() {
             return Ok(None);
@@ -74,7 +78,8 @@ impl Pass<'_> {
         if let Some(heir) = self.job.heir.clone()
             && self.stays(&heir).await?
         {
-            // Without asking the brokers: the heir finds the topic with an owner that is gone, and takes it.
+            // No request to the brokers is needed. The heir will find that the topic's owner is
+            // gone, and adopt the topic.
             info!(topic = %self.me, %heir, "topic is handed over to another object");
             let text = format!(
                 "topic {} is not deleted: Topic {heir} declares it too",
@@ -105,7 +110,7 @@ impl Pass<'_> {
             }
         };
         match Ownership::of(&observed, &self.me.uid) {
-            // Only what is known to be this object's is deleted.
+            // Delete only a topic that is known to belong to this object.
             Ownership::Ours => {}
             Ownership::Others => return self.let_go().await,
             Ownership::Unsure => {
@@ -113,7 +118,7 @@ impl Pass<'_> {
             }
             Ownership::Missing => match self.context.brokers.confirmed(&self.name).await {
                 Ok(None) => return self.let_go().await,
-                // The next pass sees it too.
+                // The topic exists after all, and the next pass will observe it.
                 Ok(Some(_)) => {
                     let text = "the topic was first seen only a moment ago".to_owned();
                     return Ok(Some(Found::new(Outcome::Deleting(text), Again::Soon)));
@@ -157,7 +162,8 @@ impl Pass<'_> {
         }
     }
 
-    /// Assigns an unowned dead-letter topic to this namespace. It outlives its source, which alone shows whose it is.
+    /// Assigns an unowned dead-letter topic to this namespace. It outlives its source topic, which
+    /// is the only record of its namespace.
     async fn keep_dead_letters(&self) -> Result<(), CallError> {
         let owner = self.me.left_behind(&self.context.config.place.namespace);
         if owner.is_none() || self.name.ends_with(DEAD_LETTERS) {
@@ -223,7 +229,8 @@ impl Pass<'_> {
             return self.let_go().await;
         }
         let deadline = self.context.config.deletion_deadline;
-        // Not since it was deleted: it may have waited long for its topic to become empty, with brokers that were well.
+        // The deadline does not count from the object's deletion, because the object may have
+        // waited a long time for its topic to become empty while the brokers were healthy.
         if since.elapsed() >= deadline {
             let text = format!(
                 "{what}, and the topic could not be deleted for {} s; the finalizer was removed, and topic {} still exists if its \
@@ -363,7 +370,7 @@ mod tests {
             let context = Context { kube, ..cut_off() };
             let mut leaving = going(object("t", 1));
             leaving.metadata.finalizers = Some(vec![FINALIZER.to_owned()]);
-            // As the watch told it, a moment ago.
+            // The heir as the watch reported it a moment ago.
             let known = Job {
                 heir: Owner::of(&object("heir", 1)),
                 ..job(leaving)
@@ -394,7 +401,7 @@ mod tests {
             (observed(None), Ownership::Missing),
             (blind(observed(None)), Ownership::Unsure),
             (blind(owned(None)), Ownership::Unsure),
-            // The controller looks again at whose it is before it deletes it.
+            // The controller checks the owner again before it deletes the topic.
             (blind(owned(Some(&mine))), Ownership::Ours),
         ] {
             assert_eq!(Ownership::of(&seen, &mine.uid), standing, "{seen:?}");

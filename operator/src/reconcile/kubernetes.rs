@@ -1,4 +1,4 @@
-//! What a pass asks of the API server.
+//! A pass's requests to the API server.
 
 use super::Pass;
 use crate::crd::{FINALIZER, Topic, TopicStatus};
@@ -15,9 +15,9 @@ use std::fmt::Debug;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use tracing::debug;
 
-/// Who writes, as the API server keeps it.
+/// The operator's field manager name.
 pub(crate) const MANAGER: &str = "pubsub-operator";
-/// Longest note of an Event, bytes; the API server refuses longer ones.
+/// The maximum length of an Event's note. The API server rejects longer notes.
 const NOTE_BYTES_MAX: usize = 1_000;
 
 impl Pass<'_> {
@@ -25,14 +25,14 @@ impl Pass<'_> {
         Api::namespaced(self.context.kube.clone(), &self.me.namespace)
     }
 
-    /// Returns whether the object that owns a topic is still there, of that very identity; also if that can't be looked up
-    /// because its namespace may not be looked into.
+    /// Returns whether the object that owns a topic still exists with the same UID. Also returns
+    /// true if the operator may not read the object's namespace.
     pub(super) async fn exists(&self, owner: &Owner) -> Result<bool, kube::Error> {
         self.is_there(owner, |_| true).await
     }
 
-    /// As [`Pass::exists`], and whether it is not being deleted. What the watch told may be a moment old, in which all objects
-    /// of a namespace are deleted.
+    /// Like [`Pass::exists`], but also requires that the object is not being deleted. The watch
+    /// cache can lag briefly, which matters when all objects of a namespace are deleted at once.
     pub(super) async fn stays(&self, owner: &Owner) -> Result<bool, kube::Error> {
         self.is_there(owner, |found| found.deletion_timestamp.is_none())
             .await
@@ -53,7 +53,7 @@ impl Pass<'_> {
         }))
     }
 
-    /// Sets the finalizer or takes it away, if that is not so already.
+    /// Adds or removes the finalizer if necessary.
     pub(super) async fn set_finalizer(&mut self, wanted: bool) -> Result<(), kube::Error> {
         if self.has_finalizer() == wanted {
             return Ok(());
@@ -63,7 +63,8 @@ impl Pass<'_> {
         if wanted {
             finalizers.push(FINALIZER.to_owned());
         }
-        // The version makes sure that finalizers of others, set meanwhile, are not overwritten.
+        // The resource version ensures that finalizers which others added meanwhile are not
+        // overwritten.
         let patch = json!({"metadata": {
             "resourceVersion": self.topic.metadata.resource_version,
             "uid": self.topic.metadata.uid,
@@ -114,7 +115,8 @@ impl Pass<'_> {
         self.publish(EventType::Warning, reason, note).await;
     }
 
-    /// Publishes an Event. One that can't be published is only logged: it tells what is so already.
+    /// Publishes an Event. A failure is only logged, because the Event merely reports something
+    /// that has already happened.
     async fn publish(&self, type_: EventType, reason: &str, note: &str) {
         let event = event(type_, reason, note);
         if let Err(error) = self
@@ -128,7 +130,7 @@ impl Pass<'_> {
     }
 }
 
-/// Writes the status of an object, and returns the object as it is then.
+/// Writes the status of an object, and returns the updated object.
 pub(crate) async fn apply_status<K>(
     api: &Api<K>,
     object: &ObjectMeta,
@@ -163,7 +165,7 @@ where
     let patch = json!({
         "apiVersion": K::api_version(&()),
         "kind": K::kind(&()),
-        // An object that was deleted and made anew has another identity, and is not meant.
+        // The UID ensures that the write does not apply to a recreated object with the same name.
         "metadata": ObjectMeta { name, uid, resource_version, ..ObjectMeta::default() },
         "status": status,
     });
@@ -184,7 +186,8 @@ pub(crate) fn names_ending(refusal: &kube::core::Status) -> bool {
 
 fn event(type_: EventType, reason: &str, note: &str) -> Event {
     let note = &note[..note.floor_char_boundary(NOTE_BYTES_MAX)];
-    // The recorder counts an Event as a repetition of an earlier one whatever its note says, unless the action is another.
+    // The recorder treats an Event as a repetition of an earlier one regardless of its note, unless
+    // the action differs. So the action includes a hash of the note.
     let mut hasher = DefaultHasher::new();
     note.hash(&mut hasher);
     Event {

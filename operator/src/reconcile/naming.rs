@@ -1,7 +1,8 @@
-//! Whether an object's namespace is served, and which name its topic has on the brokers.
+//! Decides whether an object's namespace is served, and which name its topic has on the brokers.
 //!
-//! The name is written to the status before the topic is created. Once the status also has the topic's id, the name is final:
-//! topics cannot be renamed, so a new or changed prefix must never lead an object away from its records.
+//! The name is written to the status before the topic is created. Once the status also has the
+//! topic's id, the name is final. Topics cannot be renamed, so a new or changed prefix must never
+//! separate an object from its records.
 
 use super::kubernetes::apply_status_if_unchanged;
 use super::{Again, Found, Pass};
@@ -45,7 +46,7 @@ fn fault(name: &str, namespace: &str, tenancy: &Tenancy) -> Option<String> {
 }
 
 impl Pass<'_> {
-    /// Settles the topic's name. Returns a result if the pass ends here.
+    /// Determines the topic's name. Returns a result if the pass ends here.
     pub(super) async fn settle_name(&mut self) -> Result<Option<Found>, kube::Error> {
         let refused = |objection, message| {
             Ok(Some(Found::new(
@@ -127,7 +128,8 @@ impl Pass<'_> {
         Ok(None)
     }
 
-    /// Records the name and ends the pass: the next one knows the other objects that want this name.
+    /// Records the name and ends the pass, so that the next pass knows the other objects that
+    /// declare this name.
     async fn rename(&mut self, name: String) -> Result<Found, kube::Error> {
         let outcome = Outcome::Pending(format!("the topic is named {name} on the brokers"));
         let mut status = self.status_without_brokers(&outcome);

@@ -1,4 +1,5 @@
-//! Which cluster a StatefulSet runs. The Service can also lead to a second cluster, which knows nothing of the brokers with records.
+//! Identifies the cluster that a StatefulSet runs. The Service can also route to a second cluster,
+//! which knows nothing about the brokers that hold the records.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +29,7 @@ impl Identity {
         })
     }
 
-    /// Returns the entries that record it.
+    /// Returns the ConfigMap entries that record this identity.
     pub(super) fn entries(&self) -> BTreeMap<&'static str, String> {
         let claims: Vec<&str> = self.claims.iter().map(String::as_str).collect();
         BTreeMap::from([(ID, self.id.clone()), (CLAIMS, claims.join(" "))])

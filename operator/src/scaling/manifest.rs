@@ -1,5 +1,5 @@
-//! The StatefulSet that the chart asks for, and what the operator writes to reach it. Objects are plain JSON, so that fields which
-//! this version does not know are passed on.
+//! The StatefulSet that the chart specifies, and the objects that the operator writes to apply it.
+//! Objects are plain JSON, so that fields which this version does not know are preserved.
 
 use super::plan::Wanted;
 use super::volumes::bytes;
@@ -87,7 +87,7 @@ impl Manifest {
         object
     }
 
-    /// Returns whether one of the two has persistent volumes and the other has none.
+    /// Returns whether only one of the manifest and the live StatefulSet has persistent volumes.
     pub(super) fn changes_persistence(&self, live: &Value) -> bool {
         claim_template(&self.object).is_null() != claim_template(live).is_null()
     }
