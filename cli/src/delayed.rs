@@ -15,7 +15,7 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Characters of a key or value that the table shows.
+/// Maximum number of characters of a key or value that the table shows.
 const CELL_CHARS_MAX: usize = 60;
 
 const CANCEL_EXAMPLES: &str = "\

@@ -1,15 +1,15 @@
-//! How a command ends: exit codes, and errors that say what to do next.
+//! Exit codes, and errors with hints on what to do next.
 
 use crate::signals::say;
 use pubsub_client::transport::CallError;
 use pubsub_core::wire::error::{ErrorCode, ExtendedCode};
 use std::process::ExitCode;
 
-/// What every `--help` ends with.
+/// The text at the end of every `--help`.
 pub(crate) const EXIT_CODES: &str = "Exit codes: 0 done · 1 failed, or a check found differences · 2 invalid usage · \
 3 no broker could be reached · 4 rejected by a broker · 5 unknown whether the request took effect · 130 interrupted";
 
-/// Why a command did not do what it was asked.
+/// A command's error, with its exit code and hints.
 #[derive(Debug)]
 pub(crate) struct Failure {
     code: u8,
@@ -18,7 +18,7 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
-    /// Something failed here, not at a broker.
+    /// A local failure, as opposed to an error from a broker.
     pub(crate) fn local(text: impl Into<String>) -> Self {
         Self {
             code: 1,
@@ -27,7 +27,7 @@ impl Failure {
         }
     }
 
-    /// An argument that clap could not check.
+    /// An invalid argument that clap could not check.
     pub(crate) fn usage(text: impl Into<String>) -> Self {
         Self {
             code: 2,
@@ -36,7 +36,7 @@ impl Failure {
         }
     }
 
-    /// No broker answered.
+    /// No broker responded.
     pub(crate) fn unreached(text: impl Into<String>) -> Self {
         Self { code: 3, text: text.into(), hints: Vec::new() }.hint(
             "is a cluster running? `pubsub local` starts one. To connect to a cluster at another address, \
@@ -44,7 +44,7 @@ impl Failure {
         )
     }
 
-    /// A broker said no.
+    /// A broker rejected the request.
     pub(crate) fn refused(code: ErrorCode, text: impl Into<String>) -> Self {
         Self {
             code: 4,
@@ -53,7 +53,7 @@ impl Failure {
         }
     }
 
-    /// The user stopped it.
+    /// The user interrupted the command.
     pub(crate) fn interrupted(text: impl Into<String>) -> Self {
         Self {
             code: 130,
@@ -62,21 +62,22 @@ impl Failure {
         }
     }
 
-    /// Says what to do next, behind what was said before.
+    /// Appends a hint on what to do next.
     #[must_use]
     pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hints.push(hint.into());
         self
     }
 
-    /// Says first what failed, such as a topic.
+    /// Prefixes the message with the subject that failed, such as a topic.
     #[must_use]
     pub(crate) fn about(mut self, subject: &str) -> Self {
         self.text = format!("{subject}: {}", self.text);
         self
     }
 
-    /// Says first at which line of the input it failed; 0 is the whole input.
+    /// Prefixes the message with the number of the input line that failed. Line 0 means the whole
+    /// input, and adds no prefix.
     #[must_use]
     pub(crate) fn at_line(mut self, line: u64) -> Self {
         if line > 0 {
@@ -99,7 +100,7 @@ impl Failure {
 
 const QUOTA_HINT: &str = "`pubsub quota show` shows quotas and usage; an administrator can raise them with `pubsub quota set`";
 
-/// Returns what a user can do about an error code of the API.
+/// Returns a hint on what the user can do about an API error code.
 fn hint_for(code: ErrorCode) -> Option<&'static str> {
     Some(match code.as_str() {
         "TOPIC_NOT_FOUND" => {
@@ -128,13 +129,14 @@ fn hint_for(code: ErrorCode) -> Option<&'static str> {
     })
 }
 
-/// Makes the list of all fields in serde's words on an unknown one shorter: the one that was perhaps meant.
+/// Shortens serde's "unknown field" error by replacing its list of all fields with the closest
+/// match.
 pub(crate) fn with_nearest(error: &str) -> String {
     let parts: Vec<&str> = error.split('`').collect();
     let [before, given, _, known @ ..] = parts.as_slice() else {
         return error.to_owned();
     };
-    // Between the names are "or" and commas.
+    // Every other part is a separator between the names: "or" or a comma.
     let names = known
         .iter()
         .step_by(2)

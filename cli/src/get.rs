@@ -11,7 +11,7 @@ use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What follows its help.
+/// The examples at the end of the command's help.
 pub(crate) const EXAMPLES: &str = "\
 Examples:
   pubsub get prices tea                          the current value of the key

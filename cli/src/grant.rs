@@ -1,4 +1,4 @@
-//! `pubsub grant`: who may do what.
+//! `pubsub grant`: manages authorization rules.
 
 use crate::connection::Connection;
 use crate::exit::Failure;

@@ -18,7 +18,7 @@ use pubsub_core::wire::error::ErrorCode;
 use std::time::Duration;
 
 const RETRY_DEADLINE: Duration = Duration::from_secs(10);
-/// Most groups that are named to who asks for one that there is not.
+/// Maximum number of existing groups that are listed in the hint for an unknown group.
 const NAMED_MAX: usize = 10;
 
 /// Commands on consumer groups.
@@ -181,7 +181,8 @@ fn group_name(text: &str) -> Result<GroupId, InvalidName> {
     GroupId::try_from(text)
 }
 
-/// Returns an answer about a group; if there is no such group, the failure names those that there are.
+/// Converts the result of a request about a group. If the group does not exist, adds a hint that
+/// lists the existing groups.
 async fn known<T>(admin: &Admin, answer: Result<T, CallError>) -> Result<T, Failure> {
     let error = match answer {
         Ok(answer) => return Ok(answer),
@@ -298,7 +299,7 @@ fn totals(group: &GroupStatus) -> String {
     topics.map(line).collect()
 }
 
-/// Says what differs from a stable group that the broker assigns for in the usual way.
+/// Describes how a group differs from a stable group with the default broker-side assignment.
 fn notes(assignment: &GroupAssignment) -> String {
     let GroupAssignment {
         protocol_type,

@@ -61,7 +61,7 @@ impl InspectArgs {
 /// Runs the command.
 ///
 /// # Errors
-/// When the directory cannot be read, the query is invalid, or a batch is corrupt.
+/// Fails if the directory cannot be read, the query is invalid, or a batch is corrupt.
 pub(crate) fn run(args: &InspectArgs) -> Result<(), Failure> {
     let inspector = Inspector::open(&args.data, &keys()?).map_err(failure)?;
     if let Some(statement) = &args.sql {
@@ -138,7 +138,8 @@ fn keys() -> Result<Vec<StorageKey>, Failure> {
     Ok(keys)
 }
 
-/// Prints all intact records, since this may be the last way to save them, and then fails if there were others.
+/// Prints all intact records, since this may be the last way to save them. Then fails if any
+/// corrupt batches were skipped.
 fn dump(
     inspector: &Inspector,
     args: &InspectArgs,

@@ -1,5 +1,5 @@
-//! The command line of Pubsub. Commands talk to brokers through `pubsub-client`; `pubsub local` runs a cluster of
-//! child processes of this very program.
+//! The Pubsub command line. Commands talk to brokers through `pubsub-client`. `pubsub local` runs a
+//! cluster as child processes of this same executable.
 
 mod args;
 mod backup;
@@ -62,7 +62,8 @@ fn run(cli: Cli) -> Result<(), Failure> {
             let runtime = tokio::runtime::Runtime::new()
                 .map_err(|error| Failure::local(format!("can't start the runtime: {error}")))?;
             let outcome = runtime.block_on(command_of(command));
-            // A thread may still wait for a line of the terminal, and nothing else is worth waiting for.
+            // Do not wait for background work. A thread may still be blocked reading from the
+            // terminal, and nothing else needs to finish.
             runtime.shutdown_background();
             outcome
         }

@@ -28,23 +28,23 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// How often readiness is asked for while the cluster starts.
+/// Interval between readiness checks while the cluster starts.
 const READY_POLL: Duration = Duration::from_millis(100);
-/// Lines of a log that are shown when its process dies at the start.
+/// Number of log lines that are shown when a process dies during startup.
 const LOG_TAIL_LINES: usize = 15;
-/// Bytes of a log that are read for them.
+/// Number of bytes that are read from the end of the log to find those lines.
 const LOG_TAIL_BYTES: usize = 64 << 10;
-/// Events of children that may wait to be printed.
+/// Maximum number of child process events that wait to be printed.
 const EVENTS_MAX: usize = 64;
-/// Kafka's own port is 9092.
+/// Gives the first broker Kafka's standard port, 9092.
 const KAFKA_PORT_BASE: u16 = 9091;
-/// The ports that `--free-ports` chooses from. Systems give outgoing connections higher ones, so none of those can take the port
-/// of a broker that restarts.
+/// The ports that `--free-ports` chooses from. Operating systems assign higher ports to outgoing
+/// connections, so no such connection can take the port of a restarting broker.
 const FREE_PORTS: Range<u16> = 20_000..32_000;
 /// The distance between the port bases of a cluster on free ports.
 const PORT_BASE_STEP: u16 = 10;
 const _: () = assert!(BROKERS_MAX < PORT_BASE_STEP as u32);
-/// Random bytes of a cluster secret.
+/// Number of random bytes in a cluster secret.
 const SECRET_BYTES: usize = 32;
 
 /// Arguments of `pubsub local`.
@@ -126,7 +126,7 @@ pub(crate) async fn run(args: LocalArgs) -> Result<(), Failure> {
             .children
             .spawn(supervise(child, supervision.clone()));
     }
-    // The clones in the children are the only ones left, so that the channel ends with the last child.
+    // Leave only the children's clones, so that the channel closes when the last child exits.
     drop(supervision);
     let outcome = tokio::select! {
         outcome = cluster.serve(&args) => outcome,
@@ -140,7 +140,7 @@ pub(crate) async fn run(args: LocalArgs) -> Result<(), Failure> {
     outcome
 }
 
-/// Returns what to run, and a claim on its ports that must be held while it runs.
+/// Returns the plan, and a lock on its ports that must be held while the cluster runs.
 fn prepare(args: &LocalArgs) -> Result<(LocalPlan, Option<UdpSocket>), Failure> {
     // Children run in the same directory, but the paths that are printed should work anywhere.
     let data = std::path::absolute(&args.data)
@@ -183,7 +183,7 @@ fn prepare(args: &LocalArgs) -> Result<(LocalPlan, Option<UdpSocket>), Failure> 
     Ok((plan, claim))
 }
 
-/// Adds Kafka's usual ports to the plan, unless they are in use.
+/// Adds Kafka's standard ports to the plan, unless they are in use.
 fn claim_kafka_ports(plan: &mut LocalPlan) -> Option<UdpSocket> {
     let with_kafka = LocalPlan {
         kafka_port_base: Some(KAFKA_PORT_BASE),
@@ -221,8 +221,9 @@ fn claim_free_ports(plan: &mut LocalPlan) -> Result<UdpSocket, Failure> {
 
 /// Returns a lock on the plan's ports if they are all free.
 ///
-/// Ports also look free while another cluster's brokers are starting or dead. So a UDP port serves as a lock among clusters:
-/// only one process can bind it, and the system releases it however that process exits.
+/// Ports also appear free while another cluster's brokers are starting or dead. A UDP port
+/// therefore serves as a lock between clusters. Only one process can bind it, and the operating
+/// system releases it no matter how that process exits.
 fn claim_ports(plan: &LocalPlan, lock_port: u16) -> Option<UdpSocket> {
     let claim = UdpSocket::bind((Ipv4Addr::LOCALHOST, lock_port)).ok()?;
     plan.busy_ports().ok()?.is_empty().then_some(claim)
@@ -244,9 +245,11 @@ fn busy_failure(busy: &[BusyPort]) -> Failure {
     ))
 }
 
-/// Returns how many brokers founded the cluster in the data directory, and keeps the number if it is new.
+/// Returns the number of brokers with which the cluster in the data directory was created. For a
+/// new cluster, stores that number.
 ///
-/// A cluster's first brokers decide by majority for ever, so running fewer of them than that would hang without a word.
+/// A cluster's initial brokers remain its voters and decide by majority, so running fewer brokers
+/// than that would hang silently.
 fn founders(plan: &LocalPlan) -> Result<u32, Failure> {
     let file = plan.data.join("founders");
     let written = match std::fs::read_to_string(&file) {
@@ -297,7 +300,7 @@ fn write_private(file: &Path, text: &str) -> Result<(), Failure> {
     })
 }
 
-/// Returns the cluster's secret, made at the first start.
+/// Returns the cluster's secret, which is generated at the first start.
 fn secret(file: &Path) -> Result<String, Failure> {
     match std::fs::read_to_string(file) {
         Ok(text) if text.trim().len() >= SECRET_BYTES => return Ok(text.trim().to_owned()),
@@ -323,7 +326,8 @@ fn secret(file: &Path) -> Result<String, Failure> {
 }
 
 impl Cluster {
-    /// Waits for readiness, prints what to try, and tells what happens to the children; ends only with a failure.
+    /// Waits for readiness, prints example commands, and reports the events of the child processes.
+    /// Returns only on failure.
     async fn serve(&mut self, args: &LocalArgs) -> Result<(), Failure> {
         let topic = args.topic.as_str();
         self.wait_ready(Duration::from_secs(args.ready_timeout))
@@ -338,7 +342,8 @@ impl Cluster {
             } else {
                 topic
             }),
-            // One line, because the program that reads it can't wait for the end of the output.
+            // Print a single line, because the program that reads it can't wait for the end of the
+            // output.
             Output::Json => crate::output::line(&self.addresses().to_string()),
         }
 
@@ -420,11 +425,12 @@ impl Cluster {
         Ok(())
     }
 
-    /// Creates the topic to try things with; nothing is asked of its shape, so that an existing one is left as it is.
+    /// Creates the demo topic. The request specifies no settings, so that an existing topic is left
+    /// unchanged.
     async fn create_topic(&self, topic: &str) -> Result<(), Failure> {
         let failed =
             |what: String| Failure::local(format!("topic {topic} was not created: {what}"));
-        // They may run with PUBSUB_AUTH=on.
+        // The brokers may run with PUBSUB_AUTH=on.
         let secret = PeerSecret::new(&secret(&self.plan.secret_file())?);
         let credentials = secret.map_or(Credentials::None, Credentials::Secret);
         let config = TransportConfig {
@@ -468,7 +474,7 @@ impl Cluster {
             self.plan.broker_url(1),
             program(),
         );
-        // What the brokers were given, too.
+        // The brokers inherited the same variable.
         let closed = std::env::var("PUBSUB_AUTH").is_ok_and(|mode| mode == "on");
         let ticket = match closed {
             true => format!(
@@ -501,14 +507,16 @@ impl Cluster {
 
     async fn shut_down(&mut self) {
         self.stop.cancel();
-        // The events of children that end as asked are of no interest, but an unread channel would block them.
+        // Events during shutdown are of no interest, but an unread channel would block the
+        // supervising tasks.
         self.events.close();
         while self.children.join_next().await.is_some() {}
         say("stopped");
     }
 }
 
-/// Returns how this program is called in the lines to try: by its name where a shell finds it, else by its path.
+/// Returns how to invoke this program in the example commands: by name if a shell finds it on
+/// `PATH`, otherwise by path.
 fn program() -> String {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let own = std::env::current_exe().ok();

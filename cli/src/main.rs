@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-/// Brokers handle small requests faster with it than with the allocators of glibc and musl.
+/// Brokers handle small requests faster with mimalloc than with the allocators of glibc and musl.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,4 +1,4 @@
-//! What goes to standard output: tables for people, JSON for programs.
+//! Writing to standard output: tables for people, JSON for programs.
 
 use clap::ValueEnum;
 use comfy_table::presets::NOTHING;
@@ -13,9 +13,10 @@ use std::io::Write;
 use std::ops::ControlFlow;
 use std::sync::OnceLock;
 
-/// The message for a reader that is gone.
+/// The message for when the reader of standard output has closed it.
 pub(crate) const CLOSED: &str = "standard output was closed";
-/// File systems reject writes shortly before their last block is used.
+/// A file system with fewer free blocks counts as full, because file systems reject writes shortly
+/// before their last block is used.
 const FREE_BLOCKS_MIN: u64 = 16;
 
 /// The first failure to print a result.
@@ -40,7 +41,7 @@ pub(crate) struct OutputArgs {
 }
 
 impl OutputArgs {
-    /// Prints a result in the form that was asked for.
+    /// Prints a result in the requested format.
     pub(crate) fn print<T: Serialize>(self, result: &T, table: impl FnOnce(&T) -> String) {
         match self.output {
             Output::Table => line(&table(result)),
@@ -54,7 +55,7 @@ impl OutputArgs {
     }
 }
 
-/// Makes a table with the given headings.
+/// Creates a table with the given headings.
 pub(crate) fn table(headings: &[&str]) -> Table {
     let mut table = Table::new();
     table
@@ -70,26 +71,26 @@ pub(crate) fn line(text: &str) {
     let _ = rows(&format!("{}\n", escaped_lines(text.trim_end())));
 }
 
-/// Prints whole lines that are already escaped. Breaks if no more can be printed.
+/// Prints whole lines that are already escaped. Returns `Break` if nothing more can be printed.
 pub(crate) fn rows(text: &str) -> ControlFlow<()> {
     let mut out = std::io::stdout().lock();
     let Err(error) = out.write_all(text.as_bytes()).and_then(|()| out.flush()) else {
         return ControlFlow::Continue(());
     };
-    // A reader that has seen enough is no error, as in other tools.
+    // As in other tools, it is not an error if the reader closes the pipe early.
     if error.kind() != std::io::ErrorKind::BrokenPipe {
         FAILURE.get_or_init(|| format!("can't print: {error}"));
     }
     ControlFlow::Break(())
 }
 
-/// Escapes every control character but line feeds, so that no text from a broker or a file can send commands to a terminal.
-/// Formatted JSON stays valid and keeps its meaning.
+/// Escapes every control character except line feeds, so that no text from a broker or a file can
+/// send commands to a terminal. Formatted JSON stays valid and keeps its meaning.
 pub(crate) fn escaped_lines(text: &str) -> String {
     text.split('\n').map(escaped).collect::<Vec<_>>().join("\n")
 }
 
-/// Returns text in which every control character is written as in JSON.
+/// Returns the text with every control character escaped as in JSON.
 pub(crate) fn escaped(text: &str) -> Cow<'_, str> {
     if !text.contains(char::is_control) {
         return Cow::Borrowed(text);
@@ -107,12 +108,12 @@ pub(crate) fn escaped(text: &str) -> Cow<'_, str> {
     Cow::Owned(shown)
 }
 
-/// Returns why [`line()`] could not print, if it could not.
+/// Returns the error if [`line()`] has failed to print.
 pub(crate) fn failure() -> Option<&'static str> {
     FAILURE.get().map(String::as_str)
 }
 
-/// Returns whether the reader of standard output is gone.
+/// Returns whether the reader of standard output has closed it.
 pub(crate) fn is_closed() -> bool {
     closed_within(Some(&Timespec::default()))
 }
@@ -146,11 +147,12 @@ fn closed_within(timeout: Option<&Timespec>) -> bool {
             .intersects(PollFlags::ERR | PollFlags::HUP)
 }
 
-/// Waits until nobody reads the output any more. Writing tells that only once there is something to write, which may take for
-/// ever; so does this where the output is a file, or a terminal that stays open.
+/// Waits until the reader of standard output closes it. A failed write would detect that too, but
+/// only once there is something to write, which may never happen. This function never returns if
+/// the output is a file, or a terminal that stays open.
 ///
 /// # Cancel safety
-/// A thread goes on waiting until the process ends: call it once.
+/// A thread keeps waiting until the process exits, so call this only once.
 pub(crate) async fn unread() {
     if !tokio::task::spawn_blocking(|| closed_within(None))
         .await
@@ -160,7 +162,7 @@ pub(crate) async fn unread() {
     }
 }
 
-/// Joins values with commas; a dash stands for none.
+/// Joins values with commas. Returns a dash if there are none.
 pub(crate) fn list<T: Display>(values: impl IntoIterator<Item = T>) -> String {
     let texts: Vec<String> = values.into_iter().map(|value| value.to_string()).collect();
     if texts.is_empty() {

@@ -1,10 +1,10 @@
-//! The other programs that this executable can be.
+//! The other programs that this executable can run as.
 
 use crate::exit::Failure;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
-/// Another program, under the name that it shows in its help.
+/// A program that this executable can run as, with the name that it shows in its help.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Program {
     /// A broker.
@@ -17,7 +17,8 @@ pub(crate) enum Program {
 }
 
 impl Program {
-    /// Returns which program this executable is when it is called by this name: the container image holds it once, with links.
+    /// Returns the program to run when this executable is invoked by this name. The container image
+    /// holds the executable once, with a link for each name.
     pub(crate) fn called(name: &OsStr) -> Option<Self> {
         match Path::new(name).file_name()?.to_str()? {
             "pubsub-broker" => Some(Self::Broker("pubsub-broker")),
@@ -28,7 +29,7 @@ impl Program {
         }
     }
 
-    /// Runs it until it is told to stop.
+    /// Runs the program until it is signalled to stop.
     pub(crate) fn run(self, args: Vec<OsString>) -> Result<(), Failure> {
         finish(match self {
             Self::Broker(name) => pubsub_broker::cli_main(named(name, args)),
@@ -39,7 +40,7 @@ impl Program {
     }
 }
 
-/// Puts a program's name where argument parsers expect it.
+/// Prepends a program's name to its arguments, as argument parsers expect.
 fn named(name: &str, args: Vec<OsString>) -> impl Iterator<Item = OsString> {
     std::iter::once(OsString::from(name)).chain(args)
 }

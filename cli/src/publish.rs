@@ -1,4 +1,4 @@
-//! `pubsub publish`: lines of standard input or of a file become records, in order.
+//! `pubsub publish`: publishes the lines of standard input or of a file as records, in order.
 
 mod failed;
 mod lines;
@@ -30,17 +30,20 @@ use std::time::{Duration, SystemTime};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
-/// Outcomes that may wait to be looked at; enough for several batches.
+/// Maximum number of records whose outcome has not been checked yet. It is enough for several
+/// batches.
 const TICKETS_MAX: usize = 10_000;
-/// How long brokers are tried if not said otherwise.
+/// The default time for which requests to brokers are retried.
 const RETRY_DEADLINE: Duration = Duration::from_secs(60);
-/// A line of the terminal is given up sooner than a line of a pipe: somebody is waiting.
+/// The default retry time for lines typed at a terminal. It is shorter than for a pipe, because a
+/// person is waiting.
 const INTERACTIVE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// After a signal, records that were already sent are awaited for this long, so that the summary is exact.
+/// After a signal, how long to wait for records that were already sent, so that the summary is
+/// exact.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What follows its help.
+/// The examples at the end of the command's help.
 pub(crate) const EXAMPLES: &str = "\
 Examples:
   pubsub publish demo-topic hello                one record
@@ -199,7 +202,7 @@ fn delay(text: &str) -> Result<Duration, String> {
     })
 }
 
-/// Reads a time with a unit, or a number of seconds.
+/// Parses a duration with a unit, or a number of seconds.
 fn seconds(text: &str) -> Result<u64, String> {
     text.parse().or_else(|_| {
         time_or_zero(text).map(|time| time.as_secs() + u64::from(time.subsec_nanos() > 0))
@@ -215,7 +218,7 @@ fn retry_deadline(retry_for: Option<u64>, typed: bool) -> Duration {
     retry_for.map_or(usual, Duration::from_secs)
 }
 
-/// Publishes everything, or line by line when a person types.
+/// Publishes all input, or line by line if the input is a terminal.
 pub(crate) async fn run(mut args: PublishArgs) -> Result<(), Failure> {
     if args.values == ["-"] {
         args.values.clear();
@@ -254,7 +257,7 @@ pub(crate) async fn run(mut args: PublishArgs) -> Result<(), Failure> {
         delay: args.delay,
         idempotent: !args.at_most_once,
         retry_unknown: !args.at_most_once,
-        // Who types sees what failed, and goes on.
+        // An interactive user sees the failure, and can continue.
         halt_on_failure: !typed,
         ..ProducerConfig::default()
     };
@@ -348,7 +351,7 @@ async fn interactive(
     Ok(())
 }
 
-/// Sends a record to its own partition, or to where all go.
+/// Sends a record to its own partition if it has one, and otherwise lets the producer choose.
 async fn send(
     producer: &BatchProducer,
     partition: Option<u32>,
@@ -368,7 +371,7 @@ fn failure_at(bad: Bad) -> Failure {
     }
 }
 
-/// A record that was accepted, and where it is from.
+/// A record that the producer accepted, and the input line that it came from.
 struct Sent {
     line: u64,
     bytes: usize,
@@ -384,7 +387,8 @@ async fn stream(
     stop: &Notify,
 ) -> Result<(), Failure> {
     let (tickets, mut outcomes) = mpsc::channel(TICKETS_MAX);
-    // A record that failed ends it at once; a line that can't be read only after the lines before it.
+    // A failed record stops publishing immediately. An unreadable line stops it only after the
+    // preceding lines are published.
     let feeding = async {
         tokio::select! {
             biased;
@@ -433,7 +437,8 @@ async fn feed(
             tokio::time::sleep_until(started + due).await;
         }
         sent = sent.saturating_add(1);
-        // Room for the ticket comes first: a record that was accepted is counted, wherever this is given up.
+        // Reserve the slot for the ticket first, so that an accepted record is counted even if this
+        // future is cancelled.
         let Ok(room) = tickets.reserve().await else {
             return Ok(());
         };
@@ -444,7 +449,7 @@ async fn feed(
                 bytes,
                 ticket,
             }),
-            // The batch that failed tells why.
+            // The batch that failed reports the cause.
             Err(PublishError::Closed) => return Ok(()),
             Err(error) => return Err(at_line(Refusal::new(error.to_string()))),
         }
@@ -452,7 +457,7 @@ async fn feed(
     Ok(())
 }
 
-/// Counts what became of the records, in their order, up to the first that failed.
+/// Counts the outcomes of the records in order, up to the first failure.
 async fn count(outcomes: &mut mpsc::Receiver<Sent>, report: &Report) -> Result<(), Failed> {
     while let Some(Sent {
         line,

@@ -1,4 +1,4 @@
-//! `pubsub group reset`: have a group begin somewhere else.
+//! `pubsub group reset`: resets a group's committed offsets.
 
 use super::{RETRY_DEADLINE, group_name, known};
 use crate::connection::Connection;

@@ -1,4 +1,4 @@
-//! `pubsub group set`: how a group's workers take single records.
+//! `pubsub group set`: configures a group's work queue.
 
 use super::{RETRY_DEADLINE, group_name};
 use crate::connection::Connection;
@@ -14,7 +14,7 @@ use pubsub_core::limits::{WORK_ACK_WAIT_MS, WORK_ATTEMPTS_MAX, WORK_DELAY_MS_MAX
 use pubsub_core::wire::work::{BeginAt, DeadLetterMode, Multiplier, WorkSettings, WorkStatus};
 use std::time::Duration;
 
-/// What follows its help.
+/// The examples at the end of the command's help.
 pub(super) const EXAMPLES: &str = "\
 Examples:
   pubsub group set mailers --topic orders --max-attempts 5 --ack-wait 2m
@@ -92,7 +92,7 @@ enum From {
     Latest,
 }
 
-/// A condition; none stands for all records.
+/// A filter condition. `None` matches all records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Filter(Option<Condition>);
 
@@ -129,7 +129,8 @@ fn dead_letter_mode(text: &str) -> Result<DeadLetterMode, &'static str> {
     }
 }
 
-/// Returns why a condition does not mean what it seems to. Read literally it would match nothing, and skip every record.
+/// Returns the reason if a condition probably does not mean what the user intends. Taken literally,
+/// such a condition would match nothing, so every record would be skipped.
 fn misleading(what: &str, wanted: &str) -> Option<&'static str> {
     const QUOTES: [char; 2] = ['"', '\''];
     let name = what.strip_prefix("header:").unwrap_or(what);
@@ -217,7 +218,7 @@ pub(super) async fn run(args: SetArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns how a group takes single records of a topic, and how far it is, for people.
+/// Formats a work queue's settings and progress for display.
 pub(super) fn shown(work: &WorkStatus) -> String {
     let filter: Vec<String> = work
         .filter
@@ -310,7 +311,7 @@ fn delivery(work: &WorkStatus) -> String {
     )
 }
 
-/// Returns a condition as it is written.
+/// Formats a condition in the syntax of `--filter`.
 fn text_of(condition: &Condition) -> String {
     let what = condition
         .header

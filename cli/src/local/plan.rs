@@ -1,70 +1,74 @@
-//! What `pubsub local` will run, worked out before anything is started. Pure but for [`LocalPlan::busy_ports`].
+//! The plan of what `pubsub local` runs, computed before anything is started. It does no IO, except
+//! for [`LocalPlan::busy_ports`].
 
 use std::ffi::OsString;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 
-/// Most brokers of a local cluster: as many as a topic can have replicas.
+/// Maximum number of brokers in a local cluster. It equals the maximum replication factor.
 pub(crate) const BROKERS_MAX: u32 = pubsub_core::limits::REPLICATION_FACTOR_MAX;
 
-/// A local cluster as asked for.
+/// The requested configuration of a local cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct LocalPlan {
-    /// How many brokers, with ids from 1.
+    /// The number of brokers. Their ids start at 1.
     pub(crate) brokers: u32,
-    /// How many of them found the cluster if the data directory is new: fixed for its life.
+    /// The number of brokers that form the cluster if the data directory is new. It is fixed for
+    /// the cluster's lifetime.
     pub(crate) founders: u32,
-    /// Where everything is kept.
+    /// The directory for data, logs and the cluster secret.
     pub(crate) data: PathBuf,
     /// A broker's client port is this plus its id.
     pub(crate) port_base: u16,
     /// A broker's election port is this plus its id.
     pub(crate) election_port_base: u16,
-    /// A broker's port for Kafka's protocol is this plus its id; `None`: there is none.
+    /// A broker's Kafka port is this plus its id. `None` disables the Kafka listeners.
     pub(crate) kafka_port_base: Option<u16>,
     /// Port of the discovery service.
     pub(crate) discovery_port: u16,
 }
 
-/// The option that moves these ports.
+/// The option that changes the Kafka ports.
 pub(crate) const KAFKA_OPTION: &str = "--kafka-port-base";
 
-/// On unless the user sets it: programs that are written for Kafka expect that.
+/// Enabled unless the user sets this variable, because programs written for Kafka expect topics to
+/// be created automatically.
 const AUTO_CREATE: &str = "PUBSUB_KAFKA_AUTO_CREATE_TOPICS";
 
 /// One child process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ChildPlan {
-    /// What people call it, also the name of its log file.
+    /// The display name, which is also the name of the log file.
     pub(crate) name: String,
     /// Arguments for the same executable.
     pub(crate) args: Vec<OsString>,
-    /// Added to the environment, or removed from it if empty; the cluster secret is added when it is started.
+    /// Environment variables to set. An empty value removes the variable. The cluster secret is
+    /// added when the process is started.
     pub(crate) env: Vec<(&'static str, String)>,
-    /// Where its output goes.
+    /// The file that receives the process's output.
     pub(crate) log: PathBuf,
     /// Base URL of its HTTP listener.
     pub(crate) url: String,
 }
 
-/// A port that something else listens on.
+/// A port that is already in use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct BusyPort {
-    /// The port.
     pub(crate) port: u16,
-    /// What it was meant for.
+    /// What the port was to be used for.
     pub(crate) purpose: String,
-    /// The option that moves it.
+    /// The option that changes the port.
     pub(crate) option: &'static str,
-    /// What the system said.
+    /// The operating system's error message.
     pub(crate) reason: String,
 }
 
 impl LocalPlan {
-    /// Returns the client ports, election ports and the discovery port, with what they are for and the option that moves them.
+    /// Returns the client, election, Kafka and discovery ports, each with its purpose and the
+    /// option that changes it.
     ///
     /// # Errors
-    /// Names the option whose value leads past the last port.
+    /// Fails if a port would exceed 65535 or be used twice. The message names the option to change.
     pub(crate) fn ports(&self) -> Result<Vec<(u16, String, &'static str)>, String> {
         let mut ports = vec![(
             self.discovery_port,
@@ -107,7 +111,7 @@ impl LocalPlan {
         })
     }
 
-    /// Returns the ports that can't be listened on now.
+    /// Returns the ports that can't be bound now.
     ///
     /// # Errors
     /// As [`LocalPlan::ports`].
@@ -151,7 +155,7 @@ impl LocalPlan {
             .join(",")
     }
 
-    /// Returns discovery's process.
+    /// Returns the process of the discovery service.
     pub(crate) fn discovery(&self) -> ChildPlan {
         ChildPlan {
             name: "discovery".to_owned(),
@@ -207,7 +211,7 @@ impl LocalPlan {
             ));
         }
         if id > 1 {
-            // Outside clients use one address, and only one process can listen there.
+            // External clients use a single address, and only one process can listen on it.
             env.extend(
                 [
                     "PUBSUB_KAFKA_OUTSIDE_PORT",

@@ -1,4 +1,5 @@
-//! Child processes: started, watched, restarted, and stopped within bounds.
+//! Supervising child processes: starting, monitoring and restarting them, and stopping them with a
+//! timeout.
 
 use super::plan::ChildPlan;
 use anyhow::Context;
@@ -12,60 +13,56 @@ use tokio::process::{Child, Command};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-/// A child that died is started again after this pause, so that a broken one does not burn a processor.
+/// A child that died is restarted after this pause, so that a crash loop does not use up a CPU.
 const RESTART_PAUSE: Duration = Duration::from_secs(3);
-/// A child that was asked to stop is killed after this time.
+/// A child that was signalled to stop is killed after this time.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What happened to a child.
+/// An event in the life of a child process.
 #[derive(Debug)]
 pub(crate) enum ChildEvent {
-    /// It runs.
+    /// The child was started.
     Started {
-        /// Its name.
         name: String,
-        /// Its process id.
         pid: u32,
     },
-    /// It ended though nobody asked for it.
+    /// The child exited unexpectedly.
     Died {
-        /// Its name.
         name: String,
-        /// How, for people.
+        /// A human-readable description of how it exited.
         how: String,
-        /// Where its output is.
+        /// The child's log file.
         log: PathBuf,
-        /// Whether it will be started again.
+        /// Whether the child will be restarted.
         restarts: bool,
     },
-    /// It could not be started.
+    /// The child could not be started.
     Broken {
-        /// Its name.
         name: String,
-        /// Why.
         reason: String,
     },
 }
 
-/// How children are run.
+/// The settings for running child processes.
 #[derive(Clone, Debug)]
 pub(crate) struct Supervision {
-    /// The program that plays all parts.
+    /// The executable that runs both the brokers and the discovery service.
     pub(crate) executable: PathBuf,
-    /// Given to every child, by environment and not by argument: arguments can be seen by every user of the machine.
+    /// The cluster secret. Every child gets it through the environment, because arguments are
+    /// visible to every user of the machine.
     pub(crate) secret: String,
-    /// Whether a child that died is started again.
+    /// Whether a child that died is restarted.
     pub(crate) restart: bool,
-    /// Ends all children when cancelled.
+    /// Stops all children when cancelled.
     pub(crate) stop: CancellationToken,
-    /// Tells what happens.
+    /// The channel on which child events are reported.
     pub(crate) events: mpsc::Sender<ChildEvent>,
 }
 
-/// Runs one child until `stop` is cancelled, restarting it as told.
+/// Runs one child until `stop` is cancelled, and restarts it if `restart` is set.
 ///
 /// # Cancel safety
-/// Dropping the future kills the child at once.
+/// Dropping the future kills the child immediately.
 pub(crate) async fn supervise(plan: ChildPlan, supervision: Supervision) {
     let name = plan.name.clone();
     loop {
@@ -83,7 +80,7 @@ pub(crate) async fn supervise(plan: ChildPlan, supervision: Supervision) {
                 return;
             }
         };
-        // Waiting for a child closes its input, so the open end must live here.
+        // Waiting for a child closes its standard input, so take the pipe and keep it open here.
         let lifeline = child.stdin.take();
         let pid = child.id().unwrap_or_default();
         tell(
@@ -127,7 +124,7 @@ pub(crate) async fn supervise(plan: ChildPlan, supervision: Supervision) {
 }
 
 async fn tell(supervision: &Supervision, event: ChildEvent) {
-    // Nobody listens any more only while everything is being stopped.
+    // The receiver is closed only during shutdown.
     let _ = supervision.events.send(event).await;
 }
 
@@ -146,11 +143,13 @@ fn start(plan: &ChildPlan, supervision: &Supervision) -> anyhow::Result<Child> {
     command
         .args(&plan.args)
         .env("PUBSUB_CLUSTER_SECRET", &supervision.secret)
-        // The pipe is never written to: its end tells the child that its supervisor is gone, even by `kill -9`.
+        // Nothing is written to this pipe. Its closing signals to the child that its supervisor has
+        // exited, even after `kill -9`.
         .stdin(Stdio::piped())
         .stdout(log)
         .stderr(errors)
-        // A Ctrl-C at the terminal reaches the supervisor alone, which then stops the children in good order.
+        // With its own process group, the child does not get a Ctrl-C from the terminal. Only the
+        // supervisor does, and it then stops the children gracefully.
         .process_group(0)
         .kill_on_drop(true)
         .spawn()
@@ -163,19 +162,19 @@ async fn stop(child: &mut Child) {
         .and_then(|id| i32::try_from(id).ok())
         .and_then(Pid::from_raw);
     if let Some(pid) = pid {
-        // It may have ended by itself a moment ago, which is what was wanted.
+        // The error is ignored, because the child may have just exited on its own.
         let _ = kill_process(pid, Signal::TERM);
     }
     if tokio::time::timeout(STOP_TIMEOUT, child.wait())
         .await
         .is_err()
     {
-        // As above.
+        // Here too, the child may have just exited on its own.
         let _ = child.kill().await;
     }
 }
 
-/// Says how a process ended, in a shell's words.
+/// Describes how a process exited, in the terms that a shell uses.
 fn describe(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exited with code {code}"),

@@ -1,4 +1,5 @@
-//! Records that brokers did not take: which failure counts, and at which line it happened.
+//! Handling records that brokers did not accept: which failure to report, and at which input line
+//! it occurred.
 
 use super::report::Report;
 use super::{Sent, count};
@@ -16,7 +17,8 @@ pub(super) struct Failed {
     pub(super) error: PublishError,
 }
 
-/// Counts what became of the records that were on their way when the first one failed. Returns the gravest failure.
+/// Counts the outcomes of the records that were in flight when the first one failed. Returns the
+/// most severe failure.
 pub(super) async fn settle(
     first: Failed,
     outcomes: &mut mpsc::Receiver<Sent>,
@@ -27,7 +29,7 @@ pub(super) async fn settle(
     while let Err(next) = count(outcomes, report).await {
         failed.push(next);
     }
-    // Of several that are as grave, the first.
+    // Among equally severe failures, choose the first.
     let gravest = failed
         .iter()
         .rev()
@@ -44,7 +46,8 @@ pub(super) async fn settle(
     })
 }
 
-/// Ranks failures: one that merely followed from another, one that is definite, one that leaves a doubt.
+/// Ranks failures by severity, from lowest to highest: caused by another failure, definite, and
+/// with an unknown outcome.
 fn gravity(error: &PublishError) -> u8 {
     match error {
         PublishError::Closed => 0,
@@ -53,7 +56,8 @@ fn gravity(error: &PublishError) -> u8 {
     }
 }
 
-/// Returns the line of the record for which a broker refused a whole batch. The error then names the place within that record.
+/// Returns the input line of the record that caused a broker to reject a whole batch. Changes the
+/// error's location to be relative to that record.
 fn line_of(error: &mut PublishError, failed: &[Failed]) -> Option<u64> {
     let text = error.to_string();
     let PublishError::No(CallError::Refused { problem, .. }) = error else {
@@ -113,7 +117,7 @@ mod tests {
         assert!(failures.is_sorted_by(|one, other| gravity(one) < gravity(other)));
     }
 
-    /// Has lines 5 to 7 refused for one reason, and line 8 for another.
+    /// Calls `line_of` with lines 5 to 7 rejected for one reason, and line 8 for another.
     fn refused(problem: Problem) -> (Option<u64>, String) {
         let refused = |problem| {
             PublishError::No(CallError::Refused {

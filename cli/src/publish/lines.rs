@@ -1,4 +1,4 @@
-//! Lines of a file or of standard input, read ahead by a thread of their own.
+//! Lines of a file or of standard input, read ahead by a dedicated thread.
 
 mod array;
 mod source;
@@ -17,32 +17,34 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::mpsc;
 
-/// Lines that are handed over together, so that a thread is not woken for each.
+/// Maximum number of lines in a chunk. Lines are handed over in chunks, so that a thread is not
+/// woken for each line.
 const CHUNK_LINES: usize = 1_000;
-/// Bytes after which a chunk is handed over even if it has fewer lines.
+/// Size in bytes at which a chunk is handed over even if it has fewer lines.
 const CHUNK_BYTES: usize = 256 << 10;
-/// Chunks that may wait.
+/// Maximum number of queued chunks.
 const CHUNKS_MAX: usize = 4;
 
 /// How a source is read.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reading {
-    /// Everything is one line.
+    /// Treat the whole input as one line.
     pub(super) whole: bool,
-    /// It is no text: what is between two line feeds is left as it is.
+    /// The input is binary, so the bytes between two line feeds are left unchanged.
     pub(super) binary: bool,
     /// The encoding of text that has no byte-order mark; UTF-8 if not given.
     pub(super) encoding: Option<&'static Encoding>,
-    /// Lines before this one are passed over; the first is 1.
+    /// Lines before this one are skipped. The first line is 1.
     pub(super) from_line: u64,
     /// If the input is a JSON array, its elements are the lines.
     pub(super) arrays: bool,
 }
 
-/// One line without its end. Text is in UTF-8, unless it is in no encoding at all.
+/// One line without its line ending. Text is in UTF-8, but invalid input is passed through
+/// unchecked.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Line {
-    /// From 1; 0 is the whole source.
+    /// The line number, starting at 1; 0 means the whole input.
     pub(super) number: u64,
     pub(super) bytes: Vec<u8>,
 }
@@ -144,7 +146,7 @@ fn read(source: impl Read, reading: Reading, chunks: &mpsc::Sender<Chunk>, is_ar
             );
         }
         Err(error) => {
-            // A receiver that is gone does not need it.
+            // If the receiver was dropped, it does not need the error.
             let _ = chunks.blocking_send(Err(Bad {
                 line: 1,
                 refusal: Refusal::new(error.to_string()),
@@ -153,8 +155,8 @@ fn read(source: impl Read, reading: Reading, chunks: &mpsc::Sender<Chunk>, is_ar
     }
 }
 
-/// Sends on the lines that `next` returns, along with whether the following one may have to wait. If it `recovers`, it can
-/// continue after a bad line.
+/// Sends the lines that `next` returns, in chunks. `next` also returns whether reading the
+/// following line may block. `recovers` means that reading can continue after a bad line.
 fn hand_over(
     mut next: impl FnMut() -> (Result<Option<Vec<u8>>, Refusal>, bool),
     reading: Reading,
@@ -170,10 +172,11 @@ fn hand_over(
         let (line, waits) = next();
         let line = match line {
             Ok(line) => line,
-            // Lines that were published before may be anything.
+            // Ignore errors in skipped lines, which were published earlier.
             Err(_) if recovers && is_before(number) => continue,
             Err(refusal) => {
-                // The lines before the bad one are good, and come first. Who stopped listening needs neither.
+                // The lines before the bad one are valid, so send them first. A dropped receiver
+                // needs neither message.
                 let _ = chunks.blocking_send(Ok(lines));
                 let _ = chunks.blocking_send(Err(Bad {
                     line: number,
@@ -190,7 +193,8 @@ fn hand_over(
                 bytes: line,
             });
         }
-        // What can be read without waiting is collected; nobody who types has to fill a chunk.
+        // Collect only the lines that can be read without blocking, so that an interactive user
+        // does not have to fill a chunk.
         if end || waits || lines.len() >= CHUNK_LINES || bytes >= CHUNK_BYTES {
             bytes = 0;
             if chunks

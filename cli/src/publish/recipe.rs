@@ -1,4 +1,4 @@
-//! Records of lines.
+//! Converting input lines to records.
 
 use crate::exit::with_nearest;
 use crate::subscribe::format::one_line;
@@ -12,19 +12,19 @@ use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 
-/// What a line holds.
+/// How the content of a line is interpreted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Content {
     Text,
     Json,
     Bytes,
-    /// A whole record, with the partition that it may name.
+    /// A whole record, which may name its partition.
     Record {
         keep_partition: bool,
     },
 }
 
-/// Why a line is no record, and what can be done about it.
+/// The reason why a line is not a valid record, and a hint on how to fix it.
 #[derive(Debug)]
 pub(super) struct Refusal {
     pub(super) reason: String,
@@ -39,7 +39,7 @@ impl Refusal {
         }
     }
 
-    /// A line is not in the encoding that it should be in.
+    /// The error for a line that is not valid in the expected encoding.
     pub(super) fn no_text(encoding: &str) -> Self {
         let hint = "use --bytes for binary data, or --encoding (such as windows-1252) for text in another encoding";
         Self {
@@ -65,14 +65,15 @@ impl Refusal {
     }
 }
 
-/// Returns an error's text with its place within the line; which line that is, is told before.
+/// Returns an error's text with only the column as its position. The input line number is reported
+/// separately.
 fn at_column(error: impl ToString) -> String {
     error
         .to_string()
         .replace(" at line 1 column ", " at column ")
 }
 
-/// Makes records of lines.
+/// Converts lines to records.
 #[derive(Clone, Debug)]
 pub(super) struct Recipe {
     pub(super) content: Content,
@@ -91,8 +92,8 @@ pub(super) fn inherited_trace() -> Option<TraceContext> {
 }
 
 impl Recipe {
-    /// Returns the line's record and the partition that it shall go to, if it names one; `None` for a line that is empty where
-    /// there must be JSON.
+    /// Returns the line's record, and its target partition if it names one. Returns `None` for a
+    /// blank line in JSON input.
     pub(super) fn record(&self, line: &[u8]) -> Result<Option<(Option<u32>, NewRecord)>, Refusal> {
         let text = || str::from_utf8(line).map_err(|_| Refusal::no_text("UTF-8"));
         let is_blank = line.trim_ascii().is_empty();
@@ -122,7 +123,8 @@ impl Recipe {
     }
 }
 
-/// A record as `pubsub subscribe --format json` prints it. What it was given by its former place is of no use elsewhere.
+/// A record as `pubsub subscribe --format json` prints it. Its original offset and timestamp do not
+/// apply elsewhere, and are ignored.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a JSON object")]
 struct Printed<'a> {
@@ -144,7 +146,8 @@ struct Printed<'a> {
 }
 
 impl Printed<'_> {
-    /// Returns a record with the value as it was before it was printed, unless it has been edited.
+    /// Returns a record with the original value from before it was printed, unless the printed
+    /// value has been edited.
     fn json_value(&self) -> Result<NewRecord, RecordError> {
         let printed = self.value.get();
         if let Some(original) = self
@@ -164,7 +167,7 @@ impl Printed<'_> {
 }
 
 fn record_of(line: &str, keep_partition: bool) -> Result<(Option<u32>, NewRecord), Refusal> {
-    // The parser would take the elements of an array for the fields of one record.
+    // Otherwise the parser would treat the elements of an array as the fields of one record.
     if line.trim_start().starts_with('[') {
         let hint = Some("an array of records is accepted only if the array is the entire input");
         return Err(Refusal {

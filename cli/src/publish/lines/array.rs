@@ -1,4 +1,5 @@
-//! The elements of a JSON array, one at a time, so that a file of any size needs the memory of one record.
+//! Reads the elements of a JSON array one at a time, so that a file of any size needs memory for
+//! only one record.
 
 use super::source::LINE_BYTES_MAX;
 use crate::publish::recipe::Refusal;
@@ -16,14 +17,14 @@ enum ParserState {
     Continued,
 }
 
-/// Splits arrays at their commas. Whoever takes an element checks that it is valid JSON.
+/// Splits arrays at their commas. The caller must check that each element is valid JSON.
 pub(super) struct Elements<R> {
     source: R,
     decoder: Decoder,
-    /// Decoded text, and how much of it was used.
+    /// The decoded text. `used` is the number of its bytes that were consumed.
     text: String,
     used: usize,
-    /// Why no text follows: the end of the input, or an error.
+    /// Set once no more text follows, because the input has ended or failed.
     end: Option<Result<(), String>>,
     place: ParserState,
 }
@@ -41,7 +42,7 @@ impl<R: BufRead> Elements<R> {
         }
     }
 
-    /// Returns whether the next element may have to wait for input.
+    /// Returns whether reading the next element may block.
     pub(super) fn waits(&self) -> bool {
         !self.text.as_bytes()[self.used..].contains(&b'}')
     }

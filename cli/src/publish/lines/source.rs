@@ -1,26 +1,27 @@
-//! Text of any system as lines of UTF-8: byte-order marks and line ends are looked at here, and nowhere else.
+//! Reads text from any platform as lines of UTF-8. Byte-order marks and line endings are handled
+//! only here.
 
 use super::Reading;
 use crate::publish::recipe::Refusal;
 use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
 use std::io::{BufRead, BufReader, Cursor, Error, Read};
 
-/// Longest line that is read, bytes: no request to a broker can be longer.
+/// Maximum length of a line, in bytes. No request to a broker can be longer.
 pub(super) const LINE_BYTES_MAX: usize = pubsub_core::limits::BODY_BYTES_MAX;
-/// How much of a text shows whether every other byte of it is zero.
+/// Number of bytes that are sampled to detect UTF-16, in which every other byte is zero.
 const SAMPLE_BYTES: usize = 64;
 
 /// Reads lines, one after the other.
 pub(super) struct Source<R> {
-    /// What was looked at already and comes before the rest.
+    /// Bytes that were already peeked at, and that precede `rest`.
     seen: Cursor<Vec<u8>>,
     rest: BufReader<R>,
     reading: Reading,
     begun: bool,
-    /// The line before was too long, and its rest is still to come.
+    /// Whether the previous line was too long, and its remainder must still be skipped.
     cut: bool,
     encoding: &'static Encoding,
-    /// The last character of a line.
+    /// The character that terminates a line.
     end: u8,
 }
 
@@ -38,7 +39,7 @@ impl<R: Read> Source<R> {
         }
     }
 
-    /// Returns whether more can only be had by waiting for it.
+    /// Returns whether the buffers are empty, so that reading more may block.
     pub(super) fn waits(&self) -> bool {
         self.rest.buffer().is_empty() && self.seen.position() >= wide(self.seen.get_ref().len())
     }
@@ -69,7 +70,7 @@ impl<R: Read> Source<R> {
         (self.seen.chain(self.rest), self.encoding)
     }
 
-    /// Returns the next line without its end, or `None` after the last.
+    /// Returns the next line without its line ending, or `None` after the last.
     pub(super) fn next(&mut self) -> Result<Option<Vec<u8>>, Refusal> {
         let unread = |error: Error| Refusal::new(error.to_string());
         let is_first = !std::mem::replace(&mut self.begun, true);
@@ -109,7 +110,7 @@ impl<R: Read> Source<R> {
         }
     }
 
-    /// Finds out how the text is encoded and which line ends it has, and begins anew.
+    /// Detects the encoding and the line ending from the first line, without consuming it.
     fn peek(&mut self) -> Result<(), Error> {
         let line = self.read_line()?;
         let marked = Encoding::for_bom(&line).map(|(encoding, _)| encoding);
@@ -119,7 +120,8 @@ impl<R: Read> Source<R> {
             .unwrap_or(UTF_8);
         self.seen = Cursor::new(line);
         let line = self.read_line()?;
-        // Old Macs ended lines with it. Where there is a line feed, it belongs to the text.
+        // Classic Mac OS ended lines with a carriage return. If the input has a line feed, a
+        // carriage return is part of the text.
         if !self.is_ended(&line) && line.contains(&b'\r') {
             self.end = b'\r';
         }
@@ -127,7 +129,7 @@ impl<R: Read> Source<R> {
         Ok(())
     }
 
-    /// Decodes a line. What claims to be UTF-8 is checked by whoever needs text.
+    /// Decodes a line. UTF-8 is not validated here, but by the callers that need text.
     fn text(&self, line: Vec<u8>, ended: bool) -> Result<Vec<u8>, Refusal> {
         let mut text = if self.encoding == UTF_8 {
             line
@@ -141,14 +143,16 @@ impl<R: Read> Source<R> {
         if ended && self.end == b'\n' && text.last() == Some(&b'\r') {
             text.pop();
         }
-        // At the beginning, and within files that were joined.
+        // A byte-order mark occurs at the start of the input, and in the middle of concatenated
+        // files.
         if text.starts_with("\u{feff}".as_bytes()) {
             text.drain(.."\u{feff}".len());
         }
         Ok(text)
     }
 
-    /// Returns the next line as it is, with its end. One that is too long is cut off behind the limit.
+    /// Returns the next raw line, including its line ending. A line that is too long is truncated
+    /// just past the limit.
     fn read_line(&mut self) -> Result<Vec<u8>, Error> {
         let mut line = Vec::new();
         loop {
@@ -156,7 +160,7 @@ impl<R: Read> Source<R> {
             let mut bytes = (&mut self.seen).chain(&mut self.rest).take(wide(left));
             let count = bytes.read_until(self.end, &mut line)?;
             if self.encoding == UTF_16LE && line.len() % 2 == 1 {
-                // The character's second half.
+                // Read the second byte of the UTF-16 code unit.
                 bytes.take(1).read_to_end(&mut line)?;
             }
             if count == 0 || self.is_ended(&line) {
@@ -174,7 +178,7 @@ impl<R: Read> Source<R> {
         Ok(all)
     }
 
-    /// Returns how many bytes a line's end has.
+    /// Returns the length of a line ending, in bytes.
     fn unit(&self) -> usize {
         if self.encoding == UTF_16LE || self.encoding == UTF_16BE {
             2
@@ -197,7 +201,7 @@ fn wide(length: usize) -> u64 {
     u64::try_from(length).expect("a length fits 64 bits")
 }
 
-/// Recognises UTF-16 without a mark: every other byte of what is mostly ASCII is zero.
+/// Detects UTF-16 without a byte-order mark. In mostly ASCII text, every other byte is zero.
 fn unmarked_utf16(line: &[u8]) -> Option<&'static Encoding> {
     let sample = &line[..line.len().min(SAMPLE_BYTES)];
     let zeros = |first: usize| {
