@@ -1,4 +1,4 @@
-//! The controller at work: turns what it heard and was asked for into the next proposal.
+//! The controller's main step, which turns heartbeat responses and requests into the next proposal.
 
 use super::draft::Draft;
 use super::handover::replaced_leader;
@@ -16,13 +16,13 @@ use crate::rules::Weakening;
 use crate::wire::internal::Message;
 use std::collections::BTreeSet;
 
-/// How far a broker's metadata may lag behind a change that returns leadership to it. A healthy one lags by the few commits that
-/// are still on their way.
+/// How many versions a broker's metadata may lag behind a change that returns leadership to it. A
+/// healthy broker lags only by the few commits that are in flight.
 const VERSIONS_BEHIND_MAX: u64 = 8;
 
 impl Control {
-    /// Makes the next proposal of the controller, if there is anything to propose. Returns whether it was committed
-    /// at once.
+    /// Makes the controller's next proposal, if there is anything to propose. Returns whether it
+    /// was committed immediately.
     pub(super) fn pump(&mut self, now: Mono) -> bool {
         let due = match &self.election.role {
             Role::Leading(leading) => {
@@ -61,7 +61,8 @@ impl Control {
         matches!(&self.election.role, Role::Leading(leading) if leading.inflight.is_none())
     }
 
-    /// Fences the silent and the leaving, lets the returned take part again, moves leaderships off broken storage.
+    /// Fences brokers that have timed out or are stopping, unfences brokers that have returned, and
+    /// moves leaderships away from failed storage.
     fn review_sessions(&mut self, now: Mono, draft: &mut Draft, events: &mut Vec<Event>) {
         let (mut silent, mut leaving, mut back, mut broken) = (
             BTreeSet::new(),
@@ -102,7 +103,8 @@ impl Control {
             } else if !fenced && session.stopping {
                 leaving.insert(*id);
             } else if fenced && answers && !reads {
-                // It was away when the level rose, and nobody waited for it.
+                // The broker was down when the feature level was raised, and the controller did not
+                // wait for it.
                 outdated.push((*id, entry.run_id, too_new(level, entry.versions)));
             } else if fenced && answers && caught_up && !session.stopping {
                 back.insert(*id);
@@ -192,7 +194,8 @@ impl Control {
             let taken = known.is_some_and(|known| known.state != BrokerState::Fenced)
                 && session.alive(now, &timing);
             if !successor && taken && id != me {
-                // Two processes of one id answer: the registered one stays, the other one has to go.
+                // Two running processes have the same broker id. The registered one stays, and the
+                // other is rejected.
                 if now >= since + 2 * timing.session {
                     let reason = format!(
                         "another running process is broker {id}; give this broker its own id"
@@ -254,7 +257,8 @@ impl Control {
                 .handovers
                 .due(now, &self.timing, draft.image(), change.ops);
             if ops.len() < count {
-                // A request is committed whole and in its turn, so it waits for all its leaders, and later ones wait for it.
+                // Requests are committed atomically and in order. So this one waits until all its
+                // leaders have paused, and later requests wait for it.
                 leading.commands.push_front((ticket, command));
                 break;
             }
@@ -264,7 +268,8 @@ impl Control {
             {
                 leading.balance.hold(now, &self.timing, partition);
             }
-            // Even "nothing to do" is answered by a commit: an unnoticed successor may have undone it.
+            // Even a request that changes nothing waits for a commit, because an undetected newer
+            // controller may have changed the state.
             replies.push((ticket, change.topic, count > 0));
             draft.extend(ops);
         }
@@ -272,7 +277,8 @@ impl Control {
         replies
     }
 
-    /// Mends what nobody asked for: leaders for leaderless partitions, the internal topic, lost votes.
+    /// Makes automatic repairs: elects leaders for leaderless partitions, maintains the internal
+    /// topic, and restores lost votes.
     fn reconcile(&mut self, now: Mono, draft: &mut Draft) {
         let Role::Leading(leading) = &mut self.election.role else {
             return;
@@ -296,7 +302,8 @@ impl Control {
             lost.map(|(id, _)| *id).collect(),
             settled,
         );
-        // Every heartbeat causes a review, and these rules visit every partition.
+        // Skip the scan if nothing has changed. Every heartbeat causes a review, and these rules
+        // visit every partition.
         if !draft.is_empty() || leading.scanned.as_ref() != Some(&inputs) {
             let (_, avoid, lost, _) = &inputs;
             leading.awaiting.retain(|at, alive| {
@@ -353,7 +360,8 @@ impl Control {
         draft.extend(op.into_iter().collect());
     }
 
-    /// Follows changes of the brokers with a rebalance, and starts its next moves once all brokers have been healthy for a while.
+    /// Starts a rebalance when the set of brokers changes, and starts its next moves once all
+    /// brokers have been healthy for a while.
     fn rebalance(&mut self, now: Mono, draft: &mut Draft) {
         let Role::Leading(leading) = &mut self.election.role else {
             return;
@@ -366,13 +374,14 @@ impl Control {
                 .get(id)
                 .is_some_and(|session| now >= session.unfit_at + self.timing.steady)
         };
-        // Brokers that are down are an obstacle to the step itself.
+        // Ignore brokers that are down here, because the step itself treats them as an obstacle.
         let steady = image
             .balancing
             .members
             .iter()
             .all(|(id, _)| is_steady(id) || !image.is_alive(*id));
-        // Every heartbeat causes a review, and a step visits every partition.
+        // Skip the step if nothing has changed. Every heartbeat causes a review, and a step visits
+        // every partition.
         if !image.balancing.is_running() || !steady || leading.balance.rebalanced == Some(image.at)
         {
             return;

@@ -1,10 +1,10 @@
-//! A change of the metadata while it is made.
+//! A metadata change that is being built.
 
 use super::image::{Image, Op};
 use crate::ids::At;
 use std::sync::Arc;
 
-/// An image under change: operations are tried one after the other, each on what the earlier ones led to.
+/// An image that is being modified. Each operation is applied to the result of the earlier ones.
 #[derive(Debug)]
 pub(crate) struct Draft {
     base: Arc<Image>,
@@ -14,7 +14,7 @@ pub(crate) struct Draft {
 }
 
 impl Draft {
-    /// Begins at `base`; the result will be placed at `at`.
+    /// Starts a draft from `base`. The resulting image gets the position `at`.
     pub(crate) fn new(base: Arc<Image>, at: At) -> Self {
         Self {
             base,
@@ -24,22 +24,23 @@ impl Draft {
         }
     }
 
-    /// Returns the image with everything pushed so far. Its place is `at` once anything was pushed.
+    /// Returns the image with all operations applied so far. Its position is `at` once any
+    /// operation was added.
     pub(crate) fn image(&self) -> &Image {
         self.changed.as_ref().unwrap_or(&self.base)
     }
 
-    /// Returns where the result will be.
+    /// Returns the position of the resulting image.
     pub(crate) fn at(&self) -> At {
         self.at
     }
 
-    /// Returns whether nothing was pushed.
+    /// Returns whether no operation was added.
     pub(crate) fn is_empty(&self) -> bool {
         self.ops.is_empty()
     }
 
-    /// Adds operations made from [`Draft::image`].
+    /// Adds operations, which must have been computed from [`Draft::image`].
     pub(crate) fn extend(&mut self, ops: Vec<Op>) {
         if ops.is_empty() {
             return;

@@ -1,7 +1,9 @@
-//! Emptying a broker: its leaderships first, then its replicas, some at a time, each as a move.
+//! Drains a broker. Its leaderships move first, and then its replicas, a few at a time and each as
+//! an ordinary move.
 //!
-//! That a broker is to be emptied is part of its entry, and survives its restarts. What is left to do follows from the
-//! image, so that any controller goes on where another one stopped.
+//! The draining flag is part of the broker's entry in the image, so it survives restarts. The
+//! remaining work is derived from the image, so a new controller continues where the previous one
+//! stopped.
 
 use super::Refusal;
 use super::change::{Change, candidate, changed, conflict, lead, size};
@@ -12,12 +14,14 @@ use crate::ids::{BrokerId, TopicId, TopicPartition};
 use crate::rules::{Rules, Weakening};
 use std::collections::BTreeSet;
 
-/// Leaderships handed over in one commit: each one interrupts its partition's writers for a moment.
+/// The maximum number of leaderships that are handed over in one commit. Each handover briefly
+/// interrupts the partition's producers.
 const LEADERS_MAX: usize = 10;
-/// Partitions that leave draining brokers at the same time: each one copies a whole log.
+/// The maximum number of partitions that move off draining brokers concurrently. Each move copies a
+/// whole log.
 const MOVES_MAX: usize = 8;
 
-/// Returns the operations that begin to empty a broker; none if that was begun before.
+/// Returns the operations that start draining a broker, or none if it is already draining.
 pub(super) fn begin(image: &Image, broker: BrokerId) -> Result<Change, Refusal> {
     let entry = image
         .brokers
@@ -48,7 +52,8 @@ fn draining(image: &Image) -> BTreeSet<BrokerId> {
         .collect()
 }
 
-/// Checks that what a topic has on `leaving` brokers fits on the `rest`; the internal one is made to fit.
+/// Checks that a topic's replicas on `leaving` brokers fit on the `rest`. If an internal topic does
+/// not fit, its replication factor is lowered.
 fn make_room(
     leaving: &BTreeSet<BrokerId>,
     id: TopicId,
@@ -82,7 +87,8 @@ fn make_room(
     )))
 }
 
-/// Returns the operations that let a broker take part again as before. What has left it stays where it is.
+/// Returns the operations that cancel a drain. Replicas and leaderships that have already moved are
+/// not moved back.
 pub(super) fn cancel(image: &Image, broker: BrokerId) -> Result<Change, Refusal> {
     let entry = image
         .brokers
@@ -91,7 +97,7 @@ pub(super) fn cancel(image: &Image, broker: BrokerId) -> Result<Change, Refusal>
     let mut ops = Vec::new();
     if entry.draining {
         ops.push(set(broker, entry, false));
-        // Its own moves are taken back where it still holds what would have left it.
+        // Cancel the moves in progress that would remove this broker's replicas.
         let leaving = image
             .partitions()
             .filter(|(_, _, entry)| entry.removing.contains(&broker));
@@ -105,7 +111,7 @@ pub(super) fn cancel(image: &Image, broker: BrokerId) -> Result<Change, Refusal>
     })
 }
 
-/// The outcome of a change of a broker names no topic.
+/// Returns the nil topic id, because the outcome of a broker change has no topic.
 fn nothing() -> TopicId {
     TopicId(uuid::Uuid::nil())
 }
@@ -126,7 +132,8 @@ fn set(id: BrokerId, entry: &BrokerEntry, draining: bool) -> Op {
     }
 }
 
-/// Returns the next operations of emptying brokers, none while enough is under way or nothing is left to do.
+/// Returns the next operations for draining brokers. Returns none if enough moves are in progress
+/// or nothing is left to do.
 pub(crate) fn step(image: &Image, rules: Rules) -> Vec<Op> {
     let leaving = draining(image);
     if leaving.is_empty() {
@@ -155,7 +162,7 @@ fn hand_over(image: &Image, leaving: &BTreeSet<BrokerId>, rules: Rules) -> Vec<O
 }
 
 fn move_off(image: &Image, leaving: &BTreeSet<BrokerId>, rules: Rules) -> Vec<Op> {
-    // What nobody copies now, for want of a source or a target, holds no other move up.
+    // A move that is stalled because its source or target is down does not count toward the limit.
     let copies = |entry: &PartitionEntry| {
         entry.leader.is_some()
             && entry.adding.iter().all(|id| image.is_alive(*id))
@@ -173,7 +180,8 @@ fn move_off(image: &Image, leaving: &BTreeSet<BrokerId>, rules: Rules) -> Vec<Op
         }
         let wanted = moves::target(entry);
         let holds = wanted.iter().any(|id| leaving.contains(id));
-        // Another move is waited for, unless it brings records to a broker that is to be emptied.
+        // Wait for another move of this partition to finish, unless it adds a replica on a draining
+        // broker.
         let free = entry.adding.is_empty() && entry.removing.is_empty();
         let brings = entry.adding.iter().any(|id| leaving.contains(id));
         if holds && (free || brings) {
@@ -188,8 +196,9 @@ fn move_off(image: &Image, leaving: &BTreeSet<BrokerId>, rules: Rules) -> Vec<Op
     ops
 }
 
-/// Replaces every leaving replica by one on the broker that is the best place for it. One without a place goes all the same
-/// where the topic asks for no more; the internal topic may shrink, down to one replica.
+/// Replaces each leaving replica with one on the most suitable broker. A replica without a
+/// replacement is still removed if the remaining replicas satisfy the replication factor. An
+/// internal topic may shrink to one replica.
 fn move_one(
     load: &mut Load,
     leaving: &BTreeSet<BrokerId>,

@@ -1,5 +1,5 @@
-//! Leaders by request: back to the preferred replica, or, at the price of records, any replica that is alive. The latter also
-//! by a topic's own setting.
+//! Leader elections on request: a clean election of the preferred replica, or an unclean election
+//! of any live replica, which can lose records. A topic setting can also trigger unclean elections.
 
 use super::Refusal;
 use super::change::{Change, changed, conflict, invalid, lead, size};
@@ -7,11 +7,12 @@ use super::image::{Image, Op, PartitionEntry};
 use crate::ids::{BrokerId, TopicName, TopicPartition};
 use std::collections::BTreeSet;
 
-/// Returns the operations that give partitions of a topic another leader.
+/// Returns the operations that elect new leaders for partitions of a topic.
 ///
-/// Without `unclean` only members of the ISR lead: `broker` if it is named, else each partition's preferred replica where
-/// that is in sync. With it, partitions without a leader, and only those, are given to a live replica that may lack
-/// records that were acknowledged: those are lost, and it alone is in sync afterwards.
+/// Without `unclean`, only ISR members are elected: `broker` if it is given, or else each
+/// partition's preferred replica if it is in sync. With `unclean`, only leaderless partitions are
+/// affected. Each gets a live replica that may lack acknowledged records. Those records are lost,
+/// and the new leader is then the only in-sync replica.
 pub(super) fn elect(
     image: &Image,
     name: &TopicName,
@@ -19,7 +20,7 @@ pub(super) fn elect(
     broker: Option<BrokerId>,
     unclean: bool,
 ) -> Result<Change, Refusal> {
-    // Also the brokers' own topics, which lose their leaders like others.
+    // Internal topics are allowed too, because they can lose their leaders like any other topic.
     let found = image.topic_by_name(name);
     let (topic, entry) = found.ok_or_else(|| Refusal::TopicNotFound { name: name.clone() })?;
     if partition.is_some_and(|partition| size(partition) >= entry.partitions.len()) {
@@ -58,7 +59,8 @@ pub(super) fn elect(
             ));
         }
     }
-    // A leader that has just died is not fenced yet. Success would suggest that the named broker has replaced it.
+    // A leader that has just failed is not fenced yet. Reporting success would suggest that the
+    // requested broker has replaced it.
     if let Some((index, leader)) = led_by_other.filter(|_| ops.is_empty()) {
         return Err(conflict(format!(
             "broker {leader} still leads partition {index}, and an unclean election replaces no leader; if that \
@@ -68,7 +70,7 @@ pub(super) fn elect(
     Ok(Change { topic, ops })
 }
 
-/// Returns the in-sync replica that should lead instead of the present leader.
+/// Returns the in-sync replica that should replace the current leader.
 fn member(
     image: &Image,
     entry: &PartitionEntry,
@@ -94,8 +96,9 @@ fn member(
     }
 }
 
-/// Returns the operations that give partitions without a leader to a live replica, where their topics say so
-/// (`unclean_election`) and no member of the ISR can be waited for: those that are down are `lost`, that is, silent for long.
+/// Returns the unclean elections for leaderless partitions of topics that set `unclean_election`. A
+/// partition qualifies only if it is pointless to wait for ISR members: all members that are down
+/// are in `lost`, which means unresponsive for a long time.
 pub(super) fn by_setting(image: &Image, lost: &BTreeSet<BrokerId>) -> Vec<Op> {
     let abandoned = image.partitions().filter(|(_, topic, entry)| {
         topic.config.unclean_election
@@ -117,12 +120,13 @@ pub(super) fn by_setting(image: &Image, lost: &BTreeSet<BrokerId>) -> Vec<Op> {
         .collect()
 }
 
-/// Ends the wait of restarted replicas for the logs of members that are down.
+/// Removes dead brokers from the ISR, so that restarted replicas stop waiting to compare logs with
+/// them.
 fn abandon_dead_members(image: &Image, entry: &mut PartitionEntry) {
     entry.isr.retain(|id| image.is_alive(*id));
 }
 
-/// Returns the replica that should lead a partition without a leader, whatever it lacks.
+/// Returns the replica that should lead a leaderless partition, even if it lacks records.
 fn survivor(
     image: &Image,
     entry: &PartitionEntry,
@@ -133,7 +137,8 @@ fn survivor(
         return Ok(None);
     }
     let fit = |id: &&BrokerId| image.is_alive(**id) && broker.is_none_or(|broker| broker == **id);
-    // One that is being added may have nothing yet; one that is to be emptied leads until another one has its records.
+    // Avoid a replica that is being added, which may still be empty. A draining replica may lead
+    // until another replica has its records.
     let lacks = |id: &&BrokerId| {
         (
             !entry.isr.contains(id),

@@ -1,9 +1,11 @@
-//! Who becomes controller: the Bully algorithm, bounded by a majority's persisted promises.
+//! Elects the controller with the Bully algorithm, constrained by the persisted promises of a
+//! majority.
 //!
-//! ELECTION doubles as a pre-vote: nobody claims an epoch while a majority still hears a controller. Two clocks are
-//! never mixed: `lease` is set only by HEARTBEAT and ACCEPT and says whether a controller is heard; `timer` says when
-//! to campaign next and is moved by anything that postpones it. One clock for both lets healthy voters tell each
-//! other for ever that they hear a controller (KAFKA-17641). Source: Garcia-Molina 1982.
+//! ELECTION also serves as a pre-vote: no broker claims an epoch while a majority is still in
+//! contact with a controller. Two clocks are kept separate. `lease` is set only by HEARTBEAT and
+//! ACCEPT, and shows whether a controller is alive. `timer` determines when to campaign next, and
+//! is reset by anything that postpones the campaign. With a single clock, healthy voters could keep
+//! telling each other forever that a controller is alive (KAFKA-17641). Source: Garcia-Molina 1982.
 
 use super::Event;
 use super::image::Image;
@@ -14,7 +16,8 @@ use crate::ids::{At, BrokerId, ControllerEpoch, Start, StorageId, Voter};
 use crate::rules::Weakening;
 
 impl Control {
-    /// Returns whether this broker may found a cluster: it is empty and on its own list of founders.
+    /// Returns whether this broker may create a cluster: its volume is empty, and it is on its own
+    /// list of founders.
     pub(super) fn may_found(&self) -> bool {
         let empty = self.hard.accepted.is_none() && self.hard.cluster_id.is_none();
         empty
@@ -36,7 +39,7 @@ impl Control {
             .is_some_and(|image| self.votes_in(image, self.me, self.hard.storage_id))
     }
 
-    /// Returns whether a broker's promise counts by that image.
+    /// Returns whether a broker's promise counts according to `image`.
     pub(super) fn votes_in(&self, image: &Image, id: BrokerId, storage_id: StorageId) -> bool {
         image.is_voter(id, storage_id)
             || (self.config.rules.without(Weakening::AmnesiacVoter)
@@ -48,7 +51,7 @@ impl Control {
         self.may_stand() && self.is_fit() && self.election.last_probe.is_none_or(heard)
     }
 
-    /// Returns the other voters, or founders.
+    /// Returns the other voters, or the other founders if there is no image yet.
     pub(super) fn rivals(&self) -> Vec<BrokerId> {
         let ids: Vec<_> = match &self.hard.accepted {
             Some(image) => image.voters.keys().copied().collect(),
@@ -65,13 +68,15 @@ impl Control {
             .sum()
     }
 
-    /// Returns how long silence of the controller is borne. Voters that can't write let the others go first.
+    /// Returns the election timeout. Voters with failed or slow storage wait longer, so that the
+    /// others go first.
     pub(super) fn election_wait(&self) -> Mono {
         let weak = if self.is_fit() { 0 } else { self.timing.elect };
         self.timing.elect + self.timing.rank * self.higher() + weak
     }
 
-    /// Sets the wait of a fresh process: none for founders and single voters, short for others.
+    /// Sets the first election timeout of a new process: zero for founders and sole voters, and
+    /// short for others.
     pub(super) fn first_wait(&mut self, now: Mono) {
         self.election.timer = now;
         let alone = self.rivals().is_empty();
@@ -82,7 +87,8 @@ impl Control {
         };
     }
 
-    /// Returns whether a controller is freshly heard; by its own sockets and clock, never by hearsay.
+    /// Returns whether this broker has recently heard from a controller. Only direct contact
+    /// counts, not reports from other brokers.
     pub(super) fn hears_controller(&self, now: Mono) -> bool {
         let heard = self.election.controller.is_some() && !self.election.refused;
         matches!(self.election.role, Role::Leading(_))
@@ -128,7 +134,8 @@ impl Control {
             }
             Role::Probing(_) => self.end_probe(now),
             Role::Yielding { to, until } if now >= *until => {
-                // A higher id that answers but can't win must not block everybody.
+                // A broker with a higher id that responds but cannot win must not block the
+                // election.
                 let to = *to;
                 self.election.skip.insert(to, now + self.timing.skip);
                 self.probe(now);
@@ -150,7 +157,8 @@ impl Control {
         }
     }
 
-    /// A process that did not run must not take its own silence for the controller's.
+    /// Extends the timers after this process was paused, so that it does not mistake its own pause
+    /// for a controller failure.
     pub(super) fn resumed_late(&mut self, now: Mono) {
         match &mut self.election.role {
             Role::Follower => {
@@ -167,7 +175,7 @@ impl Control {
         }
     }
 
-    /// Returns to following nobody in particular, for at least `wait`. Never touches the lease.
+    /// Becomes a follower, and does not campaign for at least `wait`. Never changes the lease.
     pub(super) fn withdraw(&mut self, now: Mono, wait: Mono) {
         if matches!(self.election.role, Role::Leading(_)) {
             self.resign("another epoch began");
@@ -177,7 +185,7 @@ impl Control {
         self.election.wait = wait;
     }
 
-    /// Follows the controller that a HEARTBEAT or an image came from; its epoch was checked.
+    /// Follows the controller that sent a HEARTBEAT or an image. The caller has checked its epoch.
     pub(super) fn follow(&mut self, now: Mono, from: BrokerId, epoch: ControllerEpoch) {
         let wait = self.election_wait();
         self.withdraw(now, wait);
@@ -198,7 +206,7 @@ impl Control {
         }
     }
 
-    /// Returns this broker on its present volume.
+    /// Returns this broker's identity as a voter: its id and current volume.
     pub(super) fn voter(&self) -> Voter {
         Voter {
             id: self.me,
@@ -206,7 +214,7 @@ impl Control {
         }
     }
 
-    /// Returns whether the present epoch is promised to nobody else.
+    /// Returns whether the current epoch is not promised to any other candidate.
     pub(super) fn promised_to(&self, candidate: Voter) -> bool {
         let any_volume = self.config.rules.without(Weakening::PromiseNamesBroker);
         self.hard
@@ -214,7 +222,7 @@ impl Control {
             .is_none_or(|to| to == candidate || (any_volume && to.id == candidate.id))
     }
 
-    /// Returns the start of this process.
+    /// Returns this process's boot count and run id.
     pub(super) fn start(&self) -> Start {
         Start {
             boot: self.hard.boot,
@@ -222,13 +230,15 @@ impl Control {
         }
     }
 
-    /// Returns whether this volume is not older than what others know of it.
+    /// Returns whether this volume is at least as new as the state that other brokers have recorded
+    /// for it.
     pub(super) fn is_whole(&self, known: Option<Start>) -> bool {
         known.is_none_or(|known| self.start().follows(known))
             || self.config.rules.without(Weakening::OldCopyTrusted)
     }
 
-    /// Returns whether another broker runs on an older copy of its volume, as far as is known here.
+    /// Returns whether another broker runs on an older copy of its volume, according to this
+    /// broker's image.
     pub(super) fn is_old_copy(&self, of: Voter, start: Start) -> bool {
         let known = self
             .hard
@@ -239,8 +249,8 @@ impl Control {
             && !self.config.rules.without(Weakening::OldCopyTrusted)
     }
 
-    /// Takes a higher epoch, or this epoch's only rightful controller, as promised to its sender. Returns whether
-    /// that has to be persisted.
+    /// Records a promise to the sender, which has a higher epoch or is the only legitimate
+    /// controller of the current epoch. Returns whether the change must be persisted.
     pub(super) fn adopt_epoch(&mut self, from: Voter, epoch: ControllerEpoch) -> bool {
         self.see_epoch(epoch);
         let news = epoch > self.hard.epoch

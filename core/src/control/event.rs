@@ -1,4 +1,4 @@
-//! What there is to tell of a broker's control plane: its own elections, and what changes from image to image.
+//! The events of a broker's control plane: its own elections, and the differences between images.
 
 use super::image::{
     BrokerEntry, BrokerState, Image, PartitionEntry, RebalanceState, TopicConfig, TopicEntry,
@@ -8,63 +8,58 @@ use crate::limits::EVENTS_PER_IMAGE_MAX;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// Something to log, count and show; never acted on. Each broker tells what it saw itself.
+/// An event to log, count and display. No decision depends on events. Each broker reports what it
+/// observed itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum Event {
-    /// An election round began here.
+    /// This broker started an election round.
     ElectionStarted,
-    /// A broker is controller: this one, which committed its barrier, or another one that this one follows.
+    /// A controller was elected. It is either this broker, which has committed its barrier, or
+    /// another broker that this one now follows.
     ControllerElected {
-        /// Who.
+        /// The new controller.
         broker: BrokerId,
-        /// Its epoch.
+        /// The new controller's epoch.
         epoch: ControllerEpoch,
     },
     /// This broker stopped being controller.
     ControllerResigned {
         /// This broker.
         broker: BrokerId,
-        /// Its epoch.
+        /// The epoch in which this broker was the controller.
         epoch: ControllerEpoch,
-        /// Why.
+        /// Why the broker resigned.
         reason: String,
     },
-    /// The controller here heard nothing of a broker for too long.
+    /// A broker's session timed out at this controller.
     BrokerSilent {
-        /// Who.
         broker: BrokerId,
     },
-    /// A broker's process was admitted; it is fenced until it has caught up.
+    /// A broker's process was registered. It is fenced until it has caught up.
     BrokerRegistered {
-        /// Who.
         broker: BrokerId,
-        /// Whether it came with another volume than it had: it left every ISR.
+        /// Whether the broker returned with a different volume, and therefore left every ISR.
         volume_replaced: bool,
     },
-    /// A broker runs on an older copy of its volume: it left every ISR, and votes no more.
+    /// A broker runs on an older copy of its volume. It has left every ISR and no longer votes.
     BrokerRolledBack {
-        /// Who.
         broker: BrokerId,
     },
-    /// A broker is taken for silent, or leaves.
+    /// A broker was fenced because it timed out or is stopping.
     BrokerFenced {
-        /// Who.
         broker: BrokerId,
     },
     /// A broker is alive and up to date.
     BrokerActive {
-        /// Who.
         broker: BrokerId,
     },
-    /// A broker is being emptied.
+    /// A broker is being drained.
     BrokerDraining {
-        /// Who.
         broker: BrokerId,
     },
     /// A broker was removed from the metadata.
     BrokerForgotten {
-        /// Who.
         broker: BrokerId,
     },
     /// A rebalance started.
@@ -75,9 +70,7 @@ pub enum Event {
     RebalanceCancelled,
     /// A topic was created.
     TopicCreated {
-        /// Its name.
         topic: TopicName,
-        /// Its identity.
         topic_id: TopicId,
         /// Number of partitions.
         partitions: usize,
@@ -86,87 +79,77 @@ pub enum Event {
     },
     /// A topic's settings were changed, or partitions were added.
     TopicAltered {
-        /// Its name.
         topic: TopicName,
-        /// Its identity.
         topic_id: TopicId,
-        /// Names of the settings that are others now.
+        /// The names of the settings that changed.
         changed: Vec<String>,
     },
     /// A topic was deleted.
     TopicDeleted {
-        /// Its name.
         topic: TopicName,
-        /// Its identity.
         topic_id: TopicId,
     },
     /// A partition's leadership moved.
     LeaderChanged {
-        /// The topic.
         topic: TopicName,
-        /// Which partition.
         partition: u32,
-        /// Who leads it now.
+        /// The new leader.
         leader: Option<BrokerId>,
-        /// Who did before.
+        /// The previous leader.
         before: Option<BrokerId>,
-        /// In which term.
+        /// The new leader epoch.
         leader_epoch: LeaderEpoch,
     },
     /// A partition's in-sync replicas changed.
     IsrChanged {
-        /// The topic.
         topic: TopicName,
-        /// Which partition.
         partition: u32,
-        /// The members now.
+        /// The new ISR.
         isr: Vec<BrokerId>,
-        /// Who came.
+        /// The replicas that joined the ISR.
         joined: Vec<BrokerId>,
-        /// Who went.
+        /// The replicas that left the ISR.
         left: Vec<BrokerId>,
-        /// Why the last of these went, or came if none did.
+        /// Why the last replica in `left` left, or why replicas joined if none left.
         cause: IsrCause,
     },
     /// A partition's replicas changed, or are about to.
     ReplicasChanged {
-        /// The topic.
         topic: TopicName,
-        /// Which partition.
         partition: u32,
-        /// Who holds it.
+        /// The brokers that hold the partition.
         replicas: Vec<BrokerId>,
-        /// Who is being added.
+        /// The replicas that are being added.
         adding: Vec<BrokerId>,
-        /// Who will be dropped.
+        /// The replicas that will be removed.
         removing: Vec<BrokerId>,
     },
-    /// An image changed more than is told one by one.
+    /// An image had too many changes to report individually.
     MoreChanged {
-        /// How many events are left out.
+        /// The number of omitted events.
         count: usize,
     },
 }
 
-/// Why in-sync replicas changed, as two images tell it.
+/// Why an ISR changed, as inferred from two images.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum IsrCause {
     /// A replica caught up with the leader.
     CaughtUp,
-    /// A replica's broker is fenced: silent, leaving, or just started again.
+    /// A replica's broker is fenced because it timed out, is stopping, or has just restarted.
     Fenced,
     /// A replica did not keep up with the leader, though its broker is alive.
     Lagged,
-    /// A replica's broker came back without what it held.
+    /// A replica's broker returned without its data.
     VolumeReplaced,
     /// A replica was moved away.
     Moved,
-    /// A replica outside of the ISR leads; what it lacks is lost.
+    /// A replica outside the ISR was elected leader. The records that it lacks are lost.
     UncleanElection,
 }
 
-/// Returns what changed from one image to a later one, a bounded number of events.
+/// Returns a bounded number of events that describe the changes from one image to a later one.
 pub(super) fn differences(old: &Image, new: &Image) -> Vec<Event> {
     let mut events = Vec::new();
     for (id, entry) in &new.brokers {
@@ -236,7 +219,7 @@ fn broker_events(
         return;
     }
     match entry.state {
-        // Being fenced at first belongs to being registered.
+        // A newly registered broker always starts fenced, so this needs no separate event.
         BrokerState::Fenced if registered => {}
         BrokerState::Fenced => events.push(Event::BrokerFenced { broker }),
         BrokerState::Active => events.push(Event::BrokerActive { broker }),
@@ -266,7 +249,7 @@ fn topic_events(
     }
 }
 
-/// Returns the names of settings that differ, as they are called in the API.
+/// Returns the API names of the settings that differ.
 pub(super) fn changed_settings(old: &TopicConfig, new: &TopicConfig) -> Vec<String> {
     let named = [
         (

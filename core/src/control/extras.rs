@@ -11,7 +11,8 @@ use crate::wire::admin::{CreateTopicRequest, Partitioner, TopicOptions, TopicSet
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// What a request asks for besides its [`TopicSettings`]. The controller applies it after them, in the same commit.
+/// The options of a request in addition to its [`TopicSettings`]. The controller applies them after
+/// the settings, in the same commit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Extras {
     /// The new partitioner.
@@ -33,7 +34,7 @@ pub struct Extras {
     pub only_id: Option<TopicId>,
 }
 
-/// Tells `null` from a missing member.
+/// Distinguishes `null` from a missing field.
 fn given<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Option<u64>>, D::Error> {
     Option::deserialize(from).map(Some)
 }
@@ -54,12 +55,13 @@ impl From<TopicOptions> for Extras {
 }
 
 impl Extras {
-    /// Returns whether it asks for nothing.
+    /// Returns whether no option is set.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
-    /// Returns a topic's final settings, given the request's fields and the settings that they led to.
+    /// Returns a topic's final configuration, given the request's `fields` and the `config` that
+    /// resulted from them.
     pub(super) fn apply(
         &self,
         image: &Image,
@@ -108,7 +110,8 @@ impl Change {
         self
     }
 
-    /// Returns the same change for a controller that knows no extras; `None` if it cannot be expressed without them.
+    /// Returns the same change for a controller that does not support extras, or `None` if it
+    /// cannot be expressed without them.
     pub fn without_extras(&self) -> Option<Self> {
         let Self::Topic {
             name,

@@ -14,7 +14,7 @@ pub(super) fn b(id: u32) -> BrokerId {
     BrokerId(id)
 }
 
-/// The image after these operations, which must fit it.
+/// Returns the image after these operations, which must be valid for it.
 pub(super) fn done(image: &Image, ops: &[Op]) -> Image {
     image
         .apply(
@@ -109,7 +109,7 @@ pub(super) fn add_topic(name: &str, min_isr: u32, replicas: &[u32]) -> Op {
     }
 }
 
-/// Returns the wish of the leader of the image's first partition for these in-sync replicas.
+/// Returns a request from the leader of the image's first partition to change the ISR to `isr`.
 pub(super) fn wish(image: &Image, isr: &[u32]) -> AlterIsr {
     let (partition, _, entry) = image.partitions().next().expect("there is a partition");
     let leader = entry.leader.expect("somebody leads it");

@@ -1,5 +1,5 @@
-//! Forgetting a broker that was drained and stopped. If a broker with its id starts again, it joins as a new one, and is trusted
-//! with nothing that its volume holds.
+//! Forgets a broker that was drained and stopped. If a broker with the same id starts later, it
+//! joins as a new broker, and none of the data on its volume is trusted.
 
 use super::Refusal;
 use super::change::{Change, conflict};
@@ -10,7 +10,8 @@ use super::state::Role;
 use crate::ids::{BrokerId, TopicId};
 use crate::rules::{Rules, Weakening};
 
-/// Returns the operation that removes a broker from the image (B2); none if it is not there.
+/// Returns the operation that removes a broker from the image (B2), or none if the broker is not in
+/// the image.
 pub(super) fn forget(
     image: &Image,
     broker: BrokerId,
@@ -41,7 +42,8 @@ pub(super) fn forget(
             "broker {broker} is still running, and would join again; stop it first"
         )));
     }
-    // Without the entry, that volume would get its vote back although it has forgotten promises.
+    // Without the entry, the rolled-back volume would get its vote back although it has lost
+    // promises.
     if entry.rolled_back && founders.contains(&broker) {
         return Err(conflict(format!(
             "broker {broker} is an initial voter whose volume was rolled back; start it once with an empty volume first"
@@ -55,8 +57,8 @@ pub(super) fn forget(
 }
 
 impl Control {
-    /// Stops sending to the brokers that an image has removed, and gossiping about them. One that still runs is found again by
-    /// its own messages.
+    /// Stops sending to, and gossiping about, the brokers that an image has removed. A broker that
+    /// is still running is rediscovered when it sends a message.
     pub(super) fn drop_forgotten(&mut self, before: &Image, image: &Image) {
         for (id, entry) in before
             .brokers

@@ -1,7 +1,9 @@
-//! Going on after most voters lost their volumes: one that kept its own becomes the only voter.
+//! Recovers a cluster after most voters have lost their volumes. A voter that kept its volume
+//! becomes the only voter.
 //!
-//! Nothing here can prove that the others' promises are gone: whoever asks for it says so. What can be seen is checked. Everybody
-//! else then joins as brokers with new volumes do, and founders get their votes back one by one.
+//! This code cannot prove that the other voters' promises are gone. The administrator who requests
+//! the recovery asserts it, and the code checks what it can observe. All other brokers then join
+//! like brokers with new volumes, and founders regain their votes one at a time.
 
 use super::image::Image;
 use super::machine::Control;
@@ -12,11 +14,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use uuid::Uuid;
 
-/// Epochs and versions that are passed over. The lost brokers may have used some that this one never heard of.
+/// The number of epochs and versions to skip. The lost brokers may have used some that this broker
+/// never saw.
 const LEAP: u32 = 1 << 20;
 
 impl Control {
-    /// Takes over as the only voter, if the volumes of `lost` are needed for a majority and none of them is seen.
+    /// Takes over as the only voter, provided that there is no majority without the `lost` volumes
+    /// and none of them is seen running.
     pub(super) fn found_anew(&mut self, now: Mono, ticket: Ticket, lost: &BTreeSet<BrokerId>) {
         let accepted = match self.last_of_its_kind(now, lost) {
             Ok(accepted) => accepted,
@@ -34,7 +38,8 @@ impl Control {
         self.hard.epoch = ControllerEpoch(self.hard.epoch.max(self.seen_epoch).0 + u64::from(LEAP));
         self.hard.voted_for = Some(me);
         let image = Arc::new(accepted.with_only_voter(me, self.hard.epoch, LEAP));
-        // As if nobody had anything yet: no change leads from the old image to this one.
+        // Act as if no broker had an image yet, because no operations lead from the old image to
+        // the new one.
         let nothing = Arc::new(Image {
             at: At::default(),
             ..Image::clone(&image)
@@ -44,7 +49,7 @@ impl Control {
         self.send_proposal(now, image, Vec::new(), replies, Vec::new());
     }
 
-    /// Returns the image to go on with, or why that would be wrong.
+    /// Returns the image to recover from, or the reason why recovery is not allowed.
     fn last_of_its_kind(&self, now: Mono, lost: &BTreeSet<BrokerId>) -> Result<Arc<Image>, String> {
         if let Some(controller) = self
             .election
@@ -61,7 +66,8 @@ impl Control {
                 self.me
             )
         })?;
-        // Running brokers that are on a voter's volume, and whether that is an old copy, which gets no vote.
+        // The running brokers that use a voter's volume, each with whether that volume is an old
+        // copy, which cannot vote.
         let seen = std::iter::once(&self.gossip.own).chain(self.gossip.lively(now, &self.timing));
         let running: BTreeMap<BrokerId, bool> = seen
             .filter(|entry| accepted.is_voter(entry.id, entry.storage_id))

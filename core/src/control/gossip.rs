@@ -1,4 +1,5 @@
-//! Anti-entropy of hints between brokers (push-pull, newest entry per broker wins). Decides nothing (D1).
+//! Spreads hints between brokers by push-pull anti-entropy. For each broker, the newest entry wins.
+//! Gossip decides nothing (D1).
 
 use super::timing::Timing;
 use crate::Mono;
@@ -6,65 +7,69 @@ use crate::ids::{At, BrokerId, RunId, StorageId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// What one broker process says of itself.
+/// The information that a broker process gossips about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GossipEntry {
-    /// Its id.
     pub id: BrokerId,
-    /// Its volume.
+    /// The id of the broker's volume.
     pub storage_id: StorageId,
-    /// Process-start counter of that volume.
+    /// The number of times that a process has started on that volume.
     pub boot: u64,
-    /// Its process.
+    /// The id of the broker's process.
     pub run_id: RunId,
-    /// Grows with every round; a process that meets a higher one under its own id jumps above it.
+    /// Increases with every round. If a process sees a higher counter for its own broker id, it
+    /// raises its counter above that one.
     pub counter: u64,
-    /// Base URL of its client listener.
+    /// The base URL of the broker's client listener.
     pub api_base: String,
-    /// Base URL of its peer listener.
+    /// The base URL of the broker's peer listener.
     pub peer_base: String,
-    /// Where it speaks Kafka's protocol, `host:port`, if it does.
+    /// The address of the broker's Kafka listener, as `host:port`, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kafka: Option<String>,
-    /// The image that it acts on.
+    /// The position of the broker's applied image.
     pub applied: At,
-    /// The machine that it runs on, if configured.
+    /// The machine that the broker runs on, if configured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    /// Whether its volume is below the free-space threshold.
+    /// Whether the broker's volume is below the free-space threshold.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub disk_full: bool,
-    /// The brokers whose votes it restores while it is controller; `None` from releases before 0.3.0.
+    /// The brokers whose votes this broker restores while it is the controller. `None` from
+    /// releases before 0.3.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub founders: Option<Vec<BrokerId>>,
 }
 
-/// One of the three messages of a round: open with a digest, answer with entries and a digest, close with entries.
+/// One of the three messages of a round. The first has a digest, the response has entries and a
+/// digest, and the last has entries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GossipMessage {
-    /// Whether the receiver shall answer with its own digest.
+    /// Whether the receiver must respond with its own digest.
     pub open: bool,
-    /// The newest counter that the sender knows of each broker's process; empty in the last message.
+    /// The newest counter that the sender knows for each broker's process. Empty in the last
+    /// message.
     pub digest: Vec<(BrokerId, RunId, u64)>,
-    /// What the receiver may lack.
+    /// The entries that the receiver may be missing.
     pub entries: Vec<GossipEntry>,
 }
 
-/// Rounds without a change after which a broker no longer counts as seen.
+/// The number of rounds without an update after which a broker no longer counts as alive.
 const LIVELY_ROUNDS: Mono = 5;
 
-/// What is known by gossip.
+/// The state that this broker has learned through gossip.
 #[derive(Debug)]
 pub(super) struct Gossip {
     pub(super) own: GossipEntry,
     others: BTreeMap<BrokerId, (GossipEntry, Mono)>,
-    /// The last volume and start of each forgotten broker. Peers that have not heard of that yet must not bring it back.
+    /// The last volume and boot count of each forgotten broker. Peers that do not know yet that it
+    /// was forgotten must not reintroduce it.
     forgotten: BTreeMap<BrokerId, (StorageId, u64)>,
     pub(super) next_round: Mono,
 }
 
 impl Gossip {
-    /// Begins with nothing but the own entry.
+    /// Starts with only this broker's own entry.
     pub(super) fn new(own: GossipEntry, now: Mono) -> Self {
         Self {
             own,
@@ -74,28 +79,29 @@ impl Gossip {
         }
     }
 
-    /// Drops a broker's entry, and ignores what others say of it up to that start on that volume.
+    /// Drops a broker's entry, and ignores gossip about it for this volume up to this boot count.
     pub(super) fn forget(&mut self, id: BrokerId, storage_id: StorageId, boot: u64) {
         self.others.remove(&id);
         self.forgotten.insert(id, (storage_id, boot));
     }
 
-    /// Notes a message from a broker, which shows that it runs even if it was forgotten.
+    /// Records a message from a broker, which proves that the broker is running even if it was
+    /// forgotten.
     pub(super) fn heard_from(&mut self, id: BrokerId) {
         self.forgotten.remove(&id);
     }
 
-    /// Returns all entries, the own one included, by id.
+    /// Returns this broker's own entry, followed by the others in id order.
     pub(super) fn entries(&self) -> impl Iterator<Item = &GossipEntry> {
         std::iter::once(&self.own).chain(self.others.values().map(|(entry, _)| entry))
     }
 
-    /// Returns the other brokers heard of.
+    /// Returns the entries of the other brokers.
     pub(super) fn others(&self) -> impl Iterator<Item = &GossipEntry> {
         self.others.values().map(|(entry, _)| entry)
     }
 
-    /// Returns the other brokers that spoke lately.
+    /// Returns the other brokers' entries that were updated recently.
     pub(super) fn lively(&self, now: Mono, timing: &Timing) -> impl Iterator<Item = &GossipEntry> {
         let since = now.saturating_sub(LIVELY_ROUNDS * timing.gossip);
         self.others
@@ -123,7 +129,7 @@ impl Gossip {
             .collect()
     }
 
-    /// Takes a message and returns the answer, if one is due.
+    /// Merges a message and returns the response, if one is needed.
     pub(super) fn receive(&mut self, now: Mono, message: GossipMessage) -> Option<GossipMessage> {
         for entry in message.entries {
             self.merge(now, entry);

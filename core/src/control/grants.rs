@@ -1,4 +1,4 @@
-//! Changes of who may do what.
+//! Changes to grants and service account keys.
 
 use super::Refusal;
 use super::change::{Change, invalid};
@@ -31,7 +31,7 @@ fn check_level(image: &Image, level: u16) -> Result<(), Refusal> {
     Err(Refusal::NotYet { detail })
 }
 
-/// Returns the operation that replaces a grant, or takes it away.
+/// Returns the operation that creates, replaces or deletes a grant.
 pub(super) fn set(image: &Image, name: &str, grant: Option<&GrantSpec>) -> Result<Change, Refusal> {
     if image.grants.get(name) == grant {
         return Ok(change(vec![]));
@@ -57,7 +57,7 @@ pub(super) fn set(image: &Image, name: &str, grant: Option<&GrantSpec>) -> Resul
     }]))
 }
 
-/// Returns the operation that replaces the keys of service accounts' tokens.
+/// Returns the operation that replaces the keys that verify service account tokens.
 pub(super) fn set_account_keys(image: &Image, keys: &Value) -> Result<Change, Refusal> {
     if image.account_keys.as_deref() == Some(keys) {
         return Ok(change(vec![]));

@@ -1,7 +1,9 @@
-//! Planned changes of a partition's leader: the leader stops accepting publishes and commits those in flight first.
+//! Planned changes of a partition's leader. The leader first stops accepting publishes and commits
+//! those in flight.
 //!
-//! A leader that is replaced cannot tell its waiting publishers whether their records are stored. After a pause there are
-//! none. Pauses are not persisted and no safety rule depends on them: a lost message costs only time.
+//! A replaced leader cannot tell waiting publishers whether their records were stored. After a
+//! pause, no publishers are waiting. Pauses are not persisted and no safety rule depends on them,
+//! so a lost message only costs time.
 
 use super::image::{Image, Op};
 use super::timing::Timing;
@@ -28,7 +30,7 @@ pub(super) struct Handovers {
 struct Requested {
     leader_epoch: LeaderEpoch,
     at: Mono,
-    /// When a change last depended on it.
+    /// When a change last depended on this pause.
     needed_at: Mono,
     /// The leader has reported that no publish is in flight.
     idle: bool,
@@ -37,7 +39,7 @@ struct Requested {
 /// Whether an operation may be proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Readiness {
-    /// It interrupts no publish, or nothing can be done to prevent that.
+    /// The operation interrupts no publish, or the interruption cannot be avoided.
     Ready,
     /// The leader has not responded yet.
     Waiting,
@@ -95,7 +97,7 @@ impl Handovers {
         }
     }
 
-    /// Keeps a partition's leader in place for a while, unless it fails.
+    /// Keeps a partition's leader in place for a while, unless that leader fails.
     pub(super) fn postpone(&mut self, partition: TopicPartition, until: Mono) {
         self.postponed.insert(partition, until);
     }
@@ -106,7 +108,8 @@ impl Handovers {
         until.is_some_and(|until| now < *until)
     }
 
-    /// Returns those of `ops` that need not wait. For changes that an administrator asked for, which a stuck leader must not block.
+    /// Returns the operations in `ops` that are ready or have timed out. Use it for changes that an
+    /// administrator requested, which a stuck leader must not block.
     pub(super) fn due(
         &mut self,
         now: Mono,
@@ -120,18 +123,19 @@ impl Handovers {
 
     /// Returns the new requests by leader, and forgets those whose pauses have expired.
     pub(super) fn take_unsent(&mut self, now: Mono, timing: &Timing) -> ByLeader {
-        // One that is still needed is not repeated, or a change of several partitions might always wait for one of them.
+        // Do not expire and repeat a request that is still needed. Otherwise a change of several
+        // partitions might always be waiting for one of them.
         self.requested
             .retain(|_, requested| now < requested.at + timing.pause || requested.needed_at == now);
         self.postponed.retain(|_, until| now < *until);
         std::mem::take(&mut self.unsent)
     }
 
-    /// Takes a leader's response.
+    /// Records a leader's response to a pause request.
     pub(super) fn paused(&mut self, pause: &Pause) {
         for (partition, leader_epoch) in &pause.partitions {
             if let Some(requested) = self.requested.get_mut(partition) {
-                // The response to an earlier request is about a pause that may have ended.
+                // Ignore responses to earlier requests, because those pauses may have ended.
                 requested.idle |=
                     (requested.at, requested.leader_epoch) == (pause.sequence, *leader_epoch);
             }

@@ -1,7 +1,9 @@
-//! The metadata image: everything the cluster has agreed on, and the operations that change it.
+//! The metadata image, which holds everything that the cluster has agreed on, and the operations
+//! that change it.
 //!
-//! Operations carry results, not requests, so applying them is plain assignment: two software versions can't compute
-//! different images from the same operations. Images form one hash chain (invariant M1).
+//! Operations carry results, not requests, so applying them is plain assignment. Two software
+//! versions therefore can't compute different images from the same operations. Images form a single
+//! hash chain (invariant M1).
 
 mod balancing;
 mod broker;
@@ -28,7 +30,8 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// SHA-256 over the previous image's hash, the place of this one and the operations that led here.
+/// The SHA-256 of the previous image's hash, this image's position, and the operations that
+/// produced it.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -62,43 +65,48 @@ impl TryFrom<String> for ImageHash {
     }
 }
 
-/// The feature level from which the image records that a topic has grown: older brokers would drop the field.
+/// The feature level from which the image records that a topic has gained partitions. Older brokers
+/// would drop the field.
 pub const GROWN_LEVEL: u16 = 8;
 
-/// What a deleted topic leaves in an image's JSON.
+/// The size of a deleted topic's tombstone in an image's JSON.
 const TOMBSTONE_BYTES: usize = 48;
 
-/// What the cluster has agreed on at one point of its history.
+/// The cluster's agreed metadata at one point in its history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Image {
-    /// The cluster that this image is of.
+    /// The cluster that this image belongs to.
     pub cluster_id: ClusterId,
-    /// Place in history.
+    /// The image's position in the history: its epoch and version.
     pub at: At,
-    /// Hash of the whole history up to here.
+    /// The hash of the whole history up to this image.
     pub hash: ImageHash,
-    /// Rises only by an explicit operation once every registered broker can read it.
+    /// The feature level. It is raised only by an explicit operation, once every registered broker
+    /// supports the new level.
     pub feature_level: u16,
-    /// The brokers, with their volumes, whose majority commits images.
+    /// The voters and their volumes. A majority of them commits an image.
     #[serde(with = "by_broker")]
     pub voters: BTreeMap<BrokerId, StorageId>,
     /// Every broker that has registered and was not forgotten.
     #[serde(with = "by_broker")]
     pub brokers: BTreeMap<BrokerId, BrokerEntry>,
-    /// Living topics.
+    /// The existing topics.
     pub topics: Topics,
-    /// Deleted topics and the version that deleted them: the only licence to delete a replica's data (T1).
+    /// Deleted topics, each with the version that deleted it. Only a tombstone authorizes deleting
+    /// a replica's data (T1).
     pub tombstones: BTreeMap<TopicId, u64>,
-    /// Who may do what.
+    /// The grants, by name.
     #[serde(default, skip_serializing_if = "is_empty")]
     pub grants: Arc<GrantSpecs>,
-    /// What verifies service account tokens: the JSON of [`crate::access::accounts::AccountKeys`].
+    /// The keys that verify service account tokens, as the JSON of
+    /// [`crate::access::accounts::AccountKeys`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account_keys: Option<Arc<serde_json::Value>>,
-    /// Whether clients must say who they are, where brokers are to go by how the cluster was founded.
+    /// Whether clients must authenticate. It applies on brokers that are configured to follow the
+    /// setting that the cluster was created with.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub identity: bool,
-    /// When a scheduled backup last succeeded, ms since 1970.
+    /// When a scheduled backup last succeeded, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_backup_ms: Option<i64>,
     /// The current or last rebalance.
@@ -113,109 +121,95 @@ fn is_empty(grants: &GrantSpecs) -> bool {
     grants.is_empty()
 }
 
-/// One change of an image; see the module's description.
+/// One change to an image. See the module documentation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "snake_case")]
 pub enum Op {
     /// Replaces one broker's entry.
     SetBroker {
-        /// Whose.
         id: BrokerId,
-        /// The new entry.
         entry: BrokerEntry,
     },
     /// Removes a broker's entry.
     RemoveBroker {
-        /// Whose.
         id: BrokerId,
     },
     /// Replaces the state of the rebalance.
     SetBalancing {
-        /// The new state.
         balancing: Balancing,
     },
     /// Replaces one partition's entry.
     SetPartition {
-        /// Which partition.
         partition: TopicPartition,
-        /// The new entry.
         entry: PartitionEntry,
     },
     /// Adds a topic with all its partitions.
     AddTopic {
-        /// Its identity, never used before.
+        /// The topic's id, which must never have been used before.
         id: TopicId,
-        /// Its contents.
         entry: Arc<TopicEntry>,
     },
     /// Replaces a topic's settings.
     SetTopicConfig {
-        /// Which topic.
         id: TopicId,
-        /// The new settings.
         config: TopicConfig,
     },
     /// Appends partitions to a topic.
     AddPartitions {
-        /// Which topic.
         id: TopicId,
-        /// The new partitions, behind the existing ones.
+        /// The new partitions, which follow the existing ones.
         partitions: Vec<PartitionEntry>,
     },
     /// Deletes a topic and leaves a tombstone.
     DeleteTopic {
-        /// Which topic.
         id: TopicId,
     },
-    /// Replaces the voters; at most one added or removed at a time.
+    /// Replaces the set of voters. At most one voter may be added or removed at a time.
     SetVoters {
-        /// The new voters.
         #[serde(with = "by_broker")]
         voters: BTreeMap<BrokerId, StorageId>,
     },
-    /// Replaces a grant, or takes it away.
+    /// Creates, replaces or deletes a grant.
     SetGrant {
-        /// Its name.
         name: String,
-        /// The new one.
+        /// The new grant. `None` deletes it.
         grant: Option<GrantSpec>,
     },
-    /// Replaces the keys of service accounts' tokens.
+    /// Replaces the keys that verify service account tokens.
     SetAccountKeys {
-        /// As Kubernetes publishes them.
+        /// The keys, as Kubernetes publishes them.
         keys: serde_json::Value,
     },
-    /// Replaces a tenant, or deletes it.
+    /// Creates, replaces or deletes a tenant.
     SetTenant {
-        /// Its name.
         name: String,
-        /// The new one.
+        /// The new tenant. `None` deletes it.
         tenant: Option<Box<Tenant>>,
     },
     /// Records that a scheduled backup has succeeded.
     SetLastBackup {
-        /// When, ms since 1970.
+        /// The time of the backup, in milliseconds since 1970.
         at_ms: i64,
     },
     /// Raises the feature level.
     SetFeatureLevel {
-        /// The new level.
         level: u16,
     },
 }
 
-/// Why operations could not be applied: they name something that is not there.
+/// The error for an operation that refers to something that is not in the image.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("operation {index} refers to something that is missing from the cluster metadata at {at}")]
 pub struct OpMisfit {
     /// Index of the operation.
     pub index: usize,
-    /// The image's place.
+    /// The image's position.
     pub at: At,
 }
 
 impl Image {
-    /// Makes the first image of a new cluster: its founders with their volumes, nothing else.
+    /// Creates the first image of a new cluster, which contains only its founders and their
+    /// volumes.
     pub fn genesis(
         cluster_id: ClusterId,
         epoch: ControllerEpoch,
@@ -242,7 +236,8 @@ impl Image {
         }
     }
 
-    /// Has the clients of a new cluster say who they are. Older programs, which would let everybody in, can't take part.
+    /// Makes a new cluster require authentication. Older versions, which would admit every client,
+    /// can't join such a cluster.
     #[must_use]
     pub fn with_identity(self) -> Self {
         Self {
@@ -252,10 +247,12 @@ impl Image {
         }
     }
 
-    /// Returns the image that `ops` lead to, placed at `at`. Cheap: topics that aren't touched are shared.
+    /// Returns the image that results from `ops`, with the position `at`. This is cheap, because
+    /// unchanged topics are shared.
     ///
     /// # Errors
-    /// When an operation names something that is not there, or adds something that is.
+    /// Fails if an operation refers to something that does not exist, or adds something that
+    /// already exists.
     pub fn apply(&self, ops: &[Op], at: At) -> Result<Self, OpMisfit> {
         let mut next = self.clone();
         next.at = at;
@@ -267,7 +264,8 @@ impl Image {
         Ok(next)
     }
 
-    /// Returns the image without the tombstones of deletions up to a version, placed at `at`.
+    /// Returns the image at position `at`, without the tombstones of deletions up to version
+    /// `up_to`.
     pub(crate) fn without_tombstones(&self, up_to: u64, at: At) -> Self {
         let mut next = Self { at, ..self.clone() };
         next.tombstones.retain(|_, version| *version > up_to);
@@ -275,8 +273,8 @@ impl Image {
         next
     }
 
-    /// Returns the image of a cluster that goes on with one voter, in a new epoch. Whatever must never be used twice is passed over
-    /// by `leap`.
+    /// Returns the image of a cluster that continues with one voter in a new epoch. Counters whose
+    /// values must never be reused are advanced by `leap`.
     pub(crate) fn with_only_voter(&self, voter: Voter, epoch: ControllerEpoch, leap: u32) -> Self {
         let at = At {
             epoch,
@@ -289,7 +287,7 @@ impl Image {
             ..self.clone()
         };
         if let Some(entry) = next.brokers.get_mut(&voter.id) {
-            // What it forgot was promised in epochs that are now passed over.
+            // The promises that this volume lost belong to epochs that are now skipped.
             entry.rolled_back = false;
         }
         for (partition, _, _) in self.partitions() {
@@ -302,7 +300,7 @@ impl Image {
         next
     }
 
-    /// Does one operation; `None` if it does not fit.
+    /// Applies one operation. Returns `None` if the operation is not valid for this image.
     pub(super) fn assign(&mut self, op: &Op) -> Option<()> {
         match op {
             Op::SetBroker { id, entry } => {
@@ -375,12 +373,12 @@ impl Image {
         Some(())
     }
 
-    /// Returns the living topic of that name.
+    /// Returns the existing topic with that name.
     pub fn topic_by_name(&self, name: &TopicName) -> Option<(TopicId, &Arc<TopicEntry>)> {
         self.topics.named(name)
     }
 
-    /// Returns about how many bytes its JSON has.
+    /// Returns the approximate size of the image's JSON, in bytes.
     pub fn bytes(&self) -> usize {
         self.topics.bytes() + TOMBSTONE_BYTES * self.tombstones.len()
     }
@@ -424,19 +422,19 @@ impl Image {
             .is_some_and(|entry| entry.state == BrokerState::Active)
     }
 
-    /// Returns whether a broker is alive and up to date, be it to be emptied or not.
+    /// Returns whether a broker is alive and up to date, even if it is draining.
     pub fn is_alive(&self, id: BrokerId) -> bool {
         self.brokers
             .get(&id)
             .is_some_and(|entry| entry.state != BrokerState::Fenced)
     }
 
-    /// Returns how many of these brokers are alive, as [`Image::is_alive`] has it.
+    /// Returns how many of these brokers are alive according to [`Image::is_alive`].
     pub fn count_alive(&self, brokers: &[BrokerId]) -> usize {
         brokers.iter().filter(|id| self.is_alive(**id)).count()
     }
 
-    /// Returns whether a broker was to be emptied and holds nothing any more.
+    /// Returns whether a broker is marked as draining and has no replicas left.
     pub fn is_drained(&self, id: BrokerId) -> bool {
         let draining = self.brokers.get(&id).is_some_and(|entry| entry.draining);
         draining
@@ -457,14 +455,15 @@ impl Image {
             .is_some_and(|entry| !self.is_voter(id, entry.storage_id))
     }
 
-    /// Returns whether a broker's volume was found to be an older copy of itself.
+    /// Returns whether a broker's volume was found to be restored from an older copy.
     pub fn is_rolled_back(&self, id: BrokerId, storage_id: StorageId) -> bool {
         self.brokers
             .get(&id)
             .is_some_and(|entry| entry.storage_id == storage_id && entry.rolled_back)
     }
 
-    /// Returns the newest start on that volume of a broker that is known; `None` if it never registered with it.
+    /// Returns a broker's newest known start on that volume, or `None` if the broker is not
+    /// registered with that volume.
     pub fn start_of(&self, broker: Voter) -> Option<Start> {
         let entry = self
             .brokers
@@ -473,13 +472,14 @@ impl Image {
         Some(entry.start())
     }
 
-    /// Returns the entry of a broker if it is about this very process.
+    /// Returns a broker's entry if it was registered by the process `run_id`.
     pub fn registered(&self, id: BrokerId, run_id: RunId) -> Option<&BrokerEntry> {
         self.brokers.get(&id).filter(|entry| entry.run_id == run_id)
     }
 
-    /// Returns the partitions in which a broker is to be in sync and is not. Those without a live leader are left out, as it
-    /// can't be in sync with nobody, and so are those that move here: others hold them meanwhile.
+    /// Returns the partitions in which a broker should be in sync but is not. Partitions without a
+    /// live leader are excluded, because there is no leader to catch up with. Partitions that are
+    /// moving to the broker are excluded too, because other brokers hold them meanwhile.
     pub fn behind(&self, id: BrokerId) -> impl Iterator<Item = (&TopicName, TopicPartition)> {
         let behind = move |entry: &PartitionEntry| {
             let mine = entry.replicas.contains(&id) && !entry.adding.contains(&id);

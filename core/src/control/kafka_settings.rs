@@ -1,8 +1,9 @@
 //! A topic's settings under Kafka's names.
 //!
-//! Seven of them are views of fields of [`TopicConfig`], and only the fields have an effect. Such a setting is also stored in
-//! [`TopicConfig::kafka_settings`] if the fields alone would not give it back as it was set: `retention.ms=-1`, for example, or a
-//! retention that `cleanup.policy=compact` suspends. All other settings exist only there.
+//! Seven of them are views of fields of [`TopicConfig`], and only the fields have an effect. Such a
+//! setting is also stored in [`TopicConfig::kafka_settings`] if its value could not be
+//! reconstructed from the fields alone. Examples are `retention.ms=-1`, and a retention that
+//! `cleanup.policy=compact` suspends. All other settings exist only in that map.
 
 mod definitions;
 
@@ -60,11 +61,11 @@ pub enum Edit {
 /// A setting as clients see it.
 #[derive(Clone, Debug)]
 pub struct Setting {
-    /// Its name and type.
+    /// The setting's name and type.
     pub definition: &'static Definition,
-    /// Its value, if the topic sets it.
+    /// The value, if the topic sets it.
     pub set: Option<String>,
-    /// Its value otherwise.
+    /// The value that applies otherwise.
     pub default: String,
 }
 
@@ -143,7 +144,7 @@ fn with_values(config: &TopicConfig, mut values: Values) -> TopicConfig {
         compact: has_policy(&values, "compact"),
         retention_ms: limit(RETENTION_MS).filter(|_| deletes),
         retention_bytes: limit(RETENTION_BYTES).filter(|_| deletes),
-        // Kafka too requires no more replicas than a partition has.
+        // Like Kafka, require no more replicas than a partition has.
         min_isr: min_isr.map_or(min_isr_default(factor), |min_isr| min_isr.min(factor)),
         max_record_bytes: limit(MESSAGE_BYTES).map(|bytes| record_limit(config, bytes)),
         compression: match values.get(COMPRESSION).map(String::as_str) {
@@ -171,10 +172,10 @@ fn record_limit(config: &TopicConfig, message_bytes: u64) -> u64 {
     } as u64)
 }
 
-/// Returns a topic's settings after edits, which with `reset` start from the defaults.
+/// Returns a topic's settings after the edits. With `reset`, the edits start from the defaults.
 ///
 /// # Errors
-/// Which setting is unknown or invalid.
+/// Returns a message that names the unknown or invalid setting.
 pub(super) fn edited(
     config: &TopicConfig,
     reset: bool,
@@ -194,7 +195,7 @@ pub(super) fn edited(
     Ok(with_values(config, values))
 }
 
-/// Returns the value that an edit leaves.
+/// Returns a setting's value after an edit.
 fn apply(name: &str, before: Option<&str>, edit: &Edit) -> Result<Option<String>, String> {
     let definition = DEFINITIONS
         .iter()
@@ -253,10 +254,11 @@ fn check_supported(values: &Values) -> Result<(), String> {
     }
 }
 
-/// Returns a setting that edits have left with another value than the same request gave its field.
+/// Returns a setting whose edited value contradicts the value that the same request gave to its
+/// field.
 pub(super) fn overridden(edited: &TopicConfig, asked: &TopicConfig) -> Option<&'static str> {
     let (found, wanted) = (of_fields(edited), of_fields(asked));
-    // A minimum above the replication factor has no equal among the field's values.
+    // A minimum above the replication factor cannot be represented in the field.
     let is_capped = |name: &str| name == MIN_ISR && edited.kafka_settings.contains_key(MIN_ISR);
     VIEWS
         .into_iter()

@@ -1,7 +1,9 @@
-//! Whether the cluster can spare a broker that is about to be stopped, and which brokers it misses.
+//! Decides whether the cluster can safely continue without a broker that is about to be stopped,
+//! and which brokers are missing.
 //!
-//! Brokers that are about to be stopped say so to each other. What comes of it is advice to whoever stops the process: it
-//! changes no image, and a broker that is stopped all the same hands over as ever.
+//! Brokers that are about to be stopped announce it to each other. The result is only advice for
+//! the caller that stops the process. It changes no image, and a broker that is stopped anyway
+//! hands over as usual.
 
 use super::Risks;
 use super::image::{Image, PartitionEntry, TopicEntry};
@@ -11,69 +13,71 @@ use crate::limits::GROUPS_TOPIC;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How long a cluster without a majority is waited for, ms: voters that restart are back sooner, and the others may never be.
+/// How long to wait for a cluster without a majority, in milliseconds. Restarting voters return
+/// sooner, and other voters may never return.
 const MAJORITY_WITHIN: Mono = 60_000;
 
 /// What a broker is about to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Intent {
-    /// It stays; versions that can't say so are taken to.
+    /// The broker keeps running. This is assumed for versions that cannot report an intent.
     Stays,
-    /// It is to be stopped, and waits until it can be spared.
+    /// The broker is to be stopped, and is waiting until that is safe.
     Waits,
-    /// It is being stopped.
+    /// The broker is being stopped.
     Goes,
-    /// It does not answer, and said a moment ago that it was to be stopped.
+    /// The broker does not respond, and recently announced that it would be stopped.
     Gone,
-    /// It does not answer.
+    /// The broker does not respond.
     Silent,
 }
 
-/// Whoever stops a process, to its broker.
+/// The request that a broker receives from the caller that wants to stop it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaveRequest {
-    /// Let it be stopped now, whatever is missing.
+    /// Allow the stop immediately, even if it is unsafe.
     pub now: bool,
 }
 
-/// The answer.
+/// The response to a `LeaveRequest`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Advice {
     /// Whether the process should be stopped now.
     pub may_stop: bool,
-    /// Why, for people.
+    /// A human-readable explanation.
     pub reason: String,
 }
 
-/// Broker to broker: the sender is about to be stopped. Answered with the receiver's own [`Intent`].
+/// Notifies another broker that the sender is about to be stopped. The response is the receiver's
+/// own [`Intent`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaveNotice {
     /// The sender.
     pub from: BrokerId,
-    /// Whom it means.
+    /// The intended receiver.
     pub to: BrokerId,
     /// The sender's cluster.
     pub cluster: Option<ClusterId>,
 }
 
-/// What is known where a broker is about to be stopped.
+/// The state from which a broker decides whether it may be stopped.
 #[derive(Clone, Copy, Debug)]
 pub struct Leaving<'a> {
-    /// The broker.
+    /// The broker that is about to be stopped.
     pub me: BrokerId,
-    /// Whether it was told already that it may be stopped.
+    /// Whether this broker has already been cleared to stop.
     pub going: bool,
-    /// For how long it has been waiting.
+    /// How long this broker has been waiting.
     pub waited: Mono,
-    /// What the others say.
+    /// The intents of the other brokers.
     pub others: &'a BTreeMap<BrokerId, Intent>,
-    /// Who waits for a vote, and whose disk is full.
+    /// Which brokers are waiting to regain their vote, and which have a full disk.
     pub risks: &'a Risks,
 }
 
 impl Advice {
-    /// Says that the process may be stopped.
+    /// Returns the advice that the process may be stopped.
     pub fn go(reason: impl Into<String>) -> Self {
         Self {
             may_stop: true,
@@ -81,7 +85,7 @@ impl Advice {
         }
     }
 
-    /// Says that the process should run on.
+    /// Returns the advice that the process should keep running.
     pub fn wait(reason: impl Into<String>) -> Self {
         Self {
             may_stop: false,
@@ -91,7 +95,8 @@ impl Advice {
 }
 
 impl Image {
-    /// Returns the brokers that are missed: registered, and not alive. One that was emptied may be gone for good, unless it votes.
+    /// Returns the missing brokers, which are registered but not alive. A drained broker is
+    /// excluded unless it is a voter, because it may have been removed permanently.
     pub fn missed(&self) -> impl Iterator<Item = BrokerId> {
         self.brokers
             .keys()
@@ -105,8 +110,9 @@ impl Image {
 }
 
 impl Leaving<'_> {
-    /// Returns whether the process should be stopped now. It is waited only for what may still come: a topic with one copy
-    /// has none elsewhere however long its broker stays.
+    /// Returns whether the process should be stopped now. The broker waits only if waiting can
+    /// help. For example, a topic with one replica gains no other replica however long its broker
+    /// stays.
     pub fn advice(&self, image: &Image) -> Advice {
         let others = image
             .brokers
@@ -138,8 +144,8 @@ impl Leaving<'_> {
         self.others.get(&id).copied().unwrap_or(Intent::Silent)
     }
 
-    /// Returns whether another broker will be there. Of several that are to be stopped the highest goes first, as in a rolling
-    /// update, unless another one goes already.
+    /// Returns whether another broker will keep running. If several are to be stopped, the highest
+    /// id stops first, as in a rolling update, unless another one is already stopping.
     fn stays(&self, image: &Image, id: BrokerId) -> bool {
         let stays = match self.standing(id) {
             Intent::Stays => true,
@@ -157,10 +163,11 @@ impl Leaving<'_> {
             .count()
     }
 
-    /// Returns what is missing if the voters would lose their majority, and others of them could come back.
+    /// Returns the reason to wait if the voters would lose their majority and other voters could
+    /// return.
     fn majority_missing(&self, image: &Image) -> Option<String> {
         let (staying, voters) = (self.voters_staying(image), image.voters.len());
-        // A broker is not among the voters for a moment while its vote moves to its new volume.
+        // A broker is briefly not a voter while its vote moves to its new volume.
         let expected: BTreeSet<_> = image
             .voters
             .keys()
@@ -183,7 +190,8 @@ impl Leaving<'_> {
         })
     }
 
-    /// Returns what is missing if a partition would have too few replicas in sync, and others of them could come back.
+    /// Returns the reason to wait if a partition would have too few in-sync replicas and other
+    /// replicas could return.
     fn replicas_missing(&self, image: &Image) -> Option<String> {
         image.partitions().find_map(|(at, topic, entry)| {
             let away = self.replicas_away(image, topic, entry)?;
@@ -206,7 +214,7 @@ impl Leaving<'_> {
         if !entry.isr.contains(&self.me) || left >= entry.floor(&topic.config) as usize {
             return None;
         }
-        // On a full disk only the groups' topic catches up.
+        // On a full disk, only `__groups` catches up.
         let stuck = |id: &BrokerId| {
             self.risks.disk_full.contains(id) && topic.name.as_str() != GROUPS_TOPIC
         };
@@ -236,7 +244,8 @@ mod tests {
     use super::Intent::{Goes, Gone, Silent, Stays, Waits};
     use super::*;
 
-    /// So many voters with a topic on the first three, of which these are in sync; those that are fenced are not alive.
+    /// Returns an image with `voters` voters and a topic on the first three. `isr` lists the
+    /// in-sync replicas, and `fenced` the brokers that are not alive.
     fn cluster(voters: u32, isr: &[u32], fenced: &[u32]) -> Image {
         let replicas: Vec<u32> = (1..=voters.min(3)).collect();
         let min_isr = if voters < 3 { 1 } else { 2 };

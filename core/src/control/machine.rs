@@ -1,4 +1,5 @@
-//! The machine that composes election, register, sessions and gossip, and dispatches what happens to them.
+//! The state machine that combines election, the metadata register, sessions and gossip, and
+//! dispatches inputs to them.
 
 use super::gossip::{Gossip, GossipEntry};
 use super::image::{BALANCE_LEVEL, Image};
@@ -16,13 +17,14 @@ use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Commits that one step may make in a row: a single voter commits by itself, and each commit may ask for the next.
+/// The maximum number of consecutive commits in one step. A sole voter commits without waiting, and
+/// each commit may trigger another.
 const COMMITS_PER_STEP_MAX: usize = 16;
-/// Peers that one announcement or gossip round goes to.
+/// The number of peers that one announcement or gossip round is sent to.
 const ANNOUNCE_PEERS: usize = 5;
 const GOSSIP_PEERS: usize = 2;
 
-/// The wish of this process to stop.
+/// This process's request to stop.
 #[derive(Debug)]
 pub(super) struct Stop {
     pub(super) until: Mono,
@@ -43,22 +45,22 @@ pub struct Control {
     pub(super) counters: Counters,
     pub(super) healthy: bool,
     pub(super) health: Assessment,
-    /// The longest recent delay that this machine has met, and when.
+    /// The longest recent delay that this machine has observed, and when it occurred.
     pub(super) slowest: (Mono, Mono),
     pub(super) balance_mode: BalanceMode,
-    /// The feature level that this broker has use for.
+    /// The feature level that this broker needs.
     pub(super) needs_level: u16,
     pub(super) stop: Option<Stop>,
-    /// Highest epoch that anyone spoke of; not a promise.
+    /// The highest epoch seen in any message. It is not a promise.
     pub(super) seen_epoch: ControllerEpoch,
-    /// The last HEARTBEAT that was answered.
+    /// The sequence number of the last HEARTBEAT that was acknowledged.
     pub(super) last_sequence: u64,
-    /// Under which this process was seen registered.
+    /// The broker epoch with which this process was seen to be registered.
     pub(super) registered_as: Option<BrokerEpoch>,
-    /// The last step before this process was first seen registered.
+    /// The time of the last step before this process was first seen to be registered.
     pub(super) unregistered_at: Mono,
     pub(super) next_announce: Mono,
-    /// Brokers that exist as far as the shell, messages and gossip tell.
+    /// The brokers that are known from the shell, from messages and from gossip.
     pub(super) known: BTreeSet<BrokerId>,
     started: bool,
     halted: bool,
@@ -68,7 +70,8 @@ pub struct Control {
 }
 
 impl Control {
-    /// Makes the machine of a process that just started with `hard` as read back from disk (`boot` already raised and synced).
+    /// Creates the machine for a process that has just started. `hard` is the state read from disk,
+    /// with `boot` already incremented and synced.
     pub fn new(now: Mono, hard: Hard, config: ControlConfig) -> Self {
         let timing = Timing::scaled(config.timeout_scale);
         let own = GossipEntry {
@@ -122,7 +125,7 @@ impl Control {
         machine
     }
 
-    /// Names the machine that this process runs on, so that brokers notice when voters share one.
+    /// Sets the node that this process runs on, so that brokers notice when voters share a node.
     pub fn run_on(&mut self, node: Option<String>) {
         self.gossip.own.node = node;
     }
@@ -140,7 +143,7 @@ impl Control {
         self.balance_mode
     }
 
-    /// Takes one input and returns what must be done, in order.
+    /// Processes one input and returns the actions to perform, in order.
     pub fn step(&mut self, now: Mono, input: Input) -> Vec<Action> {
         if self.halted {
             return Vec::new();
@@ -158,7 +161,8 @@ impl Control {
         if self.registered_as.is_none() {
             self.unregistered_at = now;
         }
-        // Before anything else: what waited during a stall must not be judged by sessions that nobody could renew.
+        // Handle a stall first. Inputs that queued up during it must not be judged against sessions
+        // that no broker could renew.
         if now > self.due + self.timing.late {
             self.resumed_late(now);
         }
@@ -210,7 +214,7 @@ impl Control {
         due
     }
 
-    /// Returns what to show.
+    /// Returns the status to report.
     pub fn status(&self, now: Mono) -> Status {
         let leading = matches!(&self.election.role, Role::Leading(leading) if leading.ready);
         let heard = self
@@ -224,7 +228,8 @@ impl Control {
             } else {
                 heard.filter(|id| *id != self.me)
             },
-            // A controller can hear of its successor's epoch before it steps down, and must not report that epoch as its own.
+            // A controller can learn of its successor's epoch before it steps down, and must not
+            // report that epoch as its own.
             epoch: if leading {
                 self.hard.epoch
             } else {
@@ -247,19 +252,21 @@ impl Control {
         self.applied.as_ref()
     }
 
-    /// Returns what gossip knows of every broker, this one included. Hints only.
+    /// Returns the gossip entries of all brokers, including this one. They are only hints.
     pub fn gossip(&self) -> Vec<GossipEntry> {
         self.gossip.entries().cloned().collect()
     }
 
-    /// Returns the base URLs `(client, peer)` of other brokers, as learned by gossip. The image's are to be preferred.
+    /// Returns the base URLs `(client, peer)` of other brokers, as learned by gossip. Prefer the
+    /// URLs in the image.
     pub fn peers(&self) -> BTreeMap<BrokerId, (String, String)> {
         let bases =
             |entry: &GossipEntry| (entry.id, (entry.api_base.clone(), entry.peer_base.clone()));
         self.gossip.others().map(bases).collect()
     }
 
-    /// Returns the other founders that this broker has not heard of, while it waits to found a cluster with them.
+    /// Returns the other founders that this broker has not heard of, while it waits to create a
+    /// cluster with them.
     pub fn awaited_founders(&self) -> Vec<BrokerId> {
         if self.applied.is_some() || !self.may_found() {
             return Vec::new();
@@ -273,12 +280,13 @@ impl Control {
             .collect()
     }
 
-    /// Returns what must not be forgotten, as of the last [`Action::Persist`] or newer.
+    /// Returns the durable state, which is at least as new as the last [`Action::Persist`].
     pub fn hard(&self) -> &Hard {
         &self.hard
     }
 
-    /// Returns whether this program knows everything that an image may hold. What it does not know it would drop.
+    /// Returns whether this program supports the image's feature level. Otherwise it would drop the
+    /// fields that it does not know.
     pub(super) fn reads(&self, image: &Image) -> bool {
         let (oldest, newest) = self.config.versions;
         (oldest..=newest).contains(&image.feature_level)
@@ -314,7 +322,7 @@ impl Control {
         least + self.rng.random_range(0..spread.max(1))
     }
 
-    /// Returns a random identity.
+    /// Returns a random UUID.
     pub(super) fn unique(&mut self) -> uuid::Uuid {
         uuid::Builder::from_random_bytes(self.rng.random()).into_uuid()
     }
@@ -325,7 +333,7 @@ impl Control {
             .map_or_else(At::default, |image| image.at)
     }
 
-    /// Obeys a committed image, if it is newer than the present one.
+    /// Applies a committed image, if it is newer than the current one.
     pub(super) fn apply(&mut self, image: Arc<Image>) {
         if self
             .applied
@@ -344,7 +352,8 @@ impl Control {
                 .registered_as
                 .is_some_and(|before| entry.broker_epoch > before)
             {
-                // Only a process that is alive can be admitted, so this one was replaced for certain.
+                // Only a live process can be registered, so this process has definitely been
+                // replaced.
                 self.halt(format!(
                     "another process was registered as broker {}",
                     self.me
@@ -367,7 +376,7 @@ impl Control {
         self.out.push(Action::Halt { reason });
     }
 
-    /// Returns whether the applied image holds this very process.
+    /// Returns whether this process is registered in the applied image.
     pub(super) fn is_registered(&self) -> bool {
         self.applied
             .as_ref()
@@ -424,7 +433,8 @@ impl Control {
         }
         if now >= self.next_announce {
             self.next_announce = now + self.jitter(self.timing.announce, self.timing.announce);
-            // Whoever belongs to a known cluster is found by its controller's heartbeats; others have to ask around.
+            // A member of a known cluster is found by its controller's heartbeats. Other brokers
+            // have to announce themselves to their peers.
             if !self.is_registered() && !self.hears_controller(now) && !self.may_found() {
                 for peer in self.some_peers(ANNOUNCE_PEERS) {
                     self.send(peer, Message::Register(self.registration()));
@@ -507,7 +517,7 @@ impl Control {
     }
 }
 
-/// Says why a program can't take part in a cluster.
+/// Returns the error message for a program that does not support a cluster's feature level.
 pub(super) fn too_new(level: u16, versions: (u16, u16)) -> String {
     let (oldest, newest) = versions;
     format!(
@@ -527,7 +537,7 @@ fn is_election(message: &Message) -> bool {
     )
 }
 
-/// Brings a list of founders into the one order that all of them compare.
+/// Sorts and deduplicates a list of founders, so that brokers can compare their lists.
 pub(super) fn founders(mut list: Vec<BrokerId>) -> Vec<BrokerId> {
     list.sort_unstable();
     list.dedup();

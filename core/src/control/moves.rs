@@ -1,9 +1,11 @@
-//! Moves of replicas: to other brokers, to more or fewer of them.
+//! Moves replicas to other brokers, and changes the number of replicas.
 //!
-//! A move is part of the image and needs no memory of its own. Its target is committed first: `replicas` are then all
-//! old and new holders, the target's in front, `adding` those that have to catch up, `removing` those that will go. The
-//! added ones join the ISR as any follower does, by their leader's wish. Then one commit drops the others. At no time
-//! does the ISR gain a member that has not proven what it holds, nor sink below its floor for the sake of a move.
+//! A move is stored in the image and needs no other state. Its target is committed first.
+//! `replicas` then lists all old and new replicas, with the target replicas first. `adding` lists
+//! those that have to catch up, and `removing` those that will be removed. The added replicas join
+//! the ISR like any follower, at their leader's request. One commit then drops the removed
+//! replicas. A move never adds an unverified replica to the ISR, and never shrinks the ISR below
+//! its minimum size.
 
 use super::Refusal;
 use super::change::{Change, candidate, changed, conflict, invalid, lead, ours, size, takes_none};
@@ -14,7 +16,7 @@ use crate::limits::REPLICATION_FACTOR_MAX;
 use crate::rules::{Rules, Weakening};
 use std::collections::BTreeSet;
 
-/// Returns who holds a partition once the present move, if there is one, is over.
+/// Returns a partition's replicas after its current move, if any, has finished.
 pub(super) fn target(entry: &PartitionEntry) -> Vec<BrokerId> {
     entry
         .replicas
@@ -29,8 +31,8 @@ pub fn replicas_after_cancel(config: &TopicConfig, entry: &PartitionEntry) -> Ve
     target(&cancelled(config, entry))
 }
 
-/// Returns the entry with another target. Its present move, if there is one, is given up: replicas that were being added
-/// for it and are not in sync are dropped at once, since nothing depends on them.
+/// Returns the entry with a new target, abandoning any current move. Replicas that were being added
+/// for that move and are not in sync are dropped immediately, since nothing depends on them.
 pub(super) fn retarget(entry: &PartitionEntry, wanted: &[BrokerId]) -> PartitionEntry {
     let held = |id: &BrokerId| entry.replicas.contains(id) && !entry.adding.contains(id);
     let adding: Vec<_> = wanted
@@ -53,12 +55,13 @@ pub(super) fn retarget(entry: &PartitionEntry, wanted: &[BrokerId]) -> Partition
     }
 }
 
-/// Returns the operations that end moves whose added replicas are in sync.
+/// Returns the operations that finish moves whose added replicas are in sync.
 ///
-/// The removed ones are dropped in one commit, and the leader among them is replaced in the same one, in the next leader
-/// epoch. That is safe for a leader that has not heard of it: it counts every member that it knows to be in sync, and
-/// everyone whom it asked to add, so that the members which are left hold all that it can still commit. Enough of them
-/// must be alive, lest a move stop a partition that works.
+/// One commit drops the removed replicas. If the leader is among them, the same commit replaces it
+/// in the next leader epoch. That is safe even if the old leader has not learned of the change. It
+/// waits for every replica that it knows to be in sync or has asked to add, so the remaining
+/// members hold everything that it can still commit. Enough remaining members must be alive, so
+/// that a move does not stop a working partition.
 pub(crate) fn finish(image: &Image, avoid: &BTreeSet<BrokerId>, rules: Rules) -> Vec<Op> {
     let moving = image
         .partitions()
@@ -88,7 +91,8 @@ fn finished(
     }
     isr.retain(|id| replicas.contains(id));
     let floor = size(entry.floor(config)).min(replicas.len());
-    // Members that are to be emptied count: a move that waits for a drain would wait for ever, since the drain waits for it.
+    // Draining members count as alive. Otherwise the move and the drain would wait for each other
+    // forever.
     let alive = image.count_alive(&isr);
     if !entry.removing.is_empty() && alive < floor {
         return None;
@@ -122,7 +126,7 @@ fn finished(
     Some(next)
 }
 
-/// Returns the operations that move partitions of a topic as asked for.
+/// Returns the operations that start the requested moves of a topic's partitions.
 pub(super) fn reassign(
     image: &Image,
     name: &TopicName,
@@ -186,7 +190,7 @@ fn check_target(
     Ok(())
 }
 
-/// Returns the operations that take back every move of a topic.
+/// Returns the operations that cancel every move of a topic.
 pub(super) fn cancel_moves(image: &Image, name: &TopicName) -> Result<Change, Refusal> {
     let (topic, of) = ours(image, name)?;
     let ops = (0..).zip(&of.partitions).filter_map(|(partition, entry)| {
@@ -202,9 +206,10 @@ pub(super) fn cancel_moves(image: &Image, name: &TopicName) -> Result<Change, Re
     })
 }
 
-/// Returns the entry on its way back to where it was, but for the order of its replicas: the leader stays in front.
-/// Added replicas that are in sync already are dropped as in any move, once the others are enough. Those without which the
-/// partition would have fewer than its topic asks for stay: they came with a higher replication factor, not with a move.
+/// Returns the entry with its original replicas as the target. Their order may differ, because the
+/// leader stays first. Added replicas that are already in sync are dropped as in any move, once the
+/// other replicas suffice. Added replicas that the replication factor requires are kept, because
+/// they came from raising that factor and not from a move.
 pub(super) fn cancelled(config: &TopicConfig, entry: &PartitionEntry) -> PartitionEntry {
     if entry.adding.is_empty() && entry.removing.is_empty() {
         return entry.clone();
@@ -216,7 +221,8 @@ pub(super) fn cancelled(config: &TopicConfig, entry: &PartitionEntry) -> Partiti
         .filter(|id| !entry.adding.contains(id))
         .collect();
     if before.is_empty() {
-        // Those that held it before the move were removed by request meanwhile: there is nothing to go back to.
+        // The original replicas have since been removed by request, so there is nothing to revert
+        // to.
         return entry.clone();
     }
     if let Some(at) = before.iter().position(|id| entry.leader == Some(*id)) {
@@ -229,9 +235,9 @@ pub(super) fn cancelled(config: &TopicConfig, entry: &PartitionEntry) -> Partiti
     retarget(entry, &before)
 }
 
-/// Returns the operations that give every partition as many replicas as a new replication factor says. Where fewer are in sync than
-/// a raised `min_isr` asks for, the former one goes on counting until they are: a topic that gets more copies takes writes
-/// meanwhile.
+/// Returns the operations that adjust every partition to a new replication factor. If a partition
+/// has fewer in-sync replicas than a raised `min_isr`, the previous value applies until it has
+/// enough. A topic therefore keeps accepting writes while it gains replicas.
 pub(super) fn resize(
     image: &Image,
     id: TopicId,
@@ -248,7 +254,8 @@ pub(super) fn resize(
     let mut ops = Vec::new();
     for (partition, entry) in (0..).zip(&topic.partitions) {
         let mut replicas = target(entry);
-        // Partitions may have been given more or fewer by name, which stays where it is enough.
+        // Replicas may have been added or removed manually. If the factor is unchanged, keep that
+        // number as long as it satisfies `min_isr`.
         let count = if resized {
             size(least)
         } else {
@@ -256,7 +263,7 @@ pub(super) fn resize(
         };
         if replicas.len() < count {
             load.enough(least)?;
-            // Whoever is about to be dropped has the records already.
+            // Prefer replicas that are about to be removed, because they already have the records.
             let mut leaving = entry
                 .removing
                 .iter()
@@ -299,8 +306,8 @@ pub(super) fn resize(
     Ok(ops)
 }
 
-/// Returns the one of `replicas` that is missed least: a dead one, else one outside the ISR, else one with others in its zone, else
-/// the last that does not lead.
+/// Returns the best follower in `replicas` to remove: a dead one, or else one outside the ISR, or
+/// else one that shares its zone with others, or else the last one.
 fn spare_replica(
     image: &Image,
     load: &Load,

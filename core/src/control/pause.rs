@@ -7,7 +7,7 @@ use crate::Mono;
 use crate::wire::internal::{Message, Pause};
 
 impl Control {
-    /// Sends the requests that the last review made.
+    /// Sends the pause requests from the last review.
     pub(super) fn request_pauses(&mut self, now: Mono) {
         let Role::Leading(leading) = &mut self.election.role else {
             return;

@@ -1,4 +1,4 @@
-//! Where replicas go, and the internal topics that grow with the cluster.
+//! Replica placement, and the internal topics, which gain replicas as the cluster grows.
 
 use super::change::{changed, conflict, size, takes_none};
 use super::image::{Image, Op, PartitionEntry, Placement, TopicConfig, TopicEntry};
@@ -11,15 +11,15 @@ use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Replicas of an internal topic once as many brokers are there.
+/// The number of replicas of an internal topic, once the cluster has that many brokers.
 const INTERNAL_REPLICAS: usize = 3;
 
-/// How much each live broker carries: `(replicas, leaderships)`.
+/// The load of each live broker, as `(replicas, leaderships)`.
 pub(super) struct Load {
     carried: BTreeMap<BrokerId, (usize, usize)>,
-    /// Brokers that are fenced and expected back: nobody empties them.
+    /// Brokers that are fenced but not draining, and so are expected to return.
     away: Vec<BrokerId>,
-    /// Failure domains, if all that are live or away have named theirs.
+    /// The brokers' zones. Empty unless every broker that is live or away has a zone.
     zones: BTreeMap<BrokerId, String>,
 }
 
@@ -42,7 +42,8 @@ impl Load {
             .filter(|(id, entry)| !entry.draining && !carried.contains_key(id));
         let away: Vec<_> = away.map(|(id, _)| *id).collect();
         let zone = |id: &BrokerId| Some((*id, image.brokers.get(id)?.zone.clone()?));
-        // One without a zone would be nobody's neighbour, and get a copy of everything.
+        // Ignore zones unless every broker has one. A broker without a zone would share a zone with
+        // no other, and get a replica of every partition.
         let zones = carried
             .keys()
             .chain(&away)
@@ -64,8 +65,10 @@ impl Load {
         Err(Refusal::TooFewBrokers { wanted, alive })
     }
 
-    /// Checks that a new partition can have all its replicas and takes records at once. A broker that is away counts: one that
-    /// restarts must neither hold topics up nor leave them with a copy less for good. KRaft places replicas so too.
+    /// Checks that a new partition can have all its replicas and can accept records immediately. A
+    /// broker that is away counts too, because a restarting broker must neither block topic
+    /// creation nor leave a topic permanently short of a replica. KRaft places replicas in the same
+    /// way.
     pub(super) fn enough_for_new(&self, config: &TopicConfig) -> Result<(), Refusal> {
         self.enough(config.min_isr)?;
         if self.carried.len() + self.away.len() >= size(config.replication_factor) {
@@ -74,8 +77,9 @@ impl Load {
         self.enough(config.replication_factor)
     }
 
-    /// Returns the live broker that a partition gets its next replica on: where fewest of its `holders` share its zone, and of
-    /// those the least loaded; equal ones rotate with the index.
+    /// Returns the live broker for a partition's next replica. It picks the brokers whose zone has
+    /// the fewest of the `holders`, and among those the least loaded. Ties rotate with the
+    /// partition index.
     pub(super) fn next(&self, index: u32, holders: &[BrokerId]) -> Option<BrokerId> {
         let live: Vec<_> = self.carried.keys().copied().collect();
         self.best(index, &live, holders)
@@ -92,7 +96,7 @@ impl Load {
             .copied()
     }
 
-    /// Returns how many of `holders` are lost with the broker's zone.
+    /// Returns how many of `holders` are in the broker's zone.
     pub(super) fn neighbours(&self, id: BrokerId, holders: &[BrokerId]) -> usize {
         let zone = self.zones.get(&id);
         holders
@@ -108,8 +112,9 @@ impl Load {
         }
     }
 
-    /// Places a new partition on as many brokers as the factor asks for; the caller has checked that there are enough. Those that
-    /// are away get a replica only where live ones are too few, and are not in sync.
+    /// Places a new partition on as many brokers as the replication factor requires. The caller has
+    /// checked that there are enough. Brokers that are away get a replica only if there are too few
+    /// live brokers, and start outside the ISR.
     pub(super) fn place(
         &mut self,
         index: u32,
@@ -122,7 +127,8 @@ impl Load {
             chosen.push(id);
         }
         if leader.is_none() {
-            // The first replica leads: of those chosen it is the one that leads least so far.
+            // The first replica leads, so move the chosen broker with the fewest leaderships to the
+            // front.
             let least = (0..chosen.len())
                 .min_by_key(|at| self.carried[&chosen[*at]].1)
                 .unwrap_or(0);
@@ -141,7 +147,8 @@ impl Load {
         new_partition(replicas, chosen)
     }
 
-    /// Places new partitions on the brokers that a request names. As in [`Load::place`], those that are away are not in sync.
+    /// Places new partitions on the brokers that a request specifies. As in [`Load::place`],
+    /// brokers that are away start outside the ISR.
     pub(super) fn assign(
         &mut self,
         image: &Image,
@@ -205,7 +212,8 @@ fn new_partition(replicas: Vec<BrokerId>, isr: Vec<BrokerId>) -> PartitionEntry 
     }
 }
 
-/// Returns the identity of an internal topic: the same whoever creates it, and another in every cluster.
+/// Returns the id of an internal topic. It is the same whichever controller creates the topic, and
+/// differs between clusters.
 fn internal_id(image: &Image, name: &str) -> TopicId {
     let mut sum = Sha256::new();
     sum.update(image.cluster_id.0.as_bytes());
@@ -216,7 +224,7 @@ fn internal_id(image: &Image, name: &str) -> TopicId {
     TopicId(uuid::Builder::from_random_bytes(bytes).into_uuid())
 }
 
-/// Returns the settings of an internal topic with so many replicas, at most three.
+/// Returns the settings of an internal topic with this many replicas, at most three.
 pub(super) fn internal_settings(replicas: usize) -> TopicConfig {
     let replicas = replicas.min(INTERNAL_REPLICAS);
     let replication_factor = u32::try_from(replicas).expect("at most three");
@@ -227,14 +235,16 @@ pub(super) fn internal_settings(replicas: usize) -> TopicConfig {
     }
 }
 
-/// Creates the internal topics, of consumer groups and of delayed records, and gives them more replicas as brokers join.
+/// Creates the internal topics for consumer groups and delayed records, and gives them more
+/// replicas as brokers join.
 pub(super) fn internal_topics(image: &Image, settled: bool) -> Vec<Op> {
     let target = image.live_brokers().count().min(INTERNAL_REPLICAS);
     if target == 0 || !settled {
         return Vec::new();
     }
     let groups = internal_topic(image, (GROUPS_TOPIC, GROUP_PARTITIONS), target);
-    // An older broker would lead it, and publish nothing.
+    // The delay topic needs the feature level, because an older broker that led it would publish
+    // nothing.
     if !groups.is_empty() || image.feature_level < QUEUES_LEVEL {
         return groups;
     }
@@ -261,7 +271,8 @@ fn internal_topic(image: &Image, (name, partitions): (&str, u32), target: usize)
         }];
     };
     let mut ops = Vec::new();
-    // Counted only where it is needed: that looks at every partition, and this is asked many times a second.
+    // Compute the load lazily. That visits every partition, and this function is called many times
+    // a second.
     let mut load = None;
     for (partition, entry) in (0..).zip(&topic.partitions) {
         let mut next = entry.clone();
@@ -282,7 +293,7 @@ fn internal_topic(image: &Image, (name, partitions): (&str, u32), target: usize)
             next,
         ));
     }
-    // The floor rises last, once it would not stop what works already.
+    // Raise `min_isr` last, once that would not stop a working partition.
     let fewest = topic
         .partitions
         .iter()
@@ -307,7 +318,7 @@ mod tests {
     use crate::control::fixture::{b, config, image};
     use std::collections::BTreeSet;
 
-    /// Six brokers in three zones, two neighbours in each.
+    /// Six brokers in three zones, two in each.
     fn zoned() -> Image {
         let mut image = image(6);
         for (id, entry) in &mut image.brokers {
@@ -326,7 +337,7 @@ mod tests {
     #[test]
     fn replicas_are_spread_over_zones_before_load_is_looked_at() {
         let mut image = zoned();
-        // Whoever is away is expected back in its zone.
+        // A broker that is away is expected to return to its zone.
         for away in [None, Some(b(6))] {
             if let Some(entry) = away.and_then(|id| image.brokers.get_mut(&id)) {
                 entry.state = crate::control::image::BrokerState::Fenced;

@@ -1,8 +1,10 @@
-//! What the controller decides, as pure functions over the image: placement, leaders, in-sync replicas, registrations.
+//! The controller's decisions, as pure functions over the image: placement, leaders, in-sync
+//! replicas and registrations.
 //!
-//! Everything returns operations and changes nothing itself. Registration follows KIP-903 (wiped replicas leave their
-//! ISRs), the ISR floor is the simplified form of KIP-966: a dead member stays in the ISR, and blocks, rather than
-//! leave fewer than `min_isr` complete replicas on record.
+//! Every function returns operations and changes nothing itself. Registration follows KIP-903:
+//! wiped replicas leave their ISRs. The ISR floor (its minimum size) is a simplified form of
+//! KIP-966. If removing a dead member would leave fewer than `min_isr` complete replicas on record,
+//! the member stays in the ISR and blocks commits.
 
 use super::change::{Change, candidate, changed, lead, size};
 use super::image::{BrokerEntry, BrokerState, Image, Op, PartitionEntry, TopicEntry};
@@ -14,8 +16,9 @@ use crate::wire::internal::{AlterIsr, Registration};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Returns what an admin request comes to. `load` is what brokers carry on this image, if that was counted already; it is
-/// kept up to date where that is cheap, so that a thousand new topics don't count all partitions a thousand times.
+/// Returns the change that implements an admin request. `load` caches the brokers' load for this
+/// image. It is updated in place where that is cheap, so that creating a thousand topics does not
+/// count all partitions a thousand times.
 pub(crate) fn command_after(
     image: &Image,
     command: &Command,
@@ -103,10 +106,10 @@ pub(crate) fn command_after(
     }
 }
 
-/// Returns the topic as a command would leave it, if there is one then. Nothing is changed.
+/// Returns the topic as it would be after a command, if it would exist. Nothing is changed.
 ///
 /// # Errors
-/// Why a controller with this image would refuse the command.
+/// Returns the reason why a controller with this image would reject the command.
 pub fn check(image: &Image, command: &Command) -> Result<Option<Arc<TopicEntry>>, Refusal> {
     let Change { topic, ops } = command_after(image, command, &mut None)?;
     let mut after = image.clone();
@@ -118,10 +121,12 @@ pub fn check(image: &Image, command: &Command) -> Result<Option<Arc<TopicEntry>>
     Ok(after.topics.get(&topic).cloned())
 }
 
-/// Returns the operations that take everything from brokers that are silent or leaving: one commit moves it all.
+/// Returns the operations that fence brokers that have timed out or are stopping, and move all
+/// their leaderships in one commit.
 ///
-/// Members leave an ISR only down to its floor, and only while a live member remains to lead: a set of dead members is
-/// kept whole, since each of them holds every committed record.
+/// Members leave an ISR only down to its minimum size, and only while a live member remains to
+/// lead. An ISR of only dead members is kept whole, since each of them holds every committed
+/// record.
 pub(crate) fn fence(image: &Image, gone: &BTreeSet<BrokerId>, rules: Rules) -> Vec<Op> {
     let mut ops = Vec::new();
     for id in gone {
@@ -164,7 +169,8 @@ pub(crate) fn fence(image: &Image, gone: &BTreeSet<BrokerId>, rules: Rules) -> V
     ops
 }
 
-/// Returns the operations that move leaderships off brokers that can't write, where anyone else can lead.
+/// Returns the operations that move leaderships off brokers that can't write, wherever another
+/// replica can lead.
 pub(crate) fn evacuate(image: &Image, from: &BTreeSet<BrokerId>, rules: Rules) -> Vec<Op> {
     if from.is_empty() {
         return Vec::new();
@@ -186,11 +192,12 @@ pub(crate) fn keeps_its_data(known: &BrokerEntry, registration: &Registration) -
     known.storage_id == registration.storage_id && registration.start().follows(known.start())
 }
 
-/// Returns the operations that admit a process, fenced until it has applied the image that admits it.
+/// Returns the operations that register a process. It is fenced until it has applied the image that
+/// registers it.
 ///
-/// On the known volume it stays in its ISRs, but never resumes a leader epoch that it held (R4). On another or a rolled
-/// back one it leaves every ISR, below the floor if need be (R1): what it held is gone. A rolled back one has forgotten
-/// promises too, and never votes again.
+/// On the known volume, the broker stays in its ISRs, but never resumes a leader epoch that it held
+/// (R4). On a different or rolled-back volume its data is gone, so it leaves every ISR, even below
+/// the minimum size (R1). A rolled-back volume has also lost promises, and never votes again.
 pub(crate) fn register(
     image: &Image,
     registration: &Registration,
@@ -202,7 +209,8 @@ pub(crate) fn register(
     let same_volume = known.filter(|known| known.storage_id == registration.storage_id);
     let keeps = known.is_some_and(|known| keeps_its_data(known, registration))
         || (rules.without(Weakening::OldCopyTrusted) && same_volume.is_some());
-    // On a new volume it is a new broker, unless what was to leave the old one still has to.
+    // A broker on a new volume counts as new and is no longer draining, unless it still has
+    // replicas assigned.
     let is_new = same_volume.is_none()
         && !image
             .partitions()
@@ -240,7 +248,7 @@ pub(crate) fn register(
     ops
 }
 
-/// Returns the operation that lets a fenced broker take part again.
+/// Returns the operation that unfences a broker.
 pub(crate) fn unfence(image: &Image, id: BrokerId) -> Option<Op> {
     let entry = image
         .brokers
@@ -260,7 +268,8 @@ pub(crate) fn unfence(image: &Image, id: BrokerId) -> Option<Op> {
     })
 }
 
-/// Returns the operation that does a leader's request; `None` if anything in it does not match the image.
+/// Returns the operation that applies a leader's ISR change, or `None` if any part of the request
+/// does not match the image.
 pub(crate) fn alter_isr(image: &Image, request: &AlterIsr, rules: Rules) -> Option<Op> {
     let entry = image.partition(request.partition)?;
     let config = &image.topics.get(&request.partition.topic)?.config;
@@ -297,8 +306,9 @@ pub(crate) fn alter_isr(image: &Image, request: &AlterIsr, rules: Rules) -> Opti
         .filter(|id| wanted.contains(id))
         .copied()
         .collect();
-    // A member that was fenced while this request was on its way stayed only because of the floor. An idle leader would never
-    // ask to drop it, and could not prove its leadership.
+    // A member that was fenced while this request was in flight stayed only because of the minimum
+    // ISR size. Drop it now, because an idle leader would never ask to, and could not prove its
+    // leadership.
     for dead in entry
         .isr
         .iter()
@@ -311,8 +321,10 @@ pub(crate) fn alter_isr(image: &Image, request: &AlterIsr, rules: Rules) -> Opti
     let former_min_isr = entry
         .former_min_isr
         .filter(|_| isr.len() < size(config.min_isr));
-    // The same members again are a change too: it uses the token up. That is how a leader withdraws a wish for a member
-    // that fell silent, which a delayed copy could otherwise fulfil after the leader stopped counting that member.
+    // Even an unchanged ISR increments `part_epoch`, which invalidates earlier requests. That is
+    // how a leader withdraws a request to add a replica that has stopped responding. Otherwise a
+    // delayed copy of that request could add the replica after the leader has stopped waiting for
+    // it.
     let part_epoch = PartEpoch(entry.part_epoch.0 + 1);
     Some(Op::SetPartition {
         partition: request.partition,
@@ -325,9 +337,9 @@ pub(crate) fn alter_isr(image: &Image, request: &AlterIsr, rules: Rules) -> Opti
     })
 }
 
-/// Returns what should be changed though nobody asked: leaders for leaderless partitions, and the internal topics.
-/// Those are created only once the cluster has `settled`, so that they begin on all brokers of a cold start. Partitions that are
-/// `awaiting` another replica get no leader.
+/// Returns the automatic changes: leaders for leaderless partitions, and the internal topics.
+/// Internal topics are created only once the cluster has `settled`, so that they use all brokers
+/// after a cold start. Partitions that are `awaiting` another replica get no leader.
 pub(crate) fn reconcile(
     image: &Image,
     avoid: &BTreeSet<BrokerId>,
@@ -353,7 +365,7 @@ pub(crate) fn reconcile(
         {
             continue;
         }
-        // A broker that is to be emptied leads rather than nobody.
+        // A draining broker is a better leader than none.
         let draining = || {
             entry
                 .replicas
@@ -377,7 +389,7 @@ pub(crate) fn reconcile(
     }
 }
 
-/// Returns what one admin request comes to.
+/// Returns the change that implements one admin request.
 #[cfg(test)]
 pub(crate) fn command(image: &Image, command: &Command) -> Result<Change, Refusal> {
     command_after(image, command, &mut None)

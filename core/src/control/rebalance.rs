@@ -1,10 +1,12 @@
-//! Rebalancing: starting and ending it, adopting a plan, and starting the plan's moves a few at a time.
+//! Starts and ends rebalances, adopts plans, and starts a plan's moves a few at a time.
 //!
-//! Planning visits every partition many times, so the controller's shell does it on another thread whenever [`wants_plan`] says
-//! so, and proposes the result. Everything else follows from the image.
+//! Planning visits every partition many times. The controller's shell therefore plans on another
+//! thread whenever [`wants_plan`] returns true, and proposes the result. Everything else is derived
+//! from the image.
 //!
-//! A rebalance always ends. A plan moves each partition at most once, only the first plan looks at sizes, and there are at most
-//! `ROUNDS_MAX` plans. Only a request or a change of the members starts another rebalance.
+//! A rebalance always ends. A plan moves each partition at most once, only the first plan considers
+//! sizes, and there are at most `ROUNDS_MAX` plans. Only a request or a change of the members
+//! starts another rebalance.
 
 mod even;
 mod layout;
@@ -26,22 +28,25 @@ use crate::ids::{TopicId, TopicPartition};
 use crate::rules::{Rules, Weakening};
 use serde::{Deserialize, Serialize};
 
-/// Partitions that are copied at the same time, including those of other moves. Each copies a whole log.
+/// The maximum number of partitions that are copied concurrently, including moves outside the
+/// rebalance. Each move copies a whole log.
 pub const MOVES_MAX: usize = 8;
-/// Partitions that one commit changes. Most need no copy, only another preferred leader.
+/// The maximum number of partitions that one commit changes. Most need no copy, only a different
+/// preferred leader.
 const CHANGES_MAX: usize = 100;
-/// Plans of one rebalance. The later ones make up for topics that were created or deleted meanwhile.
+/// The maximum number of plans in one rebalance. Later plans compensate for topics that were
+/// created or deleted meanwhile.
 const ROUNDS_MAX: u32 = 3;
 
-/// Whether a change of the brokers starts a rebalance.
+/// Whether a change in the set of brokers starts a rebalance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum BalanceMode {
-    /// It does not.
+    /// Never start one automatically.
     #[default]
     Off,
-    /// It does.
+    /// Always start one.
     On,
-    /// It does if the cluster was created in this mode.
+    /// Start one if the cluster was created in this mode.
     Auto,
 }
 
@@ -204,7 +209,7 @@ pub fn obstacle(image: &Image) -> Option<String> {
     ))
 }
 
-/// Returns whether the controller should make a [`plan`] and propose it.
+/// Returns whether the controller should compute a [`plan`] and propose it.
 pub fn wants_plan(image: &Image) -> bool {
     let is_busy = |entry: &PartitionEntry| entry.is_moving() || entry.placement.planned().is_some();
     image.balancing.is_running()

@@ -1,11 +1,12 @@
-//! Clusters under random faults and election storms: one history, and nothing acknowledged is lost.
+//! Tests clusters under random faults and election storms. There must be a single history, and no
+//! acknowledged change may be lost.
 
 use super::*;
 use crate::rules::{Rules, Weakening};
 use rand::SeedableRng;
 
 impl Cluster {
-    /// Switches rules off in every process, present and future.
+    /// Disables rules in every running and future process.
     fn weaken(&mut self, rules: &[Weakening]) {
         self.rules = Rules::all_but(rules);
         if !rules.is_empty() {
@@ -16,7 +17,7 @@ impl Cluster {
         }
     }
 
-    /// One random fault.
+    /// Injects one random fault.
     fn upset(&mut self, voters: u32) {
         let Some(faults) = &mut self.faults else {
             return;
@@ -37,7 +38,8 @@ impl Cluster {
         }
     }
 
-    /// One fault of an election storm: instant restarts, flipping links, everybody losing the controller.
+    /// Injects one fault of an election storm: an instant restart, a link going down or up, or all
+    /// brokers losing the controller.
     fn storm(&mut self, voters: u32) {
         let Some(faults) = &mut self.faults else {
             return;
@@ -75,7 +77,8 @@ impl Cluster {
         }
     }
 
-    /// Asks whoever thinks itself controller for a topic; returns the tickets.
+    /// Proposes a new topic to every broker that considers itself the controller. Returns the
+    /// tickets.
     fn ask_controllers(&mut self, name: u64) -> Vec<Ticket> {
         let ids: Vec<_> = self.nodes.keys().copied().collect();
         let leading = |id: &BrokerId| self.nodes[id].machine.status(self.now).leading;
@@ -183,7 +186,7 @@ fn a_cluster_keeps_one_history_and_every_acknowledged_topic_in_an_election_storm
     );
 }
 
-/// Tells which seed failed; the test runner shows it only then.
+/// Prints the seed. The test runner shows the output only if the test fails.
 #[allow(clippy::print_stdout)]
 fn println_seed(seed: u64) {
     println!("seed {seed}");

@@ -1,4 +1,4 @@
-//! What a cluster does when it starts, loses brokers, and gets them back: scenarios with their times.
+//! Timed scenarios in which a cluster starts, loses brokers, and gets them back.
 
 use super::*;
 use crate::control::QUEUES_LEVEL;

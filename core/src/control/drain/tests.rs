@@ -1,4 +1,4 @@
-//! Emptying brokers as pure functions.
+//! Tests of the pure functions that drain brokers.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -26,7 +26,7 @@ fn with_topics(brokers: u32, count: u32, replicas: &[u32]) -> Image {
     done(&fixture::image(brokers), &ops)
 }
 
-/// Whoever was added has caught up.
+/// Returns the image after all added replicas have caught up.
 fn synced(image: &Image) -> Image {
     let ops: Vec<_> = image
         .partitions()

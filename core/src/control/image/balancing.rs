@@ -1,4 +1,5 @@
-//! What the image holds about rebalancing. A plan is stored in its partitions, so any controller continues the same one.
+//! The rebalancing state in the image. A plan is stored in the partitions' entries, so a new
+//! controller continues the same plan.
 
 use super::Image;
 use crate::ids::BrokerId;
@@ -15,11 +16,11 @@ pub type Members = Vec<(BrokerId, Option<String>)>;
 pub struct Balancing {
     /// Whether the cluster was created with `PUBSUB_BALANCE=auto`.
     pub automatic: bool,
-    /// Whether it is running, or how it ended.
+    /// Whether the rebalance is running, or how it ended.
     pub state: RebalanceState,
-    /// How many plans it has adopted.
+    /// The number of plans that the rebalance has adopted.
     pub round: u32,
-    /// The brokers that it is for.
+    /// The brokers that the rebalance is for.
     pub members: Members,
 }
 
@@ -43,17 +44,18 @@ impl Balancing {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RebalanceState {
-    /// It has finished, or there was none.
+    /// The last rebalance has finished, or there was none.
     #[default]
     Finished,
-    /// It has started.
+    /// A rebalance is in progress.
     Running,
-    /// It was stopped by request.
+    /// The last rebalance was stopped by request.
     Cancelled,
 }
 
 impl Image {
-    /// Makes a new cluster balance itself. Older versions would drop that fact, so they cannot take part.
+    /// Enables automatic balancing in a new cluster. Older versions would drop this setting, so
+    /// they cannot join the cluster.
     #[must_use]
     pub fn with_balancing(self) -> Self {
         let balancing = Balancing {
@@ -67,7 +69,8 @@ impl Image {
         }
     }
 
-    /// Returns whether [`BALANCE_LEVEL`] can be reached at once, without ending the chance to roll an upgrade back.
+    /// Returns whether [`BALANCE_LEVEL`] can be reached immediately, without preventing the
+    /// rollback of an upgrade.
     pub fn can_reach_balance_level(&self) -> bool {
         self.brokers.iter().all(|(id, entry)| {
             self.is_alive(*id) && entry.was_never_upgraded() && entry.versions.1 >= BALANCE_LEVEL

@@ -1,4 +1,4 @@
-//! Brokers as the image has them.
+//! The image's entries for brokers.
 
 use crate::ids::{BrokerEpoch, RunId, Start, StorageId};
 use serde::{Deserialize, Serialize};
@@ -6,46 +6,49 @@ use serde::{Deserialize, Serialize};
 /// One registered broker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BrokerEntry {
-    /// Its volume.
+    /// The id of the broker's volume.
     pub storage_id: StorageId,
     /// Persisted count of process starts on that volume.
     pub boot: u64,
-    /// Its process.
+    /// The id of the broker's process.
     pub run_id: RunId,
     /// Version of the image that registered this process.
     pub broker_epoch: BrokerEpoch,
-    /// Base URL of its client listener.
+    /// The base URL of the broker's client listener.
     pub api_base: String,
-    /// Base URL of its peer listener.
+    /// The base URL of the broker's peer listener.
     pub peer_base: String,
     /// Failure domain, if configured.
     pub zone: Option<String>,
-    /// Oldest and newest feature level that it reads.
+    /// The oldest and newest feature levels that the broker supports.
     pub versions: (u16, u16),
-    /// Whether it seals the records that it stores; `None`: it did not say.
+    /// Whether the broker encrypts the records that it stores. `None` if it did not report this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sealed: Option<bool>,
-    /// What it may be given.
+    /// Whether the broker may be given leaderships and replicas.
     pub state: BrokerState,
-    /// It is to be emptied: unless it is silent its state is [`BrokerState::Draining`], also after a restart.
+    /// Whether the broker is being drained. Unless it is fenced, its state is then
+    /// [`BrokerState::Draining`], even after a restart.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub draining: bool,
-    /// Its volume was found to be an older copy of itself. It has forgotten promises, so it never votes again.
+    /// Whether the broker's volume was found to be restored from an older copy. Such a volume has
+    /// lost promises, so it never votes again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rolled_back: bool,
-    /// It was restarted, and every process on its volume read the same feature levels. Older controllers drop this, which only
-    /// makes the level rise later.
+    /// Whether the broker was restarted and every process on its volume supported the same feature
+    /// levels. Older controllers drop this field, which only delays raising the level.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub same_versions: bool,
 }
 
 impl BrokerEntry {
-    /// Whether its volume is known to have seen no upgrade, so that none can be rolled back.
+    /// Returns whether the broker is known never to have been upgraded on this volume, so that
+    /// there is no upgrade to roll back.
     pub fn was_never_upgraded(&self) -> bool {
         self.boot <= 1 || self.same_versions
     }
 
-    /// Returns the start of its process.
+    /// Returns the boot count and run id of the broker's process.
     pub fn start(&self) -> Start {
         Start {
             boot: self.boot,
@@ -54,14 +57,15 @@ impl BrokerEntry {
     }
 }
 
-/// What a broker may be given.
+/// A broker's state, which determines whether it may be given leaderships and replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum BrokerState {
-    /// Silent, or just registered and not yet up to date: leads nothing, joins no ISR.
+    /// Timed out, or just registered and not yet up to date. The broker leads no partition and
+    /// joins no ISR.
     Fenced,
     /// Alive and up to date.
     Active,
-    /// Alive, but to be emptied: leads nothing new, nothing is placed on it.
+    /// Alive, but being drained. The broker gets no new leaderships or replicas.
     Draining,
 }

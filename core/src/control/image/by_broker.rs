@@ -1,4 +1,5 @@
-//! Maps from broker ids survive tagged enums, whose decoding hands map keys over as text.
+//! Deserializes maps with broker ids as keys inside tagged enums, where serde passes map keys as
+//! strings.
 
 use crate::ids::BrokerId;
 use serde::de::{self, Deserialize, Deserializer, Visitor};

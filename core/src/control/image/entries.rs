@@ -10,44 +10,49 @@ use std::collections::BTreeMap;
 /// Settings of one topic.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicConfig {
-    /// As asked for at creation; `partitions[].replicas` may differ while brokers are missing.
+    /// The requested number of replicas. `partitions[].replicas` may differ while brokers are
+    /// missing.
     pub replication_factor: u32,
-    /// Fewest in-sync replicas with which a publish with `acks=all` is taken, and the ISR floor.
+    /// The minimum number of in-sync replicas for accepting a publish with `acks=all`. It is also
+    /// the size below which the ISR does not shrink.
     pub min_isr: u32,
-    /// Delete records older than this, ms.
+    /// Delete records older than this, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention_ms: Option<u64>,
-    /// Delete oldest records past this size of a partition, bytes.
+    /// Delete the oldest records when a partition exceeds this size, in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention_bytes: Option<u64>,
     /// Keep only the newest record of each key.
     #[serde(default)]
     pub compact: bool,
-    /// Refuse records larger than this, bytes; `None`: [`crate::limits::RECORD_BYTES_MAX`].
+    /// Reject records larger than this, in bytes. `None` means [`crate::limits::RECORD_BYTES_MAX`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_record_bytes: Option<u64>,
-    /// How the leader compresses batches that come plain.
+    /// How the leader compresses batches that arrive uncompressed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compression: Option<Compression>,
-    /// Once no member of the ISR is alive, a live replica outside of it leads, at the price of acknowledged records.
+    /// Whether to elect a live replica outside the ISR once no ISR member is alive. This can lose
+    /// acknowledged records.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unclean_election: bool,
-    /// Opaque JSON kept for whoever manages the topic (the operator's owner reference).
+    /// Opaque JSON that is stored for the program that manages the topic, such as the operator's
+    /// owner reference.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<serde_json::Value>,
     /// How a key selects its partition.
     #[serde(default, skip_serializing_if = "Partitioner::is_default")]
     pub partitioner: Partitioner,
-    /// How long idempotency keys are remembered; `None`: [`DEDUP_WINDOW_MS_DEFAULT`].
+    /// How long idempotency keys are remembered. `None` means [`DEDUP_WINDOW_MS_DEFAULT`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dedup_window_ms: Option<u64>,
-    /// What the other fields do not hold; see [`crate::control::kafka_settings`].
+    /// The Kafka settings that the other fields do not represent. See
+    /// [`crate::control::kafka_settings`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub kafka_settings: BTreeMap<String, String>,
 }
 
 impl TopicConfig {
-    /// Returns the settings of a topic for which nothing but its copies was asked for.
+    /// Returns the default settings with the given replication factor and `min_isr`.
     pub fn with_copies(replication_factor: u32, min_isr: u32) -> Self {
         Self {
             replication_factor,
@@ -65,7 +70,7 @@ impl TopicConfig {
         }
     }
 
-    /// Returns how long idempotency keys are remembered, ms.
+    /// Returns how long idempotency keys are remembered, in milliseconds.
     pub fn dedup_window(&self) -> u32 {
         self.dedup_window_ms.map_or(DEDUP_WINDOW_MS_DEFAULT, |ms| {
             u32::try_from(ms).unwrap_or(u32::MAX)
@@ -76,7 +81,7 @@ impl TopicConfig {
 /// One partition's state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionEntry {
-    /// Brokers that hold it, preferred leader first.
+    /// The brokers that hold the partition, preferred leader first.
     pub replicas: Vec<BrokerId>,
     /// Replicas being added by a reassignment.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -86,22 +91,24 @@ pub struct PartitionEntry {
     pub removing: Vec<BrokerId>,
     /// Replicas that hold every committed record.
     pub isr: Vec<BrokerId>,
-    /// Who takes writes; `None` while no in-sync replica is alive, or when all were lost.
+    /// The broker that accepts writes. `None` while no in-sync replica is alive, or if all of them
+    /// were lost.
     pub leader: Option<BrokerId>,
     /// Grows with every change of leader, and whenever the leader's process restarts (R4).
     pub leader_epoch: LeaderEpoch,
     /// Grows with every change of this entry.
     pub part_epoch: PartEpoch,
-    /// The `min_isr` that still counts here: the topic's was raised while fewer replicas were in sync. It is gone once enough are.
+    /// The previous `min_isr`, if the topic's `min_isr` was raised while too few replicas were in
+    /// sync. It applies to this partition until enough replicas are in sync, and is then cleared.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former_min_isr: Option<u32>,
-    /// What a rebalance may do with it.
+    /// What a rebalance may do with the partition.
     #[serde(default, skip_serializing_if = "Placement::is_free")]
     pub placement: Placement,
 }
 
 impl PartitionEntry {
-    /// Returns the fewest in-sync replicas with which it takes writes.
+    /// Returns the minimum number of in-sync replicas with which the partition accepts writes.
     pub fn floor(&self, config: &TopicConfig) -> u32 {
         self.former_min_isr
             .map_or(config.min_isr, |former| former.min(config.min_isr))
@@ -120,14 +127,14 @@ impl PartitionEntry {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Placement {
-    /// It may be moved.
+    /// The partition may be moved.
     #[default]
     Free,
-    /// The running rebalance will move it to these replicas, preferred leader first.
+    /// The running rebalance will move the partition to these replicas, preferred leader first.
     Planned(Vec<BrokerId>),
-    /// Its replicas were chosen manually.
+    /// The partition's replicas were chosen manually.
     Pinned,
-    /// As `Pinned`, and leadership returns to this broker instead of the first replica.
+    /// Like `Pinned`, but leadership returns to this broker instead of the first replica.
     Elected(BrokerId),
 }
 

@@ -1,14 +1,16 @@
-//! How images are stored: each topic by itself, and a frame with all the rest. Here, since this crate is always optimised.
+//! The storage format of images: each topic separately, plus a frame with everything else. The code
+//! is in this crate because this crate is always compiled with optimizations.
 
 use super::{Image, TopicEntry, Topics};
 
 impl Image {
-    /// Returns its JSON without topics.
+    /// Serializes the image as JSON, without its topics.
     ///
     /// # Errors
-    /// None that is known: everything in it is plain data.
+    /// No error is expected, because an image is plain data.
     pub fn frame_to_json(&self) -> serde_json::Result<Vec<u8>> {
-        // One by one, so that a new field is thought of here; only the topics are large.
+        // List every field, so that adding one causes a compile error here. Only the topics are
+        // large.
         let Self {
             cluster_id,
             at,
@@ -43,28 +45,28 @@ impl Image {
         })
     }
 
-    /// Reads an image with the topics that its text holds.
+    /// Parses an image, including any topics that the JSON contains.
     ///
     /// # Errors
-    /// When it is no image's JSON.
+    /// Fails if the input is not the JSON of an image.
     pub fn from_json(stored: &[u8]) -> serde_json::Result<Self> {
         serde_json::from_slice(stored)
     }
 }
 
 impl TopicEntry {
-    /// Returns its JSON.
+    /// Serializes the topic as JSON.
     ///
     /// # Errors
-    /// None that is known: everything in it is plain data.
+    /// No error is expected, because a topic entry is plain data.
     pub fn to_json(&self) -> serde_json::Result<Vec<u8>> {
         serde_json::to_vec(self)
     }
 
-    /// Reads what was stored.
+    /// Parses a stored topic.
     ///
     /// # Errors
-    /// When it is no topic's JSON.
+    /// Fails if the input is not the JSON of a topic.
     pub fn from_json(stored: &[u8]) -> serde_json::Result<Self> {
         serde_json::from_slice(stored)
     }

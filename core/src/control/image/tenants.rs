@@ -1,4 +1,4 @@
-//! The tenants of an image, found by their own name and by the names that they own.
+//! The tenants of an image, indexed by name and by the prefix that they own.
 
 use super::{Image, TopicEntry};
 use crate::access::source_topic;
@@ -12,7 +12,8 @@ use std::sync::Arc;
 /// The feature level from which the image holds tenants.
 pub const TENANTS_LEVEL: u16 = 8;
 
-/// Tenants by name; reads like a map. No prefix starts with another one, which the controller ensures.
+/// Tenants by name, readable like a map. The controller ensures that no prefix starts with another
+/// one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tenants {
     by_name: BTreeMap<String, Tenant>,
@@ -37,7 +38,9 @@ impl Tenants {
 
     /// Returns the tenant whose prefix a name starts with.
     pub fn of(&self, name: &str) -> Option<(&str, &Tenant)> {
-        // Whatever sorts between a prefix and a name that has it also starts with that prefix, and so is no tenant's.
+        // Check only the nearest preceding prefix. Any string that sorts between a prefix and a
+        // name with that prefix also starts with the prefix, so it cannot be another tenant's
+        // prefix.
         let mut before = self
             .names_by_prefix
             .range::<str, _>((Bound::Unbounded, Bound::Included(name)));
@@ -53,7 +56,8 @@ impl Tenants {
 }
 
 impl Image {
-    /// Returns the tenant that owns a topic of that name. Dead letters belong to whoever owns their source.
+    /// Returns the tenant that owns the topic with that name. Dead letters belong to the owner of
+    /// their source topic.
     pub fn tenant_of(&self, topic: &str) -> Option<(&str, &Tenant)> {
         self.tenants.of(source_topic(topic))
     }

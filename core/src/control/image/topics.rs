@@ -1,4 +1,4 @@
-//! The topics of an image, found by identity and by name.
+//! The topics of an image, indexed by id and by name.
 
 use super::{PartitionEntry, TopicConfig};
 use crate::ids::{TopicId, TopicName, TopicPartition};
@@ -10,11 +10,10 @@ use std::sync::Arc;
 /// One topic.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicEntry {
-    /// Its name; unique among living topics.
+    /// The topic's name, which is unique among existing topics.
     pub name: TopicName,
-    /// Its settings.
     pub config: TopicConfig,
-    /// Its partitions by index.
+    /// The partitions, by index.
     pub partitions: Vec<PartitionEntry>,
     /// Whether partitions were added, so that a key may have records in more than one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -22,7 +21,8 @@ pub struct TopicEntry {
 }
 
 impl TopicEntry {
-    /// Returns about how many bytes it takes in an image's JSON, the same whatever the state of its partitions.
+    /// Returns the topic's approximate size in an image's JSON, in bytes. It does not depend on the
+    /// state of the partitions.
     pub fn bytes(&self) -> usize {
         let owner = self
             .config
@@ -41,11 +41,11 @@ impl TopicEntry {
     }
 }
 
-/// Living topics by identity; reads like a map.
+/// The existing topics by id, readable like a map.
 #[derive(Clone, Debug, Default)]
 pub struct Topics {
     by_id: BTreeMap<TopicId, Arc<TopicEntry>>,
-    /// Shared by images between which no topic came or went.
+    /// Shared between images as long as no topic is added or removed.
     by_name: Arc<BTreeMap<TopicName, TopicId>>,
     bytes: usize,
 }
@@ -59,7 +59,7 @@ impl Topics {
         self.by_id.insert(id, entry);
     }
 
-    /// Takes a topic out.
+    /// Removes a topic and returns its entry.
     pub fn remove(&mut self, id: TopicId) -> Option<Arc<TopicEntry>> {
         let entry = self.by_id.remove(&id)?;
         self.bytes -= entry.bytes();
@@ -67,7 +67,8 @@ impl Topics {
         Some(entry)
     }
 
-    /// Changes a topic's settings, or how many partitions it has; its name stays. `None` if there is no such topic.
+    /// Changes a topic's settings or its number of partitions. The name must not change. Returns
+    /// `None` if there is no such topic.
     pub fn change(&mut self, id: TopicId, change: impl FnOnce(&mut TopicEntry)) -> Option<()> {
         let entry = Arc::make_mut(self.by_id.get_mut(&id)?);
         let before = entry.bytes();
@@ -76,7 +77,7 @@ impl Topics {
         Some(())
     }
 
-    /// Returns one partition's entry, to be replaced.
+    /// Returns a mutable reference to one partition's entry.
     pub fn partition_mut(&mut self, partition: TopicPartition) -> Option<&mut PartitionEntry> {
         let index = usize::try_from(partition.partition).ok()?;
         Arc::make_mut(self.by_id.get_mut(&partition.topic)?)
@@ -95,7 +96,7 @@ impl Topics {
         &'a self,
         prefix: &'a str,
     ) -> impl Iterator<Item = (TopicId, &'a Arc<TopicEntry>)> {
-        // A prefix such as `.` is no valid name, so the search then starts at the first topic.
+        // A prefix such as `.` is not a valid name, so the search then starts at the first topic.
         let start = TopicName::try_from(prefix).map_or(Bound::Unbounded, Bound::Included);
         let from = self
             .by_name
@@ -105,7 +106,7 @@ impl Topics {
             .filter_map(|(_, id)| Some((*id, self.by_id.get(id)?)))
     }
 
-    /// Returns about how many bytes all of them take as JSON.
+    /// Returns the approximate size of all topics as JSON, in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -126,7 +127,7 @@ impl<'a> IntoIterator for &'a Topics {
     }
 }
 
-/// What else there is follows from the map.
+/// Compares only `by_id`, because the other fields are derived from it.
 impl PartialEq for Topics {
     fn eq(&self, other: &Self) -> bool {
         self.by_id == other.by_id

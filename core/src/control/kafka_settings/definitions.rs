@@ -24,9 +24,7 @@ pub enum Kind {
 /// One setting.
 #[derive(Clone, Copy, Debug)]
 pub struct Definition {
-    /// Its name.
     pub name: &'static str,
-    /// Its type.
     pub kind: Kind,
     /// The value that applies unless it is set.
     pub default: &'static str,
@@ -52,7 +50,7 @@ const UNLIMITED: &str = "9223372036854775807";
 const CODECS: Kind = Kind::Word(&["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"]);
 const TIMESTAMPS: Kind = Kind::Word(&["CreateTime", "LogAppendTime"]);
 
-/// All settings, by name.
+/// All settings, sorted by name.
 pub const DEFINITIONS: [Definition; 33] = [
     define(
         "cleanup.policy",
@@ -220,7 +218,7 @@ pub const DEFINITIONS: [Definition; 33] = [
 ];
 
 impl Kind {
-    /// Returns a value as Kafka reports it, or what it must be.
+    /// Returns a value as Kafka reports it, or an error that describes the valid values.
     pub(super) fn normalize(self, value: &str) -> Result<String, String> {
         if value.len() > KAFKA_SETTING_BYTES_MAX {
             return Err(format!("at most {KAFKA_SETTING_BYTES_MAX} bytes long"));

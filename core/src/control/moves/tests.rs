@@ -1,4 +1,4 @@
-//! Moves of replicas as pure functions.
+//! Tests of the pure functions that move replicas.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -60,7 +60,7 @@ fn factor(image: &Image, replication_factor: u32, min_isr: u32) -> Result<Image,
     )
 }
 
-/// The leader's wish is granted: these are in sync.
+/// Returns the image after the leader's request for this ISR was granted.
 fn synced(image: &Image, isr: &[u32]) -> Image {
     let (partition, _, entry) = image.partitions().next().unwrap();
     let next = PartitionEntry {
@@ -372,7 +372,8 @@ fn what_can_not_be_done_is_refused() {
     assert!(matches!(to(&dead, &[1, 3]), Err(Refusal::Conflict { .. })));
 }
 
-/// A lost volume leaves one member in sync. Dropping the other replica left a partition that could never take writes.
+/// After a volume is lost, one member is in sync. Removing the other replica would leave a
+/// partition that can never accept writes.
 #[test]
 fn a_replica_is_not_removed_where_too_few_would_be_left_to_take_writes() {
     let image = synced(&with_topic(3, 2, &[1, 2]), &[1]);
@@ -395,7 +396,7 @@ fn a_replica_is_not_removed_where_too_few_would_be_left_to_take_writes() {
     assert_eq!(only(&ask(&grown, &remove).unwrap()).replicas, list(&[1, 3]));
 }
 
-/// A move to a broker that is then emptied waited for the drain, and the drain for the move.
+/// If a move's target broker is drained, the move and the drain must not wait for each other.
 #[test]
 fn a_move_ends_although_one_of_its_new_replicas_is_to_be_emptied() {
     let image = to(&with_topic(4, 2, &[1, 2]), &[3, 1]).unwrap();
@@ -408,7 +409,8 @@ fn a_move_ends_although_one_of_its_new_replicas_is_to_be_emptied() {
 }
 
 proptest! {
-    /// Whatever is asked for in whatever order: the lists fit together, the leader is in sync, the floor holds.
+    /// After any sequence of requests, the replica lists are consistent, the leader is in sync, and
+    /// the ISR keeps its minimum size.
     #[test]
     fn lists_and_epochs_fit_together_in_any_course(steps in proptest::collection::vec((0u32..7, 1u32..6, 1u32..6), 1..40)) {
         let mut image = with_topic(5, 1, &[1, 2]);

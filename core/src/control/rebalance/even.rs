@@ -1,20 +1,23 @@
-//! Evening out how many replicas, or leaderships, the brokers have of a range of partitions.
+//! Evens out the brokers' numbers of replicas, or of leaderships, over a range of partitions.
 //!
-//! One unit at a time passes from a broker to another that has at least two fewer, through other brokers if necessary. These are
-//! the augmenting paths of a flow problem: when none is left, no allowed assignment is more even.
+//! One unit at a time shifts from a broker to another that has at least two fewer, through other
+//! brokers if necessary. These shifts are the augmenting paths of a flow problem. When none is
+//! left, no allowed assignment is more even.
 
 use super::layout::{Layout, Role};
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::ops::Range;
 
-/// Suitable partitions that are compared for one shift. Comparing all would make planning quadratic.
+/// The maximum number of suitable partitions that are compared for one shift. Comparing all would
+/// make planning quadratic.
 const CANDIDATES_MAX: usize = 16;
-/// Partitions that one search passes over because they would make their topic less even; after that, any is suitable.
-/// Next to many pinned partitions every shift does such harm, and looking for a better one each time would be quadratic.
+/// The maximum number of partitions that one search skips because shifting them would make their
+/// topic less even. After that, any partition is suitable. If many partitions are pinned, every
+/// shift makes a topic less even, and searching for a better one each time would be quadratic.
 const PASSED_OVER_MAX: usize = 1_000_000;
 
-/// Evens out a role among `parts`, which are those of one topic or all.
+/// Evens out a role among `parts`, which are the partitions of one topic or of all topics.
 pub(super) fn even(layout: &mut Layout, role: Role, parts: Range<usize>) {
     let brokers = layout.brokers();
     let mut counts = vec![0; brokers];
@@ -60,13 +63,13 @@ pub(super) fn even(layout: &mut Layout, role: Role, parts: Range<usize>) {
 struct Search<'a> {
     layout: &'a mut Layout,
     role: Role,
-    /// By broker.
+    /// The number of parts for which each broker has the role.
     counts: Vec<usize>,
     /// The parts of each broker.
     held: Vec<VecDeque<usize>>,
     /// For each pair of brokers, how many parts can shift from the first to the second.
     options: Vec<i32>,
-    /// See [`PASSED_OVER_MAX`].
+    /// The number of skipped partitions so far. See [`PASSED_OVER_MAX`].
     passed_over: usize,
 }
 
@@ -80,13 +83,15 @@ impl Search<'_> {
         }
     }
 
-    /// Returns a shortest path from the fullest broker that has one to a broker with at least two fewer.
+    /// Returns a shortest path to a broker with at least two fewer units, from the fullest broker
+    /// that has such a path.
     fn path(&self) -> Option<Vec<usize>> {
         let brokers = self.layout.brokers();
         let load = |broker: &usize| (self.counts[*broker], self.layout.total(self.role, *broker));
         let mut sources: Vec<_> = (0..brokers).collect();
         sources.sort_by_key(|broker| Reverse(load(broker)));
-        // What a fuller source reached in vain is of no use to the later ones either.
+        // Shared by all sources: brokers that a fuller source reached without success are no use to
+        // later sources either.
         let mut previous: Vec<Option<usize>> = vec![None; brokers];
         for source in sources {
             if previous[source].is_some() {
@@ -139,7 +144,8 @@ impl Search<'_> {
         best.map(|(_, part)| part)
     }
 
-    /// Returns the harm to the topic's spread, the changes that the plan gains, and how badly the size fits.
+    /// Returns the cost of a shift: how much less even the topic gets, how many changes the plan
+    /// gains, and how far the part's size is from the ideal.
     fn cost(&self, part: usize, (from, to): (usize, usize)) -> (usize, usize, u64) {
         let (layout, role) = (&*self.layout, self.role);
         let before = layout.parts[part].before.with(role);

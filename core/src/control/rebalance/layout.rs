@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-/// What a broker is to a partition.
+/// A broker's role in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     Replica,
@@ -30,13 +30,14 @@ impl Holders {
 pub(super) struct Part {
     pub(super) topic: usize,
     pub(super) bytes: u64,
-    /// It counts, but may not change.
+    /// Whether the partition counts toward the load but must not be moved.
     pub(super) fixed: bool,
     pub(super) before: Holders,
     pub(super) now: Holders,
 }
 
-/// How uneven a layout is. Fields compare in order of importance; those with counts are sums of squares.
+/// How uneven a layout is. Fields are compared in order of importance. Counts are combined as sums
+/// of squares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Skew {
     /// Replicas that share a zone, then replicas per broker, then leaders per broker.
@@ -52,11 +53,11 @@ pub(super) struct Layout {
     pub(super) parts: Vec<Part>,
     /// The parts of each topic.
     pub(super) topics: Vec<Range<usize>>,
-    /// By broker.
+    /// The bytes that each broker holds.
     pub(super) bytes: Vec<u64>,
-    /// By role, then broker.
+    /// Partition counts, indexed by role and then by broker.
     totals: [Vec<usize>; 2],
-    /// By role, then topic and broker.
+    /// Partition counts, indexed by role and then by topic and broker.
     shares: [Vec<usize>; 2],
 }
 
@@ -125,7 +126,8 @@ impl Layout {
             .count()
     }
 
-    /// Returns whether the role can pass from one broker to another. A replica never goes where it would lower the zone spread.
+    /// Returns whether the role can shift from one broker to another. A replica never moves if that
+    /// would reduce the spread over zones.
     pub(super) fn allows(&self, role: Role, part: usize, (from, to): (usize, usize)) -> bool {
         let Part { fixed, now, .. } = &self.parts[part];
         if *fixed || from == to || !now.with(role).contains(&from) {
@@ -141,7 +143,8 @@ impl Layout {
         }
     }
 
-    /// Passes the role on. A replica takes its leadership along.
+    /// Shifts the role from one broker to another. If a leader's replica moves, the leadership
+    /// moves with it.
     pub(super) fn shift(&mut self, role: Role, part: usize, (from, to): (usize, usize)) {
         let row = self.parts[part].topic * self.brokers();
         self.totals[role as usize][from] -= 1;

@@ -1,4 +1,5 @@
-//! Manual placement: a partition whose replicas or leader a request named is pinned, and rebalances leave it alone.
+//! Manual placement. A partition is pinned if a request specified its replicas or its leader, and
+//! rebalances do not move it.
 
 use super::placed;
 use crate::control::change::{Change, changed};
@@ -67,7 +68,7 @@ fn pin_new(change: &mut Change, count: usize) {
     }
 }
 
-/// Sets placements in a change that consists of changes of its topic's partitions.
+/// Sets the placements in a change whose operations modify partitions of its topic.
 fn replace(
     image: &Image,
     change: &mut Change,
