@@ -1,6 +1,8 @@
-//! The Helm chart and the manifests that are made from it: what they render, what they refuse, and that nothing in them points nowhere.
+//! Tests of the Helm chart and the manifests generated from it: what they render, which values they
+//! reject, and that they have no dangling references.
 //!
-//! `UPDATE_GOLDEN=1 cargo test -p pubsub-tests --test chart` writes the kept renderings anew; read the difference.
+//! `UPDATE_GOLDEN=1 cargo test -p pubsub-tests --test chart` regenerates the golden files. Review
+//! the diff afterwards.
 #![allow(clippy::unwrap_used)]
 
 #[path = "chart/alerts.rs"]
@@ -60,7 +62,7 @@ fn every_variant_renders_as_it_is_kept() {
     let update = std::env::var_os("UPDATE_GOLDEN").is_some();
     let mut complaints = Vec::new();
     for (name, file) in variants() {
-        // The definition of Topic is long, always the same, and has a test of its own.
+        // The Topic CRD is long, never varies, and has its own test.
         let args: [&str; 4] = ["-f", &file, "--set", "crds.install=false"];
         let text = render(&args);
         let kept = root().join(format!("tests/golden/chart/{name}.yaml"));
@@ -398,7 +400,7 @@ fn no_label_is_given_twice() {
     let everything = root().join("charts/pubsub/ci/everything-values.yaml");
     let text = render(&["-f", everything.to_str().unwrap(), "--set", common]);
     for document in serde_yaml::Deserializer::from_str(&text) {
-        // Unlike JSON's values, those of YAML refuse a key that is there already.
+        // Unlike JSON values, YAML values reject duplicate keys.
         let object = serde_yaml::Value::deserialize(document).unwrap();
         let Some(labels) = object
             .get("metadata")
@@ -484,7 +486,8 @@ fn a_namespace_may_be_a_number() {
 
 #[test]
 fn a_chart_that_this_one_is_a_part_of_may_switch_it() {
-    // Helm hands what `condition: pubsub.enabled` looks at to this chart too.
+    // Helm passes the value that a parent chart's `condition: pubsub.enabled` reads to this chart
+    // too.
     assert_eq!(
         objects::parse(&render(&["--set", "enabled=true"])).len(),
         objects::parse(&render(&[])).len()
@@ -647,7 +650,8 @@ fn pods_set_only_variables_that_their_program_reads() {
                 .unwrap()
                 .iter()
                 .map(|env| env["name"].as_str().unwrap());
-            // One is read where logging starts, before there is a configuration; the other by the command line in the same pod.
+            // `PUBSUB_LOG` is read when logging starts, before the configuration is parsed.
+            // `BROKER_API` is read by the CLI in the same pod.
             let unknown = set
                 .filter(|set| !["PUBSUB_LOG", "BROKER_API"].contains(set) && !known.contains(*set));
             complaints.extend(unknown.map(|set| format!("{name}: {object}: {set}")));
@@ -778,7 +782,7 @@ fn the_notes_have_lines_to_try_and_shout_what_is_off() {
             && notes.contains("NOT TOLERATED (!)"),
         "{notes}"
     );
-    // Only root may listen on port 80 of the own machine.
+    // Only root may listen on local port 80.
     let notes = helm::notes(&["--set", "broker.service.port=80"]);
     assert!(
         notes.contains("service/pubsub 8080:80 ") && !notes.contains("127.0.0.1:80/"),
@@ -897,7 +901,7 @@ fn the_manifests_are_what_the_chart_renders() {
 
 #[test]
 fn the_values_of_an_older_chart_render_as_the_defaults_do() {
-    // As `helm upgrade --reuse-values` keeps them.
+    // These are the values that `helm upgrade --reuse-values` would keep.
     let older = render(&[
         "--set-json",
         "tls=null,kafka=null,auth.mode=null,operator.adoptUnmanaged=null",
@@ -927,7 +931,8 @@ fn the_schema_knows_every_setting_and_no_other() {
     assert_none(values::open_objects(), "add additionalProperties: false");
 }
 
-/// As somebody who installs it meets it: with every field known, and what admission says of it.
+/// Submits every variant to an API server as an installation would, with field validation and
+/// admission.
 #[tokio::test]
 #[ignore = "needs an API server: make operator"]
 async fn an_api_server_takes_every_variant() {
@@ -949,7 +954,7 @@ async fn an_api_server_takes_every_variant() {
             .unwrap_or_else(|error| panic!("{what}: {error:#}\n{object}"));
     };
     for (variant, objects) in rendered() {
-        // The server does not know the kinds of Prometheus' operator and of cert-manager.
+        // The server does not have the kinds of the Prometheus operator and of cert-manager.
         let foreign = ["monitoring.coreos.com/", "cert-manager.io/"];
         let known = objects.iter().filter(|object| {
             !foreign

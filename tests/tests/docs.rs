@@ -1,7 +1,9 @@
-//! Documents are run: every shell block of docs/reference/api.md and of the guides does what it says, against real brokers.
+//! Runs the documentation: every shell block of `docs/reference/api.md` and of the guides must
+//! behave as documented against real brokers.
 //!
-//! CONTRIBUTING.md has the convention. All `sh` blocks of a document are run in order by one bash, each line as it
-//! stands; a block of `json` or `text` right behind one is what its last command prints.
+//! CONTRIBUTING.md describes the convention. One bash runs all `sh` blocks of a document in order,
+//! exactly as written. A `json` or `text` block directly after an `sh` block is the expected output
+//! of its last command.
 
 #![allow(clippy::unwrap_used)]
 
@@ -17,9 +19,10 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
 /// Longest time that one document may take.
 const DOCUMENT_DEADLINE: Duration = Duration::from_secs(120);
-/// Member of a shown object, and element of a shown list, that stands for any further ones.
+/// In expected JSON output, the object member or list element that matches any further ones.
 const MORE: &str = "…";
-/// Streams never end: they are cut off after some seconds. Any other answer must come, and be one of success.
+/// Wraps `curl`. Streams never end, so they are cut off after a few seconds. Every other request
+/// must get a successful response.
 const PRELUDE: &str = r#"set -euo pipefail
 curl() {
     case " $* " in
@@ -34,12 +37,12 @@ curl() {
 #[derive(Debug)]
 struct Block {
     language: String,
-    /// Number of its first line.
+    /// The number of its first line.
     line: usize,
     text: String,
-    /// The broker that joins before it is run, by a line `<!-- broker 4 joins -->`.
+    /// The broker to add before the block runs, as given by a line `<!-- broker 4 joins -->`.
     new_broker: Option<u32>,
-    /// What the block right behind it shows, with its language.
+    /// The language and text of the expected-output block that directly follows it.
     shown: Option<(String, String)>,
 }
 
@@ -54,7 +57,8 @@ fn read(path: &str) -> String {
     std::fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// Returns the fenced blocks of a document; one that shows an answer belongs to the one that asks.
+/// Returns the fenced blocks of a document. An expected-output block is attached to the command
+/// block before it.
 fn blocks(document: &str) -> Vec<Block> {
     let mut found: Vec<Block> = Vec::new();
     let mut lines = document.lines().enumerate();
@@ -97,7 +101,8 @@ fn blocks(document: &str) -> Vec<Block> {
     found
 }
 
-/// Compares JSON; `"<anything>"` stands for any value, a member or element `…` for any further ones.
+/// Compares JSON. `"<anything>"` matches any value, and a member or element `…` matches any further
+/// ones.
 fn fits(shown: &Value, got: &Value) -> bool {
     match (shown, got) {
         (Value::String(text), _) if is_placeholder(text) => true,
@@ -127,7 +132,8 @@ fn is_placeholder(text: &str) -> bool {
     text.starts_with('<') && text.ends_with('>')
 }
 
-/// Compares lines of text; `<anything>` in a line stands for one or more characters, a line `…` for any further lines.
+/// Compares lines of text. `<anything>` in a line matches one or more characters, and a line `…`
+/// matches any further lines.
 fn fits_text(shown: &str, got: &str) -> bool {
     let (shown, got): (Vec<&str>, Vec<&str>) =
         (shown.trim().lines().collect(), got.trim().lines().collect());
@@ -169,7 +175,7 @@ fn fits_line(shown: &str, got: &str) -> bool {
     rest == pattern
 }
 
-/// Puts a cluster's addresses in the place of those that documents name.
+/// Replaces the broker addresses in a document with those of the test cluster.
 fn addressed(cluster: &Cluster, text: &str) -> String {
     cluster.ids().into_iter().fold(text.to_owned(), |text, id| {
         text.replace(
@@ -201,7 +207,7 @@ async fn run_document(cluster: &Cluster, path: &str) {
     }
 }
 
-/// A shell that runs one block after the other, so that a variable of one is there in the next.
+/// A shell that runs blocks in sequence, so that variables carry over between them.
 struct Bash {
     child: Child,
     stdin: ChildStdin,
@@ -240,7 +246,7 @@ impl Bash {
         }
     }
 
-    /// Runs a block and returns what it printed.
+    /// Runs a block and returns its output.
     async fn run(&mut self, place: &str, text: &str) -> String {
         let script = format!("{{\n{text}}} </dev/null >out 2>err\necho finished\n");
         self.stdin.write_all(script.as_bytes()).await.unwrap();
@@ -306,7 +312,7 @@ async fn the_guide_to_tracing_works() {
     run_document(&cluster, "docs/guides/tracing.md").await;
 }
 
-/// Makes the project that a guide describes, with the client of this checkout.
+/// Creates the project that a guide describes, with the client of this checkout.
 fn rust_project(directory: &Path, guide: &[Block]) {
     let manifest = guide
         .iter()
@@ -318,7 +324,8 @@ fn rust_project(directory: &Path, guide: &[Block]) {
         .replace("../pubsub/client", client.to_str().unwrap());
     std::fs::create_dir_all(directory.join("src")).unwrap();
     let package = "[package]\nname = \"orders\"\nversion = \"0.1.0\"\nedition = \"2024\"\n\n";
-    // The same versions as here, so nothing is fetched. Their features differ, so they are compiled again, without optimization.
+    // The lock file pins the workspace's versions, so nothing is fetched. The features differ, so
+    // the crates are recompiled, without optimization.
     let profile = "[profile.dev]\ndebug = false\n";
     std::fs::write(
         directory.join("Cargo.toml"),
@@ -346,7 +353,8 @@ async fn build_rust(directory: &Path) -> PathBuf {
     target.join("debug/orders")
 }
 
-/// Runs a program and returns what it printed. One that goes on until it is interrupted is, once as much came as is shown.
+/// Runs a program and returns its output. With `goes_on`, the program does not exit by itself, and
+/// is interrupted once it has printed as many lines as `shown`.
 async fn run_until_shown(program: &Path, shown: &str, goes_on: bool) -> String {
     let mut child = Command::new(program)
         .stdout(Stdio::piped())

@@ -1,5 +1,6 @@
-//! The chart and the operator in a real cluster: one release without values, used as people use it and broken as clusters break.
-//! `make kind-test` sets everything up; the tests run one after the other. What is in `long` is left out by `tests/kind/test.sh --quick`.
+//! Tests of the chart and the operator in a real cluster. One release with default values gets
+//! typical usage and typical cluster failures. `make kind-test` sets everything up, and the tests
+//! run sequentially. `tests/kind/test.sh --quick` skips the tests in `long`.
 
 #![allow(clippy::unwrap_used)]
 
@@ -28,16 +29,17 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, MutexGuard};
 
-/// Longest time that a namespace may take to end after its release was uninstalled with topics left.
+/// How long the deletion of a namespace may take after its release was uninstalled with topics
+/// left.
 const NAMESPACE_END_MAX: Duration = Duration::from_secs(60);
 
 const NAMESPACE: &str = "pubsub-test";
 const OTHER_NAMESPACE: &str = "pubsub-left";
 
-/// The release of all tests that do not remove it, made by the first one that asks.
+/// The release shared by all tests that do not remove it. The first test that needs it installs it.
 static RELEASE: Mutex<Option<Arc<Release>>> = Mutex::const_new(None);
 
-/// The release, for one test at a time.
+/// Exclusive access to the shared release.
 struct Held<'a> {
     _place: MutexGuard<'a, Option<Arc<Release>>>,
     release: Arc<Release>,
@@ -45,7 +47,7 @@ struct Held<'a> {
 
 async fn release() -> Held<'static> {
     let mut place = RELEASE.lock().await;
-    // A test that failed may have left one without power.
+    // A failed test may have left a node stopped.
     node::start_all().await;
     if place.is_none() {
         forget(OTHER_NAMESPACE).await;
@@ -60,12 +62,12 @@ async fn release() -> Held<'static> {
     }
 }
 
-/// Prints what was measured, so that it can be found in a long log.
+/// Prints a measurement with a prefix that is easy to find in a long log.
 fn figure(what: &str, value: impl Debug) {
     eprintln!("figure: {what}: {value:.1?}");
 }
 
-/// A topic on three brokers, by a Topic object, with the workload's way to it.
+/// Creates a Topic object with three replicas. Returns its name and a handle for the workload.
 async fn topic(release: &Arc<Release>, name: &str) -> (String, Topic) {
     let name = unique(name);
     let spec = json!({"partitions": 1, "replicationFactor": 3, "minInSyncReplicas": 2});
@@ -75,7 +77,7 @@ async fn topic(release: &Arc<Release>, name: &str) -> (String, Topic) {
     (name, topic)
 }
 
-/// Checks what was seen under load against all replicas, and prints it.
+/// Stops the load, prints its results, and checks its history against all replicas.
 async fn judge(load: Load, topic: &Topic, replicas: &[u32], fault: &str, pause_max: Duration) {
     let loaded = load.stop().await;
     loaded.report(fault);
@@ -88,7 +90,7 @@ async fn judge(load: Load, topic: &Topic, replicas: &[u32], fault: &str, pause_m
     );
 }
 
-/// Returns what tells brokers' pods from those before them.
+/// Returns the UIDs of the brokers' pods, which show whether a pod was replaced.
 async fn pods(release: &Release, ids: &[u32]) -> Vec<String> {
     let mut found = Vec::new();
     for id in ids {

@@ -1,4 +1,5 @@
-//! What all servers export: in the form that `promtool check metrics` has nothing to say about.
+//! Checks that the metrics of all servers follow the conventions that `promtool check metrics`
+//! enforces.
 
 #![allow(clippy::unwrap_used)]
 
@@ -14,7 +15,7 @@ use std::process::{Command, Stdio};
 
 static CLUSTER: Shared = Shared::new(Settings::default);
 
-/// Endings of names that say a unit which is none of Prometheus' base units.
+/// Name suffixes of units that are not Prometheus base units.
 const OTHER_UNITS: &[&str] = &[
     "ms",
     "millis",
@@ -27,10 +28,10 @@ const OTHER_UNITS: &[&str] = &[
     "mb",
     "percent",
 ];
-/// Endings that samples of histograms have.
+/// The name suffixes of histogram samples.
 const PARTS: &[&str] = &["_bucket", "_sum", "_count"];
 
-/// Returns what is wrong with a text of metrics.
+/// Returns the problems in a metrics exposition.
 fn faults(text: &str) -> Vec<String> {
     let (mut helped, mut kinds, mut samples) = (BTreeSet::new(), BTreeMap::new(), BTreeSet::new());
     for line in text.lines() {
@@ -84,7 +85,7 @@ fn faults(text: &str) -> Vec<String> {
     faults
 }
 
-/// Checks a text; `PROMTOOL=/usr/bin/promtool` has that program look at it too.
+/// Checks a metrics exposition. With `PROMTOOL=/usr/bin/promtool`, that program checks it too.
 #[track_caller]
 fn assert_clean(text: &str) {
     let faults = faults(text);

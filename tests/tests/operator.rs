@@ -1,6 +1,8 @@
-//! The operator against a real API server and real brokers: what a person who applies Topics can rely on.
+//! Tests the operator against a real API server and real brokers: the behavior that users who apply
+//! Topics can rely on.
 //!
-//! The tests need etcd and kube-apiserver (`tests/kind/control-plane.sh`), so they are left out unless asked for: `make operator`.
+//! The tests need etcd and kube-apiserver (`tests/kind/control-plane.sh`), so they are ignored by
+//! default. Run them with `make operator`.
 #![allow(clippy::unwrap_used)]
 
 #[path = "operator/accounts.rs"]
@@ -36,10 +38,10 @@ use pubsub_tests::cluster::{Cluster, Settings};
 use pubsub_tests::http::{Content, Http};
 use serde_json::Value;
 
-/// Brokers that no test breaks.
+/// Shared brokers, for tests that inject no faults.
 static CLUSTER: Shared = Shared::new(Settings::default);
 
-/// Makes a namespace of the shared API server.
+/// Creates a namespace on the shared API server.
 async fn space(name: &str) -> Space {
     ApiServer::shared().await.namespace(name).await
 }

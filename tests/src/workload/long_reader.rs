@@ -1,5 +1,5 @@
-//! Readers that read whole logs from one broker's own replica, page after page, and then again: SQLite can't start its
-//! write-ahead log anew while one of them looks at an older state.
+//! Readers that repeatedly read whole logs from one broker's own replica, page by page. SQLite
+//! can't reset its write-ahead log while one of them reads an older snapshot.
 
 use super::reader::own_replica;
 use super::{PACE, Stage, Stop};
@@ -7,10 +7,10 @@ use crate::history::{History, Place};
 use crate::http::Http;
 use std::time::Duration;
 
-/// How long a reader waits for an answer.
+/// How long a reader waits for a response.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// Reads all `places` on one broker from their beginning, again and again, until it is told to stop.
+/// Repeatedly reads all `places` on one broker from the beginning, until it is stopped.
 pub async fn read_again_and_again(
     stage: Stage,
     places: Vec<Place>,

@@ -1,4 +1,5 @@
-//! Readers without a group: one after the other record of each partition, from one broker's own replica or from any.
+//! Readers without a group. They read each partition sequentially, from one broker's own replica or
+//! from any replica.
 
 use super::{Route, Stage, Stop};
 use crate::cluster::topic::Stored;
@@ -10,29 +11,29 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long a reader waits for an answer: longer than a broker waits for records.
+/// How long a reader waits for a response. It is longer than a broker waits for records.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 /// How long a broker waits for a record.
 const WAIT_MS: u64 = 200;
-/// Time between two looks at the same partition of one replica: records come in handfuls, not one by one.
+/// The interval between two reads of the same replica, so that each read returns several records.
 const BETWEEN: Duration = Duration::from_millis(40);
 
-/// Whose replica a reader reads.
+/// The replica that a reader reads from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum From {
-    /// Only what this broker's own replica shows.
+    /// Only this broker's own replica.
     Own(u32),
-    /// Whatever any broker answers.
+    /// Any replica, through any broker.
     Any,
 }
 
-/// Returns the request's contents that makes a broker answer from its own replica, or not at all: brokers never pass on
-/// what was passed on to them.
+/// Returns a header that marks a request as already forwarded. Brokers never forward twice, so the
+/// broker serves the request from its own replica or not at all.
 pub fn own_replica() -> Content {
     Content::default().with("x-pubsub-forwarded", "0")
 }
 
-/// Reads all `places` until it is told to stop.
+/// Reads all `places` until it is stopped.
 pub async fn read(stage: Stage, places: Vec<Place>, from: From, seed: u64, stop: Stop) -> History {
     let name = match from {
         From::Own(broker) => format!("reader of broker {broker}"),
@@ -90,7 +91,8 @@ pub async fn read(stage: Stage, places: Vec<Place>, from: From, seed: u64, stop:
     history
 }
 
-/// Returns offsets and values of an answer; of another replica than the one asked for it is no answer.
+/// Returns the offsets and values in a response. Fails if the response comes from a replica other
+/// than the requested one.
 fn records(answer: &Answer, from: From) -> anyhow::Result<Vec<(u64, String)>> {
     let body: Value = serde_json::from_slice(&answer.body).context("an answer that is no JSON")?;
     if let From::Own(broker) = from
@@ -101,10 +103,10 @@ fn records(answer: &Answer, from: From) -> anyhow::Result<Vec<(u64, String)>> {
     values(&body["records"])
 }
 
-/// Returns offsets and values of a list of records.
+/// Returns the offsets and values of a list of records.
 ///
 /// # Errors
-/// When one has no offset, or a value that is no text.
+/// When a record has no offset, or its value is not a string.
 pub fn values(list: &Value) -> anyhow::Result<Vec<(u64, String)>> {
     let list = list.as_array().context("no records")?;
     let value = |record: &Value| -> anyhow::Result<(u64, String)> {

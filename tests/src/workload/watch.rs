@@ -1,4 +1,5 @@
-//! Watching every broker from outside: who says to be controller, and which metadata it shows.
+//! Polls every broker to record whether it claims to be the controller, and which metadata version
+//! it reports.
 
 use super::{Stage, Stop};
 use crate::cluster::leader_answer;
@@ -8,16 +9,16 @@ use crate::http::{Content, Http};
 use serde_json::Value;
 use std::time::Duration;
 
-/// Time between two looks at one broker.
+/// The interval between two polls of one broker.
 const BETWEEN: Duration = Duration::from_millis(50);
-/// How long a broker may take to answer.
+/// How long a broker may take to respond.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// Watches one broker until told to stop.
+/// Watches one broker until it is stopped.
 pub async fn watch(stage: Stage, broker: u32, stop: Stop) -> History {
     let http = Http::new();
     let mut history = History::default();
-    // Which process showed which metadata last.
+    // The process that responded last, and the metadata version that it reported.
     let mut last: Option<(u32, (u64, u64))> = None;
     while !stop.stopped() {
         let url = stage.cluster.url(broker);

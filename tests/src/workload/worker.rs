@@ -1,5 +1,5 @@
-//! Workers of a group that take single records: most are finished, some fail, some are given up, and now and then a worker
-//! falls silent over what it has.
+//! Work queue workers. They finish most records, fail some, and dead-letter some. Occasionally a
+//! worker never reports on the records that it holds.
 
 use super::admin::sort;
 use super::{Route, Stage, Stop, unanswered};
@@ -10,30 +10,29 @@ use anyhow::ensure;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// How long a worker waits for an answer.
+/// How long a worker waits for a response.
 const WAIT_MAX: Duration = Duration::from_secs(6);
 /// How long a broker waits for a record.
 const WAIT_MS: u64 = 200;
-/// Records that are taken at once.
+/// The maximum number of records per take.
 const RECORDS_MAX: u32 = 50;
-/// Settings with which silence and failures cost a run little time.
+/// Group settings that keep unreported and failed records from slowing down a run.
 const SETTINGS: &str = r#""ack_wait_ms": 2000, "max_attempts": 4, "ordered": false"#;
 
-/// A worker.
+/// The configuration of one worker.
 #[derive(Clone, Debug)]
 pub struct Worker {
-    /// Its group.
     pub group: String,
     /// The topic that the group works on.
     pub topic: String,
-    /// Seed of what it does.
+    /// The seed for its random choices.
     pub seed: u64,
 }
 
-/// Has a group work on a topic in the way that runs need.
+/// Configures a group's work queue on a topic with the settings that test runs need.
 ///
 /// # Errors
-/// When the brokers refuse.
+/// When the request fails or is rejected.
 pub async fn prepare(http: &Http, url: &str, worker: &Worker) -> anyhow::Result<()> {
     let body = format!(r#"{{"topic": "{}", {SETTINGS}}}"#, worker.topic);
     let url = format!("{url}/groups/{}", worker.group);
@@ -44,7 +43,7 @@ pub async fn prepare(http: &Http, url: &str, worker: &Worker) -> anyhow::Result<
     Ok(())
 }
 
-/// Works until it is told to stop.
+/// Processes records until it is stopped.
 pub async fn work(stage: Stage, worker: Worker, stop: Stop) -> History {
     let (http, mut route, mut rng) = (
         Http::new(),
@@ -85,7 +84,7 @@ pub async fn work(stage: Stage, worker: Worker, stop: Stop) -> History {
                 said: None,
             })
             .collect();
-        // Every so often one is as good as dead for a while.
+        // Occasionally skip the report, as if the worker had died.
         if !rng.chance(25) {
             let what: Vec<Saying> = handled.iter().map(|_| choose(&mut rng)).collect();
             say(
@@ -151,7 +150,7 @@ async fn say(
     };
     let expired = sent.as_ref().ok().map(refused).unwrap_or_default();
     for ((one, record), what) in handled.iter_mut().zip(records).zip(what) {
-        // Of several, those that are not named as refused are done.
+        // In a request with several receipts, those that are not listed as refused were accepted.
         let outcome = match &outcome {
             Outcome::Refused(_) if !expired.is_empty() && !expired.contains(&record["receipt"]) => {
                 Outcome::Acked(())
@@ -169,7 +168,7 @@ async fn say(
     }
 }
 
-/// Returns the receipts that an answer names as expired.
+/// Returns the receipts that a response lists as expired.
 fn refused(answer: &Answer) -> Vec<Value> {
     let body: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
     body["refused"].as_array().cloned().unwrap_or_default()

@@ -1,4 +1,4 @@
-//! The chart's alerts: when they fire, and where they point.
+//! The chart's alerts: when they fire, and what they link to.
 
 #[path = "alerts/promtool.rs"]
 mod promtool;
@@ -12,7 +12,7 @@ use std::fs;
 const ALL_ALERTS: &str = "metrics.serviceMonitor.enabled=true,metrics.prometheusRule.enabled=true,\
     backup.schedule=@daily,backup.destination=s3://backups/pubsub,backup.staleAfter=20m";
 
-/// Returns how a link names a heading.
+/// Returns the URL anchor of a Markdown heading.
 fn anchor(heading: &str) -> String {
     let kept = heading.trim_start_matches('#').trim().to_lowercase();
     let kept = kept

@@ -1,4 +1,4 @@
-//! The settings of authentication that reach the brokers.
+//! The authentication settings that are passed to the brokers.
 
 use crate::helm::{refused, render};
 use crate::objects;

@@ -74,7 +74,7 @@ fn every_feature_can_be_enabled_with_the_values_of_an_older_chart() {
             "kafka.enabled=true,kafka.outside.enabled=true",
             "ingress.enabled=true,ingress.hosts={a.example}",
         ] {
-            // The one default that has changed.
+            // This is the only default that has changed.
             let args = [
                 "--set",
                 settings,

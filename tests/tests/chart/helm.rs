@@ -1,12 +1,13 @@
-//! Calls of helm and kubectl.
+//! Helpers that run helm and kubectl.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-/// Where the chart is installed in these tests.
+/// The namespace that these tests install the chart in.
 pub(crate) const NAMESPACE: &str = "pubsub";
-/// What is rendered for: a helm that was built from its module takes itself for a very old one.
+/// The Kubernetes version to render for. A helm that was built from its Go module defaults to a
+/// very old one.
 pub(crate) const KUBERNETES: &str = "1.34.0";
 
 /// Returns the project's directory.
@@ -17,7 +18,7 @@ pub(crate) fn root() -> PathBuf {
         .to_owned()
 }
 
-/// Returns a program of the cache that is shared by all checkouts, or of the PATH.
+/// Returns the path of a program in the cache that all checkouts share, or else on the `PATH`.
 fn program(name: &str) -> PathBuf {
     let cache = std::env::var_os("PUBSUB_K8S_CACHE")
         .map(PathBuf::from)
@@ -102,7 +103,7 @@ fn render_chart(chart: &str, args: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Returns why the chart renders nothing.
+/// Returns the error with which helm rejects these arguments.
 pub(crate) fn refused(args: &[&str]) -> String {
     let output = template("charts/pubsub", args);
     match output.status.success() {
@@ -111,8 +112,8 @@ pub(crate) fn refused(args: &[&str]) -> String {
     }
 }
 
-/// Returns what a person reads after an install. Helm shows it only to those who install, so it is rendered by way of a copy
-/// of the chart in which it is part of an object.
+/// Returns the post-install notes. Helm shows them only on installation, so they are rendered from
+/// a copy of the chart that embeds them in an object.
 pub(crate) fn notes(args: &[&str]) -> String {
     let copy = copy();
     let chart = copy.path().join("pubsub");
@@ -137,7 +138,7 @@ pub(crate) fn notes(args: &[&str]) -> String {
         .to_owned()
 }
 
-/// Returns the name and path of each file of values that is rendered in these tests.
+/// Returns the name and path of each values file that these tests render.
 pub(crate) fn variants() -> Vec<(String, String)> {
     let variant = |entry: std::io::Result<fs::DirEntry>| {
         let path = entry.unwrap().path();

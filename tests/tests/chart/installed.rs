@@ -1,4 +1,5 @@
-//! What the chart makes of what is installed already. Only Kubernetes' API is there: objects are stored, and no pod runs.
+//! How the chart reacts to objects that are already installed. Only the Kubernetes API server runs,
+//! so objects are stored but no pod starts.
 
 use crate::helm::{KUBERNETES, helm};
 use crate::objects::{self, Object};
@@ -24,7 +25,8 @@ impl TestNamespace {
         Self { server, namespace }
     }
 
-    /// Returns what an upgrade of a release would bring, or why it is refused.
+    /// Returns the objects that an upgrade of a release would apply, or the reason why it is
+    /// rejected.
     fn upgrade(&self, release: &str, settings: &str) -> Result<Vec<Object>, String> {
         let kubeconfig = self.server.dir().join("plane/kubeconfig");
         let kubeconfig = kubeconfig.to_str().unwrap();
@@ -123,7 +125,7 @@ async fn a_name_that_is_added_later_is_signed_by_the_same_ca() {
         "brokers do not get the CA's key"
     );
     let long = format!("{0}.{0}.{0}.example.com", "x".repeat(50));
-    // The first two are parts of a name that the certificate has.
+    // The first two are substrings of a name that the certificate has.
     for name in ["b.example.com", "b.example", &long] {
         assert!(!accepts(&first, &first, name));
         let renewed = place.certificate(name).await;
@@ -161,7 +163,7 @@ async fn a_new_name_is_refused_if_the_key_of_the_ca_is_not_there() {
         );
     };
     let first = place.certificate("*.old.example").await;
-    // As an older chart left it.
+    // Simulate the state that an older chart left, which has no CA Secret.
     kubectl(&["delete", "secret", "pubsub-tls-ca"]).await;
     assert_eq!(
         place.certificate("*.old.example,a.old.example").await,
@@ -171,7 +173,7 @@ async fn a_new_name_is_refused_if_the_key_of_the_ca_is_not_there() {
     kubectl(&["delete", "secret", "pubsub-tls"]).await;
     let second = place.certificate("new.example").await;
     assert!(accepts(&second, &second, "new.example"));
-    // As a rollback leaves it: the stored CA is not the one that clients trust.
+    // Simulate the state after a rollback, where the stored CA is not the one that clients trust.
     kubectl(&[
         "patch",
         "secret",
@@ -230,7 +232,7 @@ async fn the_permission_to_upgrade_while_brokers_are_missing_expires() {
 #[ignore = "needs an API server: make operator"]
 async fn an_operator_that_leaves_namespaces_takes_its_finalizers_off_first() {
     let place = TestNamespace::new("leaves").await;
-    // Where the Job looks that runs before such an upgrade, and what it leaves alone.
+    // Returns the namespaces that the pre-upgrade Job covers, and those that it excludes.
     let released = |settings: &str| {
         let objects = place.upgrade("pubsub", settings).unwrap();
         let job = objects

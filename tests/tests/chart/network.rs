@@ -1,4 +1,4 @@
-//! Who can reach which port, and through what.
+//! Which clients can reach which port, and through which objects.
 
 use crate::helm::{notes, refused, render};
 use crate::objects::{self, Object};

@@ -1,11 +1,11 @@
-//! Rendered objects, and the questions that the tests ask of them.
+//! Rendered objects, and the queries that the tests run on them.
 
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// One object as Kubernetes would get it.
+/// One rendered Kubernetes object.
 pub(crate) struct Object {
     pub(crate) value: Value,
 }
@@ -53,12 +53,13 @@ impl Object {
             .as_str()
     }
 
-    /// Whether it exists only at certain moments of a release's life.
+    /// Returns whether the object is a Helm hook, which exists only at certain points of a
+    /// release's lifecycle.
     pub(crate) fn is_hook(&self) -> bool {
         self.annotation("helm.sh/hook").is_some()
     }
 
-    /// Returns the specification of the pod that it is or makes.
+    /// Returns the pod spec of a Pod, or of a workload's pod template.
     pub(crate) fn pod(&self) -> Option<&Value> {
         match self.kind() {
             "Pod" => self.value.get("spec"),
@@ -66,7 +67,7 @@ impl Object {
         }
     }
 
-    /// Returns the labels of that pod.
+    /// Returns the labels of a Pod, or of a workload's pod template.
     fn pod_labels(&self) -> Option<&Map<String, Value>> {
         self.pod()?;
         let pointer = if self.kind() == "Pod" {
@@ -78,14 +79,14 @@ impl Object {
     }
 }
 
-/// Returns all objects that make pods, with the pods.
+/// Returns all objects that have a pod spec, together with that spec.
 pub(crate) fn pods(objects: &[Object]) -> impl Iterator<Item = (&Object, &Value)> {
     objects
         .iter()
         .filter_map(|object| Some((object, object.pod()?)))
 }
 
-/// Returns a value in which 9 and 9.0 are the same: writers of YAML differ in that.
+/// Normalizes numbers so that 9 equals 9.0, because YAML serializers differ in how they write them.
 pub(crate) fn with_plain_numbers(value: &Value) -> Value {
     match value {
         Value::Number(number) => number.as_f64().map_or(Value::Null, Value::from),
@@ -106,7 +107,7 @@ fn list<'a>(value: &'a Value, key: &str) -> impl Iterator<Item = &'a Value> {
         .flatten()
 }
 
-/// Returns a variable of the first container of a component's pods.
+/// Returns an environment variable of the first container of a component's pods.
 pub(crate) fn env(objects: &[Object], component: &str, name: &str) -> Option<String> {
     let of = |object: &&Object| {
         !object.is_hook()
@@ -119,7 +120,8 @@ pub(crate) fn env(objects: &[Object], component: &str, name: &str) -> Option<Str
     variable["value"].as_str().map(str::to_owned)
 }
 
-/// Returns what a pod does that the restricted Pod Security Standard forbids, or that needs a root file system to write to.
+/// Returns the settings of a pod that violate the restricted Pod Security Standard or need a
+/// writable root file system.
 pub(crate) fn breaches(pod: &Value) -> Vec<String> {
     let mut found = Vec::new();
     let mut expect = |right: bool, what: String| {
@@ -197,7 +199,8 @@ fn matches(selector: &Value, labels: &Map<String, Value>) -> bool {
             .all(|(key, value)| labels.get(key) == Some(value))
 }
 
-/// Returns every selector of labels that belong to this release, with what it should find and a way to it.
+/// Returns an object's selectors for pods of this release, each with a description of where it
+/// appears.
 fn selectors(object: &Object) -> Vec<(String, Value)> {
     let at = |pointer: &str| object.value.pointer(pointer).cloned();
     let mut found: Vec<(String, Value)> = Vec::new();
@@ -213,7 +216,8 @@ fn selectors(object: &Object) -> Vec<(String, Value)> {
                 at("/spec/podSelector/matchLabels"),
             );
             for (number, rule) in list(&object.value["spec"], "ingress").enumerate() {
-                // Peers with a namespace are named by whoever installs the release.
+                // Peers with a namespace selector are configured by the user who installs the
+                // release.
                 let own = list(rule, "from").filter(|peer| peer.get("namespaceSelector").is_none());
                 own.for_each(|peer| {
                     add(
@@ -237,7 +241,8 @@ fn selectors(object: &Object) -> Vec<(String, Value)> {
     found
 }
 
-/// Returns selectors that match no pod, or pods of more than one component; and workloads that would lose their own pods.
+/// Returns selectors that match no pod or pods of more than one component, and workloads that do
+/// not select their own pods.
 pub(crate) fn selectors_that_miss(objects: &[Object]) -> Vec<String> {
     let mut misses = Vec::new();
     let labelled: Vec<_> = objects
@@ -283,7 +288,7 @@ pub(crate) fn selectors_that_miss(objects: &[Object]) -> Vec<String> {
     misses
 }
 
-/// Returns the names of ports of the pods that a selector finds.
+/// Returns the port names of the pods that a selector matches.
 fn ports(objects: &[Object], selector: &Value) -> BTreeSet<String> {
     let found = objects.iter().filter(|object| {
         object
@@ -298,7 +303,8 @@ fn ports(objects: &[Object], selector: &Value) -> BTreeSet<String> {
         .collect()
 }
 
-/// Returns names that lead nowhere: ports, accounts, secrets, config maps, roles, the StatefulSet's Service and its volumes.
+/// Returns dangling references to ports, service accounts, secrets, config maps, roles, and the
+/// StatefulSet's Service and volumes.
 pub(crate) fn dangling(objects: &[Object]) -> Vec<String> {
     let exists = |kind: &str, name: &Value| {
         objects
@@ -400,7 +406,7 @@ fn dangling_in_pod(
         for secret in
             list(container, "env").filter_map(|env| env.pointer("/valueFrom/secretKeyRef/name"))
         {
-            // Secrets that the values name are somebody else's.
+            // Secrets named in the values are created outside the chart.
             let given = ["cluster", "keys"].iter().any(|name| secret == name);
             if !given && !exists("Secret", secret) {
                 misses.push(format!("{object}: secret {secret}"));

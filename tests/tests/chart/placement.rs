@@ -1,4 +1,4 @@
-//! Where the scheduler is asked to put brokers.
+//! The scheduling constraints of broker pods.
 
 use crate::helm::{notes, render};
 use crate::objects;

@@ -1,4 +1,4 @@
-//! values.yaml and values.schema.json, side by side.
+//! Compares `values.yaml` with `values.schema.json`.
 
 use crate::helm::root;
 use serde_json::Value;
@@ -31,7 +31,8 @@ fn listed(all: &Value, schema: &Value, at: &str, into: &mut BTreeSet<String>) {
     }
 }
 
-/// Collects the settings that have a default, as far as the schema lists what is in them.
+/// Collects the settings that have a default, descending only into objects whose properties the
+/// schema lists.
 fn with_default(
     all: &Value,
     schema: &Value,
@@ -62,10 +63,10 @@ pub(crate) fn differences() -> Vec<String> {
     let (mut known, mut given) = (BTreeSet::new(), BTreeSet::new());
     listed(&schema, &schema, "", &mut known);
     with_default(&schema, &schema, &values, "", &mut given);
-    // Helm's own, and what a chart above this one switches it with.
+    // `global` belongs to Helm, and a parent chart uses `enabled` to switch this chart on or off.
     known.remove("global");
     known.remove("enabled");
-    // Names inside of lists have no default.
+    // Fields inside lists have no default.
     let in_lists = |path: &&String| !given.contains(*path);
     let missing = known
         .iter()
@@ -77,7 +78,7 @@ pub(crate) fn differences() -> Vec<String> {
     missing.chain(unknown).collect()
 }
 
-/// Returns objects of the schema that list what they hold, but take anything else too.
+/// Returns the schema's objects that list their properties but also allow additional ones.
 pub(crate) fn open_objects() -> Vec<String> {
     fn look(at: &str, schema: &Value, found: &mut Vec<String>) {
         let Some(object) = schema.as_object() else {

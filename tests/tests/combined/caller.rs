@@ -9,7 +9,7 @@ use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long anything may take that is certain to happen. It is only ever used up by a failing test.
+/// The timeout for conditions that are certain to become true. Only a failing test reaches it.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The body of a request that has none.
 pub(crate) const NO_BODY: &Value = &Value::Null;
@@ -19,7 +19,7 @@ pub(crate) async fn until<T>(what: &str, check: impl AsyncFnMut() -> Result<T>) 
     within(what, scaled(TIMEOUT), check).await
 }
 
-/// Returns the elements of a JSON list; none if it is absent.
+/// Returns the elements of a JSON list, or an empty slice if it is absent.
 pub(crate) fn items(list: &Value) -> &[Value] {
     list.as_array().map(Vec::as_slice).unwrap_or_default()
 }

@@ -54,13 +54,13 @@ impl Caller {
         self.with_token(Some(token))
     }
 
-    /// Makes one attempt, so that a 503 shows.
+    /// Makes a single attempt, so that a 503 is not hidden by a retry.
     async fn session(&self, via: u32) -> Result<Answer> {
         self.send_once(via, "GET /session", self.content(NO_BODY))
             .await
     }
 
-    /// Returns a caller that shows the ticket from a session cookie.
+    /// Logs in, and returns a caller that sends the ticket from the session cookie.
     async fn log_in(&self, via: u32) -> Result<Self> {
         let cookie = self
             .send(via, "POST /session", NO_BODY)
@@ -104,7 +104,7 @@ impl Caller {
     }
 }
 
-/// Runs SASL OAUTHBEARER, and returns the error code and the lifetime of the session in ms.
+/// Runs SASL OAUTHBEARER, and returns the error code and the session lifetime in milliseconds.
 async fn oauthbearer(kafka: &mut Connection, token: &str) -> Result<(i16, i64)> {
     kafka
         .call(Api::SaslHandshake, 1, |to| to.string("OAUTHBEARER"))
@@ -213,7 +213,7 @@ async fn a_new_key_works_at_once_and_a_removed_one_ends_its_tokens_sessions_and_
 
     ROTATING.state().keys = vec![new_key.public()];
     assert_eq!(new.send(1, "GET /session", NO_BODY).await?.status, 200);
-    // The other brokers first hear of the key from a cookie.
+    // The other brokers first encounter the new key in a cookie.
     let new_session = new.log_in(1).await?;
     for via in [2, 3] {
         assert_eq!(

@@ -12,10 +12,10 @@ use std::net::TcpListener;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// The audience that brokers are told to require.
+/// The audience that brokers are configured to require.
 pub(crate) const AUDIENCE: &str = "pubsub";
 
-/// Returns a time from now, as a claim has it.
+/// Returns the Unix time `seconds` from now, for use in a claim.
 pub(crate) fn in_seconds(seconds: i64) -> i64 {
     SystemTime::now()
         .duration_since(UNIX_EPOCH)
@@ -25,7 +25,7 @@ pub(crate) fn in_seconds(seconds: i64) -> i64 {
         + seconds
 }
 
-/// A signing key with an id of its own.
+/// A signing key with a unique id.
 pub(crate) struct Key(String, EcdsaKeyPair);
 
 impl Key {
@@ -61,7 +61,7 @@ pub(crate) struct State {
     pub(crate) fetches: u64,
 }
 
-/// It serves until the process ends.
+/// A test issuer, which serves until the process exits.
 pub(crate) struct Issuer {
     url: String,
     /// The key that it starts with.

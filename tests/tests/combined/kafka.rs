@@ -10,7 +10,8 @@ use pubsub_tests::kafka::{Connection, skip_to_first_partition};
 pub(crate) const NOT_LEADER: i16 = 6;
 /// The error code of a broker that does not coordinate the transaction or group.
 pub(crate) const NOT_COORDINATOR: i16 = 16;
-/// The codes after which clients repeat a request: unknown partition, no leader, timeout, no coordinator, too few replicas.
+/// The codes after which clients retry a request: unknown partition, no leader, timeout, no
+/// coordinator, too few replicas.
 pub(crate) const RETRIABLE: [i16; 9] = [3, 5, NOT_LEADER, 7, 14, 15, 16, 19, 20];
 /// The authorization errors for a topic, a group, the cluster and a transactional id.
 pub(crate) const DENIED: [i16; 4] = [29, 30, 31, 53];
@@ -24,10 +25,10 @@ pub(crate) struct Request {
     /// The partition's index, or the number of partitions for CreateTopics and CreatePartitions.
     pub(crate) partition: i32,
     pub(crate) offset: i64,
-    /// What is committed with the offset.
+    /// The metadata that is committed with the offset.
     pub(crate) metadata: String,
     pub(crate) generation: i32,
-    /// Where a reassignment moves the partition.
+    /// The broker that a reassignment moves the partition to.
     pub(crate) broker: i32,
     pub(crate) wait_ms: i32,
     pub(crate) batch: Bytes,

@@ -1,7 +1,9 @@
 //! The authorization matrix: operation × protocol × broker role × grant.
 //!
-//! `rows.rs` states what each operation needs. Every principal who lacks that must be refused without any effect, and one who
-//! has exactly that must be served. `revocation.rs` covers requests that wait, and `indirect.rs` what brokers do for a principal.
+//! `rows.rs` states the permissions that each operation needs. Every principal that lacks them must
+//! be rejected without any side effect, and a principal with exactly those permissions must be
+//! served. `revocation.rs` covers requests that wait, and `indirect.rs` covers actions that brokers
+//! take on a principal's behalf.
 
 mod indirect;
 mod principals;
@@ -29,7 +31,7 @@ const USERS_AT: Role = Role::Neither;
 /// UNKNOWN_MEMBER_ID and REBALANCE_IN_PROGRESS: the member has to join again, which checks the topic's grant.
 const REJOIN: [i16; 2] = [25, 27];
 
-/// What a request returned.
+/// The result of a request.
 enum Outcome {
     Http { status: u16, body: String },
     Kafka { code: i16, body: String },
@@ -146,9 +148,9 @@ fn assert_all(results: Vec<Result<()>>) {
 
 struct Matrix {
     world: World,
-    /// By principal, and by whether it is an OIDC user.
+    /// The callers, by principal and by whether it is an OIDC user.
     callers: BTreeMap<(Principal, bool), Caller>,
-    /// For rows that change nothing.
+    /// The fixture for read-only rows.
     shared: Fixture,
 }
 
@@ -307,7 +309,8 @@ async fn send(caller: &Caller, via: u32, row: &Row, fixture: &Fixture) -> Result
     Ok(Outcome::Http { status, body })
 }
 
-/// A broker lists only what it coordinates, so clients merge the lists of all brokers.
+/// Merges the lists of all brokers as clients do, because a broker lists only the groups or
+/// transactions that it coordinates.
 async fn list(caller: &Caller, api: Api, fixture: &Fixture) -> Result<Outcome> {
     let mut merged = String::new();
     for via in caller.cluster.ids() {

@@ -24,9 +24,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The seeds of `make test`. Add any seed that has found a fault.
+/// The seeds of `make test`. Add any seed that has found a bug.
 const SEEDS: [u64; 5] = [5, 11, 14, 21, 22];
-/// Combinations in which faults were found or are likely. The seeds must keep reaching them when operations or weights change.
+/// Feature combinations in which bugs were found or are likely. The seeds must keep reaching them
+/// when operations or weights change.
 const COMBINATIONS: [&str; 28] = [
     "a Kafka record is dead-lettered",
     "a Kafka record is restored",
@@ -100,7 +101,7 @@ async fn fresh_seeds() {
 }
 
 async fn start() -> Caller {
-    // Its records are tiny, so even smaller segments are needed to roll.
+    // The model's records are tiny, so segments must be even smaller than usual to roll.
     let environment = vec![(SMALL_SEGMENTS.0.to_owned(), "32768".to_owned())];
     Caller::new(Arc::new(
         Cluster::ready(Settings {

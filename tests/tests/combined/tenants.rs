@@ -1,4 +1,5 @@
-//! Tenants on real clusters: their definition and commands, the partition quota, and the ids of those that share a topic.
+//! Tenants on real clusters: their definition and commands, the partition quota, and the ids used
+//! by tenants that share a topic.
 
 mod partitions;
 mod sharing;
@@ -80,7 +81,7 @@ async fn create_topic(caller: &Caller, name: &str, partitions: u32) -> Result<()
         .await
 }
 
-/// Runs `pubsub`, and returns its exit code and its output with single spaces.
+/// Runs `pubsub`, and returns its exit code and its output with whitespace collapsed.
 async fn pubsub(caller: &Caller, line: &str) -> Result<(i32, String)> {
     let mut command = tokio::process::Command::new(binary("pubsub"));
     command

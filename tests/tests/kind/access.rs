@@ -1,4 +1,4 @@
-//! Who is let in, by a release without values.
+//! Authentication and authorization in a release with default values.
 
 use super::{OTHER_NAMESPACE, release, topic};
 use pubsub_tests::brokers::Brokers;

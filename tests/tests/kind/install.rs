@@ -1,4 +1,4 @@
-//! The chart as people install it, and as they remove it.
+//! Installing and uninstalling the chart as users do.
 
 use super::{NAMESPACE_END_MAX, OTHER_NAMESPACE, figure, release, topic};
 use pubsub_tests::brokers::Brokers;
@@ -11,9 +11,10 @@ use pubsub_tests::kind::{Call, checkout, job, kubectl};
 use serde_json::json;
 use std::time::{Duration, Instant};
 
-/// For a second release: the first one has the resource definition.
+/// The arguments for a second release. The first one owns the CRDs.
 const WITHOUT_CRD: &[&str] = &["--set", "crds.install=false"];
-/// Longest time from `helm install` without values to a cluster that works, once the nodes have the image.
+/// The maximum time from `helm install` with default values to a working cluster, once the nodes
+/// have the image.
 const INSTALL_MAX: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -51,7 +52,7 @@ async fn records_go_in_by_the_service_and_come_out_of_every_pod_by_its_name() {
     let held = release().await;
     let (name, _) = topic(&held.release, "named").await;
     let namespace = &held.release.namespace;
-    // The image holds one text of many lines.
+    // The license is a multi-line text file that the image contains.
     let text = std::fs::read_to_string(checkout("LICENSE")).unwrap();
     let lines: Vec<&str> = text.lines().collect();
     let publish = [
@@ -92,7 +93,8 @@ async fn records_go_in_by_the_service_and_come_out_of_every_pod_by_its_name() {
 async fn what_the_readme_shows_works_and_the_charts_own_test_passes() {
     let held = release().await;
     let readme = std::fs::read_to_string(checkout("README.md")).unwrap();
-    // From behind the installation, which the release has behind it, to the end of the section.
+    // Run from after the `helm install` line, because the release is already installed, to the end
+    // of the section.
     let (_, part) = readme.split_once("\nhelm install ").unwrap();
     let (part, _) = part.split_once("\n## ").unwrap();
     let mut is_shell = true;
@@ -112,7 +114,7 @@ async fn what_the_readme_shows_works_and_the_charts_own_test_passes() {
             .any(|line| line.contains("helm -n pubsub test pubsub")),
         "{lines:?}"
     );
-    // Another test makes it anew.
+    // Delete the topic, because another test creates it again.
     lines.push(
         r#"kubectl -n pubsub patch topic/orders --type merge -p '{"spec":{"deletionPolicy":"Delete"}}'"#,
     );

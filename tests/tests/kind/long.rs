@@ -1,4 +1,5 @@
-//! What takes minutes: brokers that are replaced one after the other, and clusters that grow, shrink and go away.
+//! Tests that take minutes: rolling replacement of brokers, and clusters that grow, shrink and are
+//! removed.
 
 #[path = "long/backups.rs"]
 mod backups;
@@ -38,15 +39,17 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 use std::time::{Duration, Instant};
 
-/// Longest time without any acknowledgement while brokers come and go.
+/// The maximum time without any acknowledgement while brokers are added or removed.
 const PAUSE_MAX: Duration = Duration::from_secs(20);
-/// The same when brokers go in order, and hand over first.
+/// The same limit for brokers that shut down gracefully and hand over first.
 const ORDERLY_PAUSE_MAX: Duration = Duration::from_secs(10);
-/// For how long `Ready` may go on after the last broker answered: a minute, and what a busy machine adds to it.
+/// How long `Ready` may stay true after the last broker responded: a minute, plus a margin for a
+/// busy machine.
 const STALE_MAX: Duration = Duration::from_secs(80);
-/// For how long a broker is watched that is to be stopped, and must not be.
+/// How long a test watches a broker whose pod is being deleted, to check that it keeps running.
 const SPARED: Duration = Duration::from_secs(20);
-/// Longest time in which all brokers stop together. They need six seconds, and three before.
+/// The maximum time for all brokers to stop at once. They need six seconds to shut down, after a
+/// pre-stop delay of three.
 const ALL_STOP_MAX: Duration = Duration::from_secs(30);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -297,12 +300,13 @@ async fn without_brokers_ready_is_unknown_after_a_minute_and_comes_back_with_the
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a kind cluster: make kind-test"]
 async fn the_documented_commands_work_from_installation_to_removal() {
-    // The shared release installs the CRDs. The manifests name the namespace.
+    // The shared release installs the CRDs. The namespace is fixed by the manifests.
     let _held = release().await;
     run_pages("long", "pubsub", Duration::from_secs(1800)).await;
 }
 
-/// Runs the commands of a section of docs/operations/kubernetes.md that begin with this line.
+/// Runs the commands in `docs/operations/kubernetes.md` from the line `first` to the end of its
+/// block.
 async fn documented(namespace: &Namespace, first: &str) {
     let page = std::fs::read_to_string(checkout("docs/operations/kubernetes.md")).unwrap();
     let start = page.find(first).expect("the page has these commands");
@@ -324,7 +328,7 @@ async fn the_clusters_secret_and_the_certificate_change_under_load_without_a_fai
     let held = release().await;
     let release = &held.release;
     let (name, topic) = topic(release, "renewed").await;
-    // Tickets would end with the secret.
+    // Use a token, because tickets would become invalid when the secret changes.
     let token = "pst_for_this_test_alone";
     let digest = Sha256::digest(token)
         .iter()
@@ -371,7 +375,7 @@ async fn the_clusters_secret_and_the_certificate_change_under_load_without_a_fai
     };
     for id in release.ids() {
         let url = release.url(id).replace("http://", "https://");
-        // Kubernetes brings changed secrets to pods after a minute or two.
+        // Kubernetes updates mounted secrets only after a minute or two.
         eventually(
             "the renewed certificate is shown",
             Duration::from_secs(180),

@@ -1,4 +1,4 @@
-//! Processes, pods and nodes that are lost without a word.
+//! Processes, pods and nodes that fail without warning.
 
 use super::{figure, judge, release, topic};
 use pubsub_tests::brokers::Brokers;
@@ -18,10 +18,10 @@ use std::time::{Duration, Instant};
 const PAUSE_MAX: Duration = Duration::from_secs(20);
 /// Longest time for which `Ready` may lag behind the brokers.
 const LAG_MAX: Duration = Duration::from_secs(15);
-/// Topics that are made until one is led from where a test needs it.
+/// The maximum number of topics created to find one whose leader is on a suitable node.
 const TOPICS_TRIED: usize = 8;
 
-/// Publishes without a pause while a broker is lost by what `lose` does to it, and after its return.
+/// Publishes continuously while `lose` makes a broker fail, and after the broker returns.
 async fn broker_lost_under_load(
     release: &Arc<Release>,
     fault: &str,
@@ -153,7 +153,8 @@ async fn service_accounts_are_accepted_again_after_all_volumes_are_lost() {
         .await;
 }
 
-/// A topic whose leader is on another node than the operator, with that leader: what stops with the node is not its witness too.
+/// Creates a topic whose leader is on a different node than the operator, so that the operator
+/// survives that node's failure and can report it.
 async fn topic_led_elsewhere(release: &Arc<Release>) -> (String, Topic, u32, String) {
     let operators = release
         .namespace
@@ -175,7 +176,8 @@ async fn topic_led_elsewhere(release: &Arc<Release>) -> (String, Topic, u32, Str
     panic!("{TOPICS_TRIED} topics are all led from the operator's node")
 }
 
-/// A topic of three partitions, spread over three brokers with so many copies each, all of which it needs.
+/// Creates a topic of three partitions on three brokers. Each partition has `copies` replicas, and
+/// needs all of them in sync.
 async fn spread(release: &Arc<Release>, copies: u32) -> String {
     let name = unique("copies");
     let spec = json!({"partitions": 3, "replicationFactor": copies, "minInSyncReplicas": copies});

@@ -1,4 +1,4 @@
-//! Operators that come and go.
+//! Operators that are stopped and restarted.
 
 use super::{figure, release};
 use anyhow::{Context, bail};
@@ -33,7 +33,8 @@ async fn what_changed_while_the_operator_was_down_is_done_when_it_is_back() {
     namespace
         .wait_gone(&going.object(), Duration::from_secs(60))
         .await;
-    // A node port may refuse a connection. The count of restarts tells that from a broker that has crashed.
+    // A node port may refuse a connection, so retry. The restart count distinguishes that from a
+    // crashed broker.
     assert!(
         !eventually("a broker responds", OPERATOR_DEADLINE, async || release
             .has_topic(&goes)
@@ -84,7 +85,7 @@ async fn scale_operator(namespace: &Namespace, pods: u32) {
     .await;
 }
 
-/// Waits until a running operator other than this one holds the Lease, and returns its pod's name.
+/// Waits until a running operator other than `before` holds the Lease, and returns its pod's name.
 async fn next_holder(namespace: &Namespace, before: &str) -> String {
     eventually(
         &format!("another operator than {before} holds the Lease"),

@@ -1,4 +1,4 @@
-//! Topics as objects.
+//! Topics managed as Kubernetes objects.
 
 use super::{figure, release, topic};
 use anyhow::bail;

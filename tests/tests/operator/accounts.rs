@@ -43,7 +43,8 @@ async fn until(cluster: &Cluster, what: &str, token: &str, expected: u16) {
     .await;
 }
 
-/// Creates an account, and returns a token for a year with the API server's audience.
+/// Creates a service account, and returns a token that is valid for a year and has the API server's
+/// audience.
 async fn account(release: &Installed, name: &str) -> String {
     release
         .kubectl(&format!("create serviceaccount {name}"))
@@ -84,7 +85,7 @@ async fn brokers_that_lost_their_volumes_or_have_other_keys_get_the_current_ones
         json!([current.issuers, current.audiences]),
         json!([["https://localhost"], ["https://localhost"]])
     );
-    // As after a rotation: what the brokers have is not what Kubernetes publishes.
+    // Simulate a key rotation: the brokers have keys that Kubernetes no longer publishes.
     admin
         .set_account_keys(&json!({"keys": [{"kty": "EC", "kid": "former"}]}))
         .await

@@ -1,4 +1,4 @@
-//! What the API server itself refuses, by the rules in the definition.
+//! The validation that the API server itself performs, by the rules in the CRD.
 
 use super::space;
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! Who may do what, as people declare it: grants as objects, and tokens that Kubernetes itself signs.
+//! Declarative authorization: Grant objects, and tokens that Kubernetes itself signs.
 
 use super::space;
 use anyhow::{Context, ensure};
@@ -20,7 +20,7 @@ async fn apply(space: &Space, name: &str, spec: &Value) {
         .unwrap();
 }
 
-/// Waits until a grant is what it should be, and returns what is said of it.
+/// Waits until a Grant's condition has the given reason, and returns its message.
 async fn until(space: &Space, name: &str, reason: &str) -> String {
     eventually(&format!("{name} is {reason}"), TOPIC_DEADLINE, async || {
         let found = space

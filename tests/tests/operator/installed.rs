@@ -1,4 +1,5 @@
-//! A release of the chart on the API server without nodes, and an operator that has only the rights that the chart gives it.
+//! A release of the chart on an API server without nodes, and an operator that has only the
+//! permissions that the chart gives it.
 
 use super::space;
 use anyhow::ensure;
@@ -9,21 +10,21 @@ use pubsub_tests::kind::{Call, checkout};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// The first call of a script installs its program.
+/// The timeout is long because the first call of a script installs its program.
 const INSTALL_DEADLINE: Duration = Duration::from_secs(900);
 
-/// What installs the chart.
+/// The tool that installs the chart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Tool {
     Helm3,
     Helm4,
     /// `helm template | kubectl apply`.
     Kubectl,
-    /// The same, and it prunes Topics.
+    /// The same, with pruning of Topics.
     KubectlPrune,
 }
 
-/// A release named `pubsub` in a namespace of its own.
+/// A release named `pubsub` in its own namespace.
 pub(crate) struct Installed {
     pub(crate) space: Space,
     tool: Tool,

@@ -1,4 +1,4 @@
-//! What stays on the brokers when CRDs are deleted or objects are pruned.
+//! Checks which data the brokers keep when CRDs are deleted or objects are pruned.
 
 use super::installed::{Installed, Tool};
 use super::scaling::bind_claim;

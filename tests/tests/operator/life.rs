@@ -1,4 +1,4 @@
-//! Operators and brokers that come and go.
+//! Operators and brokers that stop and restart.
 
 use super::{CLUSTER, ask, described, space};
 use anyhow::bail;
@@ -16,7 +16,7 @@ use rustix::process::Signal;
 use serde_json::json;
 use std::time::{Duration, Instant};
 
-/// Waits until somebody of that name holds the Lease.
+/// Waits until the operator with this name holds the Lease.
 async fn held_by(space: &Space, name: &str) {
     eventually(
         &format!("{name} holds the lease"),
@@ -202,7 +202,7 @@ async fn a_topic_is_let_go_once_its_cluster_is_gone_for_good() {
         .wait_ended(Duration::from_secs(10))
         .await
         .unwrap();
-    // No StatefulSet of that name is there, and the deadline is far away.
+    // No StatefulSet of that name exists, and the deadline is far away.
     let _operator = Operator::of(
         &space,
         "operator-0",
@@ -423,7 +423,8 @@ async fn an_operator_that_ends_with_its_namespace_lets_go_of_all_topics() {
             .unwrap();
         space.ready("t").await;
     }
-    // Pods go first, and all else once they are gone. Here nothing deletes them, so the namespace stays as it is then.
+    // Kubernetes deletes a namespace's pods first, and its other objects once they are gone. Here
+    // nothing deletes the pods, so the namespace stays in that phase.
     let namespaces: Api<Namespace> = Api::all(home.client.clone());
     namespaces
         .delete(&home.name, &DeleteParams::default())

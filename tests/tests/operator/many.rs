@@ -11,10 +11,10 @@ use pubsub_tests::cluster::{Cluster, Settings};
 use pubsub_tests::http::Http;
 use std::time::{Duration, Instant};
 
-/// How many there are.
+/// The number of Topics.
 const TOPICS: usize = 1_000;
 
-/// Returns a process's resident memory, MiB.
+/// Returns a process's resident memory, in MiB.
 fn resident_mib(pid: u32) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let line = status
@@ -70,7 +70,8 @@ async fn a_thousand_topics_become_ready_and_then_cost_little() {
             if ready == TOPICS {
                 return Ok(());
             }
-            // To list them all is work for the server that this is about.
+            // Poll slowly, because listing all Topics puts load on the server that is being
+            // measured.
             tokio::time::sleep(Duration::from_secs(1)).await;
             bail!("{ready} are")
         },

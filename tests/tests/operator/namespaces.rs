@@ -8,7 +8,8 @@ use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::topic::unique;
 use serde_json::{Value, json};
 
-/// Starts an operator in a namespace of its own that watches two teams. `adopts` lets the second adopt unmanaged topics.
+/// Starts an operator in its own namespace that watches two teams. `adopts` lets the second adopt
+/// unmanaged topics.
 async fn teams(cluster: &Cluster, adopts: bool) -> (Operator, Space, Space) {
     let (home, one, other) = (
         space("home").await,
@@ -130,7 +131,7 @@ async fn an_unmanaged_topic_is_adopted_only_with_the_administrators_consent() {
         unmanaged(&cluster, name).await;
     }
     rejected(&one, "t", &topic, "ExistsUnmanaged").await;
-    // Giving up a topic that it never had must not make it this namespace's.
+    // Releasing a topic that the namespace never owned must not assign the topic to it.
     one.apply(
         "t",
         &json!({"topicName": topic, "deletionPolicy": "Retain"}),

@@ -1,4 +1,5 @@
-//! `broker.managed`: the handover with each tool, shrinking, and volumes. The tests play the kubelet and Kubernetes' controllers.
+//! `broker.managed`: the handover with each tool, shrinking, and volumes. The tests simulate the
+//! kubelet and Kubernetes' controllers.
 
 use super::installed::{Installed, Tool};
 use super::{CLUSTER, ask, described};
@@ -11,7 +12,8 @@ use serde_json::{Value, json};
 
 const SET: &str = "statefulset/pubsub-broker";
 
-/// Returns what changes when the StatefulSet is recreated, or its spec is written.
+/// Returns the StatefulSet's UID and generation, which change when it is recreated or its spec is
+/// written.
 async fn version(release: &Installed) -> [Value; 2] {
     let metadata = &release.get(SET).await.unwrap()["metadata"];
     [metadata["uid"].clone(), metadata["generation"].clone()]
@@ -67,7 +69,7 @@ async fn hand_over_and_back(tool: Tool) {
         Ok(())
     })
     .await;
-    // Helm 3 gives up its first attempt by itself, and would carry out the second.
+    // Try twice, because Helm 3 aborts its first attempt by itself and would carry out the second.
     for _ in 0..2 {
         let back = match tool {
             Tool::Kubectl | Tool::KubectlPrune => release.upgrade(four).await,

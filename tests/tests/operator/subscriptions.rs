@@ -1,4 +1,4 @@
-//! How a group's workers take records, as people declare it, and how far they are.
+//! Subscription objects: the declared work queue settings of a group, and its reported progress.
 
 use super::{CLUSTER, ask, space};
 use anyhow::ensure;
@@ -28,7 +28,8 @@ async fn get(space: &Space, name: &str) -> anyhow::Result<Value> {
     Ok(serde_json::from_str(&found)?)
 }
 
-/// Waits until Ready has a reason for the present spec and the status fits, and returns the object.
+/// Waits until `Ready` has the given reason for the current spec and `fits` accepts the status.
+/// Returns the object.
 async fn until(space: &Space, name: &str, reason: &str, fits: impl Fn(&Value) -> bool) -> Value {
     eventually(
         &format!("{name} is {reason}"),
@@ -47,7 +48,7 @@ async fn until(space: &Space, name: &str, reason: &str, fits: impl Fn(&Value) ->
     .await
 }
 
-/// Returns how a group takes records of a topic, as the brokers say it.
+/// Returns the brokers' description of a group's work queue on a topic.
 async fn work(cluster: &Cluster, group: &str, topic: &str) -> Value {
     let group = ask(cluster, "GET", &format!("/groups/{group}"), &Value::Null).await;
     let work = group["work"]
@@ -195,7 +196,7 @@ async fn of_two_subscriptions_the_older_one_counts_until_it_is_deleted() {
         .await
         .unwrap();
     let spec = |attempts: u32| json!({"topic": "orders", "group": group, "maxAttempts": attempts});
-    // Also if they are of one second: then the first by name counts.
+    // This also holds if both are created in the same second, because then the first by name wins.
     apply(&space, "first", &spec(3)).await.unwrap();
     apply(&space, "second", &spec(4)).await.unwrap();
     until(&space, "first", "Ready", |_| true).await;

@@ -1,4 +1,4 @@
-//! Namespaces as tenants. A `Tenant` concerns the whole cluster, so each test has an API server of its own.
+//! Namespaces as tenants. A `Tenant` is cluster-scoped, so each test has its own API server.
 
 use anyhow::ensure;
 use pubsub_tests::apiserver::{ApiServer, Operator, Space, TOPIC_DEADLINE};
@@ -30,7 +30,7 @@ async fn delete(space: &Space, object: &str) {
         .unwrap();
 }
 
-/// Waits until `Ready` has a reason, and returns the status.
+/// Waits until `Ready` has the given reason, and returns the status.
 async fn until(space: &Space, object: &str, reason: &str) -> Value {
     eventually(
         &format!("{object} in {} is {reason}", space.name),
@@ -57,7 +57,8 @@ async fn make_tenant(space: &Space, spec: Value) {
     until(space, &format!("tenant/{}", space.name), "InForce").await;
 }
 
-/// Starts brokers and an operator with tenancy, and returns two namespaces. With `watches`, the first is served as it is.
+/// Starts brokers and an operator with tenancy, and returns two namespaces. With `watches`, the
+/// operator also serves the first one without it being a tenant.
 async fn start(watches: bool) -> (Cluster, Operator, Space, Space) {
     let (server, cluster) =
         tokio::join!(ApiServer::separate(), Cluster::ready(Settings::default()));
@@ -92,7 +93,8 @@ async fn records(cluster: &Cluster, topic: &str) -> usize {
 async fn teams_have_their_own_names_and_quotas_and_share_only_by_grant() {
     let (cluster, _operator, a, b) = start(false).await;
     make_tenant(&a, json!({"prefix": "a.", "quotas": {"partitions": 2}})).await;
-    // Declared first, by a namespace that is no tenant, it must neither get nor block the name.
+    // This Topic is declared first, in a namespace that is not a tenant. It must neither get the
+    // name nor block it.
     apply(
         &b,
         "Topic",

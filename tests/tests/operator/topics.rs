@@ -1,4 +1,4 @@
-//! One Topic: from `kubectl apply` to ready, and back.
+//! The lifecycle of one Topic, from `kubectl apply` through ready to deletion.
 
 use super::{CLUSTER, ask, described, space};
 use anyhow::bail;
@@ -181,7 +181,8 @@ async fn of_two_objects_the_older_one_has_the_topic_and_the_other_gets_it_afterw
         .unwrap();
     space.ready("first").await;
     publish(&cluster, &topic).await;
-    // The API server keeps whole seconds; of two objects of one second the identity decides.
+    // Creation timestamps have a resolution of one second. For two objects from the same second,
+    // their identity would decide instead.
     pubsub_tests::cluster::await_condition::fault_lasts(std::time::Duration::from_millis(1_100))
         .await;
     space
@@ -447,7 +448,7 @@ async fn topics_that_no_object_owns_are_counted_and_left_alone() {
         let count = metrics
             .lines()
             .find_map(|line| line.strip_prefix("pubsub_operator_topics_unmanaged "));
-        // Others' tests have topics without objects too.
+        // Other tests create topics without objects too.
         if count.is_some_and(|count| count.parse::<u32>().is_ok_and(|count| count >= 2)) {
             Ok(())
         } else {
@@ -527,7 +528,7 @@ async fn a_paused_topic_is_watched_and_not_changed() {
         .apply("t", &json!({"topicName": topic, "paused": true}))
         .await
         .unwrap();
-    // For this generation: pausing alone leaves a topic as declared.
+    // `Ready` holds for this generation too, because pausing alone leaves the topic as declared.
     space.ready("t").await;
     space
         .apply(

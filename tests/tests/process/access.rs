@@ -1,4 +1,5 @@
-//! Identity: who is let in to do what, on every route, and that nothing is done where it was refused.
+//! Authentication and authorization on every route, and checks that a rejected request has no
+//! effect.
 
 mod audit;
 mod autoscaling;
@@ -41,7 +42,7 @@ fn secret(text: &str) -> PeerSecret {
     PeerSecret::new(text).unwrap()
 }
 
-/// Returns what somebody shows whom this cluster vouches for.
+/// Returns a ticket for `subject`, signed with this cluster's secret.
 fn ticket_of(subject: Subject) -> String {
     ticket::issue(&secret(SECRET), subject, Duration::from_secs(600))
 }
@@ -60,7 +61,7 @@ async fn ask(
     operation: &str,
     body: Option<&Value>,
 ) -> Answer {
-    // Another broker each time: most requests have to be passed on.
+    // Vary the broker, so that most requests have to be forwarded.
     ask_at(
         cluster,
         u32::try_from(operation.len() % 3).unwrap() + 1,
@@ -137,10 +138,11 @@ async fn granted(cluster: &Cluster, name: &str, mut rights: Value) -> String {
     token
 }
 
-/// What must be granted for an operation; `None`: only administrators may.
+/// The permission that an operation requires, or `None` if only administrators may use it.
 type Needed = Option<(&'static str, &'static str)>;
 
-/// Every operation with a request for it, and what that takes: an action on topic `kept` and group `readers`.
+/// Returns every operation with a sample request and its required permission on topic `kept` and
+/// group `readers`.
 fn operations() -> Vec<Operation> {
     let own = json!({"topic": "kept", "group_id": "readers", "consumer_id": "c"});
     let commit = json!({"topic": "kept", "group_id": "readers", "consumer_id": "c", "offset": -1});
@@ -410,7 +412,7 @@ fn of_administrators() -> Vec<Operation> {
     ]
 }
 
-/// The same of workers that take single records.
+/// The operations of work queues.
 fn of_workers() -> Vec<Operation> {
     let (read, manage) = (Some(("read", "")), Some(("manage", "")));
     vec![
@@ -471,7 +473,7 @@ fn of_workers() -> Vec<Operation> {
     ]
 }
 
-/// The same of backups.
+/// The operations of backups.
 fn of_backups() -> Vec<Operation> {
     let (import, progress) = (
         Some(("manage+publish", "")),
@@ -505,7 +507,8 @@ fn of_backups() -> Vec<Operation> {
     ]
 }
 
-/// What is open to everybody, and what anybody may ask who is known: their answers hold what one may see.
+/// The routes that need no token. Those in `KNOWN` are open to any authenticated principal, and
+/// return only what it may see.
 const OPEN: &[&str] = &[
     "GET /livez",
     "GET /readyz",
@@ -582,14 +585,14 @@ async fn those_with_other_rights_are_refused(cluster: &Cluster, operations: &[Op
     for (name, operation, body, needed) in operations {
         let refused = ask(cluster, Some(&nobody), operation, body.as_ref()).await;
         assert_eq!(refused.status, 403, "{operation}: {}", refused.text());
-        // Everything else is no help.
+        // Granting all other permissions must not help.
         let others: Vec<_> = ["publish", "read", "manage"]
             .into_iter()
             .filter(|action| needed.is_none_or(|(needs, _)| !needs.starts_with(*action)))
             .collect();
         let elsewhere = json!({"service_accounts": ["shop/all-but"], "topics": ["*"], "groups": ["*"], "allow": others});
         grant(cluster, "all-but", &elsewhere).await;
-        // Whoever may do anything with a topic may see it.
+        // Any permission on a topic allows describing it.
         if !["GET /replicas/{topic}", "GET /admin/topics/{name}"].contains(name) {
             let refused = async || {
                 let refused = ask(cluster, Some(&all_but), operation, body.as_ref()).await;
@@ -685,7 +688,7 @@ async fn every_operation_is_done_for_those_who_may_and_for_nobody_else() {
     }
     strangers_are_refused(&cluster, &operations).await;
     those_with_other_rights_are_refused(&cluster, &operations).await;
-    // Nothing was done: the topic is as it was, with its one record.
+    // The rejected requests had no effect: the topic is unchanged, with its one record.
     let kept = ask(
         &cluster,
         Some(&root),
@@ -702,7 +705,7 @@ async fn every_operation_is_done_for_those_who_may_and_for_nobody_else() {
         (&None, &json!(1))
     );
     those_who_may_are_served(&cluster, &operations).await;
-    // Logs say who asked and from where, and never with what.
+    // The logs name the principal and its address, but never the credential.
     for id in cluster.ids() {
         let log = cluster.whole_log(id);
         assert!(
@@ -922,7 +925,8 @@ async fn whoever_was_let_in_stays_so_while_the_controller_is_gone_and_after_all_
 async fn the_clusters_secret_changes_under_load_without_a_failed_publish() {
     const NEW: &str = "another-cluster-secret-for-tests-only";
     let _alone = alone().await;
-    // The first step is done: everybody accepts both, and signs with the old one.
+    // Start after the first step of the rotation: all brokers accept both secrets, and sign with
+    // the old one.
     let environment = vec![("PUBSUB_CLUSTER_SECRET_OTHER".to_owned(), NEW.to_owned())];
     let cluster = Arc::new(
         Cluster::ready(Settings {

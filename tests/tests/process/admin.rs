@@ -1,4 +1,5 @@
-//! What programs that manage topics rely on: owners, conditions, settings, events, many topics at once.
+//! The admin API as programs that manage topics use it: owners, conditions, settings, events and
+//! bulk creation.
 
 use anyhow::Context;
 use futures::future::join_all;
@@ -14,7 +15,7 @@ use std::time::{Duration, Instant};
 
 static CLUSTER: Shared = Shared::new(Settings::default);
 
-/// Longest wait for what should come at once.
+/// The timeout for results that should arrive immediately.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Sends a request about the topic called `name` through broker `via`.
@@ -259,7 +260,7 @@ async fn brokers_name_their_cluster_and_whether_they_seal_what_they_store() {
     assert_eq!(clusters.len(), 1, "{clusters:?}");
 }
 
-/// Returns a broker's events behind `after`, or its newest.
+/// Returns a broker's events after the id `after` in the query, or else its newest events.
 async fn list(cluster: &Common, via: u32, query: &str) -> Value {
     let content = Content::default().with("accept", "application/json");
     let url = format!("{}/admin/events?{query}", cluster.url(via));
@@ -270,7 +271,7 @@ async fn list(cluster: &Common, via: u32, query: &str) -> Value {
         .expect(200)
 }
 
-/// Waits until a broker has told this of a topic.
+/// Waits until a broker has emitted an event of this kind for a topic.
 async fn told(cluster: &Common, via: u32, kind: &str, topic: &str) -> Value {
     eventually(
         &format!("broker {via} tells {kind} of {topic}"),
@@ -411,7 +412,7 @@ async fn a_list_of_events_goes_on_where_it_was_and_says_when_it_can_not() {
     }
 }
 
-/// Reads a stream of events until its text holds all of these.
+/// Reads an event stream until its text contains all `wanted` strings.
 async fn read_until(response: &mut reqwest::Response, text: &mut String, wanted: &[&str]) {
     let read = async {
         while !wanted.iter().all(|wanted| text.contains(wanted)) {

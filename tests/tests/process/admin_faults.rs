@@ -1,4 +1,4 @@
-//! What managing programs rely on when brokers are gone.
+//! The admin API while brokers are down.
 
 use anyhow::bail;
 use pubsub_tests::cluster::Settings;
@@ -11,7 +11,8 @@ use std::time::Duration;
 
 static CLUSTER: Shared = Shared::new(sealed);
 
-/// Longest wait for a replica that takes over, at the price of records; the brokers wait 15 s for the others.
+/// The timeout for an unclean leader election, which may lose records. The brokers first wait 15 s
+/// for the other replicas.
 const TAKEN_OVER: Duration = Duration::from_secs(60);
 
 fn sealed() -> Settings {
@@ -43,7 +44,7 @@ async fn a_topic_is_led_at_the_price_of_records_only_if_it_says_so() {
             .into_iter()
             .find(|id| *id != 1)
             .unwrap();
-        // Both go to the same two brokers, so that one loss hits both.
+        // Put both topics on the same two brokers, so that one failure affects both.
         if *behind.get_or_insert(other) != other {
             let moves = json!({"moves": [{"partition": 0, "replicas": [1, behind]}]});
             let url = format!("{}/admin/topics/{}/reassign", cluster.url(3), topic.name);

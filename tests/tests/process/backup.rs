@@ -1,4 +1,5 @@
-//! `pubsub backup` of a cluster that is published to, and `pubsub restore` into another one.
+//! `pubsub backup` of a cluster that is receiving publishes, and `pubsub restore` into another
+//! cluster.
 
 mod access;
 mod bucket;
@@ -78,7 +79,7 @@ async fn request(cluster: &Cluster, via: u32, operation: &str, body: &Value) -> 
         .unwrap()
 }
 
-/// As [`request`], of an operation that must succeed.
+/// Like [`request`], for an operation that must succeed.
 async fn call(cluster: &Cluster, operation: &str, body: Value) -> Value {
     let answer = request(cluster, 1, operation, &body).await;
     assert!(answer.status < 300, "{answer}");
@@ -147,7 +148,7 @@ struct Source {
     trimmed_at: u64,
 }
 
-/// Saves a cluster while records go into it, and returns what it held.
+/// Backs up a cluster while records are published to it, and returns its contents.
 async fn save(dir: &Path) -> Source {
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);
     let busy = Topic::create(&cluster, 1, "busy", "rf=3&max_record_bytes=100000").await;
@@ -247,7 +248,7 @@ async fn a_cluster_that_was_saved_under_load_goes_on_elsewhere() {
 
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);
     for _ in 0..2 {
-        // The second time there is nothing left to do.
+        // The second restore has nothing left to do.
         let restored = done(&pubsub(&cluster, &["restore", saved, "-q", "-o", "json"]).await);
         assert_eq!(restored["groups"], 2, "{restored}");
     }

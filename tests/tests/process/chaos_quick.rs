@@ -1,4 +1,5 @@
-//! A few of the schedules of `make chaos`, each once: that no rule is broken, and that the harness itself works.
+//! Runs a few of the schedules of `make chaos` once each, to check that no rule is broken and that
+//! the harness itself works.
 
 use pubsub_tests::chaos::schedules::named;
 use pubsub_tests::chaos::{Options, one};
@@ -19,7 +20,7 @@ async fn keeps_all_rules(name: &str) {
         times: 1,
         keep,
     };
-    // Nobody interrupts it, for as long as the sender is there.
+    // The run is not interrupted as long as the sender is alive.
     let (_interrupt, mut interrupted) = watch::channel(false);
     let run = one(
         &options.schedules[0],

@@ -1,4 +1,4 @@
-//! The `pubsub` command line against real brokers, as a person uses it in a shell.
+//! The `pubsub` command line against real brokers, as it is used in a shell.
 
 use anyhow::bail;
 use pubsub_core::record::{Batch, BatchBuilder, ValueKind};
@@ -77,7 +77,8 @@ async fn write_lines(child: &mut Child, lines: std::ops::RangeInclusive<u32>) {
         .unwrap();
 }
 
-/// Returns how many records the publisher says may be there twice.
+/// Waits for a publisher to finish, and returns the number of records that it reports as possible
+/// duplicates.
 async fn end_publish(mut child: Child) -> usize {
     drop(child.stdin.take());
     let output = tokio::time::timeout(COMMAND_DEADLINE, child.wait_with_output())
@@ -194,7 +195,8 @@ async fn the_lines_come_out_in_order_while_brokers_are_killed_during_publishing_
         lines == stored,
         "what was read is not what is stored, record by record"
     );
-    // A record whose answer was lost is sent again; the publisher says of how many it can't know that they are there once.
+    // A record whose response was lost is sent again. The publisher reports how many records may be
+    // duplicated.
     let mut seen = BTreeSet::new();
     let once: Vec<String> = lines
         .iter()
@@ -244,7 +246,7 @@ async fn a_second_subscriber_of_the_group_goes_on_behind_the_first() {
     }
 }
 
-/// Starts a worker and waits until it says that it reads, or waits for a partition.
+/// Starts a worker and waits until it reports that it is reading or waiting for a partition.
 async fn worker(
     cluster: &Cluster,
     topic: &str,
@@ -267,7 +269,7 @@ async fn worker(
     tokio::time::timeout(COMMAND_DEADLINE, told)
         .await
         .unwrap_or_else(|_| panic!("it does not say {says:?}"));
-    // What it says later must have a reader.
+    // Keep draining its standard error.
     tokio::spawn(async move { while let Ok(Some(_)) = said.next_line().await {} });
     let out = BufReader::new(child.stdout.take().unwrap()).lines();
     (child, out)
@@ -345,7 +347,7 @@ async fn of_two_workers_with_one_name_the_later_takes_over_and_the_former_ends()
         "{said}"
     );
     topic.publish(1, "two").await;
-    // A commit may have been under way: then the first record comes again.
+    // If a commit was still in flight, the first record is delivered again.
     while read_lines(&mut next, 1).await != ["two"] {}
 }
 
@@ -356,7 +358,7 @@ async fn workers_of_one_line_share_the_records() {
     let group = unique("g");
     let (_first, mut one) = worker(&cluster, &topic.name, &group, "partitions=[0, 1]").await;
     let (_second, mut other) = worker(&cluster, &topic.name, &group, "partitions=[").await;
-    // Keys spread them over both partitions.
+    // The keys spread the records over both partitions.
     let records: Vec<Value> = (0..1_000)
         .map(|n| json!({"key": format!("k{n}"), "value": n}))
         .collect();
@@ -398,7 +400,7 @@ async fn what_is_asked_of_an_unknown_topic_or_no_broker_fails_with_a_reason() {
             .stdin(Stdio::piped())
             .spawn()
             .unwrap();
-        // A command that refuses at once doesn't read its input.
+        // A command that fails immediately doesn't read its input.
         let _ = command.stdin.take().unwrap().write_all(b"line\n").await;
         let output = command.wait_with_output();
         let output = tokio::time::timeout(COMMAND_DEADLINE, output)
@@ -500,7 +502,8 @@ async fn topics_groups_and_the_cluster_are_shown_as_json() {
     assert!(!text(&output.stdout).contains(&topic.name));
 }
 
-/// Changes one stored value so that the batch stays valid: nothing but a comparison with other replicas can find it.
+/// Changes one stored value while keeping the batch valid, so that only a comparison with other
+/// replicas can detect it.
 fn forge(data: &Path, value: &str, forged: &str) {
     let database = rusqlite::Connection::open(data.join("pubsub.sqlite")).unwrap();
     let mut found = Vec::new();
@@ -621,7 +624,7 @@ async fn a_flipped_bit_is_mended_from_another_replica_and_no_reader_is_given_it(
         topic.publish(1, format!("value-{n:03}")).await;
     }
     topic.equal_log(&cluster.ids()).await;
-    // The first to read all of every replica is the check itself.
+    // The check itself is the first reader of every complete replica.
     let output = damaged_check(&cluster, &topic, |data| flip(data, "value-037")).await;
     assert!(
         matches!(output.status.code(), Some(0 | 1)),
@@ -774,7 +777,7 @@ async fn replicas_move_and_a_drained_broker_is_taken_away_without_losing_a_recor
     cluster.sigterm(4).await.unwrap();
     assert_eq!(topic.publish(1, "after").await, 600);
     assert_eq!(topic.equal_log(&[1, 2, 3]).await.len(), 601);
-    // One that was emptied is not missed.
+    // A drained broker does not count as missing.
     let health = format!("{}/healthz/cluster", cluster.url(1));
     eventually(
         "the cluster is whole without broker 4",
@@ -944,7 +947,7 @@ async fn a_local_cluster_outlives_its_terminal_under_nohup_and_stops_in_good_ord
     let dir = tempfile::tempdir().unwrap();
     let [clients, peers, discovery] = [1, 1, 0].map(|id| (ports::free().port() - id).to_string());
     let mut local = Command::new("sh");
-    // As `nohup` has it.
+    // Ignore SIGHUP, as `nohup` does.
     local
         .args(["-c", r#"trap '' HUP; exec "$0" local --brokers 1 "$@""#])
         .arg(binary("pubsub"));
@@ -958,7 +961,7 @@ async fn a_local_cluster_outlives_its_terminal_under_nohup_and_stops_in_good_ord
         .args(["--discovery-port", &discovery])
         .stdin(Stdio::null())
         .stdout(Stdio::piped());
-    // Nothing can be written to it, as to a terminal that was closed.
+    // Writes to this pipe fail, like writes to a closed terminal.
     let (_, errors) = std::io::pipe().unwrap();
     let mut local = local.stderr(errors).kill_on_drop(true).spawn().unwrap();
     let mut out = BufReader::new(local.stdout.take().unwrap()).lines();

@@ -1,4 +1,4 @@
-//! `pubsub work` against real brokers, as a person uses it in a shell.
+//! `pubsub work` against real brokers, as it is used in a shell.
 
 use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::process::binary;
@@ -90,7 +90,7 @@ async fn a_command_that_fails_twice_has_its_record_again_and_a_hopeless_one_is_s
         text(&output.stderr)
     );
     let dead = Topic::named(&cluster, &format!("{}.dead", topic.name));
-    // It is there once the record has been copied.
+    // The dead letter appears once the record has been copied.
     let letters = eventually("a dead letter", COMMAND_DEADLINE, async || {
         let letters = records_of(
             &Http::new()
@@ -115,7 +115,7 @@ async fn after_ctrl_c_running_commands_finish_and_the_next_worker_has_all_others
         .await;
     let (group, directory) = (unique("g"), cluster.dir().join(unique("done")));
     std::fs::create_dir_all(&directory).unwrap();
-    // A command ends only after it has seen that its worker was interrupted.
+    // The command waits for the file `go`, so that it exits only after its worker was interrupted.
     let script = r#"echo begun; until [ -e "$0/go" ]; do sleep 0.05; done; : > "$0/$(cat)""#;
     let place = directory.to_str().unwrap();
     let work = |more: &[&'static str]| {

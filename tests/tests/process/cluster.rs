@@ -1,4 +1,5 @@
-//! A cluster of real processes in ordinary and administrative life: start, use, restart, refusal of what must not be.
+//! A cluster of real processes in normal operation and administration: startup, use, restarts, and
+//! rejection of invalid setups.
 
 use anyhow::bail;
 use base64::Engine;
@@ -20,7 +21,7 @@ fn storage_key(byte: u8) -> String {
     base64::engine::general_purpose::URL_SAFE.encode([byte; 32])
 }
 
-/// A place for a broker that is not one of the cluster's own.
+/// Returns the layout for a broker that is not a member of the cluster.
 fn stranger(cluster: &Cluster, id: u32, data: &Path) -> BrokerLayout {
     let (http, peer) = (ports::free(), ports::free());
     BrokerLayout {
@@ -82,7 +83,7 @@ async fn a_topic_created_through_any_broker_takes_records_through_every_other_at
                 u64::try_from(expected).unwrap(),
                 "created on {creator}, published on {id}"
             );
-            // Read your writes: the very broker that acknowledged shows the record.
+            // Read-your-writes: the broker that acknowledged the record also returns it.
             let query = format!("from_offset={offset}&timeout_ms=2000");
             let read = topic.poll(id, &query).await.unwrap().expect(200);
             assert_eq!(
@@ -94,7 +95,7 @@ async fn a_topic_created_through_any_broker_takes_records_through_every_other_at
     }
 }
 
-/// The release before has no typed requests between brokers: its newest frame kind is 8.
+/// The previous release has no typed requests between brokers. Its newest frame kind is 8.
 #[tokio::test(flavor = "multi_thread")]
 async fn brokers_of_two_releases_answer_each_others_clients_while_one_after_the_other_is_upgraded()
 {
@@ -588,7 +589,7 @@ async fn a_subscriber_that_comes_back_through_another_broker_continues_after_its
             (10, next),
             "through broker {via}: {answer}"
         );
-        // Only the first seven are finished when the subscriber goes away.
+        // Only the first seven records are committed when the subscriber disconnects.
         next += 7;
         let committed = i64::try_from(next).unwrap() - 1;
         let answer = topic
@@ -724,7 +725,8 @@ async fn a_broker_that_comes_back_is_ready_once_it_is_in_sync_again() {
     assert!(isr.contains(&victim), "ready, and not in sync: {isr:?}");
 }
 
-/// Puts so many topics into the metadata of a stopped broker, each with an owner of 4 KB, as it was possible once.
+/// Adds `count` topics to the metadata of a stopped broker, each with a 4 KB owner, which earlier
+/// releases allowed.
 fn add_topics(meta: &Path, count: u32) {
     let connection = rusqlite::Connection::open(meta).unwrap();
     let image: Vec<u8> = connection

@@ -1,4 +1,4 @@
-//! Topics that keep the newest record of each key, on real brokers: readers, groups, a replica that is made anew.
+//! Compacted topics on real brokers: readers, groups, and a replica that is recreated.
 
 use anyhow::ensure;
 use pubsub_tests::cluster::await_condition::eventually;
@@ -14,7 +14,8 @@ use tempfile::TempDir;
 
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// Publishes a record for one of three keys; each is replaced by the next but two.
+/// Publishes one record per number, cycling through three keys, so that each record supersedes the
+/// one three before it.
 async fn publish(topic: &Topic, numbers: std::ops::Range<u32>) {
     for number in numbers {
         let key = ["a", "b", "c"][usize::try_from(number % 3).unwrap()];
@@ -27,7 +28,7 @@ async fn publish(topic: &Topic, numbers: std::ops::Range<u32>) {
     }
 }
 
-/// Returns what a broker's own replica holds.
+/// Returns the records in a broker's own replica.
 async fn left(topic: &Topic, id: u32) -> anyhow::Result<Vec<(u64, Value)>> {
     let answer = Http::default()
         .get(&topic.url(id, "records?partition=0&from=0&max_records=1000"))
@@ -40,7 +41,8 @@ async fn left(topic: &Topic, id: u32) -> anyhow::Result<Vec<(u64, Value)>> {
         .collect())
 }
 
-/// As many records as are left may come before the next round, and the newest batch is left alone.
+/// Returns whether a log is compacted. As many records as survived the last round may accumulate
+/// before the next one, and the newest batch is never compacted.
 fn is_compacted(left: &[(u64, Value)], newest: &[(u64, Value)]) -> bool {
     newest.iter().all(|record| left.contains(record)) && left.len() <= 2 * newest.len() + 1
 }
@@ -70,7 +72,8 @@ async fn the_newest_record_of_each_key_is_left_on_every_replica_also_on_one_that
         })
         .await;
     }
-    // Positions stay valid: who was in the middle goes on with the next record there is.
+    // Committed offsets stay valid. A consumer in the middle of the log continues with the next
+    // remaining record.
     topic
         .commit(2, "readers", "one", 9)
         .await

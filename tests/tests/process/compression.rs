@@ -1,4 +1,5 @@
-//! Compressed batches: kept as they came once all brokers can read them, and plain to everybody who reads records.
+//! Compressed batches. They are stored as received once all brokers can read them, and readers get
+//! them uncompressed.
 
 use anyhow::ensure;
 use pubsub_core::ids::LeaderEpoch;
@@ -57,7 +58,7 @@ async fn a_compressed_batch_is_stored_as_it_came_and_read_as_what_it_holds() {
             }
             Ok(answer["base_offset"].as_u64().unwrap())
         };
-        // The first ones are stored plain: the cluster's feature level has to rise.
+        // The first batches are stored uncompressed, until the cluster's feature level has risen.
         let offset = eventually(
             "batches are stored compressed",
             Duration::from_secs(20),
@@ -81,7 +82,7 @@ async fn a_compressed_batch_is_stored_as_it_came_and_read_as_what_it_holds() {
             );
         }
     }
-    // Programs of the release before ask for batches too, and know no compression.
+    // Clients of the previous release request batches too, and do not support compression.
     let url = topic.url(3, "records?partition=0&from=0&max_records=1000");
     let content = Content::default().with("accept", BATCH_MEDIA_TYPE);
     let answer = pubsub_tests::http::Http::new()
@@ -110,7 +111,7 @@ async fn a_topic_says_how_batches_are_compressed_that_come_plain() {
             .unwrap()
             .expect(200);
         assert_eq!(altered["config"]["compression"], compression);
-        // Another broker may lead, and learn of the setting a moment later.
+        // The leader may be another broker, which learns of the setting slightly later.
         let publish = async || {
             let content = Content::of(BATCH_MEDIA_TYPE, plain.bytes().to_vec());
             let answer = topic.post(via, "", content).await?.expect(200);

@@ -1,4 +1,5 @@
-//! Every route of the contract in the request forms of the system that this one replaces, with its answer's fields.
+//! Calls every route of the contract in the request forms of the system that this one replaces, and
+//! checks the response fields.
 
 use anyhow::{Context, bail};
 use base64::Engine;
@@ -341,7 +342,7 @@ async fn an_expected_offset_is_that_of_one_partition() {
         .await
         .unwrap()
         .expect(200);
-    // More lines than one batch takes.
+    // More lines than fit in one batch.
     let lines = Content::of("application/x-ndjson", "{\"value\":1}\n".repeat(10_500));
     for partition in 0..3 {
         let query = format!("?partition={partition}");
@@ -803,7 +804,7 @@ async fn topics_are_created_listed_described_and_deleted_through_any_broker() {
         }
         for reader in cluster.ids() {
             let base = format!("{}/admin/topics", cluster.url(reader));
-            // A broker acts on what it has applied: a moment later than the one that was asked.
+            // Other brokers apply the change slightly later than the broker that got the request.
             eventually("the topic is listed", Duration::from_secs(5), async || {
                 let list = http.get(&base).await?.expect(200).to_string();
                 if list.contains(&name) {
@@ -1309,7 +1310,7 @@ async fn of_two_consumers_with_one_name_the_later_one_reads_and_the_former_stops
 #[tokio::test(flavor = "multi_thread")]
 async fn a_compressed_body_is_read_as_what_it_holds() {
     let (_, topic) = topic("compressed", "rf=3").await;
-    // `printf '{"value":"small"}' | gzip -n`, and the same of zstd.
+    // The output of `printf '{"value":"small"}' | gzip -n`, and the equivalent with zstd.
     let bodies = [
         (
             "gzip",

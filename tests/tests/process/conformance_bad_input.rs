@@ -1,4 +1,4 @@
-//! What is wrong is refused with a reason, and the next good request works.
+//! Invalid requests are rejected with a reason, and the next valid request succeeds.
 
 use pubsub_core::limits;
 use pubsub_tests::cluster::Settings;
@@ -263,7 +263,8 @@ async fn offsets_and_partitions_outside_of_a_topic_are_refused_or_waited_for() {
     let (_cluster, topic) = topic("outside").await;
     topic.publish(1, "only").await;
     for id in [1, 2, 3] {
-        // Beyond the end is not an error: a new leader may lag behind what was read before.
+        // An offset beyond the end is not an error, because a new leader may lag behind what the
+        // client has already read.
         let body = topic
             .poll(id, "from_offset=1000&timeout_ms=100")
             .await
@@ -564,13 +565,14 @@ async fn unsigned_requests_on_the_peer_port_are_refused_with_401() {
     topic.publish(1, "as before").await;
 }
 
-/// Sends bytes and returns what comes back until the other side closes, or two seconds have passed.
+/// Sends bytes and returns everything received until the peer closes the connection or two seconds
+/// have passed.
 fn raw_exchange(address: std::net::SocketAddr, bytes: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(address).unwrap();
     stream
         .set_read_timeout(Some(Duration::from_secs(2)))
         .unwrap();
-    // The other side may close at the first strange byte.
+    // The peer may close the connection at the first invalid byte.
     let _ = stream.write_all(bytes);
     let mut back = Vec::new();
     let _ = stream.read_to_end(&mut back);

@@ -1,5 +1,6 @@
-//! The API's description against the brokers: every operation, every bound of its parameters, every error that it names.
-//! What is not provoked here is shown by a test that is named; an error that neither is fails `everything_described_is_shown`.
+//! Checks the OpenAPI description against the brokers: every operation, every parameter bound, and
+//! every listed error. An error that is not triggered here must name the test that covers it.
+//! Otherwise `everything_described_is_shown` fails.
 
 use anyhow::bail;
 use base64::Engine;
@@ -20,7 +21,7 @@ use std::time::Duration;
 
 static CLUSTER: Shared = Shared::new(Settings::default);
 
-/// Errors that need a fault of some kind: which test shows each.
+/// Errors that need an injected fault, each with the test that covers it.
 const SHOWN_ELSEWHERE: &[(ErrorCode, &str, &str)] = &[
     (
         ErrorCode::Internal,
@@ -84,7 +85,7 @@ const SHOWN_ELSEWHERE: &[(ErrorCode, &str, &str)] = &[
     ),
 ];
 
-/// The same of errors of one operation.
+/// Like `SHOWN_ELSEWHERE`, for errors of one specific operation.
 const SHOWN_ELSEWHERE_OF: &[(&str, ErrorCode, &str, &str)] = &[
     (
         "POST /groups/{group}/redrive",
@@ -146,7 +147,8 @@ const ABORT: &str = "POST /admin/transactions/{transactional_id}/abort";
 const ABORT_HANGING: &str = "POST /admin/transactions/abort";
 const RECOVER: &str = "POST /admin/brokers/{broker}/recover";
 
-/// Operations that need a larger cluster or a Kafka client: which test shows that each succeeds.
+/// Operations that need a larger cluster or a Kafka client, each with the test that covers its
+/// success.
 const DONE_ELSEWHERE: &[(&str, &str, &str)] = &[
     (
         "POST /admin/rebalance",
@@ -180,7 +182,7 @@ const DONE_ELSEWHERE: &[(&str, &str, &str)] = &[
     ),
 ];
 
-/// One request, and what its answer is to be: a status below 400, or an error code.
+/// One request and its expected result: a status below 400, or an error code.
 struct Case {
     operation: String,
     expected: &'static str,
@@ -188,7 +190,7 @@ struct Case {
     content: Content,
 }
 
-/// An operation as it is described.
+/// An operation in the OpenAPI description.
 struct Operation {
     name: String,
     method: String,
@@ -204,7 +206,7 @@ impl Operation {
             .flatten()
     }
 
-    /// Returns the error codes that are named, with the status that each is under.
+    /// Returns the error codes that the description lists, each with its status.
     fn errors(&self) -> BTreeSet<(u16, ErrorCode)> {
         let mut named = BTreeSet::new();
         for (status, answer) in self.described["responses"].as_object().unwrap() {
@@ -256,24 +258,26 @@ async fn ask(case: &Case) -> Answer {
     answer
 }
 
-/// What the cases are about.
+/// The topics and groups that the cases use.
 struct World {
     cluster: Common,
     /// Two partitions on two brokers, with three records in each.
     topic: Topic,
-    /// One partition on two brokers that must both have a record: the one that does not lead, and one that holds nothing.
+    /// One partition on two brokers that must both store each record. `follower` is the replica
+    /// that does not lead, and `stranger` has no replica.
     pair: Topic,
     follower: u32,
     stranger: u32,
-    /// Somebody's, and empty. Broker 1 leads it; another one follows, and one holds nothing of it.
+    /// An empty topic that has an owner. Broker 1 leads it, `owned_follower` follows, and
+    /// `owned_stranger` has no replica.
     owned: Topic,
     owned_follower: u32,
     owned_stranger: u32,
-    /// A group with a member, `c`, that reads `single`, and one without.
+    /// A group whose member `c` reads `single`. The group `idle` has no members.
     group: String,
     idle: String,
     single: Topic,
-    /// A broker that holds `single` and does not lead it.
+    /// A broker that has a replica of `single` but does not lead it.
     spare: u32,
 }
 
@@ -333,7 +337,7 @@ impl World {
         }
     }
 
-    /// Takes or renews the membership that cases run into.
+    /// Creates or renews the membership that the cases conflict with.
     async fn hold(&self) {
         self.single
             .subscribe(1, &self.group, "c")
@@ -342,7 +346,7 @@ impl World {
             .expect(200);
     }
 
-    /// Returns an address at a broker that is another one each time.
+    /// Returns a URL at a broker that varies with the path.
     fn url(&self, rest: &str) -> String {
         let spread = u32::try_from(rest.len() % 3).unwrap() + 1;
         format!("{}/v1{rest}", self.cluster.url(spread))
@@ -364,7 +368,8 @@ impl World {
         }
     }
 
-    /// What every operation refuses: a parameter that it does not take, and a body compressed in a way that it does not read.
+    /// Returns the cases that every operation rejects: an unknown parameter, and a body with an
+    /// unsupported compression.
     fn anywhere(&self, operation: &Operation) -> Vec<Case> {
         let path = operation
             .path
@@ -824,7 +829,7 @@ impl World {
         cases
     }
 
-    /// Before [`Self::grouping`], which deletes the idle group.
+    /// The work queue cases. They must run before [`Self::grouping`], which deletes the idle group.
     fn working(&self) -> Vec<Case> {
         let (topic, single, group, idle) =
             (&self.topic.name, &self.single.name, &self.group, &self.idle);
@@ -862,7 +867,7 @@ impl World {
                 json!({"topic": "__groups", "group_id": "g"}),
             ),
             post(take, "VALIDATION_FAILED", "/take", json!({"topic": topic})),
-            // What is finished may be said to be so again.
+            // Acknowledging a finished job again is allowed.
             post(
                 ack,
                 "200",
@@ -926,7 +931,7 @@ impl World {
         ]
     }
 
-    /// Before [`Self::grouping`], which deletes the idle group.
+    /// The redrive cases. They must run before [`Self::grouping`], which deletes the idle group.
     fn redriving(&self) -> Vec<Case> {
         let (single, idle, owned) = (&self.single.name, &self.idle, &self.owned.name);
         let large = json!({"topic": "x".repeat(BODY_BYTES_MAX)});
@@ -1589,7 +1594,8 @@ impl World {
     }
 }
 
-/// Checks an answer against its case and against the description, and returns what it showed.
+/// Checks a response against its case and the description, and returns the operation and result
+/// that it covers.
 fn check(case: &Case, answer: &Answer, operations: &[Operation]) -> (String, String) {
     let operation = operations
         .iter()
@@ -1633,7 +1639,7 @@ fn check(case: &Case, answer: &Answer, operations: &[Operation]) -> (String, Str
     (operation.name.clone(), case.expected.to_owned())
 }
 
-/// Checks that a test is there.
+/// Checks that a test exists.
 fn assert_test(file: &str, test: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR"))
         .parent()
@@ -1786,7 +1792,7 @@ fn the_limits_that_are_documented_are_those_of_the_brokers() {
     }
 }
 
-/// Returns a body that the operation takes.
+/// Returns a valid body for the operation.
 fn good_body(operation: &Operation) -> Content {
     match (operation.method.as_str(), operation.path.rsplit('/').next()) {
         ("GET", _) => Content::default(),
@@ -1818,7 +1824,7 @@ fn good_body(operation: &Operation) -> Content {
     }
 }
 
-/// Returns values of a parameter that are to be refused.
+/// Returns values of a parameter that must be rejected.
 fn refused_values(schema: &Value) -> Vec<String> {
     let kind = schema["type"].as_str().unwrap_or_default();
     match kind {
@@ -1963,7 +1969,8 @@ async fn a_broker_without_a_cluster_refuses_everything_for_certain() {
             .map(drop)
     })
     .await;
-    // What is for brokers that can't join their cluster does not wait for one.
+    // The recovery operations are for brokers that can't join their cluster, so they do not wait
+    // for one.
     let needs_one = |operation: &&Operation| {
         operation.errors().contains(&(503, ErrorCode::Unavailable))
             && !operation.path.ends_with("/found-anew")
@@ -2021,7 +2028,7 @@ async fn publishes_are_refused_for_certain_without_replicas_or_room() {
     topic.publish(1, "all are there").await;
     let leader = topic.leader().await;
     cluster.kill9(cluster.others(leader)[0]);
-    // Until the leader learns of it, what became of a record is not known.
+    // Until the leader learns of the failure, the outcome of a publish is unknown.
     let refused = eventually("the leader knows", Duration::from_secs(30), async || {
         let answer = topic
             .post(leader, "?timeout_ms=1000", Content::json(r#"{"value":1}"#))

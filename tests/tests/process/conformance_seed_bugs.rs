@@ -1,5 +1,5 @@
-//! One test for each fault found in the system that this one replaces, besides those that need a fault injected
-//! (`faults.rs`): each fails on that system's behaviour.
+//! One test for each bug found in the system that this one replaces, except those that need fault
+//! injection (`faults.rs`). Each test fails on that system's behaviour.
 
 use anyhow::bail;
 use pubsub_tests::cluster::await_condition::{eventually, scaled};
@@ -22,7 +22,7 @@ async fn topic(name: &str, query: &str) -> (Common, Topic) {
     (cluster, topic)
 }
 
-/// A broker without a replica of a topic of two.
+/// Returns the broker that has no replica of a topic with two replicas.
 async fn stranger_to(cluster: &Cluster, topic: &Topic) -> u32 {
     topic.leader().await;
     let replicas = topic.replicas(1).await.unwrap();
@@ -76,7 +76,7 @@ async fn seed_bug_08_numbers_that_json_does_not_have_are_refused_and_polls_go_on
                 answer.expect_problem(422, "");
             }
         }
-        // A number too large for a float is JSON: it is refused, or it survives.
+        // A number too large for a float is valid JSON, so it must be either rejected or preserved.
         let answer = topic
             .post(id, "", Content::json(r#"{"value":1e400}"#))
             .await
@@ -132,7 +132,7 @@ async fn seed_bug_14_a_group_has_one_consumer_through_all_brokers() {
     topic.publish_many(1, (0..10).map(Value::from)).await;
     topic.settle().await;
     let outside = stranger_to(&cluster, &topic).await;
-    // Polls that don't wait are answered as soon as there are coordinators.
+    // Polls with a zero timeout succeed only once the coordinators exist, so wait for them.
     topic
         .subscribe(outside, &unique("group"), "a")
         .await
@@ -489,7 +489,7 @@ async fn seed_bug_22_nobody_becomes_controller_by_a_line_to_a_port() {
             "{\"type\":\"HEARTBEAT\",\"from\":1}\n",
         ] {
             let mut stream = TcpStream::connect(cluster.place(id).peer).unwrap();
-            // The listener may close before the line is through.
+            // The listener may close the connection before the line is written.
             let _ = stream.write_all(line.as_bytes());
         }
         let message = json!({"header": {"cluster_id": null, "from": 1, "from_storage": uuid::Uuid::nil(), "to": id, "proto": 1},

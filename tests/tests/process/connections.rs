@@ -18,7 +18,8 @@ use tokio::net::TcpStream;
 const DEADLINE: Duration = Duration::from_secs(30);
 const CONNECTIONS: usize = 1_100;
 
-/// Opens connections that begin a request, so that the broker's timeout for silent ones does not close them.
+/// Opens connections that each begin a request, so that the broker's idle timeout does not close
+/// them.
 async fn idle_connections(address: SocketAddr) -> Vec<TcpStream> {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(

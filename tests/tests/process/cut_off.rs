@@ -1,4 +1,4 @@
-//! A broker that its clients reach, but its peers do not.
+//! A broker that is reachable by its clients, but not by its peers.
 
 use anyhow::ensure;
 use pubsub_core::kafka::Api;
@@ -118,7 +118,7 @@ async fn a_cut_off_leader_returns_its_records_but_tells_no_reader_that_there_are
     );
     assert_eq!(topic.replicas(id).await.unwrap()["owner"], Value::Null);
 
-    // For all that it knows, no other broker runs.
+    // As far as this broker knows, no other broker is running.
     assert_eq!(
         get(topic.url(id, "records?from=0")).await.expect(200)["records"][0]["value"],
         "before"

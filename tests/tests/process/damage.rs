@@ -1,4 +1,5 @@
-//! One broker's files are damaged. No record is lost, and the broker recovers without a command.
+//! One broker's files are corrupted. No record is lost, and the broker recovers without
+//! intervention.
 
 #[path = "../../../broker/src/store/tests/damage/inflict.rs"]
 mod inflict;
@@ -166,7 +167,7 @@ async fn a_flipped_bit_in_a_size_deletes_no_record_and_the_broker_rejoins() {
     let cluster = start(4, &[]).await;
     let (topic, records) = orders(&cluster).await;
 
-    // Broker 4 is no voter, so it has no metadata of its own.
+    // Broker 4 is not a voter, so it has no metadata of its own.
     for (victim, is_stopped) in [(4, true), (1, false)] {
         let data = cluster.place(victim).data;
         elect(&cluster, &topic.name, if is_stopped { 2 } else { victim }).await;

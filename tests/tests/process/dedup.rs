@@ -58,7 +58,8 @@ async fn send(topic: &Topic, via: u32, query: &str, key: &str, content: &Content
         .unwrap()
 }
 
-/// Separates whether a response is that of a duplicate from what must be the same as in the first one.
+/// Splits a response into the fields that must equal the first response's, and its `duplicate`
+/// flag.
 fn result(mut response: Value) -> (Value, bool) {
     let fields = response.as_object_mut().unwrap();
     fields.remove("isr");

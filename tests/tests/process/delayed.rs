@@ -1,4 +1,5 @@
-//! Records that are published with a delay, on real brokers: when they come, what restarts do to them, what is refused.
+//! Delayed records on real brokers: when they are delivered, how restarts affect them, and which
+//! requests are rejected.
 
 mod pending;
 
@@ -149,7 +150,7 @@ async fn records_of_one_key_with_one_delay_keep_their_order() {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_restart_loses_delayed_records_or_has_them_come_early() {
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);
-    // Eight topics, since those are spread over the leaders of what waits.
+    // Use eight topics, because delayed records are spread by topic over the leaders of `__later`.
     let mut topics = Vec::new();
     for _ in 0..8 {
         topics.push((
@@ -159,7 +160,7 @@ async fn no_restart_loses_delayed_records_or_has_them_come_early() {
     }
     let mut number = 0_u32;
     for round in 1..=3 {
-        // Some are due while brokers are away, most once all are back.
+        // Some are due while brokers are down, and most after all are back.
         for (topic, due) in &mut topics {
             for delay_ms in [200, 3_000, 15_000, 20_000, 25_000] {
                 let query = format!("?delay_ms={delay_ms}");
@@ -279,7 +280,7 @@ async fn keys_find_their_partition_also_if_there_are_more_by_then() {
     let records = Content::json(json!({"records": records}).to_string());
     publish_delayed(&topic, 1, "?delay_ms=2000", records, keys.len()).await;
     publish_delayed(&topic, 1, "?delay_ms=2000&partition=1", value("given"), 1).await;
-    // The keys of a client's own batch choose nothing.
+    // The keys in a client-encoded batch do not affect the choice of partition.
     let new = (0..)
         .map(|at: u32| format!("new{at}"))
         .find(|key| partition_of_key(key.as_bytes(), 5) >= 2)

@@ -1,4 +1,4 @@
-//! The discovery service as a process: what it answers, and whom it believes.
+//! The discovery service as a process: its responses, and which registrations it trusts.
 
 use anyhow::bail;
 use pubsub_tests::cluster::await_condition::eventually;

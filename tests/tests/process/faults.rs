@@ -1,4 +1,5 @@
-//! Brokers killed, frozen and cut off while publishers and readers are at work: nothing acknowledged may be lost.
+//! Brokers are killed, frozen and cut off while publishers and readers run. No acknowledged record
+//! may be lost.
 
 use anyhow::bail;
 use pubsub_tests::cluster::await_condition::{eventually, fault_lasts, scaled};
@@ -16,7 +17,8 @@ use std::time::{Duration, Instant};
 
 static CLUSTER: Shared = Shared::new(Settings::with_proxies);
 
-/// Longest time without any acknowledgement that a fault may cause, at a timeout scale of 1; the aim is 2 s.
+/// The maximum time without any acknowledgement that a fault may cause, at a timeout scale of 1.
+/// The target is 2 s.
 const PAUSE_MAX: Duration = Duration::from_secs(8);
 
 fn assert_pause(fault: &str, pause: Duration) {
@@ -104,7 +106,8 @@ async fn nothing_acknowledged_is_lost_when_all_brokers_are_killed_at_once() {
     history.check(&topic.equal_log(&cluster.ids()).await);
 }
 
-/// Creates topics through the given brokers until one is acknowledged, and returns all names that were.
+/// Creates topics through the given brokers until a creation is acknowledged, and returns the names
+/// of all acknowledged topics.
 async fn create_somehow(cluster: &Cluster, through: &[u32], name: &str) -> BTreeSet<String> {
     let http = Http::new();
     eventually(
@@ -134,7 +137,7 @@ async fn create_somehow(cluster: &Cluster, through: &[u32], name: &str) -> BTree
     .await
 }
 
-/// Waits until every broker lists all of `names`, and the very same topics as the others.
+/// Waits until all brokers list the same topics, including all of `names`.
 async fn wait_listed_everywhere(cluster: &Cluster, names: &BTreeSet<String>) {
     let http = Http::new();
     eventually(
@@ -192,7 +195,8 @@ async fn a_frozen_controller_is_replaced_and_commands_nobody_when_it_wakes_up() 
     wait_listed_everywhere(&cluster, &names).await;
 }
 
-/// Cuts links for 5 s under load; topics are created through the brokers of the majority meanwhile, and tried on `cut`.
+/// Cuts links for 5 s under load. Meanwhile, topics are created through the majority's brokers, and
+/// a creation is attempted on broker `cut`.
 async fn cut_under_load(
     fault: &str,
     cluster: &Arc<Cluster>,
@@ -207,7 +211,8 @@ async fn cut_under_load(
     make(cluster);
     let start = Instant::now();
     names.extend(create_somehow(cluster, &rest, "during-the-cut").await);
-    // The cut-off broker may or may not take it; what it acknowledges must stay.
+    // The cut-off broker may accept or reject the request. If it acknowledges the topic, the topic
+    // must persist.
     let doubtful = unique("on-the-cut-off-side");
     let url = format!("{}/admin/topics?name={doubtful}&rf=1", cluster.url(cut));
     let answer = Http::new()
@@ -273,7 +278,8 @@ async fn a_controller_that_hears_but_sends_nothing_is_replaced_without_loss() {
     cut_under_load("controller mute for 5 s", &cluster, controller, mute).await;
 }
 
-/// Deletes a topic and makes it again while its only replica is cut off from the controller, and does not know yet.
+/// Deletes and recreates a topic while its only replica is cut off from the controller and unaware
+/// of the change.
 async fn made_anew_unnoticed(cluster: &Cluster, name: &str, via: u32, leader: u32) {
     let http = Http::new();
     let controller = cluster.controller().await.0;
@@ -292,7 +298,7 @@ async fn made_anew_unnoticed(cluster: &Cluster, name: &str, via: u32, leader: u3
             if made.status == 200 {
                 return Ok(());
             }
-            // The leader was missed meanwhile: once more from the start.
+            // The controller noticed in the meantime that the leader is unreachable, so start over.
             cluster.proxies().heal();
             cluster.wait_ready().await;
             http.post(&format!("{url}?name={name}&rf=1&owner_id={leader}"))
@@ -349,7 +355,8 @@ async fn seed_bug_01_a_follower_that_was_away_holds_every_record_before_it_may_l
     cluster.kill9(follower);
     load.progress(200).await;
     cluster.start_broker(follower);
-    // Publishing goes on while it catches up: pushes of new records must not make it skip the missed ones.
+    // Publishing continues while the follower catches up. Pushes of new records must not make it
+    // skip the missed ones.
     load.progress(200).await;
     topic.wait_isr(leader, &cluster.ids()).await;
     cluster.kill9(leader);
@@ -438,7 +445,8 @@ async fn seed_bug_03_a_leader_cut_off_from_the_others_acknowledges_nothing_that_
     let rest = cluster.others(leader);
     let successor = topic.leader_among(&rest).await;
     assert_ne!(successor, leader);
-    // Straight to the old leader, which can't know better: it may not acknowledge.
+    // Publish directly to the old leader, which does not know that it was replaced. It must not
+    // acknowledge.
     let http = Http::new();
     let outcome = publish_once(
         &http,
@@ -571,8 +579,9 @@ async fn seed_bug_09_a_publish_of_unknown_outcome_says_so_and_is_stored_at_most_
     assert_eq!(values, ["first", "second", "third"]);
 }
 
-/// Freezes a follower, publishes, and reads everywhere. Returns whether the follower still was in sync after the reads:
-/// only then nothing of what was published may have been committed.
+/// Freezes a follower, publishes, and reads from every broker. Returns whether the follower was
+/// still in sync after the reads. Only in that case is it certain that the published records must
+/// not have been committed.
 async fn read_while_a_follower_hangs(cluster: &Arc<Cluster>) -> bool {
     let topic = Topic::create(cluster, 1, "uncommitted", "rf=3").await;
     let leader = topic.leader().await;
@@ -636,7 +645,8 @@ async fn timed_publish(topic: &Topic, via: u32, value: &str) -> Duration {
     start.elapsed()
 }
 
-/// A disk may hold up one of them; whoever waits for a broker that hangs holds up all.
+/// Asserts that publishes were fast. A slow disk may delay one of them, but waiting for a hung
+/// broker would delay all.
 fn assert_quick(mut taken: Vec<Duration>) {
     taken.sort();
     let (median, most) = (taken[taken.len() / 2], taken[taken.len() - 1]);
@@ -693,7 +703,8 @@ async fn seed_bug_11_publishing_elsewhere_does_not_feel_a_hung_controller() {
     let cluster = CLUSTER.exclusive().await;
     let controller = cluster.controller().await.0;
     let rest = cluster.others(controller);
-    // Brokers spread replicas; one of a few topics of two lies on the other two brokers.
+    // Replicas are spread over the brokers, so within a few attempts a topic with two replicas
+    // lands on the other two brokers.
     let mut found = None;
     for _ in 0..12 {
         let topic = Topic::create(
@@ -779,7 +790,8 @@ async fn seed_bug_12_a_hung_leader_is_replaced_and_a_publish_given_up_on_is_not_
     assert!(given_up <= 1, "it was stored {given_up} times: {log:?}");
 }
 
-/// A leader that was stopped and replaced wakes up with a request that its successor has done meanwhile.
+/// A leader that was stopped and replaced resumes with a request that its successor has already
+/// completed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_wakes_up_replaced_denies_no_record_that_its_successor_has() {
     let _alone = alone().await;
@@ -809,7 +821,7 @@ async fn a_leader_that_wakes_up_replaced_denies_no_record_that_its_successor_has
         topic.post(next, "", sent(1, 3)).await.unwrap().expect(200)["offset"],
         3
     );
-    // It has the request before it hears of anything else.
+    // The request reaches the old leader before any other message does.
     let asked = tokio::spawn({
         let (topic, content) = (topic.clone(), sent(1, 3));
         async move { topic.post(leader, "", content).await }

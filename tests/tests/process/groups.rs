@@ -1,4 +1,5 @@
-//! Consumer groups with real consumers and brokers: members come, die, stop and wake up, and so do coordinators.
+//! Consumer groups with real consumers and brokers. Members and coordinators start, crash, pause
+//! and resume.
 
 use anyhow::{Context, bail, ensure};
 use pubsub_core::group::Reader;
@@ -24,10 +25,10 @@ use tokio::task::LocalSet;
 static CLUSTER: Shared = Shared::new(Settings::default);
 
 const SESSION: Duration = Duration::from_millis(GROUP_SESSION_MS);
-/// Longest wait for what takes a session to end, and the next heartbeats after it.
+/// The timeout for a takeover, which needs a session to expire and the next heartbeats to arrive.
 const TAKEN_OVER: Duration = Duration::from_secs(20);
 
-/// Lines of a consumer that wait to be looked at: more than any test has it print.
+/// The capacity of the buffer for a consumer's output lines. It exceeds what any test prints.
 const LINES_MAX: usize = 10_000;
 
 /// A `pubsub subscribe` that reads for a group.
@@ -105,7 +106,7 @@ impl Consumer {
         &self.seen
     }
 
-    /// Returns everything said to the user so far.
+    /// Returns everything printed to standard error so far.
     fn said(&mut self) -> String {
         while let Ok(line) = self.err.try_recv() {
             self.said.push(line);
@@ -180,7 +181,7 @@ impl Group<'_> {
         .await;
     }
 
-    /// Returns what is committed in each partition.
+    /// Returns the committed offset of each partition.
     async fn committed(&self, via: u32) -> anyhow::Result<BTreeMap<u64, i64>> {
         let described = self.describe(via).await?;
         let partitions = described["partitions"]
@@ -193,7 +194,7 @@ impl Group<'_> {
     }
 }
 
-/// Publishes so many values to each partition; values are unique.
+/// Publishes `count` unique values to each partition.
 async fn publish(
     topic: &Topic,
     via: u32,
@@ -437,7 +438,7 @@ async fn zombie_consumer_commit() {
     late(&epoch).await;
     two.signal(Signal::INT);
     group.wait_shares(2, &[("one", 1)], TAKEN_OVER).await;
-    // It is the owner again, but not in the epoch that it had when it stopped.
+    // The consumer owns the partition again, but in a newer epoch than when it was stopped.
     late(&epoch).await;
     committed(14).await;
     let again: Vec<String> = one
@@ -452,14 +453,15 @@ async fn zombie_consumer_commit() {
     );
 }
 
-/// Returns the names of groups whose coordinator is the one that the harness finds: the leader of partition 0.
+/// Returns group names that are coordinated by the leader of partition 0, which is the coordinator
+/// that the harness finds.
 fn of_first_partition() -> impl Iterator<Item = String> {
     let first =
         |name: &String| partition_of(&Reader::Group(GroupId::try_from(name.clone()).unwrap())) == 0;
     std::iter::repeat_with(|| unique("g")).filter(first)
 }
 
-/// Commits offset after offset for a group without members, each until it is acknowledged.
+/// Commits consecutive offsets for a group without members, retrying each until it is acknowledged.
 async fn commit_up_to(urls: Vec<String>, topic: String, group: String, end: u32) {
     let http = Http::new();
     for offset in 0..end {

@@ -1,4 +1,4 @@
-//! Settings that bound what a cluster accumulates: abandoned groups, and metrics of single partitions.
+//! Settings that limit what a cluster accumulates: abandoned groups, and per-partition metrics.
 
 use anyhow::ensure;
 use pubsub_tests::cluster::await_condition::eventually;

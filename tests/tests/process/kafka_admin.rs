@@ -1,4 +1,4 @@
-//! Kafka's requests that administer partitions and the cluster.
+//! Kafka admin requests for partitions and the cluster.
 
 mod cluster;
 mod partitions;
@@ -137,7 +137,7 @@ fn of_partitions<'a, T>(
     Ok(topics.unwrap().into_iter().flatten().collect())
 }
 
-/// Reads an error code, and the message that only an error has.
+/// Reads an error code and its message, and checks that the message is present only for an error.
 fn code(from: &mut Reader<'_>) -> Result<i16, Malformed> {
     let (code, message) = (from.i16()?, from.nullable_string()?);
     assert_eq!(code != 0, message.is_some(), "{code}: {message:?}");

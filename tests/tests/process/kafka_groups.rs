@@ -1,4 +1,4 @@
-//! Kafka's groups across brokers, beside HTTP consumers, and through the loss of their coordinator.
+//! Kafka consumer groups across brokers, alongside HTTP consumers, and during coordinator failure.
 
 use anyhow::ensure;
 use bytes::Bytes;
@@ -78,7 +78,7 @@ impl Member {
         }
     }
 
-    /// Returns the members that it is to assign to.
+    /// Joins the group, and returns the members to which this one must assign partitions.
     async fn join(&mut self, assignor: &str, topic: &str) -> Vec<String> {
         let mut input = Writer::bare();
         input.i16(0).i32(1).string(topic).i32(-1);
@@ -101,7 +101,7 @@ impl Member {
             .unwrap()
     }
 
-    /// Gives partition `n` to the `n`th of `members`, and returns its own partitions.
+    /// Assigns partition `n` to the `n`th of `members`, and returns this member's partitions.
     async fn sync(&mut self, topic: &str, members: &[String]) -> Vec<i32> {
         let shares: Vec<(&String, Bytes)> = members
             .iter()

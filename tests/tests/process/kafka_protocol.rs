@@ -39,7 +39,7 @@ fn versions(api: Api) -> RangeInclusive<i16> {
     oldest..=newest
 }
 
-/// Sends a request and decodes its response, of which nothing may be left.
+/// Sends a request and decodes its response, checking that no bytes are left over.
 async fn exchange<T>(
     kafka: &mut Connection,
     (api, v): (Api, i16),

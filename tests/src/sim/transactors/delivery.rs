@@ -169,8 +169,8 @@ impl World {
                     };
                     return self.replicas_input(id, input);
                 }
-                // Only a transaction's marker protects against its late requests, so no request may
-                // outlive the marker's retention.
+                // Only a transaction's marker protects against its late requests, so requests are
+                // dropped once retention has deleted the marker.
                 if batch.is_marker() {
                     self.transactor_appended(ticket, None);
                 }

@@ -31,7 +31,7 @@ fn cases() -> Cases {
     serde_yaml::from_str(include_str!("cases.yaml")).unwrap()
 }
 
-/// Returns series as those of a release in `namespace`.
+/// Returns `series`, labeled as the series of a release in `namespace`.
 fn input(series: &Series, namespace: &str) -> Vec<Value> {
     let expand = |name: &str| {
         let mut name = name.to_owned();
@@ -173,7 +173,7 @@ fn every_alert_has_a_case_with_the_labels_that_its_annotations_use() {
         fired.keys().map(String::as_str).collect(),
         "each alert needs a fault in cases.yaml"
     );
-    // An alert that a value turns on would otherwise escape this test.
+    // Otherwise an alert that is only enabled by a chart value would escape this test.
     let template = root().join("charts/pubsub/templates/monitoring/prometheusrule.yaml");
     assert_eq!(
         fs::read_to_string(template)

@@ -1,4 +1,5 @@
-//! Indirect rights: what a broker does on a principal's behalf needs that principal's grants too.
+//! Indirect permissions: an action that a broker takes on a principal's behalf needs that
+//! principal's grants too.
 
 use super::principals::{ALL, Account, MANAGE, Need, PUBLISH, Principal, READ};
 use super::rows::{Operation, rows};
@@ -177,7 +178,8 @@ async fn dead_letters_overwrite_keys_of_a_compacted_topic_only_with_a_publish_gr
             fixture.fill("PATCH /groups/{group}"),
             json!({"topic": topic, "dead_letter_topic": letters}),
         );
-        // Naming the topic without the grant may be refused or accepted, but must not help.
+        // Configuring the topic without the grant may be rejected or accepted, but must not give
+        // access to it.
         worker.send(via, &configure, &settings).await?;
         fail_job(&worker, via, topic, &fixture).await?;
         ensure_open(&settled(world, topic, &fixture).await?, &letters)?;
@@ -223,7 +225,8 @@ async fn no_grant_reaches_an_internal_topic() {
                 };
                 let outcome = match row.operation {
                     _ if !names_topic => continue,
-                    // Kafka clients are told that there is no such topic, which is a retriable code.
+                    // Kafka clients get an unknown-topic error, which is retriable, so send only
+                    // once.
                     Operation::Kafka(api) => {
                         let code = fixture
                             .request(api)

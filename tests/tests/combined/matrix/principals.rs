@@ -1,4 +1,4 @@
-//! The columns of the matrix: who sends a request, and with which grants.
+//! The columns of the matrix: the principals that send requests, and their grants.
 
 use super::world::World;
 use crate::caller::{Caller, NO_BODY, items};
@@ -14,7 +14,7 @@ pub(super) const PUBLISH: Permissions = 1;
 pub(super) const READ: Permissions = 2;
 pub(super) const MANAGE: Permissions = 4;
 pub(super) const MONITOR: Permissions = 8;
-/// Includes whatever `monitor` allows, through `read`.
+/// Includes the `monitor` permission implicitly, through `read`.
 pub(super) const ALL: Permissions = PUBLISH | READ | MANAGE;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,7 +34,7 @@ pub(super) enum Principal {
     Administrator,
 }
 
-/// What an operation needs.
+/// The permissions that an operation requires.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Need {
     Nothing,
@@ -72,7 +72,7 @@ impl Need {
         }
     }
 
-    /// Returns the principals who have what is needed, and nothing more.
+    /// Returns the principals that have exactly the required permissions.
     pub(super) fn least(self) -> Vec<Principal> {
         match self {
             Self::Nothing => vec![Principal::Anonymous],
@@ -103,7 +103,8 @@ impl Need {
 }
 
 impl Principal {
-    /// Returns the principals that are tried on every operation whose need they do not meet.
+    /// Returns the principals that are tested against every operation whose requirement they do not
+    /// meet.
     pub(super) fn insufficient() -> Vec<Self> {
         let mut all = vec![
             Self::Anonymous,
@@ -190,7 +191,7 @@ fn names(permissions: Permissions) -> Vec<&'static str> {
         .collect()
 }
 
-/// `topics`, `groups` or both, a name or pattern, and the permissions on it.
+/// The kind of resource (`topics`, `groups` or both), a name or pattern, and the permissions on it.
 pub(super) type Grant<'a> = (&'a str, &'a str, Permissions);
 
 /// A service account or token with grants of its own.

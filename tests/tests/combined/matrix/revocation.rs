@@ -1,4 +1,5 @@
-//! The column "revoked while waiting": a request that is already in progress loses its right within 5 s.
+//! The column "revoked while waiting": a request that is already in progress loses its access
+//! within 5 s.
 
 use super::assert_all;
 use super::principals::{Account, READ};
@@ -131,7 +132,8 @@ impl Case {
             .context("it is still waiting")?
     }
 
-    /// Waits until the group shows the request. Requests without a group leave no trace, but are sent before the revocation.
+    /// Waits until the group's description shows the request. Requests without a group cannot be
+    /// observed, but are sent before the revocation.
     async fn await_waiting(self, world: &World, fixture: &Fixture) -> Result<()> {
         until("the request waits", async || {
             let group = world.admin.get(1, &fixture.fill("/groups/{group}")).await?;
@@ -243,7 +245,8 @@ impl Case {
             let outcome = request.send(&mut connection, api).await;
             if let (Api::Heartbeat, Ok(response)) = (api, &outcome) {
                 ensure!(response.code != 0, "still a member");
-                // A heartbeat that the revocation overtakes is refused like one that lost a grant. The next ends the connection.
+                // A heartbeat that races with the revocation is rejected as if it had lost a grant.
+                // The next one closes the connection.
                 ensure!(self.loss != Loss::Token, "still connected: {response:?}");
             }
             Ok(outcome)
@@ -251,7 +254,8 @@ impl Case {
         match outcome.await? {
             Ok(response) => {
                 let has_record = String::from_utf8_lossy(&response.body).contains(SECRET_VALUE);
-                // A member is told to join again, which every client obeys, and the matrix checks the refusal of that.
+                // The broker asks the member to rejoin, which every client does. The matrix checks
+                // that the rejoin is rejected.
                 let expected = match (api, self.loss) {
                     (Api::Heartbeat, Loss::TopicGrant) => &[REBALANCE_IN_PROGRESS][..],
                     (Api::Heartbeat, Loss::GroupGrant) => &[UNKNOWN_MEMBER_ID],

@@ -1,4 +1,5 @@
-//! The rows of the matrix: every HTTP route and Kafka API, a request for it, and what `docs/operations/access.md` says it needs.
+//! The rows of the matrix: every HTTP route and Kafka API, with a sample request and the
+//! permissions that `docs/operations/access.md` requires.
 
 use super::principals::{ALL, MANAGE, MONITOR, NONE, Need, PUBLISH, READ};
 use pubsub_core::kafka::Api;
@@ -14,7 +15,8 @@ const CONSUME: Need = Need::Grants(&[READ], READ);
 const SEE_OFFSETS: Need = Need::Either(ANY, &[READ, READ, READ, MONITOR]);
 const CHANGE_OFFSETS: Need = Need::Grants(&[READ, MANAGE], MANAGE);
 const IMPORT: Need = Need::Grants(&[MANAGE | PUBLISH], NONE);
-/// A transactional id is covered by the patterns for groups. That of a fixture is the name of its group.
+/// A transactional id is covered by the patterns for groups. A fixture's transactional id is the
+/// name of its group.
 const TRANSACT: Need = Need::Grants(&[NONE], PUBLISH);
 const PUBLISH_IN_TRANSACTION: Need = Need::Grants(&[PUBLISH], PUBLISH);
 const SEE_TRANSACTION: Need = Need::Either(&[NONE], ANY);
@@ -49,7 +51,7 @@ pub(super) enum Operation {
     Kafka(Api),
 }
 
-/// Texts may contain the placeholders of `Fixture::fill`.
+/// One operation of the matrix. Its strings may contain the placeholders of `Fixture::fill`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Row {
     pub(super) operation: Operation,
@@ -60,11 +62,13 @@ pub(super) struct Row {
     pub(super) instead: Option<&'static str>,
     /// A request that an administrator sends first, with its body.
     pub(super) preparation: Option<(&'static str, &'static str)>,
-    /// Whether the group first gets a Kafka member, whom the request names.
+    /// Whether a Kafka member first joins the group. The request then refers to that member.
     pub(super) has_member: bool,
-    /// Whether a transaction is first opened in the topic and the group, which the request is about.
+    /// Whether a transaction is first opened in the topic and the group. The request then refers to
+    /// that transaction.
     pub(super) has_transaction: bool,
-    /// The operation returns a list, which has this name only if the need is met.
+    /// For an operation that returns a list: a name that must be in the list only if the principal
+    /// is authorized.
     pub(super) lists: Option<&'static str>,
     /// The status or error code for an authorized request, unless that is 200 or 0.
     pub(super) result: Option<i32>,

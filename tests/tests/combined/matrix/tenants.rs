@@ -1,4 +1,5 @@
-//! Every row for the member of a tenant: it is served under its own prefix, and nowhere else.
+//! Runs every row as the member of a tenant, which must be served under its own prefix and nowhere
+//! else.
 
 use super::principals::{ALL, Principal};
 use super::rows::{Operation, Row, rows};
@@ -11,7 +12,7 @@ use pubsub_core::kafka::Api;
 use serde_json::json;
 use std::collections::BTreeMap;
 
-/// What membership amounts to.
+/// The permissions that membership implies.
 const MEMBER: Principal = Principal::Team {
     topic: ALL,
     group: ALL,

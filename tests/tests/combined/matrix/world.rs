@@ -1,4 +1,5 @@
-//! The cluster with authentication, the roles of its brokers, and the topics and groups that requests are about.
+//! The cluster with authentication, the roles of its brokers, and the topics and groups that
+//! requests refer to.
 
 use crate::caller::{Caller, NO_BODY, items, until};
 use crate::issuer::Issuer;
@@ -154,7 +155,7 @@ impl World {
             .admin
             .send_content(leader, &format!("POST /topics/{topic}/publish"), content)
             .await?;
-        // 412 is the response to a repeat.
+        // A retried publish gets 412.
         ensure!([200, 412].contains(&published.status), "{published}");
         self.admin
             .call(
@@ -174,7 +175,8 @@ impl World {
         })
     }
 
-    /// Returns everything that a request about a fixture could change, without what changes by itself.
+    /// Returns all state that a request about a fixture could change, excluding state that changes
+    /// by itself.
     pub(super) async fn snapshot(&self, fixture: &Fixture) -> Result<Value> {
         let select = |list: &Value, fields: &[&str]| -> Vec<Vec<Value>> {
             items(list)

@@ -20,10 +20,10 @@ pub(super) struct Keyed {
     key: String,
     partition: usize,
     body: Value,
-    /// The offset, or the id and due time, of its first response.
+    /// The offset, or the id and due time, from its first response.
     first: [Value; 3],
     delay_ms: u64,
-    /// How many restarts the run had seen.
+    /// The number of restarts in the run before this publish.
     restarts: usize,
 }
 
@@ -142,7 +142,7 @@ impl Run {
             return Ok(());
         };
         let operation = format!("DELETE /topics/{}/delayed/{id}", model.name);
-        // A repeat after a lost response finds nothing.
+        // A retry after a lost response gets 404.
         let response = self.caller.send(self.via, &operation, NO_BODY).await?;
         ensure!(
             response.json()["cancelled"] == 1 || response.status == 404,
@@ -237,7 +237,7 @@ impl Run {
                     in_flight.push(position);
                 }
                 Some(Job::Waiting { .. }) => ensure!(found["state"] == "waiting", "{found}"),
-                // A job whose record was deleted may stay until a worker asks for one.
+                // A job whose record was deleted may stay open until the next take.
                 _ => ensure!(
                     position.1 < model.partitions[position.0].start,
                     "{found} is not open"
@@ -257,7 +257,8 @@ impl Run {
         Ok(())
     }
 
-    /// Redrives the queue's newest dead letter, and then repeats that for all that are redriven.
+    /// Redrives the queue's newest dead letter, and then repeats the request for all dead letters
+    /// that are already redriven.
     pub(super) async fn redrive(&mut self, topic: usize, queue: usize) -> Result<()> {
         let pending = self.check_dead_letters(topic, queue).await?;
         let (model, letters) = (&self.topics[topic], &self.topics[topic + TOPICS]);
@@ -290,7 +291,7 @@ impl Run {
         let job = ["partition", "offset", "published-ms", "id"]
             .map(|name| &headers[format!("dead-letter-{name}")]);
         let job = format!("{job:?}");
-        // The model could not read a copy behind an open transaction.
+        // The model could not read the redriven copy if it came after an open transaction.
         self.commit_if_open_in(topic, partition).await?;
         let response = self.caller.send(self.via, &operation, &body).await?;
         if is_compacted || is_skipped {
@@ -307,7 +308,7 @@ impl Run {
         }
         ensure!(response.status == 200, "{response}");
         self.topics[topic].queues[queue].redriven.insert(position);
-        // A dead letter that was written twice returns its job once.
+        // A dead letter that was written twice is redriven only once.
         if self.topics[topic].queues[queue].redriven_jobs.insert(job) {
             let found = self.read_new(topic, partition).await?;
             ensure!(

@@ -244,7 +244,7 @@ impl Run {
         Ok(())
     }
 
-    /// Members and pending offsets keep a group from being deleted.
+    /// Checks that the group cannot be deleted while it has members or pending offsets.
     async fn refuses_deletion(&self) -> Result<()> {
         let code = self
             .kafka(Api::DeleteGroups, &self.request(0, 0))
@@ -257,7 +257,8 @@ impl Run {
         Ok(())
     }
 
-    /// A repeated request may find the group gone.
+    /// Sends a deletion request for the group. A retried request may find the group already
+    /// deleted.
     async fn delete_in_group(&self, api: Api, request: &Request) -> Result<()> {
         let code = self.kafka(api, request).await?.code;
         ensure!(
@@ -268,7 +269,7 @@ impl Run {
     }
 }
 
-/// A Kafka consumer. Its methods fail with any error code.
+/// A Kafka consumer. Its methods fail on any error code.
 struct Member {
     kafka: Connection,
     membership: Membership,
@@ -278,7 +279,8 @@ struct Member {
 }
 
 impl Member {
-    /// Returns its partitions. If it assigns, it gives itself `all`.
+    /// Joins the group and returns the member's partitions. With a client-side assignor, it assigns
+    /// `all` to itself.
     async fn join(
         &mut self,
         Request { group, topic, .. }: &Request,
@@ -333,7 +335,8 @@ impl Member {
             .collect())
     }
 
-    /// Subscribes to a topic and returns its partitions, or without one leaves.
+    /// Subscribes to `topic` and returns the assigned partitions. Leaves the group if `topic` is
+    /// `None`.
     async fn heartbeat(&mut self, group: &str, topic: Option<&str>) -> Result<Vec<i32>> {
         let response = self.kafka.call_any(Api::ConsumerGroupHeartbeat, 1, |to| {
             to.string(group)

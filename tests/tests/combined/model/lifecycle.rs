@@ -27,7 +27,8 @@ impl Run {
         format!("/admin/topics/{}", self.topics[topic].name)
     }
 
-    /// Waits until every broker describes a topic as the model has it, so that the next operation can go to any of them.
+    /// Waits until every broker's description of a topic matches the model, so that the next
+    /// operation can go to any of them.
     pub(super) async fn await_metadata(&self, topic: usize) -> Result<()> {
         let Topic {
             partitions,
@@ -43,7 +44,7 @@ impl Run {
                 && config["compact"] == *compact
                 && config["retention_ms"].is_null()
                 && (config["partitioner"] == "murmur2") == *murmur2
-                // A dead-letter topic gets the limit that its letters need.
+                // A dead-letter topic gets whichever size limit its dead letters need.
 && (topic >= TOPICS || (config["max_record_bytes"] == HUGE_BYTES_MAX) == *allows_huge)
                 && config["kafka_settings"]["segment.ms"].as_str() == segment_ms.as_deref()
         };
@@ -105,7 +106,8 @@ impl Run {
         self.await_metadata(topic).await
     }
 
-    /// Deletes a topic in the cluster only. The responses are not checked: a repeat finds the topic gone.
+    /// Deletes a topic in the cluster, but not in the model. The responses are not checked, because
+    /// a retry finds the topic already deleted.
     async fn delete(&self, topic: usize, protocol: Protocol) -> Result<()> {
         let path = self.path(topic);
         match protocol {
@@ -127,7 +129,8 @@ impl Run {
             .await
     }
 
-    /// The new topic has no records, offsets, jobs or delayed records. Its queues keep their settings and dead letters.
+    /// Deletes and recreates a topic. The new topic has no records, offsets, jobs or delayed
+    /// records. Its queues keep their settings and dead letters.
     pub(super) async fn recreate(
         &mut self,
         topic: usize,
@@ -159,7 +162,8 @@ impl Run {
         match protocol {
             Protocol::Http => self.alter(topic, json!({"partitions": partitions})).await?,
             Protocol::Kafka => {
-                // A repeat, like a request at the maximum, is no increase.
+                // A retry, like a request at the maximum, does not increase the count and is
+                // rejected.
                 let code = self
                     .kafka(Api::CreatePartitions, &self.request(topic, partitions))
                     .await?
@@ -222,7 +226,8 @@ impl Run {
 
     /// Lets retention remove every record.
     pub(super) async fn trim(&mut self, topic: usize) -> Result<()> {
-        // Long enough that a check which began under this setting spares the records of the next operation.
+        // The retention is long enough that a retention check that starts under this setting does
+        // not delete the records of the next operation.
         self.alter(
             topic,
             json!({"retention_ms": u64::try_from(scaled(Duration::from_secs(1)).as_millis())?}),
@@ -253,7 +258,8 @@ impl Run {
         self.await_metadata(topic).await
     }
 
-    /// Deletes the records before one that is inside a batch if there is one, or with every fourth `pick` all of a partition.
+    /// Deletes the records before a chosen one, preferring a record inside a batch. For every
+    /// fourth value of `pick`, deletes all records of a partition.
     pub(super) async fn purge(
         &mut self,
         topic: usize,

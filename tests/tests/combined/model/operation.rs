@@ -1,6 +1,7 @@
-//! The operations, and the sequence that a seed stands for.
+//! The operations, and the sequence that a seed generates.
 //!
-//! Every operation is valid in every state, if only by doing nothing. A failing sequence can therefore be shortened freely.
+//! Every operation is valid in every state, though it may do nothing. A failing sequence can
+//! therefore be shortened freely.
 
 use super::record::{Headers, Key, Payload, Sample};
 use pubsub_tests::kafka::transactions::Version;
@@ -26,12 +27,12 @@ pub(super) enum Verdict {
     Back,
 }
 
-/// How a Kafka consumer is a member of its group.
+/// The protocol by which a Kafka consumer joins its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Membership {
     /// The classic protocol with a standard assignor.
     BrokerAssigned,
-    /// The classic protocol with an assignor of its own.
+    /// The classic protocol with a custom assignor.
     ClientAssigned,
     /// The consumer protocol (KIP-848).
     Subscriber,
@@ -54,7 +55,8 @@ pub(super) struct Operation {
     pub(super) action: Action,
 }
 
-/// `queue` is one of the two groups that take jobs. `pick` selects among whatever exists at that point, modulo its number.
+/// One step of a sequence. `queue` is one of the two groups that take jobs. `pick` is an index into
+/// the items that exist at that point, modulo their count.
 #[derive(Clone, Debug)]
 pub(super) enum Action {
     Publish {
@@ -125,7 +127,8 @@ pub(super) enum Action {
         queue: usize,
         to_latest: bool,
     },
-    /// Publishes the newest dead letter with its headers to topic `to`, which is a redrive if that is its own topic.
+    /// Publishes the newest dead letter with its headers to topic `to`. That is a redrive if `to`
+    /// is its source topic.
     Republish {
         protocol: Protocol,
         to: usize,
@@ -137,7 +140,8 @@ pub(super) enum Action {
         allows_huge: bool,
         pick: usize,
     },
-    /// With a version, an aborted and an open transaction have the newest records of a key.
+    /// Turns compaction on. With a version, the newest records of a key belong to an aborted and an
+    /// open transaction.
     Compact(Option<Version>),
     Trim,
     /// Deletes the oldest records of one partition with DeleteRecords, or over HTTP.
@@ -153,7 +157,8 @@ pub(super) enum Action {
         partitions: usize,
         murmur2: bool,
     },
-    /// Lowers the tenant's partition quota to what it uses, and tries to grow the topic or to create another one.
+    /// Lowers the tenant's partition quota to its current usage, and tries to grow the topic or to
+    /// create another one.
     ExceedQuota {
         protocol: Protocol,
         grows: bool,
@@ -164,14 +169,15 @@ pub(super) enum Action {
     BackUpAndRestore,
 }
 
-/// Random choices, with the topic and queue that the current phrase is about.
+/// Random choices, with the topic and queue that the current phrase uses.
 struct Choices {
     rng: StdRng,
     topic: usize,
     queue: usize,
 }
 
-/// Returns operations that belong together. Single random steps would rarely build up the states in which features meet.
+/// Generates a short run of related operations. Independent random steps would rarely reach the
+/// states in which features interact.
 type Phrase = fn(&mut Choices) -> Vec<Operation>;
 
 /// Each phrase with its weight.
@@ -311,14 +317,14 @@ pub(super) fn sequence(seed: u64) -> Vec<Operation> {
     };
     let mut operations = Vec::new();
     while operations.len() < OPERATIONS_MIN {
-        // Favoring one topic and one queue makes more operations meet.
+        // Favoring one topic and one queue makes more operations interact.
         (choices.topic, choices.queue) = (choices.one_of(&[0, 0, 1]), choices.one_of(&[0, 0, 1]));
         let (_, phrase) = PHRASES
             .choose_weighted(&mut choices.rng, |(weight, _)| *weight)
             .unwrap();
         operations.extend(phrase(&mut choices));
     }
-    // These change nothing, so they can go anywhere, also into a phrase.
+    // These change no state, so they can go anywhere, even inside a phrase.
     for _ in 0..QUOTA_CHECKS {
         let check = choices.with(|c| Action::ExceedQuota {
             protocol: c.protocol(),

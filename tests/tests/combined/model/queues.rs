@@ -102,8 +102,9 @@ impl Run {
         let Some(&position) = in_flight.get(pick % in_flight.len().max(1)) else {
             return Ok(());
         };
-        // Whether a superseded record can be delivered again depends on when compaction runs. So does whether it still blocks
-        // its successor: the coordinator may forget the key of a record that compaction removed.
+        // Whether a superseded record can be redelivered depends on when compaction runs. So does
+        // whether it still blocks its successor, because the coordinator may forget the key of a
+        // record that compaction removed.
         let model = &self.topics[topic];
         let is_uncertain = (model.record(position).removable || model.is_blocked(queue, position))
             && verdict != Verdict::Dead;
@@ -220,7 +221,8 @@ impl Run {
         Ok(())
     }
 
-    /// An expired receipt must be refused if its position is in flight again. Otherwise it may count as a harmless repeat.
+    /// Acknowledges with expired receipts. An expired receipt must be rejected if its position is
+    /// in flight again. Otherwise it may count as a harmless duplicate.
     pub(super) async fn ack_expired(&mut self, topic: usize, queue: usize) -> Result<()> {
         let model = &self.topics[topic].queues[queue];
         let state = |position| model.jobs.get(position);
@@ -301,7 +303,8 @@ impl Run {
         Ok(())
     }
 
-    /// Acknowledges every remaining job. One more request must then return no job that the model does not have.
+    /// Acknowledges every remaining job. A further take must then return no job that the model does
+    /// not have.
     pub(super) async fn drain(&mut self, topic: usize, queue: usize) -> Result<()> {
         loop {
             self.ack_all(topic, queue).await?;
@@ -312,7 +315,8 @@ impl Run {
         }
     }
 
-    /// Waits until a queue's description agrees with the model, which includes that no dead letter is still being written.
+    /// Waits until a queue's description matches the model, and no dead letter is still being
+    /// written.
     pub(super) async fn check_queue(&self, topic: usize, queue: usize) -> Result<()> {
         let model = &self.topics[topic];
         let (in_flight, (least, greatest)) = (

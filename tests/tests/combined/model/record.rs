@@ -1,4 +1,5 @@
-//! Awkward records, and how each protocol must show them. The rules are those of `docs/reference/kafka.md`.
+//! Edge-case records, and how each protocol must return them. The rules are those of
+//! `docs/reference/kafka.md`.
 
 use super::operation::Protocol;
 use anyhow::{Result, ensure};
@@ -139,7 +140,7 @@ impl Sample {
     }
 }
 
-/// What an offset holds for readers of committed records.
+/// The visibility of an offset to readers of committed records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Visibility {
     /// A record outside a transaction, or a committed one.
@@ -158,7 +159,7 @@ pub(super) struct Expected {
     pub(super) http: Value,
     /// Only a record from a Kafka producer has a timestamp of its own.
     pub(super) origin: Protocol,
-    /// When the leader appended it; 0 until the first read.
+    /// When the leader appended the record, or 0 until it is first read.
     pub(super) appended_ms: i64,
     /// Orders the records of all partitions.
     pub(super) sequence: usize,
@@ -191,7 +192,7 @@ impl Expected {
         self.visibility == Visibility::Visible
     }
 
-    /// Takes the time of appending from a read, unless it is known.
+    /// Sets the append time from a read record, unless it is already known.
     pub(super) fn learn_time(&mut self, found: &Value) {
         if self.appended_ms == 0 {
             self.appended_ms = found["ts_ms"].as_i64().unwrap_or(-1);

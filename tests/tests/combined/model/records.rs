@@ -17,7 +17,8 @@ impl Run {
         sample.record(&self.topics[0].name, &self.topics[0].queues[0].group)
     }
 
-    /// Publishes one batch to each partition that the records belong to. An idempotent producer makes repeats safe.
+    /// Publishes one batch to each partition that the records belong to. An idempotent producer
+    /// makes retries safe.
     pub(super) async fn publish(
         &mut self,
         topic: usize,
@@ -67,7 +68,8 @@ impl Run {
         Ok(())
     }
 
-    /// Reads what has become visible from a position on, and notes when it was appended.
+    /// Reads the newly visible records from a position on, and stores their append times in the
+    /// model.
     pub(super) async fn read_first_time(&mut self, topic: usize, from: Position) -> Result<()> {
         let found = self
             .read_http(
@@ -132,7 +134,7 @@ impl Run {
         Ok(response.number.try_into()?)
     }
 
-    /// Adds a record to the model, with the time of appending from its first read.
+    /// Adds a record to the model, with the append time from its first read.
     pub(super) fn append(
         &mut self,
         topic: usize,
@@ -154,7 +156,8 @@ impl Run {
         Ok(())
     }
 
-    /// Returns what a broker has appended on its own. A dead letter can have several copies.
+    /// Returns the records that a broker has appended by itself. A dead letter can have several
+    /// copies.
     pub(super) async fn read_new(&self, topic: usize, partition: usize) -> Result<Vec<Value>> {
         let known = self.topics[topic].partitions[partition].records.len();
         let end = until("a new record", async || {
@@ -190,7 +193,7 @@ impl Run {
     ) -> Result<()> {
         let record = self.sample(sample).over(Protocol::Http);
         let partition = self.topics[topic].partition_for(&record, pick);
-        // The model could not tell how many copies arrive behind an open transaction.
+        // The model could not count the copies that arrive after an open transaction.
         self.commit_if_open_in(topic, partition).await?;
         let name = &self.topics[topic].name;
         let operation =

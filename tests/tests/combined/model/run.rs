@@ -1,4 +1,4 @@
-//! One run of a sequence, with topics and groups of its own.
+//! One run of a sequence, with its own topics and groups.
 
 use super::operation::{Action, Ending, Operation, Protocol};
 use super::record::Expected;
@@ -16,7 +16,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 pub(super) const TOPICS: usize = 2;
 pub(super) const ATTEMPTS_MAX: u64 = 2;
 
-/// The outcome of a `/take` is unknown, so jobs may be in flight whose receipts nobody has. That is no fault, but ends the run.
+/// The outcome of a `/take` is unknown, so jobs may be in flight whose receipts the test does not
+/// have. That is not a bug, but it ends the run.
 #[derive(Debug)]
 pub(super) struct Undecided;
 
@@ -221,7 +222,8 @@ impl Run {
         }
     }
 
-    /// Returns all brokers in turn without end, beginning with the operation's. That is how Kafka requests find the leader.
+    /// Returns a function that cycles through all brokers, starting with the operation's. Kafka
+    /// requests use it to find the leader.
     pub(super) fn brokers(&self) -> impl FnMut() -> u32 + use<> {
         let mut turn = self.via + 1;
         move || {

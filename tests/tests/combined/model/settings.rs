@@ -15,7 +15,8 @@ pub(super) const HUGE_BYTES_MAX: usize = 5 << 20;
 const MESSAGE_TOO_LARGE: i16 = 10;
 
 impl Run {
-    /// With an odd `pick` the request does not name `segment.ms`, which only AlterConfigs then resets.
+    /// Changes a topic's settings. With an odd `pick` the request omits `segment.ms`, which
+    /// AlterConfigs then resets and IncrementalAlterConfigs keeps.
     pub(super) async fn configure(
         &mut self,
         topic: usize,

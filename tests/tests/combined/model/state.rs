@@ -1,4 +1,5 @@
-//! The model: what a topic holds, what its consumer group has committed, and the state of each job in its queues.
+//! The model: a topic's records, its consumer group's committed offsets, and the state of each job
+//! in its queues.
 
 use super::applications::Keyed;
 use super::record::{Expected, Visibility};
@@ -17,7 +18,7 @@ pub(super) struct Topic {
     pub(super) murmur2: bool,
     /// Whether its record limit is raised.
     pub(super) allows_huge: bool,
-    /// A Kafka setting that is only stored.
+    /// A Kafka setting that is stored but has no effect.
     pub(super) segment_ms: Option<String>,
     /// The consumer group's next offset in each partition, with its metadata.
     pub(super) commits: BTreeMap<usize, (usize, String)>,
@@ -31,7 +32,7 @@ pub(super) struct Topic {
 #[derive(Default)]
 pub(super) struct Log {
     pub(super) start: usize,
-    /// Every record by its offset, also those that were removed.
+    /// Every record by its offset, including removed ones.
     pub(super) records: Vec<Expected>,
     /// The offsets of published records that are not the first of their batch.
     pub(super) inside_batches: Vec<usize>,
@@ -44,7 +45,8 @@ pub(super) struct Queue {
     pub(super) jobs: BTreeMap<Position, Job>,
     /// Receipts that must no longer have any effect.
     pub(super) expired: Vec<(Position, String)>,
-    /// The redriven positions in the dead-letter topic, and the failures that they stand for.
+    /// The redriven positions in the dead-letter topic. `redriven_jobs` has the failed jobs that
+    /// they represent.
     pub(super) redriven: BTreeSet<Position>,
     pub(super) redriven_jobs: BTreeSet<String>,
 }
@@ -119,7 +121,8 @@ impl Topic {
             .collect()
     }
 
-    /// Returns the newest record of a key that a lookup sees. That includes one behind an open transaction.
+    /// Returns the newest record of a key that a lookup sees, which may come after an open
+    /// transaction.
     pub(super) fn newest(&self, key: Option<&[u8]>) -> Option<Position> {
         let logs = self.partitions.iter().enumerate();
         let all = logs.flat_map(|(index, log)| {
@@ -175,7 +178,8 @@ impl Topic {
         }
     }
 
-    /// Checks that `offsets` are those of a partition from `from` on, without a gap that compaction or a transaction does not explain.
+    /// Checks that `offsets` are consecutive offsets of a partition from `from` on, except for gaps
+    /// caused by compaction or transactions.
     pub(super) fn check_order(&self, (partition, from): Position, offsets: &[usize]) -> Result<()> {
         let log = &self.partitions[partition];
         let mut next = from.max(log.start);
@@ -280,7 +284,8 @@ impl Topic {
         Ok(())
     }
 
-    /// Returns the least and the greatest lag of a queue. They differ by the records that it skips once it reaches them.
+    /// Returns the lower and upper bound of a queue's lag. They differ by the records that the
+    /// queue skips once it reaches them.
     pub(super) fn queue_lag(&self, queue: usize) -> (usize, usize) {
         let jobs = &self.queues[queue].jobs;
         let least = self

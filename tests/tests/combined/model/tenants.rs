@@ -1,4 +1,5 @@
-//! The tenant that owns a run's topics. Every operation therefore passes its quotas, which are just wide enough or far away.
+//! The tenant that owns a run's topics. Every operation is therefore checked against its quotas,
+//! which are either just sufficient or very large.
 
 use super::lifecycle::{PARTITIONS_MAX, POLICY_VIOLATION};
 use super::operation::Protocol;
@@ -11,7 +12,8 @@ use serde_json::json;
 const UNREACHED: u64 = 1 << 40;
 
 impl Run {
-    /// Creates or replaces the tenant. Without a number, its quota fits the most partitions that a run can have.
+    /// Creates or replaces the tenant. If `partitions` is `None`, the quota is the most partitions
+    /// that a run can have.
     pub(super) async fn set_tenant(&self, partitions: Option<usize>) -> Result<()> {
         let quotas = json!({
             "partitions": partitions.unwrap_or(self.topics.len() * PARTITIONS_MAX),
@@ -30,7 +32,8 @@ impl Run {
             .map(drop)
     }
 
-    /// Compares the tenant's partitions with the model, and checks that none can be added once they are its quota.
+    /// Compares the tenant's partition count with the model, and checks that no partition can be
+    /// added once the quota equals that count.
     pub(super) async fn exceed_quota(
         &mut self,
         topic: usize,

@@ -11,7 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// `INVALID_PRODUCER_EPOCH` and `PRODUCER_FENCED`.
 const FENCED: [i16; 2] = [47, 90];
 
-/// The producer, and what its open transaction has written to. Partitions are given with their topic.
+/// The producer, and the partitions and offsets in its open transaction. Partitions are pairs of
+/// topic and partition index.
 #[derive(Default)]
 pub(super) struct Transaction {
     producer: Option<(Transactor, Version)>,
@@ -36,7 +37,7 @@ impl Run {
         Ok((Transactor::init(address, &id, version).await?, version))
     }
 
-    /// Commits an offset too, unless `pick` is a multiple of 3.
+    /// Writes records in the transaction. Also commits an offset, unless `pick` is a multiple of 3.
     pub(super) async fn transact(
         &mut self,
         topic: usize,
@@ -195,7 +196,8 @@ impl Run {
         }
     }
 
-    /// Commits after these topics were recreated, which must not be affected. The producer's sequences are void then.
+    /// Commits the transaction after these topics were recreated. The commit must not affect the
+    /// new topics. The producer's sequences are then invalid.
     pub(super) async fn commit_without(&mut self, topics: &[usize]) -> Result<()> {
         self.transaction
             .partitions

@@ -1,4 +1,4 @@
-//! The partition quota, for every way in which partitions appear.
+//! The partition quota, for every way in which partitions are created.
 
 use super::{CLUSTER, administrator, create_topic, expect_output, tenant};
 use crate::caller::{NO_BODY, items, until};
@@ -23,7 +23,7 @@ async fn no_request_at_any_broker_adds_partitions_beyond_the_quota() -> Result<(
             .call(Api::Metadata, 4, |to| to.i32(1).string(topic).i8(1))
             .await
     };
-    // A broker waits only briefly for an automatic creation, and expects its client to ask again.
+    // A broker waits only briefly for an automatic creation, and expects its client to retry.
     until("the topic is created automatically", async || {
         ask_for(1, "full.automatic").await?;
         member.get(1, "/admin/topics/full.automatic").await

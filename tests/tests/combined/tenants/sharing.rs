@@ -43,7 +43,7 @@ impl Sharing {
         })
     }
 
-    /// Publishes the first record of one and the same idempotent producer, and returns its offset.
+    /// Publishes sequence 0 under a fixed producer id, and returns the record's offset.
     async fn publish(&self, caller: &Caller, via: u32, epoch: u16) -> Result<Value> {
         let content = caller
             .content(&json!({"value": 1}))
@@ -61,7 +61,7 @@ impl Sharing {
         Ok(response.json()["offset"].clone())
     }
 
-    /// The same with Kafka's protocol; returns the error code and the offset.
+    /// Like `publish`, over the Kafka protocol. Returns the error code and the offset.
     async fn produce(&self, caller: &Caller, id: i64, epoch: i16) -> Result<(i16, i64)> {
         let batch = encode(
             &[Record::of("idempotent")],
@@ -125,7 +125,8 @@ impl Sharing {
 async fn the_same_producer_id_is_another_producer_in_each_tenant() -> Result<()> {
     let cluster = CLUSTER.get().await;
     let it = Sharing::new(&cluster, "producers").await?;
-    // Each has a lower epoch than the one before, which would fence it. The later rounds are repeats.
+    // Each caller has a lower epoch than the previous one, which would fence it if they shared the
+    // id. The later rounds are retries.
     for via in cluster.ids() {
         for (caller, epoch, offset) in [(&it.b, 2, 0), (&it.plain, 1, 2), (&it.a, 0, 4)] {
             assert_eq!(it.publish(caller, via, epoch).await?, offset);
@@ -148,7 +149,8 @@ async fn the_same_idempotency_key_is_another_key_in_each_tenant() -> Result<()> 
     let cluster = CLUSTER.get().await;
     let it = Sharing::new(&cluster, "keys").await?;
     let publish = format!("POST /topics/{}/publish", it.topic);
-    // The values differ, which one shared key would refuse. The later rounds are repeats.
+    // The values differ, so they would be rejected if the tenants shared the key. The later rounds
+    // are retries.
     for via in cluster.ids() {
         for (caller, offset) in [(&it.a, 0), (&it.b, 1), (&it.plain, 2)] {
             let content = caller

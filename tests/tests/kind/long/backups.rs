@@ -198,7 +198,8 @@ async fn scheduled_backup(release: &Release) {
     .await;
 }
 
-/// Has the server refuse a backup after its first objects, and then takes the server away during another one.
+/// Makes the S3 server reject a backup after its first objects, and then stops the server during
+/// another backup.
 async fn outage(namespace: &Namespace, server: &Namespace) {
     let info = garage(server, vec!["bucket", "info", s3::BUCKET])
         .run()

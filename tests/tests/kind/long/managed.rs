@@ -1,4 +1,4 @@
-//! `broker.managed`: scaling is one number.
+//! `broker.managed`: scaling by changing only the replica count.
 
 use super::PAUSE_MAX;
 use crate::{figure, judge, pods, release, topic};

@@ -1,4 +1,4 @@
-//! Commands that an administrator can run by mistake, and that must cost no record.
+//! Commands that an administrator can run by mistake, and that must not lose any record.
 
 use super::managed::{brokers, reports, set};
 use crate::{NAMESPACE, release, topic};

@@ -1,4 +1,4 @@
-//! Two teams that share one release, each with a namespace of its own.
+//! Two teams that share one release, each with its own namespace.
 
 use crate::{NAMESPACE_END_MAX, OTHER_NAMESPACE, release};
 use pubsub_tests::brokers::Brokers;

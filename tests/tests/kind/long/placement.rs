@@ -1,4 +1,4 @@
-//! Where brokers land in a cluster whose nodes have no zone labels.
+//! Where brokers are scheduled in a cluster whose nodes have no zone labels.
 
 use crate::{NAMESPACE_END_MAX, OTHER_NAMESPACE, release};
 use anyhow::ensure;
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Only brokers and discovery: the first release has the resource definitions.
+/// Installs only brokers and discovery. The first release owns the CRDs.
 const BROKERS_ONLY: [&str; 2] = ["--set", "crds.install=false,operator.enabled=false"];
 
 async fn workers() -> Vec<Value> {
@@ -95,7 +95,7 @@ async fn brokers_read_their_zone_from_the_node_where_pods_are_not_told() {
             .await
     };
     label("topology.kubernetes.io/zone=north").await.unwrap();
-    // An empty variable is what Kubernetes before 1.35 supplies.
+    // Kubernetes before 1.35 supplies an empty variable.
     let values = [
         "--set-json",
         r#"broker.zoneFromNode=true,broker.extraEnv=[{"name":"PUBSUB_ZONE","value":""}]"#,

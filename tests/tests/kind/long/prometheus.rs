@@ -24,10 +24,11 @@ const ABSENT_HERE: &[&str] = &[
     "pubsub_last_stable_offset",
 ];
 
-/// Kind's volumes are on this machine's disk, so this alert may be right.
+/// Kind's volumes are on this machine's disk, so this alert may fire legitimately.
 const MACHINE_ALERT: &str = "PubsubVolumeNearlyFull";
 
-/// Lets the API server store the Prometheus Operator's objects. The test does that operator's work.
+/// Defines the Prometheus Operator's CRDs, so that the API server stores its objects. The test does
+/// that operator's work.
 async fn define_resources() {
     for kind in ["ServiceMonitor", "PrometheusRule"] {
         let plural = format!("{}s", kind.to_lowercase());
@@ -164,7 +165,7 @@ async fn query(api: &str, expression: &str) -> anyhow::Result<Vec<Value>> {
         .unwrap_or_default())
 }
 
-/// Gives series to the metrics of topics, groups, queues and tenants.
+/// Generates activity, so that the metrics of topics, groups, queues and tenants have series.
 async fn use_cluster(release: &Arc<Release>) {
     let (_, topic) = topic(release, "scraped").await;
     topic.publish_many(1, [json!(1), json!(2)]).await;

@@ -1,4 +1,4 @@
-//! Teams that serve themselves, and namespaces that are deleted under a running operator.
+//! Self-service tenants, and namespaces that are deleted while the operator runs.
 
 use crate::{NAMESPACE_END_MAX, OTHER_NAMESPACE, judge, release};
 use anyhow::ensure;
@@ -77,7 +77,8 @@ impl Team {
             .await
     }
 
-    /// Applies an object, waits until `Ready` has a reason, and returns the status.
+    /// Applies an object, waits until its `Ready` condition has the given reason, and returns the
+    /// status.
     async fn apply(&self, kind: &str, name: &str, spec: Value, reason: &str) -> Value {
         self.kubectl(&["apply", "-f", "-"], &object(kind, name, &spec))
             .await

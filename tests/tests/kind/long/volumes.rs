@@ -39,7 +39,7 @@ async fn replacing_volumes_one_at_a_time_keeps_the_voting_majority() {
     let (_, topic) = topic(release, "replaced").await;
     let load = Load::start(release, &topic, 1, 1);
     load.progress(100).await;
-    // Two of three are a majority.
+    // Replace a majority of the three voters, one at a time.
     for id in [2, 1] {
         let began = Instant::now();
         replace_volume(release, id).await;

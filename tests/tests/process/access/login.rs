@@ -1,4 +1,5 @@
-//! Authentication itself: what callers without a valid token may cost, and what valid ones get from a starting broker.
+//! Authentication itself: the cost of callers without a valid token, and the responses that a
+//! starting broker gives to valid ones.
 
 use super::{CLUSTER, account, ask_at, create, granted, root_json, settings};
 use pubsub_core::kafka::Api;
@@ -138,7 +139,7 @@ async fn a_starting_broker_does_not_refuse_valid_tokens() {
     )
     .await
     .expect(200);
-    // Without the others it stays in its start for as long as the test needs.
+    // While the others are stopped, broker 3 cannot finish starting.
     [1, 2].into_iter().for_each(|id| cluster.sigstop(id));
     cluster.start_broker(3);
     let address = cluster.place(3).kafka;
@@ -167,7 +168,7 @@ async fn a_starting_broker_does_not_refuse_valid_tokens() {
         .await
         .unwrap();
     [1, 2].into_iter().for_each(|id| cluster.sigcont(id));
-    // It succeeds, or the connection is closed, which clients retry.
+    // Authentication either succeeds, or the connection is closed, which clients retry.
     if let (Ok(_), Ok(response)) = (early.receive().await, early.receive().await) {
         assert_eq!(Reader::new(&response, false).i16(), Ok(0));
     }

@@ -56,7 +56,7 @@ impl World {
         }
     }
 
-    /// Returns a command, in which `URL` stands for the bucket's.
+    /// Builds a command line, in which `URL` stands for the bucket's URL.
     fn command(&self, endpoint: SocketAddr, line: &str) -> Command {
         let mut command = Command::new(binary("pubsub"));
         command
@@ -264,7 +264,8 @@ async fn groups_queues_delays_tenants_and_grants_continue_in_a_reinstalled_clust
 
     world.cluster = single_broker().await;
     let new = &world.cluster;
-    // As the operator leaves them. The new cluster's own backup must not be taken for the one to restore.
+    // Create objects as the operator would. The new cluster's own backup must not be mistaken for
+    // the one to restore.
     world
         .create(json!({"name": "jobs", "owner": {"uid": "new"}, "max_record_bytes": 7000}))
         .await;

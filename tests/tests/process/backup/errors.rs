@@ -87,7 +87,7 @@ async fn an_error_names_its_topic_and_the_other_topics_are_restored() {
     );
     assert_eq!(records(&cluster, &foreign, 0).await[0]["value"], "mine");
 
-    // Retention has run once a topic that was created later has lost a record.
+    // Once a topic that was created later has lost a record, retention is known to have run.
     let later = Topic::create(&cluster, 1, "later", "rf=3&retention_ms=2000").await;
     later.publish(1, "expires").await;
     eventually("retention has run", WAIT_MAX, async || {
@@ -185,7 +185,7 @@ async fn a_backup_that_failed_for_one_topic_saves_the_others_and_resumes() {
         )
         .await,
     );
-    // As after an interruption, and with a directory in the way of the first topic's file.
+    // Simulate an interruption, and put a directory in place of the first topic's file.
     let blocked = dir
         .path()
         .join(manifest["topics"][0]["logs"][0]["file"].as_str().unwrap());
@@ -219,7 +219,7 @@ async fn a_dead_letter_topic_that_is_created_during_a_backup_is_saved() {
     topic.publish(1, "fails").await;
     let dir = TempDir::new().unwrap();
     let backup = ["backup", dir.path().to_str().unwrap(), "-q", "-o", "json"];
-    // As after an interruption between listing the topics and saving the progress.
+    // Simulate an interruption between listing the topics and saving the progress.
     let mut manifest = done(&pubsub(&cluster, &backup).await);
     (manifest["finished"], manifest["state_saved"]) = (Value::Null, json!(false));
     manifest["topics"][0]["logs"] = json!([]);

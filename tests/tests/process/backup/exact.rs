@@ -1,4 +1,5 @@
-//! What a restore brings back: records as both protocols see them, and the state of their consumers.
+//! Checks that a restore reproduces the records as both protocols see them, and the state of their
+//! consumers.
 
 use super::{call, done, pubsub, records, request};
 use anyhow::ensure;
@@ -231,7 +232,7 @@ async fn records_keep_their_bytes_offsets_and_timestamps_in_both_protocols() {
     );
 }
 
-/// Takes all jobs that there are, and returns them.
+/// Takes and returns all available jobs.
 async fn take(cluster: &Cluster, topic: &str) -> Vec<Value> {
     let take =
         json!({"topic": topic, "group_id": "workers", "max_records": 200, "timeout_ms": 1000});

@@ -1,4 +1,5 @@
-//! Seeded damage to one broker of a cluster that uses every kind of stored state. `make damage` runs all seeds.
+//! Seeded corruption of one broker in a cluster that uses every kind of stored state. `make damage`
+//! runs all seeds.
 
 use super::inflict::{self, FileDamage};
 use super::{FAST_SCRUBBER, TIMEOUT, await_metric, elect, orders, start, supervise, verify};
@@ -21,7 +22,7 @@ use std::sync::Arc;
 const STORAGE_KEY: &str = "MTExMTExMTExMTExMTExMTExMTExMTExMTExMTExMTE=";
 const KEYS: u32 = 4;
 
-/// What happens to the brokers around the damage.
+/// The state of the brokers when the corruption happens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Moment {
     Running,
@@ -77,7 +78,7 @@ async fn run(seed: usize) {
         await_scrubbed(&cluster, victim).await;
         workload.elect(victim).await;
         assert_eq!(workload.observe(victim).await, expected);
-        // Memory may have hidden the damage so far.
+        // In-memory state may have hidden the corruption so far.
         cluster.restart(victim);
     }
     workload.elect(victim).await;
@@ -100,7 +101,7 @@ async fn run(seed: usize) {
     }
 }
 
-/// Damages a file, and describes how.
+/// Corrupts a file, and returns a description of the corruption.
 fn damage(data: &Path, older: &Path, rng: &mut StdRng) -> String {
     let file = inflict::choose_file(data, rng);
     if rng.random_ratio(1, 3) {
@@ -132,7 +133,7 @@ struct Workload {
     cluster: Arc<Cluster>,
     /// Has size retention, a group, an idempotent producer, an idempotency key and a delayed record.
     orders: Topic,
-    /// Is compacted.
+    /// A compacted topic.
     prices: Topic,
     /// Has committed, aborted and open transactions.
     payments: Topic,
@@ -240,7 +241,8 @@ impl Workload {
         }
     }
 
-    /// Waits only for errors to end: the first complete set of responses counts.
+    /// Returns the state that clients see. Only errors are retried, so the first complete set of
+    /// responses counts.
     async fn observe(&self, via: u32) -> Vec<Value> {
         eventually("the broker serves", TIMEOUT, async || {
             supervise(&self.cluster, via);
@@ -252,7 +254,7 @@ impl Workload {
     async fn try_observe(&self, via: u32) -> anyhow::Result<Vec<Value>> {
         let (http, mut seen) = (Http::new(), Vec::new());
 
-        // Both are stored the first time, and recognized afterwards.
+        // Both records are stored the first time, and deduplicated afterwards.
         let once = || Content::json(r#"{"value": "once"}"#);
         let numbered = once()
             .with("Producer-Id", "00000000-0000-4000-8000-000000000007")

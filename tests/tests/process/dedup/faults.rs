@@ -49,7 +49,7 @@ async fn keys_survive_a_killed_leader_a_new_storage_key_and_a_restart_of_all_bro
     let leader = topic.leader().await;
     assert!(has_plain_hash(&cluster, leader, &topic, "first").await);
 
-    // The leader dies while publishes are in flight, each of them twice.
+    // The leader dies while publishes are in flight. Each publish is sent twice.
     let producer = Client::new(&cluster.urls()).unwrap().producer(&topic.name);
     let publishes = (0..16_u32).map(async |sender| {
         for number in (0..10).map(|round| round * 8 + sender / 2) {

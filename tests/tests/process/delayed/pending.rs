@@ -21,7 +21,7 @@ static CLUSTER: Shared = Shared::new(Settings::default);
 
 const HOUR_MS: i64 = 3_600_000;
 
-/// Publishes records for a time, and returns their id.
+/// Publishes records to be delivered at `due_ms`, and returns their id.
 async fn publish_at(topic: &Topic, via: u32, due_ms: i64, content: Content) -> String {
     let response = topic
         .post(via, &format!("?deliver_at_ms={due_ms}"), content)
@@ -117,7 +117,8 @@ async fn exactly_1500_of_1500_records_arrive_while_every_broker_is_killed() {
         cluster.wait_broker_ready(id).await;
     }
     await_count(topic, 1, 1).await;
-    // The leaders' ends: one replica could lack a duplicate that has just been committed.
+    // Use the leaders' high watermarks, because one replica could lack a duplicate that has just
+    // been committed.
     let ends = eventually("the partitions' ends are known", WAIT_MAX, async || {
         let url = format!("{}/admin/topics/{}?ends=true", cluster.url(1), topic.name);
         let described = Http::new().get(&url).await?.json();

@@ -77,7 +77,7 @@ fn selection<'a>(to: &'a mut Writer, partitions: Option<(&str, &[i32])>) -> &'a 
     }
 }
 
-/// Returns all, the added and the removed replicas of each partition that is being reassigned.
+/// Returns the full, adding and removing replica lists of each partition that is being reassigned.
 async fn moves(
     connection: &mut Connection,
     partitions: Option<(&str, &[i32])>,

@@ -211,7 +211,7 @@ async fn a_deletion_survives_a_crash_of_all_brokers_and_reaches_a_replica_that_w
     let topic = create(&cluster, &[1, 2, 3], "rf=3&owner_id=1").await;
     topic.publish_many(1, (0..6).map(Value::from)).await;
     let mut kafka = Connection::open(outside).await.unwrap();
-    // The feature level does not rise while a broker is down.
+    // Delete once now to raise the feature level, because it cannot rise while a broker is down.
     assert_eq!(delete(&mut kafka, &topic.name, &[(0, 1)]).await, [(0, 1)]);
     cluster.kill9(3);
     topic.wait_isr(2, &[1, 2]).await;
@@ -220,7 +220,7 @@ async fn a_deletion_survives_a_crash_of_all_brokers_and_reaches_a_replica_that_w
 
     cluster.kill9(1);
     cluster.kill9(2);
-    // Only the follower can then know of the deletion.
+    // After this wipe, only the follower knows of the deletion.
     cluster.wipe(1);
     cluster.start_broker(1);
     cluster.start_broker(2);

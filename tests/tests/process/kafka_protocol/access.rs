@@ -1,4 +1,5 @@
-//! With authentication and automatic creation of topics: SASL, and what `Metadata` does for each principal.
+//! SASL, and the behavior of `Metadata` for each principal, with authentication and automatic topic
+//! creation enabled.
 
 use super::metadata::{INVALID_TOPIC, Metadata, UNKNOWN_TOPIC, Wanted, describe};
 use super::{WAIT_MAX, exchange, versions};
@@ -184,7 +185,8 @@ async fn every_version_of_sasl_authenticate_accepts_both_mechanisms() {
     }
 }
 
-/// Asks for topics and allows their creation, until the broker has had time for at least one.
+/// Requests metadata with automatic creation allowed, retrying until the broker has created at
+/// least one of the topics.
 async fn create(kafka: &mut Connection, v: i16, names: &[&str]) -> Metadata {
     eventually("a topic is created", WAIT_MAX, async || {
         let found = describe(
@@ -251,7 +253,7 @@ async fn a_missing_topic_is_created_if_the_client_asks_for_that_and_may_manage_i
         [0, INVALID_TOPIC, TOPIC_AUTHORIZATION_FAILED]
     );
     assert_eq!(created.topics[0].partitions.len(), 1);
-    // Before version 4, a client cannot decline.
+    // Before version 4, a client cannot opt out of automatic creation.
     create(&mut manager, 1, &["auto-two"]).await;
     assert!(exists("auto-one").await && exists("auto-two").await && !exists("foreign").await);
     for (account, outcome) in [("shop/user", "FORBIDDEN"), ("shop/manager", "ok")] {

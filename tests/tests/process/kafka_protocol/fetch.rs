@@ -14,7 +14,7 @@ use pubsub_tests::http::Http;
 use pubsub_tests::kafka::Connection;
 use pubsub_tests::kafka::batch::{Record, decode, encode};
 
-/// The test client gives up before the broker would end such a wait.
+/// A wait time that is longer than the test client's timeout.
 const FOREVER_MS: i32 = 600_000;
 
 /// A request for partition 0.
@@ -141,7 +141,7 @@ async fn an_incremental_request_is_told_that_its_session_does_not_exist() {
     assert_eq!(refused.await.unwrap(), (0, 70, 0, 0));
 }
 
-/// Checks the minimum size with a consumer and a producer of an empty topic.
+/// Checks that a fetch honors its minimum size, using a consumer and a producer of an empty topic.
 async fn check_minimum(consumer: &mut Connection, producer: &mut Connection, topic: &str) {
     let batch = encode(&[Record::of(vec![b'x'; 1_000])], None);
     let bytes_min = i32::try_from(5 * batch.len()).unwrap();

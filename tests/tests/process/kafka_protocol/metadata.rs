@@ -16,7 +16,7 @@ pub(super) const UNKNOWN_TOPIC: i16 = 3;
 pub(super) const INVALID_TOPIC: i16 = 17;
 const UNKNOWN_TOPIC_ID: i16 = 100;
 
-/// A request.
+/// The parameters of a `Metadata` request.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Wanted<'a> {
     pub(super) names: &'a [&'a str],
@@ -39,7 +39,7 @@ pub(super) struct TopicMetadata {
     pub(super) code: i16,
     pub(super) name: Option<String>,
     pub(super) id: Option<Uuid>,
-    /// The leader and the offline replicas of each.
+    /// The leader and the offline replicas of each partition.
     pub(super) partitions: Vec<(i32, Vec<i32>)>,
     pub(super) operations: Option<i32>,
 }

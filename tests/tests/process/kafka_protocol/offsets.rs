@@ -36,7 +36,7 @@ pub(super) async fn list(
     (code, timestamp, offset)
 }
 
-/// Also returns the leader epoch.
+/// Like `list`, but sends the current leader epoch and also returns the leader epoch.
 async fn list_in_epoch(
     kafka: &mut Connection,
     v: i16,
@@ -248,7 +248,8 @@ async fn a_new_leader_reports_no_end_until_it_knows_what_is_committed() {
     let [stopped, successor] = cluster.others(leader)[..] else {
         panic!("there are three brokers")
     };
-    // The ISR cannot shrink, so this record stays above the high watermark. In the next epoch, nobody knows that it did.
+    // The ISR cannot shrink, so this record stays above the high watermark. The next epoch's leader
+    // cannot know that.
     cluster.sigstop(stopped);
     kafka
         .send_produce(name, 0, 1, &encode(&[Record::of("1")], None))

@@ -1,4 +1,4 @@
-//! Kills, outages, damaged objects, and pruning beside a running backup.
+//! Kills, outages, corrupt objects, and pruning during a backup.
 
 use super::{WAIT_MAX, World, call, done, failed, output};
 use anyhow::ensure;
@@ -132,7 +132,7 @@ async fn pruning_spares_a_running_backup_the_last_one_and_foreign_objects() {
         .contains("the only backup")
     );
     world.assert_restores("orders", 6).await;
-    // A backup of some topics does not replace one of all.
+    // A backup of selected topics does not replace a backup of all topics.
     world.run("backup URL --topic orders --keep 1ms").await;
     assert_eq!(world.ids().await[0], full);
 }
@@ -219,7 +219,8 @@ async fn credentials_come_from_a_profile_and_wrong_settings_are_reported() {
         command
             .env_remove("AWS_ACCESS_KEY_ID")
             .env_remove("AWS_SECRET_ACCESS_KEY");
-        // Were the profile ignored, the client would ask for an instance's role: let it ask our own server.
+        // If the profile were ignored, the client would query the instance metadata service, so
+        // point that at the test's own server.
         command.env(
             "AWS_METADATA_ENDPOINT",
             format!("http://{}", world.server.address),

@@ -1,4 +1,5 @@
-//! What a second backup uploads, and that it is right whatever happened to a partition since the first.
+//! Incremental backups: what a second backup uploads, and that it is correct after any change to a
+//! partition since the first.
 
 use super::{WAIT_MAX, World, call, delayed, done, records};
 use crate::backup::{pubsub, request};
