@@ -1,8 +1,8 @@
-//! Deduplication by idempotency key: what identifies a publish, and what replicas remember of it.
+//! Deduplication by idempotency key: how a publish is identified, and what replicas store about it.
 //!
-//! A request is stored as one or more *pieces*, each appended to one partition. A replica that appends a piece keeps a
-//! [`Receipt`] for it until the topic's window ends. Receipts travel beside their batch and are never part of its bytes, so no
-//! client can read or forge them.
+//! A request is stored as one or more *pieces*, each appended to one partition. A replica that
+//! appends a piece keeps a [`Receipt`] for it until the topic's window ends. Receipts are sent
+//! alongside their batch and are never part of its bytes, so no client can read or forge them.
 
 pub mod codec;
 pub mod fingerprint;
@@ -18,17 +18,17 @@ use uuid::Uuid;
 /// The feature level from which brokers exchange receipts.
 pub const DEDUP_LEVEL: u16 = 8;
 
-/// Stands for an idempotency key of one tenant in one topic.
+/// The hash that identifies an idempotency key of one tenant in one topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct KeyHash([u64; 2]);
 
 impl KeyHash {
-    /// Hashes a key. Callers outside of any tenant share their keys.
+    /// Hashes a key. Callers that belong to no tenant share one key space.
     pub fn new(topic: TopicId, tenant: Option<&str>, key: &str) -> Self {
         let named = Sha256::new()
             .chain_update(topic.0)
             .chain_update(tenant.unwrap_or_default());
-        // No tenant's name has a zero byte.
+        // A zero byte is a safe separator, because no tenant name contains one.
         Self(words(named.chain_update([0]).chain_update(key)))
     }
 
@@ -44,7 +44,8 @@ fn words(hash: Sha256) -> [u64; 2] {
     [u64::from_le_bytes(words[0]), u64::from_le_bytes(words[1])]
 }
 
-/// How a request's records were divided among partitions. A repeat is divided in the same way, even if the topic has changed.
+/// How a request's records were divided among partitions. A retry is divided in the same way, even
+/// if the topic has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Layout {
     partitions: u16,
@@ -77,7 +78,7 @@ impl Layout {
     }
 }
 
-/// What a key was used for.
+/// Describes the request that a key was used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyUse {
     /// See [`fingerprint::Fingerprint`].
@@ -89,19 +90,21 @@ pub struct KeyUse {
 /// A request's use of its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claim {
-    /// The topic that the request publishes to. Delayed records are appended to another one.
+    /// The topic that the request publishes to. Delayed records are appended to a different,
+    /// internal topic.
     pub topic: TopicId,
-    /// The key.
+    /// The hash of the idempotency key.
     pub key: KeyHash,
-    /// The request.
+    /// The request's fingerprint and layout.
     pub used: KeyUse,
-    /// How long replicas remember it.
+    /// How long replicas remember the key.
     pub window_ms: u32,
 }
 
 impl Claim {
-    /// Returns an id that is the same for every repeat of the request. Other tenants may see it, so it depends on the id of an
-    /// internal topic, without which they cannot check a guess of the key.
+    /// Returns an id that is the same for every retry of the request. Other tenants may see this
+    /// id, so it also depends on the id of an internal topic. Without that, they cannot verify a
+    /// guess of the key.
     pub fn request_id(&self, internal: TopicId) -> Uuid {
         let numbers = [self.key.0[0], self.key.0[1], self.used.fingerprint].map(u64::to_le_bytes);
         let [high, low] = words(
@@ -112,7 +115,8 @@ impl Claim {
         Uuid::from_u64_pair(high, low)
     }
 
-    /// Returns what asks a leader to append a piece only once. `piece` is the index of its first record in the request.
+    /// Returns the receipts that ask a leader to append a piece only once. `piece` is the index of
+    /// the piece's first record in the request.
     pub fn receipts(&self, piece: u32) -> Arc<[Receipts]> {
         let list = [Receipt {
             key: self.key,
@@ -132,12 +136,12 @@ impl Claim {
     }
 }
 
-/// Shows that one piece of a request was appended.
+/// Proof that one piece of a request was appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Receipt {
     /// The request's key.
     pub key: KeyHash,
-    /// The request.
+    /// The request's fingerprint and layout.
     pub used: KeyUse,
     /// The index of the piece's first record in the request.
     pub piece: u32,
@@ -152,20 +156,19 @@ pub struct Receipts {
     pub topic: TopicId,
     /// The batch's first offset when it was appended.
     pub base_offset: Offset,
-    /// The batch's timestamp, ms since 1970.
+    /// The batch's timestamp, in milliseconds since 1970.
     pub timestamp_ms: i64,
     /// How much of the window is left. It is a duration, so that brokers need not agree on the time.
     pub left_ms: u32,
-    /// The receipts.
     pub list: Arc<[Receipt]>,
 }
 
 /// Receipts on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredReceipts {
-    /// Unique among all replicas of a broker. It increases, so that a commit writes to the end of one table.
+    /// An id that is unique across all replicas on a broker. Ids increase, so that a commit writes
+    /// to the end of one table.
     pub id: u64,
-    /// The receipts.
     pub receipts: Receipts,
 }
 

@@ -1,9 +1,11 @@
-//! What is agreed: a register that holds the newest image, changed by one proposer per epoch.
+//! Consensus on the metadata: a register that holds the newest image and has one proposer per
+//! epoch.
 //!
-//! A winner adopts the freshest image that a majority had accepted and proposes it again, changed, under its own epoch
-//! (the barrier); only then it is controller. An adopted image never counts as committed under its old tag. At most
-//! one proposal is in flight; requests that arrive meanwhile are merged into the next. Source: CASPaxos, Viewstamped
-//! Replication (view change with the freshest state).
+//! The election winner adopts the newest image that a majority had accepted, modifies it, and
+//! proposes it in its own epoch (the barrier). It becomes controller only once the barrier is
+//! committed. An adopted image never counts as committed under its old epoch and version. At most
+//! one proposal is in flight, and requests that arrive meanwhile are merged into the next one.
+//! Sources: CASPaxos, Viewstamped Replication (view change with the newest state).
 
 use super::draft::Draft;
 use super::image::{Image, Op};
@@ -20,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 impl Control {
-    /// Founds a cluster: all founders have promised, and all were empty.
+    /// Creates a cluster, after all founders have promised and all had empty volumes.
     pub(super) fn found(&mut self, now: Mono, voters: BTreeMap<BrokerId, StorageId>) {
         let cluster_id = ClusterId(self.unique());
         let image = Image::genesis(cluster_id, self.hard.epoch, voters.clone());
@@ -44,7 +46,7 @@ impl Control {
         self.send_proposal(now, image, Vec::new(), Vec::new(), Vec::new());
     }
 
-    /// Takes office with the freshest image: proposes the barrier.
+    /// Starts leading with the newest image, and proposes the barrier.
     pub(super) fn begin_leading(
         &mut self,
         now: Mono,
@@ -57,7 +59,8 @@ impl Control {
             .filter(|id| *id != self.me && !granted.contains_key(id));
         self.enter_office(now, best.clone(), granted.clone());
         if self.config.rules.without(Weakening::NoBarrier) {
-            // The adopted image goes out again under its old tag, and will count as committed.
+            // The adopted image is proposed again under its old epoch and version, and will count
+            // as committed.
             return self.send_proposal(now, best, Vec::new(), Vec::new(), Vec::new());
         }
         let at = At {
@@ -86,7 +89,7 @@ impl Control {
         self.election.role = Role::Leading(Box::new(leading));
     }
 
-    /// Proposes what was drafted.
+    /// Proposes the draft's operations.
     pub(super) fn propose(
         &mut self,
         now: Mono,
@@ -106,7 +109,7 @@ impl Control {
         self.send_proposal(now, Arc::new(image), ops, replies, events);
     }
 
-    /// Accepts a proposal itself, then asks the other voters.
+    /// Accepts a proposal locally, and then sends it to the other voters.
     pub(super) fn send_proposal(
         &mut self,
         now: Mono,
@@ -119,7 +122,7 @@ impl Control {
         let Role::Leading(leading) = &mut self.election.role else {
             return;
         };
-        // No operation takes a tombstone back, so that such an image is sent as a whole.
+        // No operation removes a tombstone, so an image that drops tombstones is sent in full.
         let forgets = image.tombstones.len() < leading.current.tombstones.len();
         let base = if forgets {
             At::default()
@@ -292,7 +295,8 @@ impl Control {
         }
     }
 
-    /// Tells everybody of the new image; brokers that did not accept it themselves get the change along.
+    /// Announces the new image to all brokers. Brokers that did not accept the image themselves
+    /// also receive the change.
     fn announce_commit(
         &mut self,
         now: Mono,
@@ -316,7 +320,8 @@ impl Control {
         self.send_heartbeats(now);
     }
 
-    /// Brings a broker that applied less than what is committed up to date: by deltas if it lacks few, else wholly.
+    /// Updates a broker whose applied image is behind the committed one. Sends deltas if it lacks
+    /// only a few changes, and otherwise the full image.
     pub(super) fn send_committed(&mut self, now: Mono, to: BrokerId) {
         let Role::Leading(leading) = &mut self.election.role else {
             return;
@@ -370,7 +375,7 @@ impl Control {
         }
     }
 
-    /// Stops being controller. What was in flight may yet be committed by a successor.
+    /// Steps down as controller. A successor may still commit the proposal that was in flight.
     pub(super) fn resign(&mut self, reason: &str) {
         let Role::Leading(leading) = &mut self.election.role else {
             return;
@@ -416,7 +421,7 @@ impl Control {
         }
     }
 
-    /// Somebody promised a higher epoch: this one is over.
+    /// Handles FENCED. A voter has promised a higher epoch, so this broker's epoch is over.
     pub(super) fn on_fenced(&mut self, now: Mono, epoch: ControllerEpoch) {
         self.see_epoch(epoch);
         if epoch > self.hard.epoch
@@ -427,7 +432,8 @@ impl Control {
         }
     }
 
-    /// Returns the image that a message means, if it can be had from what this broker holds.
+    /// Returns the image that a message describes, if it can be built from the images that this
+    /// broker holds.
     fn build(&self, place: ImageId, body: ImageBody) -> Option<Arc<Image>> {
         let image = match body {
             ImageBody::Full(image) => image,
@@ -465,7 +471,8 @@ impl Control {
         if at.epoch != epoch && !self.config.rules.without(Weakening::NoBarrier) {
             return;
         }
-        // The controller of this epoch has been found: a candidacy in it is over, and the promise is bound to it.
+        // The sender is the controller of this epoch. Any candidacy in this epoch ends, and the
+        // promise is bound to the sender.
         let claiming = matches!(self.election.role, Role::Claiming(_)) && epoch == self.hard.epoch;
         let mut news = false;
         if !(claiming
@@ -485,7 +492,8 @@ impl Control {
                 }
                 return self.send(from, Message::NeedFull { epoch, at });
             };
-            // One proposal is in flight at a time: a next one of the same epoch says that the last was committed.
+            // Only one proposal is in flight at a time, so a new one in the same epoch proves that
+            // the previous one was committed.
             if held.epoch == epoch
                 && let Some(before) = self.hard.accepted.clone()
             {
@@ -514,7 +522,7 @@ impl Control {
         }
     }
 
-    /// Makes an image the accepted one, for good.
+    /// Accepts an image and persists it.
     fn accept(&mut self, image: Arc<Image>) {
         self.hard.cluster_id = Some(image.cluster_id);
         self.hard.accepted = Some(image);
@@ -590,7 +598,8 @@ impl Control {
         self.acknowledge(now);
     }
 
-    /// Obeys the accepted image if the controller's word shows that it is committed.
+    /// Applies the accepted image if the controller's committed position shows that it is
+    /// committed.
     pub(super) fn learn_committed(&mut self, committed: At) {
         let shown = |image: &&Arc<Image>| {
             image.at.epoch == committed.epoch && image.at.version <= committed.version

@@ -1,6 +1,8 @@
-//! Weaknesses of a cluster that its partitions do not show: missing votes, full disks, and voters on one node.
+//! Risks to a cluster that its partitions do not show: missing votes, full disks, and voters that
+//! share a node.
 //!
-//! They come partly from gossip, so they inform health, readiness and the advice for stopping a broker, and change no image.
+//! They come partly from gossip, so they affect only health, readiness and the advice for stopping
+//! a broker, and change no image.
 
 use super::gossip::GossipEntry;
 use super::image::Image;
@@ -11,7 +13,8 @@ use crate::Mono;
 use crate::ids::BrokerId;
 
 impl Risks {
-    /// Finds them in an image. `founders` are the brokers whose votes the controller restores.
+    /// Finds the risks in an image and in gossip. `founders` are the brokers whose votes the
+    /// controller restores.
     pub(super) fn of<'a>(
         image: &Image,
         founders: &[BrokerId],
@@ -25,7 +28,7 @@ impl Risks {
                 continue;
             }
             risks.without_vote.insert(*id);
-            // The conditions of `voters::restore` that waiting alone does not meet.
+            // These are the conditions of `voters::restore` that will not be met by waiting alone.
             let restorable = founders.contains(id) && image.is_active(*id) && !entry.rolled_back;
             if restorable && image.voters.keys().all(|voter| image.is_alive(*voter)) {
                 risks.regaining_vote.insert(*id);
@@ -106,7 +109,7 @@ impl Control {
             .others()
             .find(|entry| Some(entry.id) == self.election.controller);
         match controller {
-            // Releases before 0.3.0 do not gossip theirs.
+            // Releases before 0.3.0 do not gossip their list of founders.
             Some(entry) => entry
                 .founders
                 .clone()

@@ -1,7 +1,8 @@
-//! Which processes belong to the cluster, and which of them are alive.
+//! Sessions, which track the processes that belong to the cluster and which of them are alive.
 //!
-//! HEARTBEAT and its answer are the controller's lease and the broker's session at once. The echoed sequence is the
-//! controller's own clock, so that a late answer proves life only as of its question.
+//! HEARTBEAT and its acknowledgment renew both the controller's lease and the broker's session. The
+//! echoed sequence number is the controller's own clock, so a late acknowledgment proves liveness
+//! only as of the time when its heartbeat was sent.
 
 use super::image::BrokerState;
 use super::machine::{Control, Stop};
@@ -15,7 +16,7 @@ use crate::rules::Weakening;
 use crate::wire::internal::{AlterIsr, Message, Registration};
 
 impl Leading {
-    /// Gives everybody time to be heard after this process itself did not run.
+    /// Extends all sessions after this process was paused, so that brokers have time to respond.
     pub(super) fn bear_with_all(&mut self, now: Mono, timing: &Timing) {
         let earliest = (now + timing.grace).saturating_sub(timing.lease);
         for session in self.sessions.values_mut() {
@@ -105,8 +106,9 @@ impl Control {
         );
     }
 
-    /// Passes the controller's role to the highest voter that could take it, if this process wants to be rid of it, or
-    /// to a higher one that has been back for a while if this process yields to those.
+    /// Hands over the controller role to the highest eligible voter if this process is stopping or
+    /// unfit. With `preempt`, also hands over to a voter with a higher id that has been back for a
+    /// while.
     fn hand_over(&mut self, now: Mono) {
         let is_fit = self.is_fit();
         let Role::Leading(leading) = &mut self.election.role else {
@@ -152,7 +154,7 @@ impl Control {
         }
     }
 
-    /// Answers the controller's last HEARTBEAT (again).
+    /// Acknowledges the controller's last HEARTBEAT, possibly for a second time.
     pub(super) fn acknowledge(&mut self, now: Mono) {
         let Some(to) = self.election.controller.filter(|id| *id != self.me) else {
             return;
@@ -248,7 +250,8 @@ impl Control {
         if leading.current.registered(from, *run_id).is_some() {
             if asked >= session.last_ack {
                 session.last_ack = asked;
-                // A refused connection is newer than an answer to what was asked before it.
+                // A refused connection outweighs the response to a heartbeat that was sent before
+                // the refusal.
                 if session.first_refusal.is_none_or(|at| asked >= at) {
                     session.first_refusal = None;
                     session.gone = false;
@@ -259,7 +262,8 @@ impl Control {
                 session.can_lead = *can_lead;
             }
         } else if asked > session.admitted {
-            // Answers to older questions are late words of a predecessor: it must not displace its successor.
+            // Responses to earlier heartbeats are late messages from a previous process, which must
+            // not displace its successor.
             let since = session
                 .newcomer
                 .filter(|(run, _, _)| run == run_id)
@@ -278,7 +282,8 @@ impl Control {
         let id = registration.id;
         match &mut self.election.role {
             Role::Leading(leading) => {
-                // A process is admitted only once it answered a heartbeat: a delayed request proves nothing.
+                // A process is registered only after it has acknowledged a heartbeat, because a
+                // delayed request does not prove that it is alive.
                 let session = leading
                     .sessions
                     .entry(id)
@@ -383,7 +388,7 @@ impl Control {
         }
     }
 
-    /// Says so once nothing keeps this process from stopping any more.
+    /// Emits `Action::Stopped` once nothing prevents this process from stopping.
     pub(super) fn progress_stop(&mut self, now: Mono) {
         let Some(stop) = self.stop.as_ref().filter(|stop| !stop.done) else {
             return;

@@ -1,4 +1,4 @@
-//! Single rules of the control plane, told as the messages of one machine.
+//! Tests of individual control plane rules, as message exchanges with a single machine.
 #![allow(clippy::unwrap_used)]
 
 use super::fixture::b;
@@ -61,13 +61,14 @@ fn voter() -> Control {
     Control::new(START, hard(Some(fixture::image(3))), config())
 }
 
-/// Voter 2 of 3, standing: 1 answered and would let it, 3 is gone. And the time.
+/// Returns voter 2 of 3 as a candidate, and the current time. Voter 1 has responded and does not
+/// object, and voter 3 is down.
 fn candidate() -> (Control, Mono) {
     let mut machine = voter();
     for peer in [1, 3] {
         machine.step(START + 5_000, Input::Unreachable { peer: b(peer) });
     }
-    // A late tick only restarts the wait; the probe needs one in time.
+    // A late tick only restarts the wait, so the probe needs a tick that is on time.
     let mut now = START;
     while machine.hard().voted_for != Some(fixture::voter(2)) {
         now = machine.deadline().max(now);

@@ -1,4 +1,5 @@
-//! What a control machine knows: its role, a candidacy, a term as controller, the sessions of brokers.
+//! The state of a control machine: its role, a candidacy, a term as controller, and the brokers'
+//! sessions.
 
 use super::balance::Balance;
 use super::handover::Handovers;
@@ -12,18 +13,18 @@ use crate::wire::internal::{AlterIsr, Registration};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// What this broker does about the controller's role.
+/// This broker's role in the controller election.
 #[derive(Debug)]
 pub(super) enum Role {
-    /// Follows a controller, or waits until it is time to look for one.
+    /// Follows a controller, or waits for the election timeout.
     Follower,
-    /// Asks who is there.
+    /// Has sent ELECTION, and collects the responses.
     Probing(Probe),
-    /// Lets a higher id stand.
+    /// Waits for a voter with a higher id to win.
     Yielding { to: BrokerId, until: Mono },
-    /// Asks for promises.
+    /// Has sent CLAIM, and collects promises.
     Claiming(Claim),
-    /// Is controller, or will be once its barrier is committed.
+    /// Is the controller, or will be once its barrier is committed.
     Leading(Box<Leading>),
 }
 
@@ -35,7 +36,7 @@ pub(super) struct Probe {
     pub(super) refused: BTreeSet<BrokerId>,
 }
 
-/// What an OK said.
+/// The contents of an OK response.
 #[derive(Clone, Debug)]
 pub(super) struct Answer {
     pub(super) hears: bool,
@@ -73,13 +74,14 @@ pub(super) struct Claim {
     pub(super) until: Mono,
     pub(super) resend: Mono,
     pub(super) handover: bool,
-    /// For genesis: the volumes and processes of all other founders.
+    /// When creating a cluster, the volumes and processes of all other founders.
     pub(super) founders: Option<BTreeMap<BrokerId, (StorageId, Start)>>,
     pub(super) grants: BTreeMap<BrokerId, StorageId>,
-    /// Where the granters' accepted images are.
+    /// The position of each granting voter's accepted image.
     pub(super) accepted: BTreeMap<BrokerId, At>,
     pub(super) best: Option<Arc<Image>>,
-    /// The newest image that a voter has reported. Until `resend`, a majority without it is not enough.
+    /// The newest image that a voter has reported. Until `resend`, a majority that lacks this image
+    /// is not enough.
     pub(super) awaited: At,
 }
 
@@ -88,7 +90,7 @@ pub(super) struct Claim {
 pub(super) struct Election {
     pub(super) role: Role,
     pub(super) controller: Option<BrokerId>,
-    /// The controller's port refused a connection since its last HEARTBEAT.
+    /// Whether the controller has refused a connection since its last HEARTBEAT.
     pub(super) refused: bool,
     pub(super) lease: Mono,
     pub(super) poked: bool,
@@ -96,14 +98,14 @@ pub(super) struct Election {
     pub(super) wait: Mono,
     pub(super) skip: BTreeMap<BrokerId, Mono>,
     pub(super) round: u64,
-    /// When the last probe ended, and whether a majority answered it.
+    /// When the last probe ended, and whether a majority responded to it.
     pub(super) last_probe: Option<(Mono, bool)>,
     /// The last probe ended while a response was outstanding.
     pub(super) probe_timed_out: bool,
-    /// Since when there is a campaign here.
+    /// When this broker's current campaign began.
     pub(super) began: Option<Mono>,
     pub(super) followed: Option<(BrokerId, ControllerEpoch)>,
-    /// When a majority was first ready to elect.
+    /// When a majority was first ready to elect a controller.
     pub(super) majority_at: Option<Mono>,
 }
 
@@ -127,7 +129,7 @@ impl Election {
         }
     }
 
-    /// Returns who was controller before, as far as this process followed it.
+    /// Returns the last controller that this process followed.
     pub(super) fn predecessor(&self) -> Option<BrokerId> {
         self.followed.map(|(id, _)| id)
     }
@@ -143,15 +145,16 @@ pub(super) struct Leading {
     pub(super) epoch: ControllerEpoch,
     /// The barrier is committed.
     pub(super) ready: bool,
-    /// The newest committed image of this epoch; the adopted one before the barrier.
+    /// The newest committed image of this epoch, or the adopted image until the barrier is
+    /// committed.
     pub(super) current: Arc<Image>,
     pub(super) barrier: At,
     pub(super) inflight: Option<Proposal>,
     /// Admin requests for the next proposal.
     pub(super) commands: VecDeque<(Ticket, Command)>,
-    /// Processes that want to be admitted.
+    /// Pending registration requests.
     pub(super) registrations: BTreeMap<BrokerId, Registration>,
-    /// ISR changes that leaders want.
+    /// ISR changes that leaders have requested.
     pub(super) alters: BTreeMap<TopicPartition, AlterIsr>,
     /// Refusals of elected replicas to lead.
     pub(super) declines: BTreeMap<TopicPartition, Decline>,
@@ -159,22 +162,24 @@ pub(super) struct Leading {
     pub(super) awaiting: BTreeMap<TopicPartition, Vec<BrokerId>>,
     pub(super) sessions: BTreeMap<BrokerId, Session>,
     pub(super) next_heartbeat: Mono,
-    /// Before it no (further) HANDOVER is sent.
+    /// No HANDOVER is sent before this time.
     pub(super) next_handover: Mono,
-    /// The image changed, or time passed, since it was last looked over.
+    /// Whether a review is due, because the image has changed or time has passed since the last
+    /// one.
     pub(super) review: bool,
     /// The inputs with which the partitions were last scanned and needed no change: the image, the brokers to avoid, the lost
     /// ones, and whether the cluster had settled.
     pub(super) scanned: Option<(At, BTreeSet<BrokerId>, BTreeSet<BrokerId>, bool)>,
     pub(super) balance: Balance,
     pub(super) handovers: Handovers,
-    /// When this epoch began here.
+    /// When this broker started leading in this epoch.
     pub(super) since: Mono,
-    /// When tombstones are looked through next, and what every broker had obeyed the last time.
+    /// When tombstones are checked next. `obeyed` is the version that every broker had applied at
+    /// the last check.
     pub(super) next_forget: Mono,
     pub(super) obeyed: Option<u64>,
     pub(super) history: VecDeque<PastChange>,
-    /// Where the voters' accepted images are, as far as known.
+    /// The last known position of each voter's accepted image.
     pub(super) accepted: BTreeMap<BrokerId, At>,
 }
 
@@ -234,34 +239,35 @@ impl Leading {
     }
 }
 
-/// What the controller knows of one broker. Deadlines begin afresh with every controller.
+/// The controller's session state for one broker. Deadlines restart with every new controller.
 #[derive(Debug)]
 pub(super) struct Session {
-    /// Last sign of life of the registered process.
+    /// When the registered process was last known to be alive.
     pub(super) last_ack: Mono,
-    /// Last sign of life of the voter, whichever process.
+    /// When the voter was last known to be alive, as any process.
     pub(super) heard: Option<Mono>,
-    /// Another process than the registered one: since when it answers, and its last answer.
+    /// A responding process other than the registered one: its run id, and the times of its first
+    /// and latest responses.
     pub(super) newcomer: Option<(RunId, Mono, Mono)>,
     pub(super) applied: At,
     pub(super) can_lead: bool,
     pub(super) stopping: bool,
     pub(super) storage_ok: bool,
-    /// The feature level that it has use for.
+    /// The feature level that the broker needs.
     pub(super) needs_level: u16,
-    /// First refused connection since the last answer.
+    /// The time of the first refused connection since the last response.
     pub(super) first_refusal: Option<Mono>,
-    /// Connections were refused twice: its process is gone.
+    /// Whether connections were refused twice, which means that the process is gone.
     pub(super) gone: bool,
-    /// It may take part again once it has applied this.
+    /// The broker may be unfenced once it has applied the image at this position.
     pub(super) must_apply: At,
-    /// When the registered process was admitted by this controller; 0 if an earlier one did.
+    /// When this controller registered the current process, or 0 if an earlier controller did.
     pub(super) admitted: Mono,
-    /// Since when it answers without a gap.
+    /// Since when the broker has responded without interruption.
     pub(super) since: Mono,
-    /// When it was last seen fenced, stopping or unable to write.
+    /// When the broker was last seen fenced, stopping or unable to write.
     pub(super) unfit_at: Mono,
-    /// The newest image sent to it, and when.
+    /// The newest image sent to the broker, and when it was sent.
     pub(super) sent: Option<(At, Mono)>,
 }
 
@@ -290,7 +296,7 @@ impl Session {
         !self.gone && now < self.last_ack + timing.session
     }
 
-    /// Begins the session of a process that was just admitted.
+    /// Starts the session of a process that was just registered.
     pub(super) fn admit(&mut self, now: Mono, at: At) {
         *self = Self {
             must_apply: at,
@@ -301,5 +307,5 @@ impl Session {
     }
 }
 
-/// Where an image is, and the hash that it must have.
+/// An image's position and its expected hash.
 pub(super) type ImageId = (At, ImageHash);

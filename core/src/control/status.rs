@@ -4,24 +4,24 @@ use crate::ids::{At, BrokerId, ControllerEpoch};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a broker shows of its control plane (`/admin/leader`, `/stats`, readiness).
+/// A broker's control plane status, for `/admin/leader`, `/stats` and readiness.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// The controller, as far as freshly heard (itself included).
+    /// The controller that this broker recently heard from, or this broker if it is the controller.
     pub controller: Option<BrokerId>,
     /// Highest epoch seen. A controller reports its own.
     pub epoch: ControllerEpoch,
     /// Whether this broker is controller with a committed barrier.
     pub leading: bool,
-    /// Whether an election is going on here.
+    /// Whether this broker is running an election.
     pub electing: bool,
-    /// Whether the applied image holds this very process, unfenced.
+    /// Whether this process is registered and not fenced in the applied image.
     pub registered: bool,
-    /// The applied image.
+    /// The position of the applied image.
     pub applied: At,
     /// Whether this broker's vote is being restored, which readiness waits for.
     pub awaits_vote: bool,
-    /// What puts the cluster at risk.
+    /// The current risks to the cluster.
     pub risks: Risks,
     /// Counters for `/stats`.
     pub counters: Counters,
@@ -30,35 +30,36 @@ pub struct Status {
 /// Counts since the process started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Counters {
-    /// Probes begun.
+    /// Probes started.
     pub elections_started: u64,
     /// Barriers committed.
     pub elections_won: u64,
-    /// ELECTION, OK, CLAIM, GRANT and COORDINATOR sent.
+    /// ELECTION, OK, CLAIM, GRANT and COORDINATOR messages sent.
     pub election_messages_sent: u64,
-    /// The same, received.
+    /// ELECTION, OK, CLAIM, GRANT and COORDINATOR messages received.
     pub election_messages_received: u64,
     /// HEARTBEATs sent.
     pub heartbeats_sent: u64,
     /// HEARTBEATs received.
     pub heartbeats_received: u64,
-    /// Different controllers followed, one after the other.
+    /// The number of times that this broker started following a different controller.
     pub controller_changes: u64,
-    /// Brokers fenced by the controller here.
+    /// Brokers that this broker fenced as controller because they timed out.
     pub failures_detected: u64,
-    /// How long the last won election took, from the first probe to the committed barrier, ms.
+    /// The duration of the last election that this broker won, from the first probe to the
+    /// committed barrier, in milliseconds.
     pub last_election_ms: u64,
-    /// Images committed by the controller here.
+    /// Images that this broker committed as controller.
     pub images_committed: u64,
 }
 
-/// What puts a cluster at risk, as one broker sees it.
+/// The risks to a cluster, as one broker sees them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Risks {
     /// Voters that have lost their vote, because their volume was replaced or rolled back.
     pub without_vote: BTreeSet<BrokerId>,
-    /// Those of them whose vote the controller will restore without anyone's help.
+    /// The brokers in `without_vote` whose vote the controller will restore automatically.
     pub regaining_vote: BTreeSet<BrokerId>,
     /// Live brokers that are below their free-space threshold.
     pub disk_full: BTreeSet<BrokerId>,

@@ -1,4 +1,4 @@
-//! Changes of tenants, and their partition quota.
+//! Changes to tenants, and enforcement of their partition quota.
 
 use super::Refusal;
 use super::change::{Change, conflict, invalid};
@@ -8,15 +8,15 @@ use crate::ids::TopicId;
 use crate::wire::tenants::{Members, Quotas, Tenant};
 use uuid::Uuid;
 
-/// Most tenants of a cluster.
+/// The maximum number of tenants in a cluster.
 const TENANTS_MAX: usize = 1_000;
-/// Most bytes of all tenants as JSON. Every broker writes them at each change of the metadata.
+/// The maximum size of all tenants as JSON. Every broker writes them with each metadata change.
 const TENANTS_BYTES_MAX: usize = 2 << 20;
-/// Longest name, as that of a Kubernetes namespace.
+/// The maximum length of a tenant's name, which is the same as for a Kubernetes namespace.
 const NAME_BYTES_MAX: usize = 63;
-/// Longest prefix, which leaves about half of a topic's name to the team.
+/// The maximum length of a prefix. It leaves about half of a topic's name to the team.
 const PREFIX_BYTES_MAX: usize = 128;
-/// Longest `owner`.
+/// The maximum length of `owner`.
 const OWNER_BYTES_MAX: usize = 512;
 
 /// Returns the operation that creates, replaces or deletes a tenant.
@@ -53,7 +53,8 @@ pub(super) fn set(image: &Image, name: &str, tenant: Option<&Tenant>) -> Result<
     Ok(change)
 }
 
-/// Returns what is wrong with a tenant, whatever else exists.
+/// Validates a tenant on its own, without regard to other tenants or topics. Returns an error
+/// message if it is invalid.
 fn fault(name: &str, tenant: &Tenant) -> Option<String> {
     // The first character rules out internal topics, and the path segments `.` and `..`.
     let is_plain = |text: &str, bytes_max| {
@@ -106,7 +107,8 @@ fn fault(name: &str, tenant: &Tenant) -> Option<String> {
     subjects_fault(service_accounts, tokens, users, user_groups)
 }
 
-/// Refuses a prefix that would give a name two owners, or would take a topic out of the tenant's quotas.
+/// Rejects a prefix that would give a name two owners, or would remove a topic from the tenant's
+/// quotas.
 fn check_prefix(image: &Image, name: &str, prefix: &str) -> Result<(), Refusal> {
     let mut others = image.tenants.iter().filter(|(other, _)| *other != name);
     let overlaps = |other: &str| other.starts_with(prefix) || prefix.starts_with(other);
@@ -153,7 +155,7 @@ fn check_room(image: &Image, name: &str, tenant: &Tenant) -> Result<(), Refusal>
     Ok(())
 }
 
-/// Refuses partitions for a topic that would take its tenant over its quota.
+/// Rejects adding partitions to a topic if its tenant would exceed its quota.
 ///
 /// # Errors
 /// [`Refusal::QuotaExceeded`].
@@ -207,7 +209,7 @@ mod tests {
         Ok(done(image, &set(image, name, Some(tenant))?.ops))
     }
 
-    /// Creates a topic, or grows it.
+    /// Creates a topic, or adds partitions to it.
     fn sized(image: &Image, name: &str, partitions: u32) -> Result<Image, Refusal> {
         let name = TopicName::try_from(name).unwrap();
         let settings = TopicSettings {

@@ -1,80 +1,91 @@
-//! How long each wait is, after scaling. All of it is for liveness only; no rule of safety looks at a clock.
+//! The control plane's timeouts and intervals, after scaling. They affect only liveness: no safety
+//! rule depends on a clock.
 
 use crate::Mono;
 
-/// Scaled waits, ms.
+/// The scaled timeouts and intervals, in milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timing {
-    /// Between two HEARTBEATs to the same broker.
+    /// The interval between HEARTBEATs to the same broker.
     pub(crate) heartbeat: Mono,
-    /// Silence of the controller after which the highest voter stands; at least four heartbeats.
+    /// The election timeout of the highest voter. It spans at least four heartbeats.
     pub(crate) elect: Mono,
-    /// Added for each higher voter, so that normally one candidate stands.
+    /// Added to the election timeout for each voter with a higher id, so that there is normally one
+    /// candidate.
     pub(crate) rank: Mono,
-    /// A controller that a majority has not answered for so long steps down; less than `elect`.
+    /// A controller steps down if a majority has not responded for this long. Less than `elect`.
     pub(crate) lease: Mono,
-    /// Wait for OKs.
+    /// How long to wait for OK responses.
     pub(crate) ok: Mono,
-    /// Wait for the COORDINATOR of a higher voter.
+    /// How long to wait for the COORDINATOR message of a higher voter.
     pub(crate) coordinator: Mono,
-    /// Wait for GRANTs.
+    /// How long to wait for GRANT responses.
     pub(crate) claim: Mono,
-    /// A higher voter that did not become controller is passed over for so long.
+    /// How long a higher voter that failed to become controller is ignored.
     pub(crate) skip: Mono,
-    /// Silence after which a broker is fenced.
+    /// The session timeout, after which an unresponsive broker is fenced.
     pub(crate) session: Mono,
-    /// Two refused connections so far apart end a session at once.
+    /// Two refused connections at least this far apart end a session immediately.
     pub(crate) refusals: Mono,
-    /// Silence after which a follower pokes its controller's port, to learn of a refused connection.
+    /// After this long without a heartbeat, a follower probes its controller's port to detect a
+    /// refused connection.
     pub(crate) poke: Mono,
-    /// A tick later than this means that the process, not the controller, was silent.
+    /// A tick that is later than this means that this process was paused, not that the controller
+    /// was unresponsive.
     pub(crate) late: Mono,
-    /// Time for the inbox to be processed after a late tick.
+    /// The time allowed for processing the inbox after a late tick.
     pub(crate) grace: Mono,
-    /// Between two gossip rounds.
+    /// The interval between gossip rounds.
     pub(crate) gossip: Mono,
-    /// Between two announcements of an unregistered process.
+    /// The interval between announcements of an unregistered process.
     pub(crate) announce: Mono,
-    /// Longest wait for a handover before stopping anyway.
+    /// The maximum wait for a handover before stopping anyway.
     pub(crate) stop: Mono,
-    /// Gossip entries are dropped when unchanged for so long.
+    /// Gossip entries are dropped if they are unchanged for this long.
     pub(crate) forget: Mono,
-    /// A founder that lost its volume votes again after being followed without a gap for so long.
+    /// A founder that lost its volume regains its vote after responding without interruption for
+    /// this long.
     pub(crate) replace: Mono,
-    /// Longest time after its registration that a broker is not ready for lack of its vote.
+    /// The maximum time after its registration that a broker reports itself as not ready because it
+    /// lacks its vote.
     pub(crate) vote: Mono,
-    /// A feature level is raised once all brokers that can read it have been back for so long.
+    /// A feature level is raised once all brokers that support it have been running for this long.
     pub(crate) raise: Mono,
-    /// A higher voter must have been back for so long before a controller that yields hands over to it.
+    /// With `preempt`, a higher voter must have been back for this long before the controller hands
+    /// over to it.
     pub(crate) preempt: Mono,
     /// How long a broker must have been active with working storage before leadership returns to it.
     pub(crate) stable: Mono,
     /// How long all brokers must have been active with working storage before a rebalance moves anything.
     pub(crate) steady: Mono,
-    /// Between two groups of partitions whose leadership returns.
+    /// The interval between two groups of partitions whose leadership returns to the preferred
+    /// replica.
     pub(crate) balance: Mono,
-    /// Leadership does not return for so long after an attempt to return it, or after an administrator moved it.
+    /// How long leadership is not returned after an attempt to return it, or after an administrator
+    /// moved it.
     pub(crate) hold: Mono,
-    /// A paused leader waits so long for its publishes in flight.
+    /// How long a paused leader waits for its publishes in flight.
     pub(crate) pause_idle: Mono,
-    /// The controller waits so long for a paused leader; more than `pause_idle`.
+    /// How long the controller waits for a paused leader. More than `pause_idle`.
     pub(crate) pause_response: Mono,
-    /// A pause expires after so long; more than `pause_response`, by the time that a commit may take.
+    /// How long a pause lasts. It exceeds `pause_response` by the time that a commit may take.
     pub(crate) pause: Mono,
-    /// Between two checks for tombstones that can be dropped.
+    /// The interval between checks for tombstones that can be dropped.
     pub(crate) tombstones: Mono,
-    /// Silence after which a broker is not waited for any more, where that costs records and a topic says so.
+    /// How long to wait for an unresponsive broker before an unclean election, if the topic allows
+    /// one.
     pub(crate) abandon: Mono,
-    /// Voters that have not registered so long after an election are not waited for any more.
+    /// How long after an election the controller waits for all voters to register.
     pub(crate) settle: Mono,
-    /// After a start, an election waits so long for the voters beyond a majority.
+    /// After a start, how long an election waits for the remaining voters once it has a majority.
     pub(crate) all_voters: Mono,
-    /// A replica that leads because its log is the most complete keeps the role for so long, so that others can copy from it.
+    /// How long a replica that leads because its log is the most complete keeps the role, so that
+    /// others can copy from it.
     pub(crate) complete: Mono,
 }
 
 impl Timing {
-    /// Returns the waits of `docs/internals/protocol.md`, multiplied by `scale` (0 counts as 1).
+    /// Returns the timeouts of `docs/internals/protocol.md`, multiplied by `scale` (0 counts as 1).
     pub(crate) fn scaled(scale: u32) -> Self {
         let scale = Mono::from(scale.max(1));
         Self {
@@ -114,8 +125,8 @@ impl Timing {
         }
     }
 
-    /// Returns the waits for brokers whose syncs take `delay`. A broker handles no message while it syncs, and a write with a
-    /// checkpoint takes up to four syncs.
+    /// Returns the timeouts for brokers whose syncs take `delay`. A broker handles no message while
+    /// it syncs, and a write with a checkpoint takes up to four syncs.
     pub(crate) fn allowing(self, delay: Mono) -> Self {
         Self {
             elect: self.elect + 4 * delay,

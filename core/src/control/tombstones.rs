@@ -1,8 +1,9 @@
-//! Forgetting deleted topics, once no broker has anything of them.
+//! Drops the tombstones of deleted topics once no broker has any of their data.
 //!
-//! A tombstone is the only licence to delete a topic's data (T1), so it must outlast them. A broker notes on its disk that the data
-//! are to go in the moment that it obeys the tombstone; one that dies in that moment comes back under another registration. So
-//! whoever obeyed it, and is the same process a while later, needs it no more.
+//! Only a tombstone authorizes deleting a topic's data (T1), so the tombstone must outlive the
+//! data. When a broker applies a tombstone, it records on disk that the data must be deleted. A
+//! broker that crashes at that moment returns with a new registration. So a broker no longer needs
+//! a tombstone if it has applied it and is still the same process a while later.
 
 use super::image::{BrokerState, Image};
 use super::machine::Control;
@@ -12,12 +13,13 @@ use crate::ids::{At, BrokerId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// So many are kept in any case: they cost nothing, and to forget some costs a whole image for every broker.
+/// No tombstones are dropped until there are more than this many. Keeping them is cheap, whereas
+/// dropping any sends a full image to every broker.
 const KEPT: usize = 1_000;
 
 impl Control {
-    /// Proposes an image without the tombstones that nobody needs, if there are many. Returns whether it was committed at
-    /// once.
+    /// Proposes an image without the tombstones that are no longer needed, if there are many.
+    /// Returns whether it was committed immediately.
     pub(super) fn forget_deleted(&mut self, now: Mono) -> bool {
         let Role::Leading(leading) = &mut self.election.role else {
             return false;
@@ -56,7 +58,8 @@ impl Control {
     }
 }
 
-/// Returns the version that every broker has applied; `None` if one is away. Who was emptied does not count.
+/// Returns the version that every broker has applied, or `None` if a broker is down. Drained
+/// brokers that are down are ignored.
 fn obeyed_by_all(image: &Image, applied: &BTreeMap<BrokerId, At>) -> Option<u64> {
     let mut least = image.at.version;
     for (id, entry) in &image.brokers {

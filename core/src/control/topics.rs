@@ -1,7 +1,8 @@
-//! Topics that are created, altered and deleted by request, and whose they are.
+//! Creating, altering and deleting topics, and checking their ownership.
 //!
-//! A topic may have an owner: opaque JSON of whoever manages it. Its member `uid` decides between two that want the same
-//! topic. All checks are made on the image that the change is committed to, so that nothing comes in between.
+//! A topic may have an owner, which is opaque JSON from the program that manages the topic. Its
+//! `uid` field distinguishes two programs that claim the same topic. All checks use the image that
+//! the change is committed to, so no other change can intervene.
 
 use super::change::{Change, conflict, invalid, not_internal, ours, size};
 use super::event::changed_settings;
@@ -20,10 +21,10 @@ use crate::wire::admin::TopicSettings;
 use serde_json::Value;
 use std::sync::Arc;
 
-/// Replication factor of a topic that asks for none.
+/// The replication factor of a topic that does not specify one.
 const REPLICATION_FACTOR_DEFAULT: u32 = 3;
 
-/// A topic that is wanted.
+/// A request to create a topic.
 pub(super) struct NewTopic<'a> {
     pub(super) name: &'a TopicName,
     pub(super) id: TopicId,
@@ -32,8 +33,8 @@ pub(super) struct NewTopic<'a> {
     pub(super) leader: Option<BrokerId>,
 }
 
-/// Returns the operations that create a topic. One that is there already, with the same partitions and settings, stays as
-/// it is, but that its owner is replaced if it is to be taken over.
+/// Returns the operations that create a topic. If the topic already exists with the same partitions
+/// and settings, it is unchanged, except that `take` replaces its owner.
 pub(super) fn create(
     image: &Image,
     new: NewTopic<'_>,
@@ -49,7 +50,8 @@ pub(super) fn create(
     } = new;
     not_internal(name)?;
     if let Some((topic, entry)) = image.topic_by_name(name) {
-        // A proposal that is made again finds what it made, whatever became of that since.
+        // A repeated proposal finds the topic that it created, and succeeds even if the topic has
+        // changed since.
         return if topic == id {
             Ok(Change { topic, ops: vec![] })
         } else {
@@ -120,7 +122,8 @@ fn usual_copies(image: &Image) -> Result<u32, Refusal> {
     Ok(default_replication_factor(image))
 }
 
-/// Returns how many replicas a new topic gets: three, or one on each broker if there are fewer. One that is down counts.
+/// Returns a new topic's default number of replicas: three, or one per broker if there are fewer.
+/// Brokers that are down are counted.
 pub fn default_replication_factor(image: &Image) -> u32 {
     let staying = image
         .brokers
@@ -176,8 +179,8 @@ fn existing(
     })
 }
 
-/// Returns the operations that change a topic's settings and add partitions. What the request does not name stays as the
-/// image has it.
+/// Returns the operations that change a topic's settings and add partitions. Settings that the
+/// request omits are unchanged.
 pub(super) fn alter(
     image: &Image,
     name: &TopicName,
@@ -248,7 +251,8 @@ pub(super) fn alter(
     Ok(Change { topic, ops })
 }
 
-/// Refuses what would make the metadata larger than all brokers can exchange and write at each change.
+/// Rejects a change that would make the metadata too large for all brokers to exchange and write
+/// with each change.
 fn check_room(image: &Image, before: usize, after: usize) -> Result<(), Refusal> {
     let total = image.bytes() + after.saturating_sub(before);
     if after <= before || total <= METADATA_BYTES_MAX {
@@ -260,8 +264,9 @@ fn check_room(image: &Image, before: usize, after: usize) -> Result<(), Refusal>
     )))
 }
 
-/// Returns the operation that deletes a topic. `empty` are the leaders that said, each in its epoch, that they hold no
-/// record: only while all of them lead on is that worth anything.
+/// Returns the operation that deletes a topic. `empty` lists the leaders, with their epochs, that
+/// reported their partitions as empty. The reports are valid only while all of them still lead in
+/// those epochs.
 pub(super) fn delete(
     image: &Image,
     name: &TopicName,
@@ -285,7 +290,7 @@ pub(super) fn delete(
     })
 }
 
-/// Returns by what an owner is told from others; one without it claims nothing.
+/// Returns the `uid` that identifies an owner. An owner without a `uid` has no claim on the topic.
 fn uid(owner: Option<&Value>) -> Option<&str> {
     owner?.get("uid")?.as_str()
 }
@@ -298,14 +303,15 @@ fn owned(entry: &TopicEntry) -> Refusal {
     }
 }
 
-/// Refuses who expects another owner of a topic than it has. One that does not exist has none.
+/// Rejects a request if the topic's owner differs from `expected`. A topic that does not exist has
+/// no owner.
 pub fn check_owner(image: &Image, name: &TopicName, expected: &str) -> Result<(), Refusal> {
     image
         .topic_by_name(name)
         .map_or(Ok(()), |(_, entry)| check_uid(entry, Some(expected)))
 }
 
-/// Refuses who says that the topic has another owner than it has.
+/// Rejects a request if the topic's owner differs from `expected`.
 fn check_uid(entry: &TopicEntry, expected: Option<&str>) -> Result<(), Refusal> {
     match (uid(entry.config.owner.as_ref()), expected) {
         (Some(stored), Some(expected)) if stored != expected => Err(owned(entry)),
@@ -313,7 +319,8 @@ fn check_uid(entry: &TopicEntry, expected: Option<&str>) -> Result<(), Refusal> 
     }
 }
 
-/// Refuses a new owner, or none, in place of another one: unless it is to be taken over, or is given up by its own word.
+/// Rejects replacing or removing a topic's owner, unless the request takes ownership or the owner
+/// itself gives up the topic.
 fn check_claim(
     entry: &TopicEntry,
     claimed: Option<&Value>,
@@ -388,7 +395,7 @@ fn check_config(image: &Image, config: &TopicConfig) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Returns how deep a value is nested; its own reader has bounded that.
+/// Returns a value's nesting depth, which the JSON parser has already bounded.
 fn depth(value: &Value) -> usize {
     let inner = match value {
         Value::Array(values) => values.iter().map(depth).max(),
@@ -424,7 +431,7 @@ mod tests {
     }
 
     fn create(owner: Option<Value>, partitions: u32, take_ownership: bool) -> Command {
-        // Each wish has an identity of its own.
+        // Each request has its own topic id.
         static WISHES: AtomicU64 = AtomicU64::new(100);
         let settings = TopicSettings {
             partitions: Some(partitions),
@@ -699,7 +706,8 @@ mod tests {
             (2, fixture::config(3, 2), &[][..]),
             (3, fixture::config(3, 2), &["partitions"]),
             (2, old(), &["retention_ms"]),
-            // Its own fewest replicas are filled in, which that factor would not allow.
+            // The existing topic's `min_isr` is filled in, although this replication factor would
+            // not allow it.
             (2, fixture::config(1, 2), &["replication_factor"]),
             (
                 1,

@@ -1,15 +1,17 @@
-//! Who votes, and what all brokers can read: changes that the controller makes once everybody has been there for a while.
+//! Changes of the voters and of the feature level, which the controller makes once all brokers have
+//! been running for a while.
 
 use super::image::{Image, Op};
 use crate::ids::BrokerId;
 use std::collections::BTreeSet;
 
-/// Returns the next step of giving a founder that lost its volume its vote back: the old volume is dropped, and once
-/// that is committed the new one is added. In one step, old and new majorities would not overlap. A volume that was
-/// rolled back is dropped and never added again: it forgot promises.
+/// Returns the next step in restoring the vote of a founder that lost its volume. The old volume is
+/// removed first, and the new one is added once that is committed. With a single step, the old and
+/// new majorities would not overlap. A rolled-back volume is removed and never added again, because
+/// it has lost promises.
 ///
-/// `ready` are brokers that have followed for a while and hold the newest image; nothing happens unless all voters
-/// but the lost one are among them (or are this controller).
+/// `ready` are the brokers that have followed for a while and hold the newest image. Nothing
+/// happens unless every voter other than the lost one is in `ready` or is this controller.
 pub(crate) fn restore(
     image: &Image,
     me: BrokerId,
@@ -45,10 +47,11 @@ pub(crate) fn restore(
     Some(Op::SetVoters { voters })
 }
 
-/// Returns the operation that raises the feature level as far as somebody `needs` it and every broker reads it, once all of them
-/// have been there for a while: until then an upgrade may be going on. Of one that was never
-/// upgraded it is enough that it is `here`. Brokers that are gone and hold nothing are not waited for: they are refused if they
-/// come back.
+/// Returns the operation that raises the feature level to the highest level that is `needed` and
+/// that every broker supports. All brokers must have been running for a while, because an upgrade
+/// may be in progress until then. A broker that was never upgraded only has to be in `here`.
+/// Brokers that are down and have no vote or replica are not waited for. They are rejected if they
+/// return without support for the level.
 pub(crate) fn raise_level(
     image: &Image,
     ready: &BTreeSet<BrokerId>,

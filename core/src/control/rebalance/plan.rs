@@ -1,5 +1,6 @@
-//! The balancing policy: where each partition should be. In order of importance, it spreads each partition across zones, and
-//! evens out the brokers' replicas, their leaders, each topic, and the brokers' bytes.
+//! The balancing policy, which decides where each partition should be. Its goals, in order of
+//! importance, are to spread each partition across zones, and to even out the replicas per broker,
+//! the leaders per broker, the spread of each topic, and the bytes per broker.
 
 use super::even::even;
 use super::layout::{Holders, Layout, Part, Role};
@@ -11,31 +12,30 @@ use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// Passes over all goals. The second usually finds nothing.
+/// The maximum number of passes over all goals. The second pass usually finds no improvement.
 const PASSES_MAX: usize = 10;
 
-/// The bytes of one replica of each partition. A missing partition counts as empty.
+/// The size of one replica of each partition, in bytes. A missing partition counts as empty.
 pub type Sizes = BTreeMap<TopicPartition, u64>;
 
 /// The moves that balance a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
-    /// How many plans the rebalance had adopted before.
+    /// The number of plans that the rebalance had adopted before this one.
     pub round: u32,
-    /// The brokers that it is for.
+    /// The brokers that the plan is for.
     pub members: Members,
-    /// At most one for each partition.
+    /// The moves, at most one per partition.
     pub moves: Vec<Move>,
 }
 
 /// A change of one partition's replicas, or of their order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Move {
-    /// The partition.
     pub partition: TopicPartition,
-    /// Its replicas before.
+    /// The replicas before the move.
     pub from: Vec<BrokerId>,
-    /// Its replicas afterwards, preferred leader first.
+    /// The replicas after the move, preferred leader first.
     pub to: Vec<BrokerId>,
 }
 
@@ -53,7 +53,7 @@ pub fn plan(image: &Image, sizes: &Sizes) -> Plan {
         trades::for_bytes(&mut after);
         after = settled(after);
     } else if after.skew().overall >= before.skew().overall {
-        // Lesser goals do not justify moving a partition again.
+        // The less important goals do not justify moving a partition again.
         after = before;
     }
     let moves = image
@@ -182,7 +182,8 @@ fn spread_over_zones(layout: &mut Layout, part: usize) {
     }
 }
 
-/// Returns a part's replicas: the leader, those that stay in their old order, then the new ones.
+/// Returns a part's replicas: first the leader, then the remaining replicas in their previous
+/// order, then the new ones.
 fn ordered(part: &Part) -> Vec<usize> {
     let mut replicas = part.now.replicas.clone();
     let position = |broker: &usize| part.before.replicas.iter().position(|id| id == broker);

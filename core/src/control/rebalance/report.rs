@@ -9,12 +9,13 @@ use crate::ids::{BrokerId, TopicPartition};
 use crate::wire::rebalance::{BrokerShare, PlannedMove, RebalancePlan};
 use std::collections::BTreeMap;
 
-/// Moves that one response lists.
+/// The maximum number of moves that one response lists.
 const MOVES_SHOWN_MAX: usize = 1_000;
-/// Topics with pinned partitions that one response lists.
+/// The maximum number of topics with pinned partitions that one response lists.
 const TOPICS_SHOWN_MAX: usize = 100;
 
-/// Describes the running rebalance, or what a new one would do. It may have to plan, which takes long in a large cluster.
+/// Describes the running rebalance, or what a new one would do. This may compute a plan, which is
+/// slow in a large cluster.
 pub fn report(image: &Image, sizes: &Sizes, risks: &Risks, automatic: bool) -> RebalancePlan {
     let running = image.balancing.is_running();
     let mut planned = planned(image, sizes);

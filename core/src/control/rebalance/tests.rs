@@ -42,7 +42,8 @@ fn creation(number: usize, partitions: u32, factor: u32) -> Command {
     }
 }
 
-/// A cluster whose topics, each with its partitions and replication factor, were created before it grew.
+/// Returns a cluster that grew from `before` to `after` brokers after its topics were created. Each
+/// topic is a partition count and a replication factor.
 fn grown(before: u32, after: u32, topics: &[(u32, u32)]) -> Image {
     let mut image = Image {
         feature_level: BALANCE_LEVEL,
@@ -81,7 +82,8 @@ fn random_sizes(image: &Image, rng: &mut StdRng) -> Sizes {
         .collect()
 }
 
-/// Plays the brokers and the controller: added replicas catch up, moves finish, and leadership returns.
+/// Simulates the brokers and the controller: added replicas catch up, moves finish, and leadership
+/// returns.
 fn catch_up(image: &Image) -> Image {
     let each = |image: &Image, change: fn(&mut PartitionEntry)| {
         let ops = image.partitions().filter_map(|(at, _, entry)| {
@@ -149,7 +151,8 @@ fn rebalanced(image: &Image, mut sizes: impl FnMut() -> Sizes) -> (Image, usize)
     panic!("the rebalance does not end");
 }
 
-/// Returns how far the live brokers differ in replicas and in leaders of these topics.
+/// Returns how much the live brokers differ in their numbers of replicas and of leaders for these
+/// topics.
 fn spread<'a>(
     image: &Image,
     topics: impl Iterator<Item = &'a std::sync::Arc<TopicEntry>>,

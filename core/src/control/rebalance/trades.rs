@@ -4,15 +4,17 @@ use super::layout::{Layout, Role};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-/// A difference between two brokers that is not worth any copying.
+/// A size difference between two brokers of up to this many bytes is not worth any copying.
 const BYTES_IGNORED: u64 = 64 << 20;
-/// The smallest replica that is moved for the sake of size.
+/// The size of the smallest replica that is moved to even out bytes.
 const BYTES_EXCHANGED_MIN: u64 = 1 << 20;
-/// Pairs of brokers that one plan searches for exchanges. Each search visits every partition.
+/// The maximum number of broker pairs that one plan searches for exchanges. Each search visits
+/// every partition.
 const SEARCHES_MAX: usize = 1_000;
 
-/// Gives leaderships, with their replicas, to a broker that has too few although it leads all that it can. That happens if
-/// replication factors differ. Returns whether anything changed.
+/// Moves leaderships, together with their replicas, to a broker that has too few although it
+/// already leads every partition that it can. That happens if replication factors differ. Returns
+/// whether anything changed.
 pub(super) fn for_leaders(layout: &mut Layout) -> bool {
     let leads = |layout: &Layout, broker| layout.total(Role::Leader, broker);
     let mut brokers: Vec<_> = (0..layout.brokers()).collect();
@@ -54,7 +56,8 @@ pub(super) fn for_leaders(layout: &mut Layout) -> bool {
     false
 }
 
-/// Returns the parts whose replica can shift, and that the first broker leads or does not lead.
+/// Returns the parts whose replica can shift between `pair`. `leads` selects the parts that the
+/// first broker leads, or those that it does not.
 fn movable(layout: &Layout, pair: (usize, usize), leads: bool) -> Vec<usize> {
     let fits = |part: &usize| {
         (layout.parts[*part].now.leader == Some(pair.0)) == leads
@@ -110,7 +113,8 @@ fn gap(layout: &Layout, (from, to): (usize, usize), mean: u64) -> Option<u64> {
         .filter(|gap| is_outside && *gap > BYTES_IGNORED.max(mean / 10))
 }
 
-/// Exchanges replicas of a heavy and a light broker, the largest first. Returns whether there were any.
+/// Exchanges replicas between a heavy and a light broker, largest first. Returns whether any were
+/// exchanged.
 fn exchange(layout: &mut Layout, (from, to): (usize, usize), mean: u64) -> bool {
     let before = layout.bytes[from];
     let small: BTreeSet<_> = offers(layout, (to, from)).into_iter().collect();
@@ -120,7 +124,8 @@ fn exchange(layout: &mut Layout, (from, to): (usize, usize), mean: u64) -> bool 
         let Some(gap) = gap(layout, (from, to), mean) else {
             break;
         };
-        // An exchange must gain enough for what it copies, and must not just reverse the difference.
+        // An exchange must gain enough to justify the copying, and must not just reverse the
+        // difference.
         let (least, most) = (bytes.saturating_sub(gap - gap / 4), bytes - bytes / 4);
         if bytes < BYTES_EXCHANGED_MIN
             || least > most
@@ -149,8 +154,8 @@ fn exchange(layout: &mut Layout, (from, to): (usize, usize), mean: u64) -> bool 
     layout.bytes[from] < before
 }
 
-/// The class, size and index of a replica that can shift. An exchange within a class makes no topic less even: the class is the
-/// topic, or `None` for a shift that is harmless by itself.
+/// The class, size and index of a replica that can shift. The class is the topic, or `None` for a
+/// shift that is harmless by itself. An exchange within a class makes no topic less even.
 type Offer = (Option<usize>, u64, usize);
 
 fn offers(layout: &Layout, pair: (usize, usize)) -> Vec<Offer> {
