@@ -1,7 +1,9 @@
-//! Finds brokers and links that fail in part (V2). A heartbeat shows only that one thread runs.
+//! Detects partial failures of brokers and links (V2). A heartbeat shows only that one thread is
+//! running.
 //!
-//! Every broker reports its measurements to all others, and each draws the same conclusions from them. Slowness is relative: if
-//! most brokers are slow, nothing moves and timeouts grow instead. Source: Huang et al., Gray Failure (2017).
+//! Every broker reports its measurements to all others, and each draws the same conclusions from
+//! them. Slowness is relative: if most brokers are slow, no leadership moves and timeouts grow
+//! instead. Source: Huang et al., Gray Failure (2017).
 
 pub mod assessment;
 pub mod report;
@@ -19,22 +21,26 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const TICK_MS: u64 = 250;
 /// The time between two samples of each delay.
 pub const SAMPLE_MS: u64 = 1_000;
-/// Timeouts stop growing here, so that a dead broker is still noticed.
+/// The maximum allowance by which timeouts grow, so that a dead broker is still detected.
 pub const ALLOWANCE_MS_MAX: u64 = 1_500;
-/// Allowances are rounded down to this, so that they seldom change, and ordinary disks get none.
+/// Allowances are rounded down to a multiple of this, so that they seldom change and ordinary disks
+/// get none.
 pub const ALLOWANCE_STEP_MS: u64 = 50;
 
 /// The time between two reports. In a large cluster it grows, so that a broker sends at most 50 per second.
 const REPORT_MS: u64 = 500;
 const REPORT_MS_PER_BROKER: u64 = 20;
-/// A link is down once so many reports in a row are missing. That takes longer than fencing a dead broker.
+/// A link counts as down after this many consecutive missed reports. That takes longer than fencing
+/// a dead broker.
 const MISSED_REPORTS: u64 = 6;
-/// A broker's links are not judged until so many reports after it went, came or waited for its disk.
+/// A broker's links are not evaluated for this many reports after it went down, came back or waited
+/// for its disk.
 const SETTLING_REPORTS: u64 = 10;
 /// A write that takes this long explains why its broker does not respond.
 const WAITING_MS: u64 = 1_000;
 const STALLED_MS: u64 = 5_000;
-/// A write that starts a segment or a checkpoint takes many syncs, so on a slow disk it also gets the time of this many.
+/// A write that starts a segment or a checkpoint needs many syncs. So on a slow disk, a write
+/// counts as stalled only after the time of this many syncs.
 const STALLED_SYNCS: u64 = 32;
 /// A broker is slow if its delay exceeds both its threshold and this multiple of its peers' median.
 const SLOW_FACTOR: u64 = 4;
@@ -44,23 +50,23 @@ const SLOW_ROUND_TRIP_MS: u64 = 250;
 /// A fault keeps its effect for this long after it has ended, and four times as long after each recurrence.
 const HOLD_MS: u64 = 2_000;
 const HOLD_MS_MAX: u64 = 300_000;
-/// After this time without it, a fault counts as new again.
+/// A fault that has been absent for this long counts as new again.
 const FORGET_MS: u64 = 900_000;
 
 /// What the shell has measured since the last step.
 #[derive(Clone, Debug, Default)]
 pub struct Observation {
-    /// The duration of a probing write and sync, if one has completed.
+    /// The duration of a probe write and its sync, if one has completed.
     pub sync_ms: Option<u64>,
     /// The shortest round trip to a peer, if one has completed.
     pub round_trip_ms: Option<u64>,
-    /// How long a write has made no progress while this process ran.
+    /// How long a write has made no progress while this process was running.
     pub unfinished_ms: u64,
     /// The volume is below its free-space threshold.
     pub disk_full: bool,
-    /// Corrupt data is known, and not repaired yet.
+    /// Corrupt data has been detected and is not repaired yet.
     pub corrupt: bool,
-    /// New client connections are refused.
+    /// New client connections are being rejected.
     pub at_connection_limit: bool,
     /// See [`crate::partition::Replicas::unresponsive`].
     pub unresponsive: BTreeSet<BrokerId>,
@@ -74,7 +80,8 @@ pub struct Monitor {
     timeout_scale: u64,
     rules: Rules,
     stepped_at: Mono,
-    /// Grows by one tick per step: a pause of this process is not held against others.
+    /// A clock that advances by one tick per step, so that a pause of this process does not count
+    /// against other brokers.
     steady: u64,
     report_at: Mono,
     window: Window,
@@ -87,7 +94,7 @@ pub struct Monitor {
     assessment: Assessment,
 }
 
-/// The sample that is being taken.
+/// The sample that is currently being measured.
 #[derive(Debug, Default)]
 struct Window {
     since: Mono,
@@ -100,10 +107,10 @@ struct Window {
 struct Member {
     run_id: RunId,
     is_alive: bool,
-    /// Its latest report, until that is too old.
+    /// The broker's latest report. It is dropped when it is too old.
     report: Option<Report>,
     heard_at: u64,
-    /// When something other than a link last explained its silence.
+    /// The last time that something other than a link explained why the broker did not respond.
     unsettled_at: u64,
 }
 
@@ -216,7 +223,8 @@ impl Monitor {
         }
     }
 
-    /// Tracks the registered processes. A restart ends all holds: it is how people respond to a fault.
+    /// Tracks the registered processes. A restart clears the lingering effects of a broker's
+    /// faults, because operators restart a broker to fix a fault.
     fn follow(&mut self, image: &Image) {
         self.members
             .retain(|id, member| image.registered(*id, member.run_id).is_some());
@@ -348,7 +356,8 @@ impl Monitor {
         self.hold(handicaps, image);
     }
 
-    /// Returns the longest of all brokers' sync times and this broker's pauses.
+    /// Returns the timeout allowance: the longest of all brokers' sync times and this broker's
+    /// pauses, capped and rounded down.
     fn allowance_ms(&self) -> u64 {
         let own_ms = self.syncs.delay().best_ms.max(self.pauses.delay().best_ms);
         let syncs = self.reports().map(|(_, report)| report.sync.best_ms);
@@ -356,7 +365,8 @@ impl Monitor {
         delay_ms - delay_ms % ALLOWANCE_STEP_MS
     }
 
-    /// Returns in what a broker is far slower than most of its peers. A paused process also measures other delays as long.
+    /// Returns the way in which a broker is far slower than most of its peers, if any. A paused
+    /// process also measures its other delays as long.
     fn slowness(&self, broker: BrokerId, report: &Report) -> Option<Cause> {
         let is_slow = |cause: Cause, threshold_ms: u64, delay: fn(&Report) -> Delay| {
             // One bad sample of a peer does not end a fault that has been established.
@@ -401,7 +411,8 @@ impl Monitor {
             >= (STALLED_MS * self.timeout_scale).max(STALLED_SYNCS * report.sync.best_ms)
     }
 
-    /// Returns the links that one end reports as down, unless the state of an end explains that. The lower id comes first.
+    /// Returns the links that either end reports as down, unless the state of one end explains the
+    /// report. The lower id comes first in each pair.
     fn links_down(&self, slow: &BTreeSet<BrokerId>) -> BTreeSet<(BrokerId, BrokerId)> {
         let settling = self.time_of(SETTLING_REPORTS);
         let is_settled = |id: &BrokerId| {
@@ -420,13 +431,13 @@ impl Monitor {
             .collect()
     }
 
-    /// Returns whether another broker gets this one's reports.
+    /// Returns whether any other broker receives the reports of `broker`.
     fn is_heard(&self, broker: BrokerId) -> bool {
         self.reports()
             .any(|(id, report)| id != broker && !report.unreachable.contains(&broker))
     }
 
-    /// Enters the effects of current and recent faults into the assessment.
+    /// Adds the effects of current and recent faults to the assessment.
     fn hold(&mut self, current: BTreeSet<Fault>, image: &Image) {
         for fault in current {
             let episode = self.episodes.entry(fault).or_insert(Episode {
@@ -474,13 +485,14 @@ impl Monitor {
         REPORT_MS.max(brokers * REPORT_MS_PER_BROKER)
     }
 
-    /// Returns the timeout that so many reports stand for. It grows as the brokers' sessions do.
+    /// Returns the timeout that corresponds to this many reports. It grows in the same way as
+    /// broker sessions.
     fn time_of(&self, reports: u64) -> u64 {
         reports * self.report_ms() * self.timeout_scale + 4 * self.assessment.allowance_ms
     }
 }
 
-/// Of an even number of values, returns the higher of the two in the middle.
+/// Returns the median. For an even number of values, returns the higher of the two middle values.
 fn median(values: impl Iterator<Item = u64>) -> Option<u64> {
     let mut values: Vec<_> = values.collect();
     values.sort_unstable();

@@ -1,4 +1,5 @@
-//! Identifiers: newtypes whose constructors check once, at the edge, what everything behind relies on.
+//! Identifier newtypes. Their constructors validate once, at the edge, so that all other code can
+//! rely on them.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -53,28 +54,30 @@ number!(
     BrokerEpoch(u64)
 );
 
-/// One start of a process on a volume.
+/// One start of a broker process on a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Start {
-    /// Counts the starts on that volume, this one included.
+    /// The number of starts on that volume, including this one.
     pub boot: u64,
-    /// The process.
+    /// The id of the process.
     pub run_id: RunId,
 }
 
 impl Start {
-    /// Returns whether this start may follow a known one, or is it. If not, the volume is an older copy of itself.
+    /// Returns whether this start is `known` itself or a later start. If not, the volume was rolled
+    /// back to an older copy.
     pub fn follows(&self, known: Self) -> bool {
         self.boot > known.boot || *self == known
     }
 }
 
-/// A broker on one volume: what votes, and what promises are made to. A replaced volume is another voter.
+/// A broker on a specific volume. This is the identity that votes and receives promises. A broker
+/// with a replaced volume is a different voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Voter {
-    /// Its id.
+    /// The broker's id.
     pub id: BrokerId,
-    /// Its volume.
+    /// The id of the broker's volume.
     pub storage_id: StorageId,
 }
 
@@ -98,14 +101,15 @@ unique!(
 /// Position of a record in its partition. The first record is 0.
 pub type Offset = u64;
 
-/// Place of an image in history: ordered by controller epoch, then version.
+/// The position of an image in the metadata history, ordered by controller epoch and then by
+/// version.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct At {
     /// Epoch of the controller that proposed the image.
     pub epoch: ControllerEpoch,
-    /// Counts image changes; the genesis image has version 1, no image 0.
+    /// The number of image changes. The genesis image has version 1, and 0 means no image.
     pub version: u64,
 }
 
@@ -124,7 +128,8 @@ pub struct TopicPartition {
     pub partition: u32,
 }
 
-/// The derived order, without its call of `memcmp`: replication looks partitions up all the time.
+/// The same order as a derived one, but without the call to `memcmp`, because replication looks up
+/// partitions very often.
 impl Ord for TopicPartition {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
         (self.topic.0.as_u128(), self.partition).cmp(&(other.topic.0.as_u128(), other.partition))
@@ -143,13 +148,13 @@ impl fmt::Display for TopicPartition {
     }
 }
 
-/// Why a name was refused.
+/// Why a name was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{kind} {given:?} is not valid: {reason}")]
 pub struct InvalidName {
-    /// What was named: `topic name`, `group id` or `consumer id`.
+    /// The kind of name: `topic name`, `group id` or `consumer id`.
     pub kind: &'static str,
-    /// The text as given, cut to 80 characters.
+    /// The rejected text, truncated to 80 characters.
     pub given: String,
     /// What a valid name looks like.
     pub reason: &'static str,
@@ -244,21 +249,21 @@ fn check_free_name(kind: &'static str, text: &str) -> Result<(), InvalidName> {
 }
 
 impl TopicName {
-    /// Returns whether the topic is one of Pubsub's own, which clients can't publish to or delete.
+    /// Returns whether this is an internal topic, which clients cannot publish to or delete.
     pub fn is_internal(&self) -> bool {
         self.0.starts_with("__")
     }
 }
 
-/// On whose behalf positions are kept.
+/// The owner of a set of committed offsets.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Reader {
-    /// Consumers that share a topic's partitions.
+    /// A group, whose consumers share a topic's partitions.
     Group(GroupId),
-    /// One consumer without a group; it shares with nobody and needs no membership.
+    /// One consumer without a group. It does not share partitions and needs no membership.
     Consumer(ConsumerId),
-    /// Nobody in particular.
+    /// A reader with neither a group nor a consumer id.
     Anonymous,
 }
 

@@ -1,4 +1,5 @@
-//! The invariants of `docs/internals/protocol.md`, one name each, used by code, metrics and the simulator alike.
+//! Names for the invariants of `docs/internals/protocol.md`, shared by the code, the metrics and
+//! the simulator.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,21 +8,23 @@ use serde::{Deserialize, Serialize};
 pub enum Invariant {
     /// At most one controller per epoch.
     E1,
-    /// A promise is synced before it is answered, and never regresses.
+    /// A promise is synced to disk before it is sent, and never regresses.
     E2,
-    /// Committed images form one chain; the applied one never regresses.
+    /// Committed images form one chain, and the applied image never regresses.
     M1,
     /// Every acknowledged admin change is in all later committed images until undone.
     M2,
     /// Acknowledged `acks=all` records are never lost.
     R1,
-    /// Equal offset below any two high watermarks: equal epoch and bytes.
+    /// Two replicas have the same epoch and bytes at every offset that is below both high
+    /// watermarks.
     R2,
     /// Committed offsets are never reused; the high watermark grows within a leader epoch.
     R3,
-    /// At most one leader per partition and leader epoch; a process leads an epoch once.
+    /// There is at most one leader per partition and leader epoch, and a process leads an epoch
+    /// only once.
     R4,
-    /// No truncation below the own high watermark.
+    /// A replica never truncates below its own high watermark.
     R5,
     /// Consumers see strictly increasing offsets of committed records only.
     R6,
@@ -29,15 +32,15 @@ pub enum Invariant {
     R7,
     /// A producer's sequence is stored at most once per partition.
     P1,
-    /// At most one member owns a partition; fenced members' commits are refused.
+    /// At most one member owns a partition, and commits of fenced members are rejected.
     G1,
-    /// With commits after processing, everything produced is processed.
+    /// If consumers commit after processing, every produced record is processed.
     G2,
-    /// Every partition of a group's topics is meant for a live member.
+    /// Every partition of a group's topics has a live member as its target owner.
     G3,
-    /// A record that a worker finished, and was told so, is not handed out again.
+    /// A job whose acknowledgement was confirmed to the worker is not redelivered.
     W1,
-    /// Of the records of one key one is handed out at a time, in order.
+    /// Records with the same key are delivered one at a time, in order.
     W2,
     /// No record or offset of an aborted or undecided transaction is read as committed.
     X1,
@@ -47,7 +50,7 @@ pub enum Invariant {
     X3,
     /// After faults stop, every transaction ends.
     X4,
-    /// What a replica knows of transactions follows from its log.
+    /// A replica's transaction state is determined by its log.
     X5,
     /// A rebalance starts a move only in a healthy cluster, and never lowers the number of replicas.
     B1,

@@ -1,4 +1,5 @@
-//! What Kafka consumers see of transactions. They get aborted batches and markers as stored, and drop them themselves.
+//! Transaction visibility for Kafka consumers. They receive aborted batches and markers as stored,
+//! and drop them on the client side.
 
 use crate::ids::Offset;
 use crate::record::Batch;
@@ -9,15 +10,16 @@ use std::collections::BTreeSet;
 /// A Kafka consumer's `isolation.level`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Isolation {
-    /// It reads up to the high watermark.
+    /// The consumer reads up to the high watermark.
     #[default]
     ReadUncommitted,
-    /// It reads up to the last stable offset, and is told which transactions were aborted.
+    /// The consumer reads up to the last stable offset, and receives a list of the aborted
+    /// transactions.
     ReadCommitted,
 }
 
 impl Isolation {
-    /// Returns where such a consumer's reads end.
+    /// Returns the offset at which reads end for this isolation level.
     pub fn end(self, high_watermark: Offset, last_stable: Offset) -> Offset {
         match self {
             Self::ReadUncommitted => high_watermark,
@@ -29,15 +31,15 @@ impl Isolation {
 /// Tells a consumer to drop a producer's batches from an offset up to that producer's next marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Aborted {
-    /// The producer.
     pub producer_id: u64,
-    /// Where the transaction's first batch in the response begins.
+    /// The offset of the transaction's first batch in the response.
     pub first_offset: Offset,
 }
 
 impl Aborted {
-    /// Lists the aborted transactions among the batches of one response, in order and each once: librdkafka removes one entry for
-    /// each marker, and would apply a second one to the producer's next transaction.
+    /// Lists the aborted transactions among the batches of one response, in order and without
+    /// duplicates. librdkafka removes one entry for each marker, and would apply a duplicate to the
+    /// producer's next transaction.
     pub fn among(batches: &[Batch], is_aborted: impl Fn(&Batch) -> bool) -> Vec<Self> {
         let (mut listed, mut all) = (BTreeSet::new(), Vec::new());
         for batch in batches {

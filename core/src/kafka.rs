@@ -1,6 +1,8 @@
-//! What Kafka's clients say and are told: requests and answers of its protocol, in the versions that clients use. Pure.
+//! The Kafka wire protocol: decodes requests and encodes responses in the versions that clients
+//! use. It performs no IO.
 //!
-//! A version of a request is *flexible* from some number on: lengths are then written in few bytes, and tagged fields may follow.
+//! Each API is *flexible* from some version on. Flexible versions encode lengths as varints, and
+//! can have tagged fields.
 
 pub mod admin;
 pub mod answers;
@@ -14,56 +16,56 @@ pub mod transactions;
 use codec::{Malformed, Reader};
 use serde::{Deserialize, Serialize};
 
-/// A kind of request, by its number in the protocol.
+/// A request type. The discriminant is its Kafka API key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Api {
-    /// Records of publishers.
+    /// Publishes records.
     Produce = 0,
-    /// Records for readers.
+    /// Reads records.
     Fetch = 1,
-    /// Where partitions begin and end, or what was written at a time.
+    /// Returns the start or end offsets of partitions, or the offset for a timestamp.
     ListOffsets = 2,
-    /// Brokers, topics and leaders.
+    /// Returns brokers, topics and leaders.
     Metadata = 3,
-    /// Positions of a group.
+    /// Commits a group's offsets.
     OffsetCommit = 8,
-    /// The same, asked for.
+    /// Returns a group's committed offsets.
     OffsetFetch = 9,
-    /// Who coordinates a group.
+    /// Finds the coordinator of a group or a transactional id.
     FindCoordinator = 10,
-    /// Becoming a member of a group.
+    /// Joins a group.
     JoinGroup = 11,
-    /// Staying one.
+    /// Renews a group membership.
     Heartbeat = 12,
-    /// Leaving it.
+    /// Leaves a group.
     LeaveGroup = 13,
-    /// What a member reads.
+    /// Returns a member's assignment.
     SyncGroup = 14,
-    /// Groups with their members.
+    /// Describes groups and their members.
     DescribeGroups = 15,
-    /// The names of all groups.
+    /// Lists all groups.
     ListGroups = 16,
-    /// Making topics.
+    /// Creates topics.
     CreateTopics = 19,
-    /// Deleting them.
+    /// Deletes topics.
     DeleteTopics = 20,
-    /// Settings of topics.
+    /// Returns the settings of topics or brokers.
     DescribeConfigs = 32,
-    /// How much room partitions take.
+    /// Returns the disk usage of partitions.
     DescribeLogDirs = 35,
-    /// What is understood here.
+    /// Returns the supported APIs and versions.
     ApiVersions = 18,
-    /// An id for an idempotent or transactional producer.
+    /// Returns an id for an idempotent or transactional producer.
     InitProducerId = 22,
-    /// Where the records of a former leader end.
+    /// Returns the end offset of a leader epoch.
     OffsetForLeaderEpoch = 23,
-    /// How somebody will say who he is.
+    /// Selects a SASL mechanism.
     SaslHandshake = 17,
-    /// Who somebody is.
+    /// Authenticates the client.
     SaslAuthenticate = 36,
     /// Deletes the oldest records of partitions.
     DeleteRecords = 21,
-    /// The grants, as access control entries.
+    /// Returns the grants as access control entries.
     DescribeAcls = 29,
     /// Replaces the settings of topics.
     AlterConfigs = 33,
@@ -73,19 +75,19 @@ pub enum Api {
     DeleteGroups = 42,
     /// Elects preferred or unclean leaders.
     ElectLeaders = 43,
-    /// Changes single settings of topics.
+    /// Changes individual settings of topics.
     IncrementalAlterConfigs = 44,
-    /// Starts or cancels moves.
+    /// Starts or cancels partition reassignments.
     AlterPartitionReassignments = 45,
-    /// The moves in progress.
+    /// Lists the reassignments in progress.
     ListPartitionReassignments = 46,
     /// Deletes committed offsets.
     OffsetDelete = 47,
-    /// The brokers and the controller.
+    /// Returns the brokers and the controller.
     DescribeCluster = 60,
     /// Joins, stays in or leaves a group, with the consumer protocol (KIP-848).
     ConsumerGroupHeartbeat = 68,
-    /// Describes groups of that protocol.
+    /// Describes groups that use the consumer protocol.
     ConsumerGroupDescribe = 69,
     /// Adds partitions to a transaction.
     AddPartitionsToTxn = 24,
@@ -93,20 +95,21 @@ pub enum Api {
     AddOffsetsToTxn = 25,
     /// Commits or aborts a transaction.
     EndTxn = 26,
-    /// Aborts a transaction for an operator.
+    /// Aborts a transaction at an operator's request.
     WriteTxnMarkers = 27,
     /// Commits offsets in a transaction.
     TxnOffsetCommit = 28,
-    /// The producers that partitions remember.
+    /// Returns the producers that partitions track.
     DescribeProducers = 61,
-    /// The state of transactional ids.
+    /// Returns the state of transactional ids.
     DescribeTransactions = 65,
-    /// The transactional ids of a coordinator.
+    /// Lists the transactional ids of a coordinator.
     ListTransactions = 66,
 }
 
 impl Api {
-    /// Each with its oldest and newest version here, and the first flexible one.
+    /// Every API with its oldest supported version, its newest supported version, and its first
+    /// flexible version.
     pub const ALL: [(Self, i16, i16, i16); 43] = [
         (Self::Produce, 3, 12, 9),
         (Self::Fetch, 4, 12, 12),
@@ -154,36 +157,36 @@ impl Api {
     ];
 }
 
-/// What stands before every request.
+/// The header of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Head<'a> {
-    /// What is asked for.
     pub api: Api,
-    /// In which version.
+    /// The API version.
     pub version: i16,
-    /// Comes back with the answer.
+    /// The correlation id, which the response echoes.
     pub correlation: i32,
-    /// What the client calls itself.
+    /// The client id.
     pub client: &'a str,
     /// Whether this version is flexible.
     pub flexible: bool,
 }
 
-/// Why a request can't be answered.
+/// Why a request header was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HeadError {
-    /// These are no bytes of the protocol, or of something that is not understood here.
+    /// The API key or version is not supported, or the bytes are not a Kafka request.
     #[error("API key {api} version {version} is not supported")]
     Unknown {
-        /// Its number.
+        /// The API key.
         api: i16,
-        /// Its version.
+        /// The API version.
         version: i16,
     },
-    /// A newer question for versions: the answer tells of ours.
+    /// An ApiVersions request with a newer version than this broker supports. The response lists
+    /// the supported versions.
     #[error("the ApiVersions request has a newer version than this broker supports")]
     NewerVersions {
-        /// Comes back with the answer.
+        /// The correlation id, which the response echoes.
         correlation: i32,
     },
     /// See [`Malformed`].
@@ -192,7 +195,7 @@ pub enum HeadError {
 }
 
 impl<'a> Head<'a> {
-    /// Reads the head of a request, and returns what reads the rest.
+    /// Reads the header of a request, and returns it with a reader for the body.
     ///
     /// # Errors
     /// See [`HeadError`].
@@ -232,7 +235,7 @@ impl<'a> Head<'a> {
     }
 }
 
-/// What went wrong, by its number in the protocol.
+/// A Kafka error code.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[repr(i16)]
 #[allow(missing_docs, reason = "the protocol's own names")]

@@ -1,9 +1,9 @@
 //! The rules of Pubsub: identifiers, limits, wire types and state machines.
 //!
-//! Nothing here performs IO, reads a clock or is asynchronous. Every machine is a step function
-//! `(state, now, input) -> actions`; time enters as milliseconds, randomness as a seed at construction and
-//! storage as actions whose completion comes back as an input. The broker, the simulator and the tests run
-//! the very same machines.
+//! Nothing here performs IO, reads a clock or is asynchronous. Every state machine is a step
+//! function `(state, now, input) -> actions`. Time enters as milliseconds, randomness as a seed at
+//! construction, and storage as actions whose completion comes back as an input. The broker, the
+//! simulator and the tests run the same state machines.
 
 pub mod access;
 pub mod active_producers;

@@ -1,254 +1,319 @@
-//! Every bound of the system, with its unit and its reason.
+//! Every limit of the system, with its unit and its reason.
 
-/// Longest topic name, bytes: fits a file name with a suffix, as in other brokers.
+/// Maximum length of a topic name, in bytes. The name fits in a file name with a suffix, as in
+/// other brokers.
 pub const TOPIC_NAME_BYTES_MAX: usize = 249;
-/// Longest group or consumer id, bytes.
+/// Maximum length of a group id or consumer id, in bytes.
 pub const GROUP_NAME_BYTES_MAX: usize = 255;
-/// Longest name of one of the consumers that share a consumer id, bytes.
+/// Maximum length of an instance id, in bytes. It distinguishes consumers that share a consumer id.
 pub const INSTANCE_BYTES_MAX: usize = 64;
-/// Largest record (key, headers and value together) of a topic that sets no limit, bytes.
+/// Maximum size of a record (key, headers and value together) in a topic that sets no limit, in
+/// bytes.
 pub const RECORD_BYTES_MAX: usize = 1 << 20;
-/// Largest `max_record_bytes`.
+/// Maximum value of `max_record_bytes`.
 pub const LARGE_RECORD_BYTES_MAX: usize = 10 << 20;
-/// Largest key and headers of a record together, bytes. Readers parse them, and JSON escapes make a key up to six times as long.
+/// Maximum size of a record's key and headers together, in bytes. Readers parse them, and JSON
+/// escapes can make a key six times as long.
 pub const KEY_AND_HEADERS_BYTES_MAX: usize = RECORD_BYTES_MAX;
-/// Largest `max.message.bytes`. Like Kafka's default, it includes 12 bytes for a batch's offset and length.
+/// Maximum value of `max.message.bytes`. Like Kafka's default, it includes 12 bytes for a batch's
+/// offset and length.
 pub const KAFKA_MESSAGE_BYTES_MAX: i64 = (10 << 20) + 12;
-/// Longest value of a Kafka topic setting, bytes: a list of throttled replicas, which every image holds.
+/// Maximum length of the value of a Kafka topic setting, in bytes. It allows for a list of
+/// throttled replicas, which is stored in every image.
 pub const KAFKA_SETTING_BYTES_MAX: usize = 32_000;
-/// Largest ordinary record batch, bytes. One replication request always holds at least one.
+/// Maximum size of an ordinary record batch, in bytes. At least one always fits in a replication
+/// request.
 pub const BATCH_BYTES_MAX: usize = 4 << 20;
-/// Largest batch of a topic that allows large records, bytes: the largest record with its JSON escapes. It fits into a request.
+/// Maximum size of a batch in a topic that allows large records, in bytes. It holds the largest
+/// record with its JSON escapes, and fits in a request.
 pub const LARGE_BATCH_BYTES_MAX: usize = BODY_BYTES_MAX;
-/// Most records in one batch.
+/// Maximum number of records in one batch.
 pub const BATCH_RECORDS_MAX: usize = 10_000;
-/// Largest request body on the client port, bytes: one batch and its JSON overhead.
+/// Maximum size of a request body on the client port, in bytes. It allows for one batch and its
+/// JSON overhead.
 pub const BODY_BYTES_MAX: usize = 16 << 20;
-/// Largest request body that the discovery service reads, bytes: one endpoint, generously.
+/// Maximum size of a request body that the discovery service reads, in bytes. This is generous for
+/// one endpoint.
 pub const DISCOVERY_BODY_BYTES_MAX: usize = 16 << 10;
-/// Most brokers that the discovery service keeps: one connection and one short text each.
+/// Maximum number of brokers that the discovery service tracks. Each costs one connection and one
+/// short string.
 pub const DISCOVERY_BROKERS_MAX: usize = 256;
-/// Longest URL or host name that the discovery service takes, bytes.
+/// Maximum length of a URL or host name that the discovery service accepts, in bytes.
 pub const DISCOVERY_ADDRESS_BYTES_MAX: usize = 2_048;
-/// Most partitions of one topic.
+/// Maximum number of partitions in one topic.
 pub const PARTITIONS_MAX: u32 = 1_000;
-/// Highest replication factor.
+/// Maximum replication factor.
 pub const REPLICATION_FACTOR_MAX: u32 = 9;
 
-/// Returns the fewest in-sync replicas with which a topic takes writes, unless it was told otherwise: all but one, two at most.
+/// Returns the default for the minimum number of in-sync replicas that a topic needs to accept
+/// writes: all replicas but one, at least one and at most two.
 pub const fn min_isr_default(replication_factor: u32) -> u32 {
     if replication_factor >= 3 { 2 } else { 1 }
 }
 
-/// Most topics created by one request.
+/// Maximum number of topics that one request creates.
 pub const TOPICS_BATCH_MAX: usize = 1_000;
-/// Most partitions created by one such request: the change goes to every broker in one message.
+/// Maximum number of partitions that one request creates across all its topics. The change is sent
+/// to every broker in one message.
 pub const BATCH_PARTITIONS_MAX: u64 = 10_000;
-/// Largest owner of a topic, bytes of JSON: it is in every image.
+/// Maximum size of a topic's owner, in bytes of JSON. The owner is stored in every image.
 pub const OWNER_BYTES_MAX: usize = 4_096;
-/// Deepest nesting of it: an image that holds it is nested itself, and JSON readers have a bound.
+/// Maximum JSON nesting depth of a topic's owner. The image adds further nesting, and JSON parsers
+/// limit the depth.
 pub const OWNER_DEPTH_MAX: usize = 16;
-/// Most records in one poll answer.
+/// Maximum number of records in one poll response.
 pub const POLL_RECORDS_MAX: u32 = 1_000;
-/// Longest long-poll, milliseconds.
+/// Maximum timeout of a long poll, in milliseconds.
 pub const POLL_TIMEOUT_MS_MAX: u64 = 60_000;
-/// When a long-poll is answered at the latest, milliseconds: many proxies give up after a minute.
+/// Maximum time that a long poll actually waits, in milliseconds. Many proxies time out after a
+/// minute.
 pub const POLL_WAIT_MS_MAX: u64 = 55_000;
-/// Most payload bytes in one poll answer; one record always fits.
+/// Maximum payload of one poll response, in bytes. One record always fits.
 pub const POLL_BYTES_MAX: usize = 4 << 20;
-/// Large requests that one broker holds at a time, bytes: past it senders wait or get 503. Parsing takes several times as much.
+/// Maximum total size of the large request bodies that one broker holds at a time, in bytes. Above
+/// it, clients wait or get 503. Parsing needs several times as much memory.
 pub const BODIES_BYTES_MAX: usize = 64 << 20;
-/// Largest body in the share of the memory budget for small requests: uploads, and publishes that wait for a leader, must not
-/// keep consumers from committing.
+/// Maximum size of a body that uses the memory budget's share for small requests. That share
+/// ensures that uploads, and publishes that wait for a leader, cannot prevent consumers from
+/// committing.
 pub const SMALL_BODY_BYTES_MAX: usize = 4 << 10;
-/// Records of one JSON document: each takes more room than its text.
+/// Maximum number of records in one JSON document. A parsed record takes more memory than its text.
 pub const JSON_RECORDS_MAX: usize = 100_000;
-/// How long a client may take nothing of an answer that waits for it, milliseconds: its connection is then cut, which
-/// frees what it holds, e.g. the place of a stream.
+/// How long a client may go without reading any of a pending response, in milliseconds. Its
+/// connection is then closed, which frees its resources, such as a stream slot.
 pub const STALLED_MS_MAX: u32 = 300_000;
-/// Records waiting to be appended on one broker, bytes: past it publishers are told to come back (503).
+/// Maximum size of the records that wait to be appended on one broker, in bytes. Above it,
+/// publishers get 503 and must retry.
 pub const INFLIGHT_BYTES_MAX: usize = 64 << 20;
-/// Bytes gathered for one partition past which no further publishers are waited for, bytes: large batches gain nothing.
+/// Once this many bytes are gathered for one partition, the broker stops waiting for further
+/// publishers. Larger batches gain nothing.
 pub const GATHER_BYTES_MAX: usize = 256 << 10;
-/// Idempotent producers that a replica remembers in one partition; the longest silent ones are forgotten first. About
-/// 1 MiB when full.
+/// Maximum number of idempotent producers that a replica tracks in one partition. The least
+/// recently active ones are evicted first. About 1 MiB when full.
 pub const PRODUCERS_MAX: usize = 4_096;
-/// The same over all replicas of a broker, where a producer counts once for each partition. About 60 MiB when full, and twice
-/// that if every producer has written several batches.
+/// Maximum number of idempotent producers across all replicas of a broker, where a producer counts
+/// once for each partition. About 60 MiB when full, and twice that if every producer has written
+/// several batches.
 pub const BROKER_PRODUCERS_MAX: usize = 250_000;
-/// Committed batches that are remembered of each, so that one that is sent again is answered with its offset.
+/// Number of committed batches that are remembered for each producer, so that a retried batch gets
+/// its original offset in the response.
 pub const PRODUCER_BATCHES_MAX: usize = 5;
-/// Longest idempotency key, bytes.
+/// Maximum length of an idempotency key, in bytes.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
-/// How long idempotency keys are remembered in a topic that sets no window, milliseconds.
+/// How long idempotency keys are remembered in a topic that sets no window, in milliseconds.
 pub const DEDUP_WINDOW_MS_DEFAULT: u32 = 120_000;
-/// Longest `dedup_window_ms`: 7 days.
+/// Maximum value of `dedup_window_ms`: 7 days.
 pub const DEDUP_WINDOW_MS_MAX: u64 = 7 * 24 * 3_600_000;
-/// Memory for the idempotency keys of all replicas of a broker, bytes. Above it, the topic that takes the most loses its oldest.
+/// Memory limit for the idempotency keys of all replicas of a broker, in bytes. Above it, the topic
+/// that uses the most memory loses its oldest keys.
 pub const DEDUP_BYTES_MAX: usize = 64 << 20;
-/// Longest `traceparent` or `tracestate` that is copied into records, bytes. W3C Trace Context asks for at least this much.
+/// Maximum length of a `traceparent` or `tracestate` that is copied into records, in bytes. W3C
+/// Trace Context asks for at least this much.
 pub const TRACE_HEADER_BYTES_MAX: usize = 512;
-/// Largest body of a request between brokers, bytes; messages of the control machines that are larger go in pieces.
+/// Maximum size of a request body between brokers, in bytes. Larger control messages are split into
+/// pieces.
 pub const MESSAGES_BYTES_MAX: usize = 32 << 20;
-/// Bytes of such a piece: it arrives well within a request's time.
+/// Size of one piece of a split control message, in bytes. A piece arrives well within a request's
+/// timeout.
 pub const PIECE_BYTES: usize = 4 << 20;
-/// Most pieces of one body: metadata may be larger than [`METADATA_BYTES_MAX`], from before that was a limit.
+/// Maximum number of pieces of one body. Metadata that predates [`METADATA_BYTES_MAX`] may be
+/// larger than that limit.
 pub const PIECES_MAX: usize = 64;
-/// Requests waiting in front of a task's inbox.
+/// Maximum number of requests that wait in a task's inbox.
 pub const INBOX_MAX: usize = 4_096;
-/// Bytes of one replication request between two brokers.
+/// Size limit of one replication request between two brokers, in bytes.
 pub const REPLICATE_BYTES_MAX: usize = 4 << 20;
-/// Recent batches kept in memory per partition for followers and tail readers, bytes.
+/// Maximum size of the recent batches that each partition keeps in memory for followers and tail
+/// readers, in bytes.
 pub const TAIL_BYTES_MAX: usize = 1 << 20;
-/// The same over all partitions of a broker, bytes: past it followers are served from disk.
+/// Maximum size of the recent batches in memory across all partitions of a broker, in bytes. Above
+/// it, followers are served from disk.
 pub const TAILS_BYTES_MAX: usize = 16 << 20;
-/// Writes waiting in front of the store's writer; past it whoever writes waits.
+/// Maximum number of writes that are queued for the store's writer. When the queue is full, callers
+/// wait.
 pub const STORE_QUEUE_MAX: usize = 1_024;
-/// Bytes of one transaction of the store, past which no more waiting writes join it: the write-ahead log keeps its size.
+/// Once a transaction of the store has this many bytes, no more waiting writes join it. This keeps
+/// the write-ahead log from growing.
 pub const STORE_GROUP_BYTES_MAX: usize = 16 << 20;
-/// Read-only connections of the store; each may block one thread.
+/// Number of read-only connections of the store. Each may block one thread.
 pub const STORE_READERS: usize = 3;
-/// Keys that one round of compaction looks after, about 50 MiB; a log with more takes several.
+/// Maximum number of keys that one round of compaction tracks, about 50 MiB. A log with more keys
+/// needs several rounds.
 pub const COMPACTION_KEYS_MAX: usize = 1 << 20;
-/// Entries of the key index that a broker collects in memory before it saves them, about 15 MiB. While it saves them, lookups may
-/// add as many again.
+/// Maximum number of key index entries that a broker collects in memory before it saves them, about
+/// 15 MiB. While it saves them, lookups may add as many again.
 pub const KEY_INDEX_UNSAVED_MAX: usize = 1 << 18;
-/// Longest key that can be looked up, bytes: in base64 it fits into the headers of an HTTP/2 request.
+/// Maximum length of a key that can be looked up, in bytes. In base64, such a key fits in the
+/// headers of an HTTP/2 request.
 pub const LOOKUP_KEY_BYTES_MAX: usize = 8 << 10;
-/// Cluster events kept by each broker: an hour of a busy day, or several thousand new topics.
+/// Number of cluster events that each broker keeps. That covers an hour of a busy day, or several
+/// thousand new topics.
 pub const EVENTS_MAX: u64 = 10_000;
-/// Events told of one image, past which the others are counted.
+/// Maximum number of events that are reported for one image. Further events are only counted.
 pub const EVENTS_PER_IMAGE_MAX: usize = 2_000;
-/// Most events in one answer.
+/// Maximum number of events in one response.
 pub const EVENTS_LIST_MAX: u32 = 1_000;
-/// Streams of events that a broker serves at once; each holds a connection.
+/// Maximum number of event streams that a broker serves at once. Each holds a connection.
 pub const EVENT_STREAMS_MAX: usize = 64;
-/// Streams of records that a broker serves at once; each holds a connection and about [`STREAM_PIECE_BYTES`].
+/// Maximum number of record streams that a broker serves at once. Each holds a connection and about
+/// [`STREAM_PIECE_BYTES`].
 pub const STREAMS_MAX: usize = 256;
-/// Records that a stream sends in one piece, bytes; one record always fits.
+/// Maximum size of the records that a stream sends in one chunk, in bytes. One record always fits.
 pub const STREAM_PIECE_BYTES: usize = 256 << 10;
-/// Bytes of an item of a replication request without its batches, at most.
+/// Maximum size of one item of a replication request without its batches, in bytes.
 pub const REPLICATE_ITEM_BYTES: usize = 64;
-/// Largest body of a replication request, bytes: a full one, or one with a single largest batch.
+/// Maximum size of a replication request's body, in bytes. It allows for a full request, or for a
+/// single batch of the largest size.
 pub const REPLICATE_BODY_BYTES_MAX: usize = REPLICATE_BYTES_MAX + LARGE_BATCH_BYTES_MAX;
-/// Bytes read from disk at once for a follower that is behind; one batch always fits.
+/// Maximum size of one disk read for a lagging follower, in bytes. One batch always fits.
 pub const LOAD_BYTES_MAX: usize = 1 << 20;
-/// Partitions read from disk at the same time for one follower's broker, read and not yet sent ones together.
+/// Maximum number of partitions that are read from disk at the same time for one follower broker.
+/// Reads that are complete but not yet sent count too.
 pub const LOADS_MAX: usize = 4;
-/// Committed image changes kept to bring lagging brokers up to date; one that lacks more gets the whole image.
+/// Number of committed image changes that are kept to bring lagging brokers up to date. A broker
+/// that is further behind gets the whole image.
 pub const IMAGE_DELTAS_MAX: usize = 32;
-/// Metadata of all topics as JSON, bytes: past it none is added. Every broker keeps all of it, and writes it at each change.
+/// Maximum size of the metadata of all topics, in bytes of JSON. Above it, no topic can be added.
+/// Every broker keeps all metadata, and writes it at each change.
 pub const METADATA_BYTES_MAX: usize = 24 << 20;
-/// Partitions of the internal topic of consumer groups; fixed for the life of a cluster.
+/// Number of partitions of the internal topic for consumer groups. It is fixed for the life of a
+/// cluster.
 pub const GROUP_PARTITIONS: u32 = 8;
 /// Name of the internal topic of consumer groups.
 pub const GROUPS_TOPIC: &str = "__groups";
 /// Name of the internal topic of delayed records.
 pub const DELAY_TOPIC: &str = "__later";
-/// Its partitions; fixed for the life of a cluster.
+/// Number of partitions of the internal topic for delayed records. It is fixed for the life of a
+/// cluster.
 pub const DELAY_PARTITIONS: u32 = 8;
-/// Longest delay of a publish, milliseconds: 30 days.
+/// Maximum delay of a publish, in milliseconds: 30 days.
 pub const DELAY_MS_MAX: u64 = 30 * 24 * 3_600_000;
-/// Batches of delayed records that wait in one partition of the internal topic; past it publishers are told to come back (503).
-/// Their leader holds the time, place and id of each in memory, some 230 bytes.
+/// Maximum number of pending batches of delayed records in one partition of the internal topic.
+/// Above it, publishers get 503 and must retry. The leader keeps the due time, destination and id
+/// of each batch in memory, about 230 bytes.
 pub const DELAY_WAITING_MAX: usize = 500_000;
-/// Largest batch of delayed records, bytes: with a frame around it, it is a record of the internal topic.
+/// Maximum size of a batch of delayed records, in bytes. With its framing, the batch becomes one
+/// record of the internal topic.
 pub const DELAY_BATCH_BYTES_MAX: usize = BATCH_BYTES_MAX - 1_024;
-/// The same for one large record. A restore sends it as Base64 in one request.
+/// Maximum size of a delayed batch that holds one large record, in bytes. A restore sends it as
+/// Base64 in one request.
 pub const DELAY_LARGE_BATCH_BYTES_MAX: usize = BODY_BYTES_MAX / 4 * 3 - 1_024;
-/// Bytes that a partition of the internal topic may hold besides twice what waits: then what has waited longest is moved to its
-/// end, and the log is cut before the rest.
+/// How many bytes a partition of the internal topic for delayed records may hold beyond twice its
+/// pending data. Above that, the oldest pending records are moved to the end, and the log is
+/// trimmed up to the remaining ones.
 pub const DELAY_LOG_SPARE_BYTES: u64 = 4 << 20;
-/// Bytes of records that wait no more, past which the log is cut.
+/// The log of delayed records is trimmed once it starts with this many bytes of records that are no
+/// longer pending.
 pub const DELAY_CUT_BYTES: u64 = 256 << 10;
-/// Batches of delayed records that are published, or moved, in one go.
+/// Maximum number of batches of delayed records in one delivery or one move.
 pub const DELAY_DELIVERY_REQUESTS_MAX: usize = 1_000;
-/// Bytes of them; one batch always fits.
+/// Maximum size of one delivery or one move of delayed records, in bytes. One batch always fits.
 pub const DELAY_DELIVERY_BYTES_MAX: u64 = 1 << 20;
-/// Partitions for which one leader of delayed records publishes at the same time; further ones take turns.
+/// Maximum number of partitions to which one leader of delayed records delivers at the same time.
+/// Further partitions take turns.
 pub const DELAY_DELIVERIES_MAX: usize = 32;
-/// Batches of delayed records that one request cancels in one commit, so that deliveries continue during a large cancellation.
+/// Maximum number of batches of delayed records that one request cancels in one commit, so that
+/// deliveries continue during a large cancellation.
 pub const DELAY_CANCEL_MAX: usize = 2_000;
-/// Most records in one page of a list of delayed records.
+/// Maximum number of records in one page of a list of delayed records.
 pub const DELAY_LIST_MAX: u32 = 1_000;
 /// Version of the messages between brokers.
 pub const PROTO: u16 = 1;
-/// A member that is not heard for this long loses its partitions, milliseconds.
+/// Default session timeout of a group member, in milliseconds. A member that sends no request for
+/// this long loses its partitions.
 pub const GROUP_SESSION_MS: u64 = 10_000;
-/// The shortest session that a member may ask for, ms; Kafka's clients do.
+/// Minimum session timeout that a member may request, in milliseconds. Kafka clients request their
+/// own timeout.
 pub const GROUP_SESSION_MS_MIN: u64 = 6_000;
-/// The longest one, ms.
+/// Maximum session timeout that a member may request, in milliseconds.
 pub const GROUP_SESSION_MS_MAX: u64 = 1_800_000;
-/// Largest record of a group's members, bytes: it is one record of the internal topic.
+/// Maximum size of a group's membership, in bytes. It is stored as one record of the internal
+/// topic.
 pub const GROUP_RECORD_BYTES_MAX: usize = RECORD_BYTES_MAX;
-/// What a record of the internal topic of groups takes besides its key and value, about, bytes.
+/// Approximate overhead of a record in the internal topic for groups, beyond its key and value, in
+/// bytes.
 pub const GROUP_RECORD_FRAME_BYTES: usize = 64;
-/// Bytes that a partition of the internal topic of groups may hold besides twice what is true: then all that is true is
-/// written again, and the rest deleted. Enough for some two thousand commits, which a new coordinator reads in no time.
+/// How many bytes a partition of the internal topic for groups may hold beyond twice its live
+/// state. Above that, a snapshot is written and the older records are deleted. This is enough for
+/// about two thousand commits, which a new coordinator replays quickly.
 pub const GROUP_LOG_SPARE_BYTES: usize = 256 << 10;
-/// Control messages that wait for one peer; more are dropped, the machines send again. As many as its inbox holds: a broker that is
-/// back has each of its partitions ask for it.
+/// Maximum number of control messages that are queued for one peer. Further messages are dropped,
+/// and the state machines resend them. The limit equals the size of the peer's inbox, because a
+/// broker that comes back causes one message for each of its partitions.
 pub const MESSAGES_MAX: usize = INBOX_MAX;
-/// Deepest nesting of a JSON value: within what parsers with a recursion limit read back inside of a poll answer.
+/// Maximum nesting depth of a JSON value. Parsers with a recursion limit can still read such a
+/// value inside a poll response.
 pub const JSON_DEPTH_MAX: usize = 100;
-/// Time that a publish may take when its sender does not say, milliseconds: outlasts a failover.
+/// Default timeout of a publish, in milliseconds. It is longer than a failover.
 pub const PUBLISH_TIMEOUT_MS_DEFAULT: u64 = 10_000;
-/// Longest time that a publish or an admin request may ask for, milliseconds.
+/// Maximum timeout that a publish or an admin request may ask for, in milliseconds.
 pub const REQUEST_TIMEOUT_MS_MAX: u64 = 60_000;
-/// Time for a request's body to arrive, milliseconds: a stalled sender frees its buffer.
+/// Timeout for receiving a request's body, in milliseconds. It frees the buffer of a stalled
+/// client.
 pub const BODY_TIMEOUT_MS: u64 = 30_000;
-/// Bytes of a body past the limit that are still read, so that its sender gets the refusal and not a broken connection.
+/// How many bytes of an oversized body are still read and discarded, so that the client gets the
+/// error response instead of a broken connection.
 pub const BODY_DISCARDED_MAX: usize = 64 << 20;
-/// Largest answer that is taken over from another broker, bytes: a full page and one more record, which escapes in JSON make up to
-/// six times as large.
+/// Maximum size of a forwarded response from another broker, in bytes. It allows for a full page
+/// and one more record, which JSON escapes can make six times as large.
 pub const FORWARD_ANSWER_BYTES_MAX: usize = POLL_BYTES_MAX + 6 * RECORD_BYTES_MAX + (1 << 20);
-/// Largest response to a typed request of another broker, bytes: a full page and one large batch.
+/// Maximum size of a response to a typed request between brokers, in bytes. It allows for a full
+/// page and one large batch.
 pub const PEER_RESPONSE_BYTES_MAX: usize = POLL_BYTES_MAX + LARGE_BATCH_BYTES_MAX + (1 << 20);
-/// Longest body of a frame between brokers. Older brokers accept a client's longest request with its head, and only large batches
-/// make a frame longer than that.
+/// Maximum size of a frame's body between brokers. Older brokers accept the largest client request
+/// with its header, and only large batches make a frame longer than that.
 pub const LINK_BODY_BYTES_MAX: usize = PEER_RESPONSE_BYTES_MAX;
-/// Records of one partition that a group may have handed out, or wait to hand out again.
+/// Maximum number of open jobs of one group in one partition, whether in flight or waiting for
+/// redelivery.
 pub const WORK_OPEN_MAX: usize = 10_000;
-/// Records of one partition that wait for another one of their key; with more, the partition's further records wait too.
+/// Maximum number of records in one partition that wait for another record with the same key. Above
+/// it, all later records of the partition wait too.
 pub const WORK_HELD_MAX: usize = 100_000;
-/// With fewer free records than this at hand, a coordinator looks for more.
+/// A coordinator scans for more records when a queue has fewer free records than this.
 pub const WORK_AHEAD_MIN: usize = 1_000;
-/// Records that one such look finds at most, and bytes that it reads, about.
+/// Maximum number of records that one peek returns.
 pub const WORK_PEEK_RECORDS: usize = 2_000;
-/// See [`WORK_PEEK_RECORDS`].
+/// Approximate number of bytes that one peek reads. See also [`WORK_PEEK_RECORDS`].
 pub const WORK_PEEK_BYTES: usize = 1 << 20;
-/// Records, and runs of finished ones, that one coordinator keeps for all groups, about 16 MiB: with more it looks for others only
-/// where a partition has none at hand.
+/// Maximum number of records and finished ranges that one coordinator keeps in memory for all
+/// groups, about 16 MiB. Above it, the coordinator scans only partitions in which it knows of no
+/// undelivered records.
 pub const WORK_WEIGHT_MAX: usize = 400_000;
-/// The default delay before a record that failed once is handed out again, ms.
+/// Default delay before a job that failed once is redelivered, in milliseconds.
 pub const WORK_RETRY_MS: u64 = 1_000;
-/// The default limit of the delay after further failures, ms.
+/// Default limit of the delay after further failures, in milliseconds.
 pub const WORK_RETRY_MS_MAX: u64 = 600_000;
-/// The longest delay that a worker or a group may ask for, ms: a day.
+/// Maximum retry delay that a worker or a group may request, in milliseconds: one day.
 pub const WORK_DELAY_MS_MAX: u64 = 86_400_000;
-/// Pause before a record that could not be set aside is tried again, ms.
+/// Delay before a failed dead-letter write is retried, in milliseconds.
 pub const WORK_DEAD_LETTER_RETRY_MS: u64 = 2_000;
-/// Dead letters in one step of a redrive, in a selection, and in a page of their list.
+/// Maximum number of dead letters in one step of a redrive, in a selection, and in one page of a
+/// list.
 pub const REDRIVE_STEP_LETTERS: usize = 1_000;
-/// Bytes of dead letters in such a step or page, and in a batch of their copies; one always fits.
+/// Maximum size of the dead letters in one redrive step, in one page, and in one batch of copies,
+/// in bytes. One dead letter always fits.
 pub const REDRIVE_BATCH_BYTES: usize = 1 << 20;
-/// Records of a dead-letter topic after which a request stops reading, and returns a cursor.
+/// Number of records of a dead-letter topic after which a request stops reading and returns a
+/// cursor.
 pub const REDRIVE_REQUEST_RECORDS: usize = 10_000;
-/// Separate ranges of redriven dead letters of one queue: they are logged as one record.
+/// Maximum number of separate ranges of redriven dead letters for one queue. They are logged as one
+/// record.
 pub const REDRIVE_RANGES_MAX: usize = 10_000;
-/// Redriven jobs that a queue remembers, to recognize a dead letter that was written twice: as many as can be open in a partition.
+/// Number of redriven jobs that a queue remembers, to recognize a dead letter that was written
+/// twice. It equals the limit of open jobs in a partition.
 pub const REDRIVE_JOBS_REMEMBERED: usize = WORK_OPEN_MAX;
-/// How long a coordinator keeps a worker waiting, ms.
+/// Maximum time that a coordinator keeps a worker waiting for jobs, in milliseconds.
 pub const WORK_WAIT_MS_MAX: u64 = 5_000;
-/// Longest reason for which a record failed, bytes.
+/// Maximum length of a job's failure reason, in bytes.
 pub const WORK_REASON_BYTES_MAX: usize = 256;
-/// Open jobs in one page of a list: with their reasons, less than 2 MiB.
+/// Maximum number of open jobs in one page of a list. With their failure reasons, they take less
+/// than 2 MiB.
 pub const WORK_JOBS_PAGE_MAX: usize = 1_000;
-/// Most failed tries that a group may ask for.
+/// Maximum number of attempts that a group may configure.
 pub const WORK_ATTEMPTS_MAX: u32 = 1_000;
-/// The shortest and the longest time that workers may have for a record, ms.
+/// Minimum and maximum acknowledgement timeout of a job, in milliseconds.
 pub const WORK_ACK_WAIT_MS: (u64, u64) = (1_000, 43_200_000);
-/// Most conditions of a group's filter: each is looked at for every record.
+/// Maximum number of conditions in a group's filter. Each is evaluated for every record.
 pub const WORK_CONDITIONS_MAX: usize = 16;
-/// Longest text of such a condition, bytes.
+/// Maximum length of the text in a filter condition, in bytes.
 pub const WORK_CONDITION_BYTES_MAX: usize = 1_024;

@@ -1,8 +1,10 @@
-//! Key lookup in compacted topics: which records of a replica its key index takes, and which record of a key is the newest.
+//! Key lookup in compacted topics: which of a replica's records go into its key index, and which
+//! record of a key is the newest.
 //!
-//! The index reads a log with two cursors. Below the last stable offset it takes every record that was not aborted. From there to
-//! the high watermark it takes only records outside transactions, so that an open transaction cannot hide an acknowledged publish.
-//! Records therefore arrive out of order, and of two entries for a key the one with the higher offset counts.
+//! The index reads a log with two cursors. Below the last stable offset, it indexes every record
+//! that was not aborted. From there to the high watermark, it indexes only records outside
+//! transactions, so that an open transaction cannot hide an acknowledged publish. Records therefore
+//! arrive out of order, and of two entries for a key, the one with the higher offset wins.
 
 use crate::ids::{LeaderEpoch, Offset};
 use crate::limits::LOOKUP_KEY_BYTES_MAX;
@@ -11,29 +13,28 @@ use crate::record::{Batch, BatchError};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
-/// The feature level from which brokers ask each other for keys.
+/// The feature level from which brokers send key lookups to each other.
 pub const LOOKUP_LEVEL: u16 = 8;
 
 /// A record in an index. Entries are ordered by offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Entry {
-    /// Its offset.
+    /// The record's offset.
     pub offset: Offset,
-    /// Whether it deletes its key.
+    /// Whether the record deletes its key.
     pub is_tombstone: bool,
 }
 
-/// The newest record of a key in one partition. Of several partitions' records, the greatest counts: the one that was appended
-/// last, or within one millisecond the one in the partition that was added last.
+/// The newest record of a key in one partition. Across partitions, the greatest value wins: the
+/// record that was appended last or, within the same millisecond, the one in the most recently
+/// added partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Located {
-    /// When its leader appended it, ms since 1970.
+    /// When the leader appended the record, in milliseconds since the Unix epoch.
     pub appended_ms: i64,
-    /// Its partition.
     pub partition: u32,
-    /// Its offset.
     pub offset: Offset,
-    /// Whether it deletes its key.
+    /// Whether the record deletes its key.
     pub is_tombstone: bool,
 }
 
@@ -44,7 +45,8 @@ pub struct Progress {
     pub stable_end: Offset,
     /// All records outside transactions below this offset are indexed.
     pub plain_end: Offset,
-    /// The highest offset that was read, with its leader epoch. Logs that agree on that agree on everything before it.
+    /// The highest offset that was read, with its leader epoch. Logs that agree on this pair agree
+    /// on all earlier records.
     pub last: Option<(Offset, LeaderEpoch)>,
 }
 
@@ -56,16 +58,17 @@ impl Progress {
         [stable, plain].into_iter().find(|range| !range.is_empty())
     }
 
-    /// Returns about how many offsets are left to read.
+    /// Returns the approximate number of offsets that are left to read.
     pub fn lag(&self, view: &ReplicaView) -> u64 {
         self.unread(view)
             .map_or(0, |range| view.high_watermark - range.start)
     }
 
-    /// Advances over the stored batches from the start of [`Progress::unread`] on, and reports the records to be indexed.
+    /// Advances over `batches`, which must start where [`Progress::unread`] starts, and passes the
+    /// records to index to `found`.
     ///
     /// # Errors
-    /// As [`Batch::plain`]; the progress then ends before that batch.
+    /// Fails like [`Batch::plain`]. The progress then ends before the failed batch.
     pub fn read(
         &mut self,
         view: &ReplicaView,
@@ -85,7 +88,7 @@ impl Progress {
             if !is_skipped {
                 each_key(batch, &mut found)?;
             }
-            // A gap that compaction left may reach further than the view.
+            // A gap that compaction left may extend beyond the view.
             let end = batch.end_offset().min(range.end);
             if is_stable {
                 self.stable_end = end;
@@ -96,7 +99,8 @@ impl Progress {
         Ok(())
     }
 
-    /// Returns whether what was read is still part of a log with these offsets, in which each leader epoch starts as given.
+    /// Returns whether the indexed records are still part of a log with the given offset range and
+    /// leader epoch starts.
     pub fn is_part_of(&self, offsets: Range<Offset>, epochs: &[(LeaderEpoch, Offset)]) -> bool {
         self.last.is_none_or(|(last, epoch)| {
             let there = epochs.iter().rfind(|(_, start)| *start <= last);
@@ -105,10 +109,10 @@ impl Progress {
     }
 }
 
-/// Reports each record of a stored batch that has a key.
+/// Calls `found` for each keyed record of a stored batch.
 ///
 /// # Errors
-/// As [`Batch::plain`].
+/// Fails like [`Batch::plain`].
 pub fn each_key(batch: &Batch, mut found: impl FnMut(&[u8], Entry)) -> Result<(), BatchError> {
     let visited = batch.thinned(|record| {
         if let Some(key) = record.key {
@@ -120,7 +124,7 @@ pub fn each_key(batch: &Batch, mut found: impl FnMut(&[u8], Entry)) -> Result<()
                 },
             );
         }
-        // A record that is kept would be copied.
+        // Keep no records, because kept records would be copied.
         false
     });
     visited.map(drop)
@@ -129,7 +133,7 @@ pub fn each_key(batch: &Batch, mut found: impl FnMut(&[u8], Entry)) -> Result<()
 /// Checks that a key can be looked up.
 ///
 /// # Errors
-/// The limit that it exceeds, for the caller.
+/// Returns a message for the client if the key is too long.
 pub fn check_key(key: &[u8]) -> Result<(), String> {
     match key.len() {
         ..=LOOKUP_KEY_BYTES_MAX => Ok(()),

@@ -1,8 +1,9 @@
-//! Transactions of Kafka producers, as their coordinator sees them.
+//! The coordinator's side of Kafka producer transactions.
 //!
-//! A transactional id is coordinated like a group of that name. Its transactions are numbered. A partition or a group accepts a
-//! transaction's first write only with the number that the coordinator gave for it, and remembers the number of the last one
-//! that ended. So a delayed write cannot reopen a transaction, and a repeated marker cannot end the next one.
+//! A transactional id has the same coordinator as a group of that name. Its transactions are
+//! numbered. A partition or a group accepts a transaction's first write only with the number that
+//! the coordinator issued for it, and remembers the number of the last transaction that ended. So a
+//! delayed write cannot reopen a transaction, and a duplicate marker cannot end the next one.
 
 pub(super) mod entry;
 
@@ -13,35 +14,37 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The feature level from which brokers store transactions.
 pub const TRANSACTIONS_LEVEL: u16 = 8;
-/// Longest timeout of a transaction, ms, as in Kafka.
+/// The maximum transaction timeout, in milliseconds. Kafka has the same limit.
 pub const TIMEOUT_MS_MAX: u64 = 15 * 60_000;
-/// A transactional id without a transaction is forgotten after this long, ms, as in Kafka.
+/// The time after which a transactional id without a transaction expires, in milliseconds. Kafka
+/// uses the same time.
 pub const ID_EXPIRY_MS: u64 = 7 * 24 * 3_600_000;
-/// How long a request waits for the markers of a decided transaction, ms.
+/// How long a request waits for the markers of a decided transaction, in milliseconds.
 pub const WAIT_MS: u64 = 2_000;
-/// Most transactional ids in one partition of the internal topic.
+/// The maximum number of transactional ids in one partition of the internal topic.
 pub const IDS_MAX: usize = 20_000;
-/// Those of them that one tenant may have, so that it cannot use them up for all.
+/// The maximum number of transactional ids of one tenant in one partition of the internal topic, so
+/// that one tenant cannot exhaust the limit for all.
 pub const TENANT_IDS_MAX: usize = IDS_MAX / 10;
-/// Most partitions of one transaction.
+/// The maximum number of partitions in one transaction.
 pub const PARTITIONS_MAX: usize = 10_000;
-/// Most groups of one transaction.
+/// The maximum number of groups in one transaction.
 pub const GROUPS_MAX: usize = 100;
 
-/// Names a producer across its restarts. It follows the rules for group names.
+/// Identifies a producer across its restarts. It follows the rules for group names.
 pub type TransactionalId = GroupId;
 
-/// What a transaction writes to.
+/// The partitions and groups that a transaction writes to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Participants {
     /// Partitions by topic.
     pub topics: BTreeMap<TopicId, BTreeSet<u32>>,
-    /// Groups whose offsets it commits.
+    /// The groups whose offsets the transaction commits.
     pub groups: BTreeSet<GroupId>,
 }
 
 impl Participants {
-    /// Returns these partitions.
+    /// Creates a set of participants from partitions.
     pub fn of_partitions(partitions: impl IntoIterator<Item = TopicPartition>) -> Self {
         let mut all = Self::default();
         for at in partitions {
@@ -50,7 +53,7 @@ impl Participants {
         all
     }
 
-    /// Returns one group.
+    /// Creates a set of participants with one group.
     pub fn of_group(group: GroupId) -> Self {
         Self {
             groups: [group].into(),
@@ -68,7 +71,7 @@ impl Participants {
         })
     }
 
-    /// Returns whether a partition is among them.
+    /// Returns whether a partition is a participant.
     pub fn has(&self, at: TopicPartition) -> bool {
         self.topics
             .get(&at.topic)
@@ -80,35 +83,39 @@ impl Participants {
     }
 }
 
-/// A request to the coordinator of a transactional id. Each can be repeated without harm.
+/// A request to the coordinator of a transactional id. All operations are idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Operation {
     /// Fences earlier producers, after aborting their transaction. Returns [`Outcome::Producer`].
     Init {
-        /// How long a transaction may stay open, ms: from 1 to [`TIMEOUT_MS_MAX`].
+        /// How long a transaction may stay open, in milliseconds, from 1 to [`TIMEOUT_MS_MAX`].
         timeout_ms: u64,
-        /// Given by a running producer that wants a new epoch.
+        /// The current id and epoch of a running producer that requests a new epoch.
         current: Option<ProducerEpoch>,
         /// A random number below 2⁶³, which becomes the producer id of a new transactional id.
         random_id: u64,
     },
-    /// Adds to the open transaction, and begins one if there is none. Returns [`Outcome::Member`].
+    /// Adds participants to the open transaction, and begins one if there is none. Returns
+    /// [`Outcome::Member`].
     Add(ProducerEpoch, Participants),
-    /// Checks that all of these were added to the open transaction. Returns [`Outcome::Member`].
+    /// Checks that all these participants were added to the open transaction. Returns
+    /// [`Outcome::Member`].
     Verify(ProducerEpoch, Participants),
     /// Commits or aborts. Returns [`Outcome::Producer`] once the markers are written, or after [`WAIT_MS`] if the
     /// decision is durable.
     End {
-        /// Who asks.
+        /// The requesting producer.
         producer: ProducerEpoch,
         /// Whether to commit.
         commits: bool,
-        /// Whether the next transaction gets a new epoch, as in version 2 of Kafka's protocol.
+        /// Whether the next transaction gets a new epoch, as in version 2 of Kafka's transaction
+        /// protocol.
         raises_epoch: bool,
     },
-    /// Aborts the open transaction for an operator, as a timeout does, if it is this producer's. Returns [`Outcome::Described`].
+    /// Aborts the open transaction at an operator's request, as a timeout would. If a producer is
+    /// given, the transaction must be that producer's. Returns [`Outcome::Described`].
     Abort(Option<ProducerEpoch>),
     /// Returns [`Outcome::Described`].
     Describe,
@@ -119,25 +126,25 @@ pub enum Operation {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Outcome {
-    /// The id and epoch to go on with.
+    /// The producer id and epoch to use from now on.
     Producer(ProducerEpoch),
-    /// They belong to the open transaction with this number.
+    /// The participants belong to the open transaction with this number.
     Member(TransactionNumber),
     /// The state of the transactional id.
     Described(Description),
 }
 
-/// Why an [`Operation`] was refused. Nothing was changed.
+/// Why an [`Operation`] was rejected. Nothing was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TransactionError {
-    /// It was never used, or has expired.
+    /// The transactional id was never used, or has expired.
     #[error("the transactional id does not exist")]
     UnknownId,
-    /// It has another producer id.
+    /// The transactional id has a different producer id.
     #[error("the producer id does not belong to the transactional id")]
     UnknownProducer,
-    /// The epoch is old.
+    /// The producer epoch is stale.
     #[error(
         "the transaction timed out or was aborted, or another producer has taken over its transactional id"
     )]
@@ -145,7 +152,8 @@ pub enum TransactionError {
     /// The previous transaction's markers are not written yet. The client should retry.
     #[error("the previous transaction is still being completed")]
     Concurrent,
-    /// No transaction is open, or it lacks a participant, or it ended the other way.
+    /// No transaction is open, or the transaction lacks a participant, or it ended with the
+    /// opposite decision.
     #[error("the request does not belong to an open transaction")]
     InvalidState,
     /// See [`TIMEOUT_MS_MAX`].
@@ -164,55 +172,54 @@ pub enum TransactionError {
     TooLarge,
 }
 
-/// Where a transactional id's newest transaction is.
+/// The state of a transactional id's latest transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum State {
-    /// The producer has not begun one.
+    /// The producer has not begun a transaction.
     Empty,
-    /// It is open.
+    /// The transaction is open.
     Ongoing,
-    /// It is decided, and its markers are being written.
+    /// The transaction is committing, and its markers are being written.
     PrepareCommit,
-    /// As [`State::PrepareCommit`].
+    /// The transaction is aborting, and its markers are being written.
     PrepareAbort,
-    /// All markers are written.
+    /// The transaction is committed, and all markers are written.
     CompleteCommit,
-    /// As [`State::CompleteCommit`].
+    /// The transaction is aborted, and all markers are written.
     CompleteAbort,
 }
 
 /// The state of a transactional id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Description {
-    /// Its current producer.
+    /// The current producer id and epoch.
     pub producer: ProducerEpoch,
-    /// Its newest transaction.
+    /// The state of the latest transaction.
     pub state: State,
-    /// How long a transaction may stay open, ms.
+    /// How long a transaction may stay open, in milliseconds.
     pub timeout_ms: u64,
-    /// How long ago an incomplete transaction began, ms.
+    /// The age of the incomplete transaction in milliseconds, if there is one.
     pub open_ms: Option<u64>,
-    /// What an incomplete transaction writes to.
+    /// The partitions and groups of the incomplete transaction.
     pub participants: Participants,
 }
 
 /// A decided transaction whose markers must be written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ending {
-    /// Whose.
     pub id: TransactionalId,
-    /// The marker.
     pub marker: Marker,
-    /// Where to. Groups get it as [`super::GroupRequest::EndOffsets`].
+    /// The partitions and groups that must receive the marker. Groups receive it as
+    /// [`super::GroupRequest::EndOffsets`].
     pub participants: Participants,
 }
 
 /// The transaction that an offset is committed in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InTransaction {
-    /// Its producer's id.
+    /// The id of the transaction's producer.
     pub producer_id: u64,
-    /// From [`Outcome::Member`].
+    /// The transaction number from [`Outcome::Member`].
     pub number: TransactionNumber,
 }

@@ -1,4 +1,4 @@
-//! Records that a group's workers take one by one: what they ask for, and how the coordinator finds records.
+//! Work queue types: requests from workers, and the peeks with which the coordinator finds jobs.
 
 pub mod backoff;
 pub mod dead_letters;
@@ -14,15 +14,15 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// One handing out of one record. It holds until the record is handed out again.
+/// Identifies one delivery of one record. It is valid until the record is redelivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "(u32, Offset, u64)", into = "(u32, Offset, u64)")]
 pub struct Receipt {
     /// The record's partition.
     pub partition: u32,
-    /// Its offset.
+    /// The record's offset.
     pub offset: Offset,
-    /// Number of the delivery. A group never gets the same number twice, in any topic.
+    /// The delivery number. A group never gets the same number twice, in any topic.
     pub delivery: u64,
 }
 
@@ -48,7 +48,7 @@ impl fmt::Display for Receipt {
     }
 }
 
-/// A text is no receipt.
+/// The error for a string that is not a valid receipt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("use the receipt that came with the record, such as 0:41:7")]
 pub struct NoReceipt;
@@ -73,38 +73,39 @@ impl FromStr for Receipt {
     }
 }
 
-/// What became of records that a worker took.
+/// The outcomes of jobs that a worker took.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Verdicts {
-    /// Finished for good.
+    /// Acknowledged jobs.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub done: Vec<Receipt>,
-    /// Failed: to be handed out again later.
+    /// Failed jobs to redeliver later.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub retry: Vec<Receipt>,
-    /// Hopeless: to be set aside at once.
+    /// Permanently failed jobs to dead-letter immediately.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dead: Vec<Receipt>,
-    /// Still worked on.
+    /// Jobs that are still in progress, whose timeout is renewed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub renew: Vec<Receipt>,
-    /// Never reached the worker: as if they had not been handed out.
+    /// Jobs that never reached the worker. They are released, and the delivery does not count as an
+    /// attempt.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub back: Vec<Receipt>,
-    /// Not in the log any more.
+    /// Jobs whose records are no longer in the log.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub gone: Vec<Receipt>,
-    /// Why, for `retry` and `dead`.
+    /// The failure reason for `retry` and `dead`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// For `retry`: how long to wait, instead of longer each time, ms.
+    /// The delay for `retry`, in milliseconds. It replaces the exponential backoff.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delay_ms: Option<u64>,
 }
 
 impl Verdicts {
-    /// Returns how many records they are about.
+    /// Returns the total number of receipts.
     pub fn count(&self) -> usize {
         [
             &self.done,
@@ -120,44 +121,43 @@ impl Verdicts {
     }
 }
 
-/// What a worker asks a coordinator.
+/// A worker's request to a coordinator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkRequest {
-    /// For whom.
     pub group: GroupId,
-    /// Of which topic.
     pub topic: TopicId,
     /// How many partitions the topic has.
     pub partitions: u32,
-    /// What became of records that it took before.
+    /// The outcomes of jobs that the worker took earlier.
     #[serde(default)]
     pub verdicts: Verdicts,
-    /// Whether it wants more.
+    /// Set if the worker wants more jobs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub take: Option<Take>,
 }
 
-/// How many records a worker wants.
+/// A request for jobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Take {
-    /// At most.
+    /// The maximum number of jobs to deliver.
     pub records_max: u32,
-    /// How long to wait for the first, ms.
+    /// How long to wait for the first job, in milliseconds.
     pub wait_ms: u64,
 }
 
-/// What a coordinator answers a worker.
+/// A coordinator's response to a worker.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Worked {
-    /// Records handed out, each with the number of the try.
+    /// The delivered jobs, each with its attempt number.
     pub taken: Vec<(Receipt, u32)>,
-    /// Receipts whose records were handed out again, or set aside, since.
+    /// Rejected receipts, whose jobs have since been redelivered or dead-lettered.
     pub refused: Vec<Receipt>,
-    /// What there is to wait for, if nothing was handed out.
+    /// The reason why no job was delivered, if none was.
     pub waiting_for: Option<WaitingFor>,
-    /// How long a worker that asked for records may be silent about them, ms.
+    /// How long the worker has to acknowledge or renew the delivered jobs, in milliseconds.
     pub ack_wait_ms: u64,
-    /// Whether nothing was handed out because the group is paused. Released clients could not parse another [`WaitingFor`].
+    /// Whether no job was delivered because the group is paused. This is a separate field because
+    /// released clients could not parse a new [`WaitingFor`] variant.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
 }
@@ -198,7 +198,7 @@ pub struct Condition {
 }
 
 impl Condition {
-    /// Returns whether a text, or none, is what is wanted.
+    /// Returns whether `text` matches the condition. A missing text never matches.
     pub fn fits(&self, text: Option<&[u8]>) -> bool {
         let Some(text) = text else { return false };
         self.equals
@@ -211,55 +211,55 @@ impl Condition {
     }
 }
 
-/// How far a group is with the single records of a topic.
+/// The state of a group's work queue in one topic.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkingOn {
-    /// Which topic.
     pub topic: TopicId,
-    /// How it works on it.
     pub settings: Settings,
-    /// Workers that wait for a record.
+    /// The number of workers that are waiting for a job.
     pub waiting_workers: u64,
-    /// Where records are open.
+    /// The job counts of each partition.
     pub partitions: Vec<OpenRecords>,
 }
 
 impl WorkingOn {
-    /// Whether any worker has a record or waits for one.
+    /// Returns whether any worker holds a job or is waiting for one.
     pub fn is_at_work(&self) -> bool {
         self.waiting_workers > 0 || self.partitions.iter().any(|open| open.out > 0)
     }
 }
 
-/// Records of one partition that are neither free nor finished.
+/// The job counts of one partition: open jobs by state, and event counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenRecords {
-    /// Which partition.
     pub partition: u32,
-    /// With workers.
+    /// Jobs in flight.
     pub out: u64,
-    /// Waiting to be tried again.
+    /// Jobs waiting for a retry.
     pub waiting: u64,
-    /// To be set aside.
+    /// Jobs waiting to be dead-lettered.
     pub dying: u64,
-    /// That the log lost before they were finished; this and all below since this coordinator began.
+    /// Jobs whose records were deleted from the log before they finished. This count and the next
+    /// three start when the coordinator takes over.
     pub expired: u64,
-    /// Handed out again because they had failed.
+    /// Redeliveries after a failure.
     pub failed: u64,
-    /// Handed out again because their worker fell silent.
+    /// Redeliveries after a worker timed out.
     pub silent: u64,
-    /// Set aside.
+    /// Jobs that were dead-lettered.
     pub dead: u64,
-    /// Skipped by the group's filter. This count and the next survive a change of coordinator.
+    /// Records that the group's filter skipped. This count and the next survive a change of
+    /// coordinator.
     #[serde(default)]
     pub filtered: u64,
-    /// Skipped because they are dead letters of other groups.
+    /// Records that were skipped because they are dead letters of other groups.
     #[serde(default)]
     pub skipped_dead_letters: u64,
-    /// Offsets that need no more work, in whichever order they were finished. A coordinator of 0.2.0 reports 0.
+    /// The number of finished offsets, including those finished out of order. A coordinator of
+    /// 0.2.0 reports 0.
     #[serde(default)]
     pub finished: u64,
-    /// The offset after the highest of them, if a lower one is unfinished; else 0.
+    /// The offset after the highest finished one, if a lower offset is unfinished. Otherwise 0.
     #[serde(default)]
     pub finished_end: Offset,
 }
@@ -279,28 +279,27 @@ impl std::ops::AddAssign for OpenRecords {
     }
 }
 
-/// Returns what tells keys from each other; every release computes the same.
+/// Returns the hash that identifies a record key. Every release must compute the same value.
 pub fn hash_of_key(key: &[u8]) -> u64 {
     crc_fast::checksum(crc_fast::CrcAlgorithm::Crc64Nvme, key)
 }
 
-/// A look at a partition's next records, answered by its leader with [`Found`].
+/// A request to scan a partition's next records. The partition's leader responds with [`Found`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peek {
-    /// Where.
+    /// The partition to scan.
     pub place: TopicPartition,
-    /// From this offset on.
+    /// The first offset to scan.
     pub from: Offset,
-    /// How long to wait for a record, ms.
+    /// How long to wait for a record, in milliseconds.
     pub wait_ms: u64,
-    /// For which group.
     pub group: GroupId,
-    /// Which records it wants.
+    /// The conditions that a record must match.
     pub filter: Vec<Condition>,
-    /// Whose dead letters it wants.
+    /// Whose dead letters the group receives.
     #[serde(default)]
     pub dead_letters: DeadLetterMode,
-    /// Topics for which the group has named this one as the dead-letter topic.
+    /// The topics for which the group has configured the scanned topic as the dead-letter topic.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dead_letters_of: Vec<TopicName>,
     /// What the coordinator does with the result.
@@ -312,25 +311,27 @@ pub struct Peek {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Purpose {
-    /// To find new jobs. The number counts restarts of the scan, so that a late result is recognized.
+    /// To find new jobs. The number counts restarts of the scan, so that a stale result can be
+    /// recognized.
     Scan(u64),
     /// To check that failed jobs are still in the log.
     #[default]
     Probe,
 }
 
-/// What was found.
+/// The result of a peek.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Found {
-    /// Where the log starts.
+    /// The first offset of the log.
     pub log_start: Offset,
-    /// Everything before this was looked at.
+    /// All records before this offset were scanned.
     pub next: Offset,
-    /// Whether there was more.
+    /// Whether more records follow.
     pub more: bool,
-    /// Offsets of what is wanted, with a hash of the key if the record has one.
+    /// The offsets of the matching records, each with a hash of its key if it has one.
     pub records: Vec<(Offset, Option<u64>)>,
-    /// When the scanned records were published, wanted or not: an offset, and the time from there on, ms since 1970.
+    /// The publish times of all scanned records, matching or not. Each entry is an offset and the
+    /// timestamp that applies from there on, in milliseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub times: Vec<(Offset, u64)>,
     /// Ranges of records that the filter rejected.
@@ -341,41 +342,43 @@ pub struct Found {
     pub skipped_dead_letters: Vec<(Offset, Offset)>,
 }
 
-/// A record that is to be set aside.
+/// A job that must be copied to the dead-letter topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeadLetter {
-    /// Whose.
+    /// The group in which the job failed.
     pub group: GroupId,
-    /// Where it is.
+    /// The partition of the job's record.
     pub place: TopicPartition,
-    /// The last handing out.
+    /// The number of the job's last delivery.
     pub delivery: u64,
-    /// Which record.
+    /// The offset of the job's record.
     pub offset: Offset,
-    /// How often it was tried.
+    /// The number of attempts.
     pub attempts: u32,
-    /// Why it is given up.
+    /// The reason for the failure.
     pub reason: String,
-    /// Whether a worker said so, and it did not just fail too often.
+    /// `true` if a worker reported a permanent failure, `false` if the coordinator gave up on the
+    /// job.
     pub by_worker: bool,
-    /// Where it goes, unless the usual way.
+    /// The dead-letter topic, or `None` for the default.
     pub to: Option<TopicName>,
     /// See [`Settings::dead_letter_principal`].
     pub principal: Option<Identity>,
-    /// A newer record with the same key, which still has the key if compaction has removed this one.
+    /// A newer record with the same key. It supplies the key if compaction has removed the job's
+    /// record.
     pub successor: Option<Offset>,
 }
 
-/// How setting a record aside ended.
+/// The outcome of a dead-letter write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeadLetterOutcome {
-    /// Its copy is committed.
+    /// The dead letter is committed.
     Done,
-    /// It is not in the log any more.
+    /// The job's record is no longer in the log.
     Gone,
-    /// Not now: to be tried again.
+    /// The write is not possible now, and must be retried.
     Later,
-    /// It is a dead letter already: to be handed out again.
+    /// The record is already a dead letter, so the job is redelivered instead.
     Never,
 }
 

@@ -1,26 +1,30 @@
-//! What the health monitor concludes.
+//! The conclusions of the health monitor.
 
 use crate::ids::BrokerId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// The faults that one broker sees in the cluster, and what follows from them. No safety rule depends on it.
+/// The faults that one broker sees in the cluster, and their consequences. No safety rule depends
+/// on it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Assessment {
-    /// What is wrong now.
+    /// The current faults.
     pub faults: BTreeSet<Fault>,
-    /// Brokers that are, or recently were, far slower than their peers. They lead and stay in sync only where they are needed.
+    /// Brokers that are, or recently were, far slower than their peers. They remain leaders and ISR
+    /// members only where they are needed.
     pub impaired: BTreeSet<BrokerId>,
     /// How many of each broker's links to live brokers are, or recently were, down.
     pub links_down: BTreeMap<BrokerId, usize>,
-    /// Brokers that refuse, or recently refused, new clients. They replicate as usual, but Kafka clients must reach a leader.
+    /// Brokers that reject, or recently rejected, new clients. They replicate as usual, but Kafka
+    /// clients must be able to connect to a leader.
     pub at_connection_limit: BTreeSet<BrokerId>,
-    /// How long a sync or a pause takes at present, if that is long enough to matter. Timeouts grow with it.
+    /// The current duration of a sync or a pause, if it is long enough to matter. Timeouts grow
+    /// with it.
     pub allowance_ms: u64,
 }
 
 impl Assessment {
-    /// Orders brokers by how badly they would lead, the best first.
+    /// Returns a sort key for a broker's fitness as a leader. Lower is better.
     pub fn handicap(&self, id: BrokerId) -> (bool, usize, bool) {
         (
             self.impaired.contains(&id),
@@ -29,12 +33,12 @@ impl Assessment {
         )
     }
 
-    /// Returns whether a broker is impaired, has a link that is down, or refuses new clients.
+    /// Returns whether a broker is impaired, has a link that is down, or rejects new clients.
     pub fn is_handicapped(&self, id: BrokerId) -> bool {
         self.handicap(id) != (false, 0, false)
     }
 
-    /// Returns the other ends of a broker's links that are down.
+    /// Returns the brokers to which the links of `id` are down.
     pub fn cut_from(&self, id: BrokerId) -> impl Iterator<Item = BrokerId> {
         self.faults
             .iter()
@@ -56,9 +60,8 @@ impl Assessment {
 /// One fault of one broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Fault {
-    /// For a link, the end with the lower id.
+    /// The affected broker. For a link, this is the end with the lower id.
     pub broker: BrokerId,
-    /// What is wrong.
     pub cause: Cause,
 }
 
@@ -67,26 +70,26 @@ pub struct Fault {
 pub enum Cause {
     /// A write has not completed for seconds.
     DiskStalled,
-    /// Its syncs take far longer than its peers'.
+    /// The broker's syncs take far longer than those of its peers.
     DiskSlow,
-    /// It is below its free-space threshold.
+    /// The broker's volume is below its free-space threshold.
     DiskFull,
-    /// It holds corrupt data that is not repaired yet.
+    /// The broker holds corrupt data that is not repaired yet.
     CorruptData,
-    /// Its process is paused for far longer than its peers'.
+    /// The broker's process is paused for far longer than those of its peers.
     CpuStarved,
-    /// Its round trips take far longer than its peers'.
+    /// The broker's round trips take far longer than those of its peers.
     NetworkSlow,
-    /// It has as many client connections as its limit on open files allows.
+    /// The broker has as many client connections as its limit on open files allows.
     ConnectionLimit,
-    /// It is down, or cut off from all others.
+    /// The broker is down, or cut off from all others.
     Unreachable,
-    /// It and this other broker cannot reach each other, in one direction or both.
+    /// The broker and the given peer cannot reach each other, in one direction or both.
     LinkDown(BrokerId),
 }
 
 impl Cause {
-    /// Returns its name in the API and in metrics.
+    /// Returns the name of the cause in the API and in metrics.
     pub fn name(self) -> &'static str {
         match self {
             Self::DiskStalled => "disk_stalled",
@@ -101,7 +104,7 @@ impl Cause {
         }
     }
 
-    /// Returns the other end of a link.
+    /// Returns the other end of the link, if this is a link fault.
     pub fn peer(self) -> Option<BrokerId> {
         if let Self::LinkDown(peer) = self {
             Some(peer)
@@ -112,7 +115,8 @@ impl Cause {
 }
 
 impl Fault {
-    /// Returns whether nothing else warns of it. Brokers that are down or full have messages of their own.
+    /// Returns whether this fault needs its own warning. Brokers that are down or full are already
+    /// reported elsewhere.
     pub fn needs_warning(&self) -> bool {
         !matches!(self.cause, Cause::Unreachable | Cause::DiskFull)
     }

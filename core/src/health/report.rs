@@ -1,10 +1,11 @@
-//! What a broker measures of itself, and reports to all others.
+//! The health measurements that a broker takes of itself and reports to all others.
 
 use crate::ids::{BrokerId, RunId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, VecDeque};
 
-/// Samples of a [`Delay`], about one per second. A shorter disturbance moves nothing.
+/// The number of samples in a [`Delay`], taken about once per second. A shorter disturbance has no
+/// effect.
 const SAMPLES: usize = 3;
 
 /// One broker's view of itself and of its links.
@@ -13,21 +14,21 @@ pub struct Report {
     pub(super) run_id: RunId,
     /// How long a small write takes to sync.
     pub(super) sync: Delay,
-    /// How long the process did not run, per second.
+    /// How long the process was paused, per second.
     pub(super) pause: Delay,
-    /// The round trip to its nearest peer.
+    /// The round-trip time to the broker's nearest peer.
     pub(super) round_trip: Delay,
     /// How long a write has made no progress.
     pub(super) unfinished_ms: u64,
     pub(super) disk_full: bool,
     pub(super) corrupt: bool,
     pub(super) at_connection_limit: bool,
-    /// Peers that it does not hear from, or cannot replicate to.
+    /// The peers that the broker does not hear from, or cannot replicate to.
     pub(super) unreachable: BTreeSet<BrokerId>,
 }
 
-/// The range of the latest samples. A broker's best is compared with its peers' worst, so that a slowdown of all of them does
-/// not single out the first to report it.
+/// The range of the latest samples. A broker's best sample is compared with its peers' worst, so
+/// that a slowdown of all brokers does not single out the first one to report it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Delay {
     pub(super) best_ms: u64,

@@ -15,25 +15,24 @@ use configs::{Config, Refused, check_count, write_error};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Why a topic is refused that a request names twice.
+/// The error message for a topic that a request names more than once.
 pub const REPEATED: &str = "the request names this topic more than once";
 
 /// A topic of a CreateTopics request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewTopic<'a> {
-    /// Its name.
     pub name: &'a str,
-    /// −1 for the default, or with assignments.
+    /// The partition count. −1 selects the default, and is required with `assignments`.
     partitions: i32,
-    /// −1 for the default, or with assignments.
+    /// The replication factor. −1 selects the default, and is required with `assignments`.
     replication_factor: i16,
-    /// Partitions with their brokers.
+    /// Explicit replica assignments: each partition with its brokers.
     assignments: Vec<(i32, Vec<i32>)>,
     settings: Vec<(&'a str, Option<&'a str>)>,
     repeated: bool,
 }
 
-/// Reads a CreateTopics request, and whether it is only to be validated.
+/// Reads a CreateTopics request. Returns the topics and the validate-only flag.
 ///
 /// # Errors
 /// [`Malformed`].
@@ -73,7 +72,7 @@ pub fn create_topics<'a>(from: &mut Reader<'a>) -> Result<(Vec<NewTopic<'a>>, bo
     Ok((topics, from.bool()?))
 }
 
-/// Returns each topic as a request for the controller, or why it is invalid.
+/// Converts each topic into a request for the controller, or into the reason why it is invalid.
 pub fn creations(topics: &[NewTopic<'_>]) -> Vec<Result<(CreateTopicRequest, Extras), Refused>> {
     let all: Vec<_> = topics.iter().map(NewTopic::creation).collect();
     let partitions: u64 = all
@@ -171,7 +170,7 @@ impl NewTopic<'_> {
     }
 }
 
-/// A topic's name, and the topic or why it was not created. One that was only validated has no id.
+/// A topic's name, with the created topic or the error. A topic that was only validated has no id.
 pub type Created = (String, Result<(Option<TopicId>, Arc<TopicEntry>), Refused>);
 
 /// Writes a CreateTopics response.
@@ -207,13 +206,14 @@ pub fn created(to: &mut Writer, v: i16, all: &[Created]) {
 /// A topic of a DeleteTopics request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TopicRef {
-    /// Its name; from version 6 on it may be missing.
+    /// The topic's name. It is optional from version 6 on.
     pub name: Option<String>,
-    /// Its id, from version 6 on.
+    /// The topic's id, from version 6 on.
     pub id: Option<TopicId>,
 }
 
-/// Reads the topics that are to be deleted, and whether each is repeated, for which Kafka refuses it.
+/// Reads the topics of a DeleteTopics request, each with whether it is duplicated. Kafka rejects
+/// duplicates.
 ///
 /// # Errors
 /// [`Malformed`].
@@ -235,7 +235,7 @@ pub fn delete_topics(from: &mut Reader<'_>, v: i16) -> Result<Vec<(TopicRef, boo
     Ok(repeats::flagged(topics?.unwrap_or_default()))
 }
 
-/// Writes which topics were deleted.
+/// Writes a DeleteTopics response.
 pub fn deleted(to: &mut Writer, v: i16, all: &[(TopicRef, Result<(), Refused>)]) {
     to.i32(0).list(all, |to, (topic, result)| {
         to.nullable_string(topic.name.as_deref());
@@ -247,10 +247,10 @@ pub fn deleted(to: &mut Writer, v: i16, all: &[(TopicRef, Result<(), Refused>)])
     to.tags();
 }
 
-/// Partitions of topics.
+/// Topic names, each with a list of partition indices.
 pub type Partitions<'a> = Vec<(&'a str, Vec<i32>)>;
 
-/// Reads which partitions' sizes are asked for; `None`: those of all.
+/// Reads the partitions of a DescribeLogDirs request. `None` means all partitions.
 ///
 /// # Errors
 /// [`Malformed`].
@@ -265,20 +265,20 @@ pub fn describe_log_dirs<'a>(from: &mut Reader<'a>) -> Result<Option<Partitions<
     Ok(topics?.map(repeats::indices))
 }
 
-/// Where a broker keeps records.
+/// The disk usage of a broker's log directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogDir {
-    /// Whether it could be looked at.
+    /// The error code for the directory.
     pub code: Code,
-    /// Bytes of each partition of each topic.
+    /// The size of each partition of each topic, in bytes.
     pub topics: super::groups::Places<u64>,
-    /// Size of its volume.
+    /// The total size of the volume.
     pub total_bytes: u64,
-    /// What is left of that.
+    /// The free space on the volume.
     pub free_bytes: u64,
 }
 
-/// Writes how much room partitions take. A broker has one place for all.
+/// Writes a DescribeLogDirs response. A broker has only one log directory.
 pub fn log_dirs(to: &mut Writer, v: i16, all: &LogDir) {
     to.i32(0);
     if v >= 3 {
@@ -289,7 +289,8 @@ pub fn log_dirs(to: &mut Writer, v: i16, all: &LogDir) {
             .string("data")
             .list(&all.topics, |to, (name, partitions)| {
                 to.string(name).list(partitions, |to, (index, bytes)| {
-                    // Nothing is moved between places.
+                    // Replicas never move between log directories, so there is no offset lag and no
+                    // future replica.
                     to.i32(*index).offset(*bytes).i64(0).i8(0).tags();
                 });
                 to.tags();

@@ -1,4 +1,5 @@
-//! What clients are told. `v` is the request's version, which decides what is written.
+//! Encoders for responses. `v` is the request's version, which determines the fields that are
+//! written.
 
 use super::codec::Writer;
 use super::{Api, Code};
@@ -9,12 +10,13 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-/// Writes which requests are understood. With `has_transactions`, clients may use version 2 of the transaction protocol.
+/// Writes an ApiVersions response. With `has_transactions`, clients may use version 2 of the
+/// transaction protocol.
 pub fn api_versions(to: &mut Writer, v: i16, code: Code, has_transactions: bool) {
     to.i16(code as i16)
         .list(&Api::ALL, |to, (api, oldest, newest, _)| {
-            // Older clients built on librdkafka compress only where versions are named that nobody has to take any more; Kafka 4 names
-            // them too.
+            // Older librdkafka clients compress only if the broker advertises obsolete Produce
+            // versions. Kafka 4 also advertises them without accepting them.
             let oldest = if *api == Api::Produce { 0 } else { *oldest };
             to.i16(*api as i16).i16(oldest).i16(*newest).tags();
         });
@@ -26,7 +28,8 @@ pub fn api_versions(to: &mut Writer, v: i16, code: Code, has_transactions: bool)
             _ = to.string(name).i16(first).i16(2).tags()
         });
     };
-    // The supported range, the epoch of the finalized features, and those. Clients follow the broker with the highest epoch.
+    // The tagged fields are the supported features, the epoch of the finalized features, and the
+    // finalized features. Clients follow the broker with the highest epoch.
     let fields: [&dyn Fn(&mut Writer); 3] = [
         &|to| feature(to, 1),
         &|to| _ = to.i64(TRANSACTIONS_LEVEL.into()),
@@ -35,71 +38,70 @@ pub fn api_versions(to: &mut Writer, v: i16, code: Code, has_transactions: bool)
     to.tagged(&fields[..if has_transactions { 3 } else { 1 }]);
 }
 
-/// A broker that speaks Kafka's protocol.
+/// A broker with a Kafka listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
-    /// Its id.
+    /// The broker id.
     pub id: i32,
-    /// Where it is reached.
+    /// The advertised host.
     pub host: String,
-    /// Its port there.
+    /// The advertised port.
     pub port: u16,
-    /// Its zone.
+    /// The broker's zone.
     pub rack: Option<String>,
 }
 
-/// One partition, as metadata tells of it.
+/// One partition in a Metadata response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionMetadata {
-    /// Whether it has a leader that can be reached.
+    /// The error code, which shows whether the partition has a reachable leader.
     pub code: Code,
-    /// That leader; −1: none.
+    /// The leader's broker id, or −1 for none.
     pub leader: i32,
-    /// Its epoch.
     pub leader_epoch: i32,
-    /// Brokers that hold it.
+    /// The brokers that hold a replica.
     pub replicas: Vec<i32>,
-    /// Those in sync.
+    /// The in-sync replicas.
     pub isr: Vec<i32>,
     /// The replicas that are down or have no Kafka port.
     pub offline: Vec<i32>,
 }
 
-/// One topic, as metadata tells of it.
+/// One topic in a Metadata response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicMetadata {
-    /// Whether there is such a topic.
+    /// The error code for the topic.
     pub code: Code,
-    /// Its name; `None` in the error for a topic that was asked for by its id.
+    /// The topic's name. `None` in the error for a topic that was requested by id.
     pub name: Option<String>,
-    /// Its id, by which one that was made anew is another one.
+    /// The topic id, which distinguishes a recreated topic from its predecessor.
     pub id: Uuid,
-    /// Its partitions, by index.
+    /// The partitions, by index.
     pub partitions: Vec<PartitionMetadata>,
-    /// The authorized operations on it, if they were asked for.
+    /// The authorized operations on the topic, if they were requested.
     pub operations: Option<i32>,
 }
 
-/// The cluster, as a client must know it.
+/// A Metadata response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Metadata {
-    /// Brokers.
+    /// The brokers.
     pub nodes: Vec<Node>,
     /// The cluster's id.
     pub cluster: String,
-    /// The controller; −1: none.
+    /// The controller's broker id, or −1 for none.
     pub controller: i32,
-    /// Topics that were asked for.
+    /// The requested topics.
     pub topics: Vec<TopicMetadata>,
-    /// The authorized operations on the cluster, if they were asked for.
+    /// The authorized operations on the cluster, if they were requested.
     pub operations: Option<i32>,
 }
 
-/// Stands for authorized operations that were not asked for.
+/// The placeholder for authorized operations that were not requested.
 const OPERATIONS_OMITTED: i32 = i32::MIN;
 
 impl Metadata {
-    /// Writes it.
+    /// Writes the response.
     pub fn write(&self, to: &mut Writer, v: i16) {
         if v >= 3 {
             to.i32(0);
@@ -174,9 +176,9 @@ impl TopicMetadata {
     }
 }
 
-/// What became of one partition's part of a request.
+/// A partition index with the result for that partition.
 pub type OfPartition<T> = (i32, T);
-/// The same of a topic.
+/// A topic name with the results for its partitions.
 pub type OfTopic<T> = (String, Vec<OfPartition<T>>);
 
 fn topics<T>(to: &mut Writer, topics: &[OfTopic<T>], mut partition: impl FnMut(&mut Writer, &T)) {
@@ -197,22 +199,21 @@ fn optional_offset(to: &mut Writer, offset: Option<Offset>) {
     };
 }
 
-/// What became of one batch.
+/// The result of producing one batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Produced {
-    /// Whether it was taken.
     pub code: Code,
-    /// Why not, for people.
+    /// A human-readable error message.
     pub why: Option<String>,
-    /// Offset of its first record.
+    /// The offset of the batch's first record.
     pub base_offset: Option<u64>,
-    /// When the leader appended it, if the topic uses `LogAppendTime`.
+    /// When the leader appended the batch, if the topic uses `LogAppendTime`.
     pub append_time_ms: Option<i64>,
-    /// Where the log begins, if that is known here.
+    /// The log start offset, if this broker knows it.
     pub log_start: Option<u64>,
 }
 
-/// Writes what became of published records.
+/// Writes a Produce response.
 pub fn produce(to: &mut Writer, v: i16, throttle_ms: i32, all: &[OfTopic<Produced>]) {
     topics(to, all, |to, produced| {
         to.i16(produced.code as i16);
@@ -229,42 +230,45 @@ pub fn produce(to: &mut Writer, v: i16, throttle_ms: i32, all: &[OfTopic<Produce
     to.i32(throttle_ms).tags();
 }
 
-/// Records of one partition.
+/// The result of fetching one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fetched {
-    /// Whether they could be read.
     pub code: Code,
-    /// Records below it may be read.
+    /// Records below this offset may be read.
     pub high_watermark: u64,
-    /// The oldest record.
+    /// The offset of the oldest record.
     pub log_start: u64,
-    /// Transactions below it are decided. Brokers that exchange this type have none.
+    /// The last stable offset, below which all transactions are decided. It is not serialized,
+    /// because the older brokers that exchange this type have no transactions.
     #[serde(skip)]
     pub last_stable: u64,
-    /// The aborted transactions among the batches; `None` for a consumer that reads them too.
+    /// The aborted transactions among the batches. `None` for a consumer that reads uncommitted
+    /// records.
     #[serde(skip)]
     pub aborted: Option<Vec<Aborted>>,
-    /// Whole batches. Between brokers they follow behind.
+    /// Whole batches. Between brokers, they are sent after the serialized fields.
     #[serde(skip)]
     pub batches: Vec<Bytes>,
 }
 
 impl Fetched {
-    /// Returns whether a client should hear of it at once.
+    /// Returns whether this result should be sent without waiting, because it has records or an
+    /// error.
     pub fn tells(&self) -> bool {
         self.code != Code::None || !self.batches.is_empty()
     }
 }
 
-/// Writes records, or with a `code` why the whole request is refused.
+/// Writes a Fetch response. `code` is the error code for the whole request.
 pub fn fetch(to: &mut Writer, v: i16, throttle_ms: i32, code: Code, all: &[OfTopic<Fetched>]) {
     to.i32(throttle_ms);
     if v >= 7 {
-        // No client is given a session, so that every request names all its partitions.
+        // Fetch sessions are never granted, so every request lists all its partitions.
         to.i16(code as i16).i32(0);
     }
     topics(to, all, |to, fetched| {
-        // Some clients note the watermarks even of a partition that failed.
+        // Some clients store the watermarks even of a partition that failed, so send −1 when they
+        // are unknown.
         let known =
             |offset| matches!(fetched.code, Code::None | Code::OffsetOutOfRange).then_some(offset);
         to.i16(fetched.code as i16);
@@ -289,16 +293,15 @@ pub fn fetch(to: &mut Writer, v: i16, throttle_ms: i32, code: Code, all: &[OfTop
     to.tags();
 }
 
-/// An offset that was asked for.
+/// The result for one partition of a ListOffsets request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listed {
-    /// Whether it is known.
     pub code: Code,
-    /// It, if there is one.
+    /// The offset that was found, if any.
     pub offset: Option<u64>,
-    /// The timestamp of its record, if that was searched for.
+    /// The timestamp of the record at that offset, if the search was by timestamp.
     pub timestamp_ms: Option<i64>,
-    /// The leader epoch at that offset; −1: none.
+    /// The leader epoch at that offset, or −1 for none.
     pub leader_epoch: i32,
 }
 
@@ -314,7 +317,7 @@ impl Listed {
     }
 }
 
-/// Writes offsets.
+/// Writes a ListOffsets response.
 pub fn list_offsets(to: &mut Writer, v: i16, all: &[OfTopic<Listed>]) {
     if v >= 2 {
         to.i32(0);
@@ -330,10 +333,11 @@ pub fn list_offsets(to: &mut Writer, v: i16, all: &[OfTopic<Listed>]) {
     to.tags();
 }
 
-/// The newest leader epoch that is not above the one asked for, and its end; `None` for an unknown epoch.
+/// The newest leader epoch that is not above the requested one, and its end offset. `None` for an
+/// unknown epoch.
 pub type EpochEnd = Result<Option<(i32, Offset)>, Code>;
 
-/// Writes where leader epochs end.
+/// Writes an OffsetForLeaderEpoch response.
 pub fn epoch_ends(to: &mut Writer, all: &[OfTopic<EpochEnd>]) {
     to.i32(0).list(all, |to, (name, partitions)| {
         to.string(name).list(partitions, |to, (index, found)| {
@@ -349,14 +353,15 @@ pub fn epoch_ends(to: &mut Writer, all: &[OfTopic<EpochEnd>]) {
     to.tags();
 }
 
-/// Writes how somebody may say who he is.
+/// Writes a SaslHandshake response with the supported mechanisms.
 pub fn sasl_handshake(to: &mut Writer, code: Code, mechanisms: &[&str]) {
     to.i16(code as i16).list(mechanisms, |to, mechanism| {
         to.string(mechanism);
     });
 }
 
-/// Writes whether somebody is known, for how long, ms, and if not, why.
+/// Writes a SaslAuthenticate response. `outcome` is the session lifetime in milliseconds, or the
+/// error message.
 pub fn sasl_authenticate(to: &mut Writer, v: i16, outcome: Result<i64, &str>) {
     let (code, why) = match outcome {
         Ok(_) => (Code::None, None),

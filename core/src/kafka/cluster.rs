@@ -9,7 +9,8 @@ use crate::control::image::PartitionEntry;
 use crate::ids::{BrokerId, Offset};
 use std::sync::Arc;
 
-/// Error messages in one response. A partition takes four bytes in a request, and its message many more.
+/// The maximum number of error messages in one response. A partition takes four bytes in a request,
+/// but its message takes many more.
 const MESSAGES_MAX: usize = 1_000;
 /// The endpoint type of brokers, as opposed to that of KRaft controllers.
 const BROKERS: i8 = 1;
@@ -70,11 +71,12 @@ fn outcomes() -> impl FnMut(&mut Writer, &Outcome) {
 /// A CreatePartitions request.
 #[derive(Debug)]
 pub struct CreatePartitions {
-    /// Each topic once; `None` for one that is repeated.
+    /// The topics, without duplicates. The value is `None` for a topic that the request named more
+    /// than once.
     pub topics: Vec<(String, Option<NewPartitions>)>,
     /// How long the client waits.
     pub timeout_ms: i32,
-    /// Whether to change nothing.
+    /// Whether to only validate the request, without changing anything.
     pub validate_only: bool,
 }
 
@@ -124,7 +126,8 @@ impl CreatePartitions {
 /// A DeleteRecords request.
 #[derive(Debug)]
 pub struct DeleteRecords {
-    /// The first offset to keep in each partition; `None` for the high watermark. An invalid one is above any log.
+    /// The first offset to keep in each partition, or `None` for the high watermark. An invalid
+    /// offset is mapped to a value beyond the end of any log.
     pub topics: Vec<OfTopic<Option<Offset>>>,
     /// How long to wait for the followers.
     pub timeout_ms: i32,
@@ -158,7 +161,7 @@ impl DeleteRecords {
     }
 }
 
-/// Who may become leader.
+/// The type of a leader election, which determines who may become leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Election {
     /// The first replica, if it is in sync.
@@ -168,7 +171,7 @@ pub enum Election {
 }
 
 impl Election {
-    /// Returns whether a partition lacks the leader that this election is for.
+    /// Returns whether a partition needs this kind of election.
     pub fn is_needed(self, partition: &PartitionEntry) -> bool {
         match self {
             Self::Preferred => partition.leader != partition.replicas.first().copied(),
@@ -257,7 +260,7 @@ pub fn list_reassignments(from: &mut Reader<'_>) -> Result<Option<Vec<OfTopic<()
     topics(from, index)
 }
 
-/// Writes its response.
+/// Writes a ListPartitionReassignments response.
 pub fn reassignments(to: &mut Writer, outcome: &Outcome, all: &[OfTopic<PartitionEntry>]) {
     outcomes()(to.i32(0), outcome);
     write_topics(to, all, |to, partition| {
@@ -272,14 +275,14 @@ pub fn reassignments(to: &mut Writer, outcome: &Outcome, all: &[OfTopic<Partitio
 /// A DescribeCluster request.
 #[derive(Debug)]
 pub struct DescribeCluster {
-    /// Whether the caller's permissions on the cluster are wanted.
+    /// Whether to include the caller's permissions on the cluster.
     pub include_operations: bool,
-    /// Whether brokers that are down are wanted.
+    /// Whether to include brokers that are down.
     pub include_fenced: bool,
     endpoint_type: i8,
 }
 
-/// What DescribeCluster returns.
+/// The contents of a DescribeCluster response.
 #[derive(Debug)]
 pub struct Cluster {
     /// The cluster's id.

@@ -1,19 +1,21 @@
-//! Numbers, texts and lists as the protocol writes them.
+//! Encoding and decoding of the Kafka protocol's primitive types: integers, strings and arrays.
 
 use bytes::{BufMut, BytesMut};
 use uuid::Uuid;
 
-/// Bytes that are no request: they end early, or claim what can't be.
+/// The error for a request that is truncated or contains an impossible value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the request is truncated or malformed")]
 pub struct Malformed;
 
-/// Elements of all lists of a request. Each takes more memory than it has bytes.
+/// The maximum number of elements in all lists of one request. A decoded element takes more memory
+/// than its encoded form.
 const ELEMENTS_MAX: usize = 200_000;
-/// Longest string, in bytes, as in Kafka. Flexible versions could encode longer ones.
+/// The maximum length of a string in bytes, as in Kafka. Flexible versions could encode longer
+/// ones.
 const STRING_BYTES_MAX: usize = 0x7fff;
 
-/// Reads a request from its front.
+/// Decodes a request field by field.
 #[derive(Debug)]
 pub struct Reader<'a> {
     rest: &'a [u8],
@@ -22,7 +24,7 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Reads these bytes, as a flexible version or not.
+    /// Creates a reader for `bytes`. `flexible` selects the encoding of flexible versions.
     pub fn new(bytes: &'a [u8], flexible: bool) -> Self {
         Self {
             rest: bytes,
@@ -45,15 +47,15 @@ impl<'a> Reader<'a> {
         Ok(self.take(N)?.try_into().expect("as many bytes"))
     }
 
-    /// Reads a number.
+    /// Reads an 8-bit integer.
     ///
     /// # Errors
-    /// As everything here: [`Malformed`].
+    /// [`Malformed`].
     pub fn i8(&mut self) -> Result<i8, Malformed> {
         self.array().map(i8::from_be_bytes)
     }
 
-    /// Reads a number.
+    /// Reads a big-endian 16-bit integer.
     ///
     /// # Errors
     /// [`Malformed`].
@@ -61,7 +63,7 @@ impl<'a> Reader<'a> {
         self.array().map(i16::from_be_bytes)
     }
 
-    /// Reads a number.
+    /// Reads a big-endian 32-bit integer.
     ///
     /// # Errors
     /// [`Malformed`].
@@ -69,7 +71,7 @@ impl<'a> Reader<'a> {
         self.array().map(i32::from_be_bytes)
     }
 
-    /// Reads a number.
+    /// Reads a big-endian 64-bit integer.
     ///
     /// # Errors
     /// [`Malformed`].
@@ -77,7 +79,7 @@ impl<'a> Reader<'a> {
         self.array().map(i64::from_be_bytes)
     }
 
-    /// Reads a truth value.
+    /// Reads a boolean.
     ///
     /// # Errors
     /// [`Malformed`].
@@ -85,7 +87,7 @@ impl<'a> Reader<'a> {
         Ok(self.i8()? != 0)
     }
 
-    /// Reads an id.
+    /// Reads a UUID.
     ///
     /// # Errors
     /// [`Malformed`].
@@ -105,7 +107,7 @@ impl<'a> Reader<'a> {
         Err(Malformed)
     }
 
-    /// Reads a length, which flexible versions write plus one; `None` stands for nothing at all.
+    /// Reads a length, or `None` for null. Flexible versions encode the length plus one.
     fn length(&mut self, short: bool) -> Result<Option<usize>, Malformed> {
         if self.flexible {
             return Ok(self.unsigned()?.checked_sub(1));
@@ -118,10 +120,10 @@ impl<'a> Reader<'a> {
         Ok(usize::try_from(length).ok())
     }
 
-    /// Reads a text that may be missing.
+    /// Reads a nullable string.
     ///
     /// # Errors
-    /// [`Malformed`], also where it is no UTF-8.
+    /// [`Malformed`], including for invalid UTF-8.
     pub fn nullable_string(&mut self) -> Result<Option<&'a str>, Malformed> {
         let Some(length) = self.length(true)? else {
             return Ok(None);
@@ -134,7 +136,7 @@ impl<'a> Reader<'a> {
             .map_err(|_| Malformed)
     }
 
-    /// Reads a text.
+    /// Reads a string.
     ///
     /// # Errors
     /// [`Malformed`].
@@ -142,7 +144,7 @@ impl<'a> Reader<'a> {
         self.nullable_string()?.ok_or(Malformed)
     }
 
-    /// Reads bytes that may be missing.
+    /// Reads a nullable byte array.
     ///
     /// # Errors
     /// [`Malformed`].
@@ -153,10 +155,11 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads a list that may be missing. Memory grows with the elements that are there, not with what is claimed.
+    /// Reads a nullable list. Memory is allocated for the elements that are actually present, not
+    /// for the declared length.
     ///
     /// # Errors
-    /// [`Malformed`], also for more elements than any client sends.
+    /// [`Malformed`], including for more elements than any client sends.
     pub fn list<T>(
         &mut self,
         mut element: impl FnMut(&mut Self) -> Result<T, Malformed>,
@@ -175,7 +178,7 @@ impl<'a> Reader<'a> {
         Ok(Some(all))
     }
 
-    /// Passes over tagged fields, with which every structure of a flexible version ends.
+    /// Skips the tagged fields that end every structure in a flexible version.
     ///
     /// # Errors
     /// [`Malformed`].
@@ -191,7 +194,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Writes an answer.
+/// Encodes a response.
 #[derive(Debug)]
 pub struct Writer {
     out: BytesMut,
@@ -199,7 +202,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Begins an answer to this request with the room for its length.
+    /// Starts a response: reserves space for its length, and writes its header.
     pub fn answer(correlation: i32, flexible_head: bool, flexible: bool) -> Self {
         let mut out = BytesMut::with_capacity(256);
         out.put_i32(0);
@@ -210,7 +213,7 @@ impl Writer {
         Self { out, flexible }
     }
 
-    /// Begins something that is only a part of an answer.
+    /// Creates a writer without a length or header, for data that is embedded in a response.
     pub fn bare() -> Self {
         Self {
             out: BytesMut::new(),
@@ -218,37 +221,37 @@ impl Writer {
         }
     }
 
-    /// Returns what was written.
+    /// Returns the bytes that were written.
     pub fn into_bytes(self) -> bytes::Bytes {
         self.out.freeze()
     }
 
-    /// Ends the answer and returns its bytes.
+    /// Fills in the response's length and returns its bytes.
     pub fn finish(mut self) -> BytesMut {
         let length = u32::try_from(self.out.len() - 4).expect("answers are bounded by limits");
         self.out[..4].copy_from_slice(&length.to_be_bytes());
         self.out
     }
 
-    /// Writes a number.
+    /// Writes an 8-bit integer.
     pub fn i8(&mut self, number: i8) -> &mut Self {
         self.out.put_i8(number);
         self
     }
 
-    /// Writes a number.
+    /// Writes a big-endian 16-bit integer.
     pub fn i16(&mut self, number: i16) -> &mut Self {
         self.out.put_i16(number);
         self
     }
 
-    /// Writes a number.
+    /// Writes a big-endian 32-bit integer.
     pub fn i32(&mut self, number: i32) -> &mut Self {
         self.out.put_i32(number);
         self
     }
 
-    /// Writes a number.
+    /// Writes a big-endian 64-bit integer.
     pub fn i64(&mut self, number: i64) -> &mut Self {
         self.out.put_i64(number);
         self
@@ -259,7 +262,7 @@ impl Writer {
         self.i64(i64::try_from(offset).unwrap_or(i64::MAX))
     }
 
-    /// Writes an id.
+    /// Writes a UUID.
     pub fn uuid(&mut self, id: Uuid) -> &mut Self {
         self.out.put_slice(id.as_bytes());
         self
@@ -287,7 +290,8 @@ impl Writer {
         }
     }
 
-    /// Writes a text, or that there is none. It is cut where the protocol can't say its length.
+    /// Writes a nullable string. A string that is too long for the protocol's length field is
+    /// truncated.
     pub fn nullable_string(&mut self, text: Option<&str>) -> &mut Self {
         let text = text.map(|text| &text[..text.floor_char_boundary(32_000)]);
         self.length(text.map(str::len), true);
@@ -295,12 +299,12 @@ impl Writer {
         self
     }
 
-    /// Writes a text.
+    /// Writes a string.
     pub fn string(&mut self, text: &str) -> &mut Self {
         self.nullable_string(Some(text))
     }
 
-    /// Writes bytes that are made of several parts.
+    /// Writes the concatenation of `parts` as one byte array.
     pub fn bytes(&mut self, parts: &[bytes::Bytes]) -> &mut Self {
         self.length(Some(parts.iter().map(bytes::Bytes::len).sum()), false);
         parts.iter().for_each(|part| self.out.put_slice(part));
@@ -314,13 +318,13 @@ impl Writer {
         self
     }
 
-    /// Writes that there is no list.
+    /// Writes a null list.
     pub fn no_list(&mut self) -> &mut Self {
         self.length(None, false);
         self
     }
 
-    /// Ends a structure: in flexible versions, without tagged fields.
+    /// Ends a structure. In flexible versions, this writes an empty set of tagged fields.
     pub fn tags(&mut self) -> &mut Self {
         if self.flexible {
             self.out.put_u8(0);
@@ -328,7 +332,8 @@ impl Writer {
         self
     }
 
-    /// Ends a structure: in flexible versions, with these tagged fields, whose tags count from 0.
+    /// Ends a structure. In flexible versions, this writes `fields` as tagged fields, with tags
+    /// numbered from 0.
     pub fn tagged(&mut self, fields: &[&dyn Fn(&mut Self)]) -> &mut Self {
         if self.flexible {
             self.unsigned(fields.len());

@@ -1,4 +1,4 @@
-//! What members of consumer groups ask for and are told. `v` is the request's version.
+//! Requests and responses of consumer group members. `v` is the request's version.
 
 pub mod consumer;
 pub mod describe;
@@ -13,7 +13,8 @@ use crate::limits::{GROUP_NAME_BYTES_MAX, PARTITIONS_MAX};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// The assignors that the coordinator stands in for. The last is the round-robin assignor of `KafkaJS`.
+/// The assignors that the coordinator runs in place of a group leader. The last is the round-robin
+/// assignor of `KafkaJS`.
 const STANDARD_ASSIGNORS: [&str; 5] = [
     RANGE,
     "roundrobin",
@@ -21,26 +22,26 @@ const STANDARD_ASSIGNORS: [&str; 5] = [
     "cooperative-sticky",
     "RoundRobinAssigner",
 ];
-/// Assignors of one member. Further ones are ignored.
+/// The maximum number of assignors of one member. Further ones are ignored.
 const ASSIGNORS_MAX: usize = 32;
 
-/// A topic's name, and partitions of it with what is said of each.
+/// Topic names, each with its partitions and a value for each partition.
 pub type Places<T> = Vec<(String, Vec<(i32, T)>)>;
 
-/// What a member reads: topics, and the partitions of each.
+/// A member's assignment: topics, and the partitions of each.
 pub type Assigned = Vec<(String, Vec<i32>)>;
 
-/// What a coordinator is looked for.
+/// A FindCoordinator request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FindCoordinator<'a> {
-    /// Whether it is for transactions.
+    /// Whether the request is for transaction coordinators rather than group coordinators.
     pub transactions: bool,
-    /// Of which groups, or producers.
+    /// The group ids or transactional ids.
     pub keys: Vec<&'a str>,
 }
 
 impl<'a> FindCoordinator<'a> {
-    /// Reads one.
+    /// Reads the request.
     ///
     /// # Errors
     /// [`Malformed`].
@@ -57,7 +58,7 @@ impl<'a> FindCoordinator<'a> {
         })
     }
 
-    /// Writes where they are, or why there is none.
+    /// Writes the response, with the coordinator or an error for each key.
     pub fn answer<'n>(
         &self,
         to: &mut Writer,
@@ -94,13 +95,14 @@ impl<'a> FindCoordinator<'a> {
     }
 }
 
-/// Reads what consumers of all languages send beside the name of their assignor.
+/// Parses the standard subscription metadata that consumers in all languages send with their
+/// assignor's name.
 fn subscriptions(bytes: &[u8]) -> Result<Subscriptions, Malformed> {
     let mut from = Reader::new(bytes, false);
     let version = from.i16()?;
     let topics = repeats::unique(from.list(Reader::string)?.unwrap_or_default());
     let _own_data = from.bytes()?;
-    // segmentio/kafka-go announces version 1, and omits its list.
+    // segmentio/kafka-go announces version 1, but omits the list of owned partitions.
     let owned = if version >= 1 {
         partitions(&mut from).unwrap_or_default()
     } else {
@@ -127,7 +129,7 @@ fn partitions<'a>(from: &mut Reader<'a>) -> Result<Vec<(&'a str, Vec<i32>)>, Mal
     Ok(repeats::indices(topics?.unwrap_or_default()))
 }
 
-/// Writes a subscription as a consumer would.
+/// Encodes a subscription in the standard consumer format.
 fn subscription(topics: &[&str]) -> Bytes {
     let mut to = Writer::bare();
     to.i16(0)
@@ -136,7 +138,7 @@ fn subscription(topics: &[&str]) -> Bytes {
     to.into_bytes()
 }
 
-/// Returns the partitions in a share, if it has the form of a consumer's.
+/// Returns the partitions in a share, if it has the standard consumer format.
 pub fn assigned_topics(bytes: &[u8]) -> Option<Assigned> {
     let mut from = Reader::new(bytes, false);
     let _version = from.i16().ok()?;
@@ -149,27 +151,27 @@ pub fn assigned_topics(bytes: &[u8]) -> Option<Assigned> {
     )
 }
 
-/// Somebody wants to be a member, or to stay one with other partitions.
+/// A JoinGroup request, with which a client joins or rejoins a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinGroup<'a> {
-    /// Of which group.
+    /// The group id.
     pub group: &'a str,
-    /// Under which name; empty: it has none yet.
+    /// The member id. Empty if the client has none yet.
     pub member: &'a str,
-    /// A name that it keeps over restarts.
+    /// The instance id of a static member, which is stable across restarts.
     pub instance: Option<&'a str>,
-    /// How long it may be silent, ms.
+    /// The session timeout, in milliseconds.
     pub session_ms: u64,
-    /// How long a rebalance waits for it, ms.
+    /// How long a rebalance waits for the member, in milliseconds.
     pub rebalance_ms: u64,
-    /// What kind of group.
+    /// The protocol type.
     pub kind: &'a str,
-    /// Ways to share partitions that it knows, each once and with its input.
+    /// The assignors that the member supports, without duplicates, each with its input.
     pub protocols: Vec<(&'a str, &'a [u8])>,
 }
 
 impl<'a> JoinGroup<'a> {
-    /// Reads one.
+    /// Reads the request.
     ///
     /// # Errors
     /// [`Malformed`].
@@ -194,7 +196,7 @@ impl<'a> JoinGroup<'a> {
             Ok(protocol)
         });
         let mut protocols = repeats::merged(protocols?.unwrap_or_default(), |_, _| {});
-        // Names are kept for as long as the member is.
+        // Limit the length of names, because they are stored for the lifetime of the member.
         protocols.retain(|(name, _)| {
             name.len() <= GROUP_NAME_BYTES_MAX && kind.len() <= GROUP_NAME_BYTES_MAX
         });
@@ -210,17 +212,19 @@ impl<'a> JoinGroup<'a> {
         })
     }
 
-    /// Returns whether the member prefers an assignor that the coordinator stands in for.
+    /// Returns whether the member's preferred assignor is one that the coordinator runs itself.
     pub fn is_standard(&self) -> bool {
         self.protocols
             .first()
             .is_some_and(|(name, _)| STANDARD_ASSIGNORS.contains(name))
     }
 
-    /// Returns the subscription, if the member could follow the coordinator's assignment. Kafka Streams cannot.
+    /// Returns the subscription, if the member could follow the coordinator's assignment. Kafka
+    /// Streams cannot.
     ///
     /// # Errors
-    /// [`Malformed`], for a standard assignor. The input of any other may have its own form.
+    /// [`Malformed`] if the input of a standard assignor is invalid. Other assignors may use their
+    /// own format.
     pub fn subscription(&self) -> Result<Option<Subscriptions>, Malformed> {
         let first = self
             .protocols
@@ -236,9 +240,10 @@ impl<'a> JoinGroup<'a> {
 /// A successful join.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Joined {
-    /// The generation and the assignor. No member is told to lead.
+    /// The coordinator assigns the partitions, so no member becomes the leader. Holds the
+    /// generation and the assignor.
     ByCoordinator(i32, String),
-    /// A member assigns.
+    /// A member computes the assignment.
     ByMember(Generation),
 }
 
@@ -282,19 +287,19 @@ pub fn join_group(to: &mut Writer, v: i16, joined: Result<(&str, &Joined), Code>
     to.tags();
 }
 
-/// Who a member is, as it says.
+/// The identity that a member claims in a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Member<'a> {
-    /// Of which group.
+    /// The group id.
     pub group: &'a str,
-    /// Since which generation; −1: of none.
+    /// The generation id, or −1 for none.
     pub generation: i32,
-    /// Its name; empty for who is no member.
+    /// The member id. Empty if the client is not a member.
     pub member: &'a str,
 }
 
 impl<'a> Member<'a> {
-    /// Reads it from the front of a heartbeat, of a request for partitions, or of a commit.
+    /// Reads the first fields of a Heartbeat, SyncGroup or OffsetCommit request.
     ///
     /// # Errors
     /// [`Malformed`].
@@ -307,19 +312,20 @@ impl<'a> Member<'a> {
     }
 }
 
-/// A member asks for its share. The leader of a group also brings everybody's.
+/// A SyncGroup request, with which a member fetches its share. The group leader's request also
+/// carries the shares of all members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SyncGroup<'a> {
-    /// Who asks.
+    /// The requesting member.
     pub member: Member<'a>,
     /// The protocol type, from version 5.
     pub kind: Option<&'a str>,
-    /// Member ids, each once and with its share.
+    /// Member ids, without duplicates, each with its share.
     pub shares: Vec<(&'a str, &'a [u8])>,
 }
 
 impl<'a> SyncGroup<'a> {
-    /// Reads one.
+    /// Reads the request.
     ///
     /// # Errors
     /// [`Malformed`].
@@ -363,7 +369,7 @@ pub fn sync_group(to: &mut Writer, v: i16, synced: Result<(String, String, Opaqu
     to.bytes(&[synced.unwrap_or_default().2.0]).tags();
 }
 
-/// Returns partitions in the form that consumers of all languages read.
+/// Encodes an assignment in the standard format that consumers in all languages read.
 pub fn assignment(assigned: &[(String, Vec<i32>)]) -> Bytes {
     let mut to = Writer::bare();
     to.i16(0).list(assigned, |to, (topic, partitions)| {
@@ -375,7 +381,7 @@ pub fn assignment(assigned: &[(String, Vec<i32>)]) -> Bytes {
     to.into_bytes()
 }
 
-/// Writes how a member's heartbeat was taken.
+/// Writes a Heartbeat response.
 pub fn heartbeat(to: &mut Writer, v: i16, code: Code) {
     if v >= 1 {
         to.i32(0);
@@ -386,7 +392,7 @@ pub fn heartbeat(to: &mut Writer, v: i16, code: Code) {
 /// A member's id, which a tool may leave empty, and its instance id.
 pub type Leaving = (String, Option<String>);
 
-/// Reads who leaves a group.
+/// Reads a LeaveGroup request. Returns the group and the leaving members.
 ///
 /// # Errors
 /// [`Malformed`].
@@ -412,7 +418,7 @@ pub fn leave_group<'a>(
     Ok((group, repeats::unique(members?.unwrap_or_default())))
 }
 
-/// Writes the result for the group, and for each member.
+/// Writes a LeaveGroup response, with the result for the group and for each member.
 pub fn left(to: &mut Writer, v: i16, code: Code, members: &[(String, Option<String>, Code)]) {
     if v >= 1 {
         to.i32(0);

@@ -1,9 +1,11 @@
-//! Merges what a request names more than once. A repeat costs a few bytes, while its part of the response can take megabytes.
+//! Merges duplicate entries in a request. A duplicate costs the client a few bytes, while its part
+//! of the response can take megabytes.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-/// Returns each key once, at its first position. `merge` folds the value of a repeat into the earlier one.
+/// Returns each key once, at its first position. `merge` folds the value of a duplicate into the
+/// earlier value.
 pub(super) fn merged<K: Ord + Clone, V>(
     entries: impl IntoIterator<Item = (K, V)>,
     mut merge: impl FnMut(&mut V, V),
@@ -44,7 +46,7 @@ pub(super) fn partitions<K: Ord + Clone, V>(
         .collect()
 }
 
-/// As [`partitions`], for partitions that are only named.
+/// Like [`partitions`], but for partition indices without values.
 pub(super) fn indices(topics: Vec<(&str, Vec<i32>)>) -> Vec<(&str, Vec<i32>)> {
     merged(topics, Extend::extend)
         .into_iter()
@@ -52,7 +54,7 @@ pub(super) fn indices(topics: Vec<(&str, Vec<i32>)>) -> Vec<(&str, Vec<i32>)> {
         .collect()
 }
 
-/// Merges as Kafka does where it collects a request into a map.
+/// Keeps the last value, as Kafka does when it collects a request into a map.
 pub(super) fn keep_last<V>(earlier: &mut V, later: V) {
     *earlier = later;
 }

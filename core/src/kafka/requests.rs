@@ -1,4 +1,4 @@
-//! What clients ask for: the parts of each request that count here. `v` is the request's version.
+//! Decoders for requests. They keep only the fields that Pubsub uses. `v` is the request's version.
 
 use super::codec::{Malformed, Reader};
 use super::repeats;
@@ -8,15 +8,15 @@ use crate::record::timestamps::TimeQuery;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-/// A partition, and what is said of it.
+/// A partition index with the request's data for that partition.
 pub type OfPartition<T> = (i32, T);
 /// A topic, and its partitions.
 pub type OfTopic<'a, T> = (&'a str, Vec<OfPartition<T>>);
 
-/// Reads a list of topics, each with its partitions; `merge` resolves a repeated partition.
+/// Reads a list of topics, each with its partitions. `merge` resolves a duplicate partition.
 ///
-/// Clients name only partitions whose leader they know, so a topic that cannot exist is malformed. Each partition's error would
-/// repeat its name.
+/// Clients list only partitions whose leader they know, so a topic that cannot exist makes the
+/// request malformed. Otherwise the error of each partition would repeat the topic's name.
 fn topics<'a, T>(
     from: &mut Reader<'a>,
     mut partition: impl FnMut(&mut Reader<'a>) -> Result<OfPartition<T>, Malformed>,
@@ -44,24 +44,26 @@ fn topics<'a, T>(
     }
 }
 
-/// Records for several partitions, one batch each.
+/// A `Produce` request, with one batch for each partition.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Produce<'a> {
     /// Set by clients that write in transactions.
     pub transactional_id: Option<&'a str>,
-    /// −1: all in-sync replicas; 1: the leader; 0: nobody, and no answer.
+    /// The required acknowledgements: −1 for all in-sync replicas, 1 for the leader, or 0 for none
+    /// and no response.
     pub acks: i16,
-    /// How long that may take, ms.
+    /// How long to wait for the acknowledgements, in milliseconds.
     pub timeout_ms: i32,
     /// The batches.
     pub topics: Vec<OfTopic<'a, &'a [u8]>>,
 }
 
 impl<'a> Produce<'a> {
-    /// Reads one.
+    /// Reads the request.
     ///
     /// # Errors
-    /// [`Malformed`], also for a repeated partition: its one result could not report on two batches.
+    /// [`Malformed`], including for a duplicate partition, because its single result could not
+    /// report on two batches.
     pub fn read(from: &mut Reader<'a>) -> Result<Self, Malformed> {
         let (transactional_id, acks, timeout_ms) =
             (from.nullable_string()?, from.i16()?, from.i32()?);
@@ -81,36 +83,36 @@ impl<'a> Produce<'a> {
     }
 }
 
-/// Where one partition is to be read.
+/// One partition of a `Fetch` request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FetchFrom {
-    /// The epoch that the client knows; −1: none.
+    /// The leader epoch that the client knows, or −1 for none.
     pub leader_epoch: i32,
-    /// The first record wanted.
+    /// The first offset to read.
     pub offset: i64,
-    /// About so many bytes of it.
+    /// The approximate size limit for this partition, in bytes.
     pub bytes_max: i32,
 }
 
-/// Records wanted.
+/// A `Fetch` request.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Fetch<'a> {
-    /// How long to wait for the fewest bytes, ms.
+    /// How long to wait for `bytes_min` bytes, in milliseconds.
     pub wait_ms: i32,
-    /// The fewest bytes.
+    /// The minimum number of bytes to wait for.
     pub bytes_min: i32,
-    /// About so many bytes of everything.
+    /// The approximate size limit for the whole response, in bytes.
     pub bytes_max: i32,
-    /// How far it reads.
+    /// The isolation level, which determines how far the client reads.
     pub isolation: Isolation,
     /// Whether the request lists only what has changed in a fetch session.
     pub is_incremental: bool,
-    /// From where.
+    /// The partitions and offsets to read.
     pub topics: Vec<OfTopic<'a, FetchFrom>>,
 }
 
 impl<'a> Fetch<'a> {
-    /// Reads one.
+    /// Reads the request.
     ///
     /// # Errors
     /// [`Malformed`].
@@ -123,7 +125,7 @@ impl<'a> Fetch<'a> {
         } else {
             (0, -1)
         };
-        // Epoch 0 asks for a new session, and −1 for none.
+        // Session epoch 0 requests a new session, and −1 requests none.
         let is_incremental = !matches!(session_epoch, -1 | 0);
         let partition = |from: &mut Reader<'a>| {
             let index = from.i32()?;
@@ -167,24 +169,24 @@ fn isolation(from: &mut Reader<'_>) -> Result<Isolation, Malformed> {
 /// One partition of a `ListOffsets` request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ListOffset {
-    /// The epoch that the client knows; −1: none.
+    /// The leader epoch that the client knows, or −1 for none.
     pub leader_epoch: i32,
-    /// Milliseconds since 1970, or a negative number that stands for an [`OffsetSpec`].
+    /// Milliseconds since the Unix epoch, or a negative number that stands for an [`OffsetSpec`].
     pub timestamp: i64,
-    /// Which end counts.
+    /// The isolation level, which determines the partition's end offset.
     pub isolation: Isolation,
 }
 
-/// Which offset of a partition is wanted.
+/// Which offset of a partition is requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OffsetSpec {
     /// The log's start.
     Earliest,
     /// The high watermark, or the last stable offset.
     Latest,
-    /// The last one in tiered storage, which Pubsub does not have.
+    /// The last offset in tiered storage, which Pubsub does not have.
     LatestTiered,
-    /// That of a record with a certain timestamp.
+    /// The offset of a record that is found by its timestamp.
     Time(TimeQuery),
 }
 
@@ -203,7 +205,8 @@ impl ListOffset {
     }
 }
 
-/// Reads which offsets are wanted. A repeated partition has `None`: Kafka fails it with `INVALID_REQUEST`.
+/// Reads a `ListOffsets` request. A duplicate partition gets `None`, because Kafka fails it with
+/// `INVALID_REQUEST`.
 ///
 /// # Errors
 /// [`Malformed`].
@@ -232,7 +235,8 @@ pub fn list_offsets<'a>(
     topics(from, partition, |asked, _| *asked = None)
 }
 
-/// Reads, for each partition, the current leader epoch as the client knows it, and the epoch whose end is wanted.
+/// Reads an `OffsetForLeaderEpoch` request. Each partition has the client's current leader epoch,
+/// and the epoch whose end offset is requested.
 ///
 /// # Errors
 /// [`Malformed`].
@@ -250,14 +254,14 @@ pub fn epoch_ends<'a>(
     )
 }
 
-/// The topics of a `Metadata` request, each once.
+/// The topics of a `Metadata` request, without duplicates.
 #[derive(Debug, PartialEq, Eq)]
 pub enum WantedTopics {
-    /// All that the caller may see.
+    /// All topics that the caller may see.
     All,
-    /// Those with these names.
+    /// The topics with these names.
     Names(Vec<String>),
-    /// Those with these ids. As in Kafka, names are ignored if a request has any id.
+    /// The topics with these ids. As in Kafka, names are ignored if a request has any id.
     Ids(Vec<Uuid>),
 }
 
@@ -266,9 +270,9 @@ pub enum WantedTopics {
 pub struct MetadataOptions {
     /// Whether the client wants missing topics to be created.
     pub allows_creation: bool,
-    /// Whether it wants to know what it may do with the cluster.
+    /// Whether to include the client's authorized operations on the cluster.
     pub cluster_operations: bool,
-    /// Whether it wants to know what it may do with each topic.
+    /// Whether to include the client's authorized operations on each topic.
     pub topic_operations: bool,
 }
 
@@ -291,7 +295,7 @@ pub fn metadata(
         cluster_operations: (8..=10).contains(&v) && from.bool()?,
         topic_operations: v >= 8 && from.bool()?,
     };
-    // Version 0 has no null list.
+    // Version 0 has no null list, so an empty list means all topics.
     let Some(topics) = topics.filter(|topics| v > 0 || !topics.is_empty()) else {
         return Ok((WantedTopics::All, options));
     };

@@ -9,18 +9,18 @@ use super::{Api, Code, cluster};
 use crate::group::transactions::TransactionError;
 use crate::record::transaction::ProducerEpoch;
 
-/// Stands for a negative producer id or epoch. No producer has it.
+/// The placeholder for a negative producer id or epoch. No real producer has it.
 const NOBODY: ProducerEpoch = ProducerEpoch {
     id: 1 << 63,
     epoch: 0,
 };
 
-/// A producer, as its requests name it.
+/// The identity of a producer in a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sender {
-    /// Its transactional id.
+    /// The transactional id.
     pub id: String,
-    /// Its producer id and epoch.
+    /// The producer id and epoch.
     pub producer: ProducerEpoch,
 }
 
@@ -47,7 +47,8 @@ fn write_producer(to: &mut Writer, producer: Option<ProducerEpoch>) -> &mut Writ
     to.i64(id).i16(epoch)
 }
 
-/// Returns the producer of a batch whose header says that it is transactional. The batch is not checked.
+/// Returns the producer of a batch whose header marks it as transactional. The batch is not
+/// validated.
 pub fn producer_of(batch: &[u8]) -> Option<ProducerEpoch> {
     const ATTRIBUTES_AT: usize = 22;
     const PRODUCER_AT: usize = 43;
@@ -55,8 +56,9 @@ pub fn producer_of(batch: &[u8]) -> Option<ProducerEpoch> {
     named.filter(|_| batch[ATTRIBUTES_AT] & 0x10 != 0)
 }
 
-/// Returns whether a request belongs to version 2 of the transaction protocol (KIP-890). There a write adds its partition or
-/// group to the transaction, and each transaction has its own epoch.
+/// Returns whether a request belongs to version 2 of the transaction protocol (KIP-890). In that
+/// version, a write adds its partition or group to the transaction, and each transaction has its
+/// own epoch.
 pub fn is_version_2(api: Api, v: i16) -> bool {
     matches!(
         (api, v),
@@ -64,7 +66,7 @@ pub fn is_version_2(api: Api, v: i16) -> bool {
     )
 }
 
-/// Returns the code by which a client of this version understands a coordinator's refusal.
+/// Maps a coordinator's error to a code that clients of this API version understand.
 pub fn code_of(error: TransactionError, api: Api, v: i16) -> Code {
     use TransactionError::{
         Concurrent, Fenced, InvalidState, InvalidTimeout, TooLarge, TooManyIds, UnknownId,
@@ -98,9 +100,9 @@ pub fn code_of(error: TransactionError, api: Api, v: i16) -> Code {
 pub struct InitProducerId {
     /// `None` for a producer that is only idempotent.
     pub id: Option<String>,
-    /// How long its transactions may stay open, ms; 0 for a negative number.
+    /// The transaction timeout, in milliseconds. A negative value is read as 0.
     pub timeout_ms: u64,
-    /// Given by a running producer that wants a new epoch.
+    /// The current id and epoch of a running producer that requests a new epoch.
     pub current: Option<ProducerEpoch>,
 }
 
@@ -130,7 +132,7 @@ impl InitProducerId {
     }
 }
 
-/// Reads an AddPartitionsToTxn request. Its response is that of [`respond_by_partition`].
+/// Reads an AddPartitionsToTxn request. [`respond_by_partition`] writes the response.
 ///
 /// # Errors
 /// [`Malformed`].
@@ -154,12 +156,12 @@ pub fn add_offsets(from: &mut Reader<'_>) -> Result<(Sender, String), Malformed>
     Ok((Sender::read(from)?, from.string()?.to_owned()))
 }
 
-/// Writes its response.
+/// Writes an AddOffsetsToTxn response.
 pub fn offsets_added(to: &mut Writer, code: Code) {
     to.i32(0).i16(code as i16).tags();
 }
 
-/// Reads a TxnOffsetCommit request. Its response is that of [`respond_by_partition`].
+/// Reads a TxnOffsetCommit request. [`respond_by_partition`] writes the response.
 ///
 /// # Errors
 /// [`Malformed`].
@@ -188,7 +190,7 @@ pub fn commit_offsets<'a>(
     ))
 }
 
-/// Reads an EndTxn request, which says whether to commit.
+/// Reads an EndTxn request. Returns the producer and whether to commit.
 ///
 /// # Errors
 /// [`Malformed`].
@@ -196,7 +198,7 @@ pub fn end(from: &mut Reader<'_>) -> Result<(Sender, bool), Malformed> {
     Ok((Sender::read(from)?, from.bool()?))
 }
 
-/// Writes its response, with the producer id and epoch of the next transaction.
+/// Writes an EndTxn response, with the producer id and epoch for the next transaction.
 pub fn ended(to: &mut Writer, v: i16, result: Result<ProducerEpoch, Code>) {
     to.i32(0).i16(result.err().unwrap_or_default() as i16);
     if v >= 5 {

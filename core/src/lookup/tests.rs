@@ -20,7 +20,7 @@ fn record(producer: u64, key: u8, is_tombstone: bool) -> Batch {
     } else {
         (ValueKind::Bytes, "x")
     };
-    // The keys of markers look like these.
+    // Transaction markers have keys of the same form.
     builder.push(Some(&[0, 0, 0, key]), b"", kind, value.as_bytes());
     let plain = builder.build(0, EPOCH, 5).unwrap();
     if producer == 0 {
@@ -65,7 +65,8 @@ fn view_of(log: &[Batch]) -> ReplicaView {
 }
 
 proptest! {
-    /// A step is a producer, a key or else the end of a transaction, whether it deletes or commits, and whether the index reads.
+    /// Each step consists of a producer, a key (`None` ends the transaction), a flag that makes the
+    /// record a tombstone or the transaction commit, and whether the index reads afterwards.
     #[test]
     fn the_index_has_the_newest_committed_record_of_each_key_whenever_it_reads(
         steps in prop::collection::vec((0_u64..3, prop::option::weighted(0.7, 0_u8..4), any::<bool>(), any::<bool>()), 1..40),

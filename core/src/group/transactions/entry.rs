@@ -10,38 +10,41 @@ use crate::record::transaction::{Marker, ProducerEpoch, TransactionNumber};
 use crate::rules::{Rules, Weakening};
 use serde::{Deserialize, Serialize};
 
-/// The last epoch that a producer gets. The one above is left for the marker that fences it.
+/// The highest epoch that a producer gets. The next higher one is reserved for the marker that
+/// fences it.
 const EPOCH_MAX: u16 = i16::MAX as u16 - 1;
 const ID_MASK: u64 = u64::MAX >> 1;
 
-/// When an operation is answered.
+/// When the response to an operation can be sent.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::group) enum Progress {
-    /// Now.
+    /// The response can be sent now.
     Done(Outcome),
-    /// Best once the markers are written, but it is true already.
+    /// The outcome is final, but the response should preferably wait until the markers are written.
     Decided(Outcome),
-    /// It must be repeated once the markers are written.
+    /// The operation must be applied again once the markers are written.
     Blocked,
 }
 
-/// One transactional id, as it is stored.
+/// The stored state of one transactional id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::group) struct Entry {
     producer: ProducerEpoch,
-    /// The epoch before, if its holder may not have learned of the current one.
+    /// The previous epoch, if its producer may not have received the current one.
     previous: Option<ProducerEpoch>,
     timeout_ms: u64,
     number: TransactionNumber,
     state: State,
-    /// Whom the markers name, while they are written.
+    /// The producer id and epoch for the markers. Set while they are being written.
     marked: Option<ProducerEpoch>,
     participants: Participants,
-    /// The age at `counted_at` of an incomplete transaction, or else of the state. Each coordinator has its own clock.
+    /// The age of the incomplete transaction, or otherwise of the current state, as of
+    /// `counted_at`. An age is stored instead of a time because each coordinator has its own clock.
     age_ms: u64,
     #[serde(skip)]
     counted_at: Mono,
-    /// Whether the log lacks a change that a response may depend on.
+    /// Whether the entry has a change that a response may depend on, and that is not in the log
+    /// yet.
     #[serde(skip)]
     pub(in crate::group) is_changed: bool,
 }
@@ -90,7 +93,8 @@ impl Entry {
             .saturating_add(now.saturating_sub(self.counted_at))
     }
 
-    /// Goes on counting with another clock, after this much time that no clock counted.
+    /// Continues counting the age on another clock, and adds `passed_ms` that neither clock
+    /// counted.
     pub(in crate::group) fn resume(&mut self, now: Mono, passed_ms: u64) {
         (self.age_ms, self.counted_at) = (self.age_ms.saturating_add(passed_ms), now);
     }
@@ -119,7 +123,7 @@ impl Entry {
         }
     }
 
-    /// Returns the marker that must be written, and where.
+    /// Returns the marker that must be written, and the participants that must receive it.
     pub(in crate::group) fn marker(&self) -> Option<(Marker, &Participants)> {
         let commits = self.state == State::PrepareCommit;
         Some((
@@ -179,7 +183,8 @@ impl Entry {
         }
     }
 
-    /// Completes the decided transaction. The log need not say so at once, because markers can be written again.
+    /// Completes the decided transaction. This need not be logged immediately, because writing the
+    /// markers again is harmless.
     pub(in crate::group) fn complete(&mut self, now: Mono) {
         let commits = self.state == State::PrepareCommit;
         self.enter(
@@ -286,7 +291,7 @@ impl Entry {
         };
         match committed.filter(|_| is_repeat) {
             Some(committed) if committed == commits => {}
-            // The coordinator has aborted it.
+            // The coordinator has aborted the transaction.
             Some(false) if raises_epoch => return Err(Fenced),
             Some(_) => return Err(InvalidState),
             None => {
@@ -295,7 +300,8 @@ impl Entry {
                     return Ok(Progress::Blocked);
                 }
                 let is_open = self.state == State::Ongoing;
-                // In version 2, a producer cannot know whether a failed write has begun its transaction.
+                // In version 2, a producer cannot know whether a failed write began its
+                // transaction, so it may abort when none is open.
                 if !is_open && (commits || !raises_epoch) {
                     return Err(InvalidState);
                 }
@@ -338,7 +344,7 @@ impl Entry {
                 id,
                 epoch: epoch + 1,
             },
-            // Ids are random, so the next number is as unlikely to be taken as any other.
+            // Ids are random, so the next id is as unlikely to be in use as any other.
             false => ProducerEpoch {
                 id: (id + 1) & ID_MASK,
                 epoch: 0,

@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize, Serializer};
 #[serde(default)]
 #[non_exhaustive]
 pub struct Backoff {
-    /// The delay after the first failure, ms.
+    /// The delay after the first failure, in milliseconds.
     pub initial_ms: u64,
     /// The factor by which each further failure lengthens the delay.
     pub multiplier: Multiplier,
-    /// The longest delay, ms. It also limits the first one.
+    /// The maximum delay, in milliseconds. It also limits the first delay.
     pub max_ms: u64,
 }
 
@@ -27,29 +27,29 @@ impl Default for Backoff {
 }
 
 impl Backoff {
-    /// Returns the delay after this many attempts, ms.
+    /// Returns the delay after this many attempts, in milliseconds.
     pub fn delay_ms(&self, attempts: u32) -> u64 {
         let exponent = i32::try_from(attempts.saturating_sub(1)).unwrap_or(i32::MAX);
-        // An infinite factor would make an initial delay of 0 undefined.
+        // Cap the factor, because an initial delay of 0 times infinity would be NaN.
         let factor = self.multiplier.0.powi(exponent).min(self.max_ms as f64);
         ((self.initial_ms as f64 * factor).round() as u64).min(self.max_ms)
     }
 
-    /// Returns whether this is the backoff of a group that has set none.
+    /// Returns whether this is the default backoff.
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }
 }
 
-/// A number from 1 to 100.
+/// A backoff multiplier from 1 to 100.
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize)]
 #[serde(try_from = "f64")]
 pub struct Multiplier(f64);
 
-// It is never NaN.
+// The value is never NaN.
 impl Eq for Multiplier {}
 
-/// A number is not a valid [`Multiplier`].
+/// The error for a number that is not a valid [`Multiplier`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("use a number from 1 to 100")]
 #[non_exhaustive]

@@ -1,7 +1,8 @@
-//! Where the headers of a dead letter count.
+//! The headers of dead letters, and the topics in which they take effect.
 //!
-//! Workers often copy a record's headers to what they publish, so the headers turn up in unrelated topics. They count only in the
-//! topic that they name, where the record was redriven, and in that topic's dead-letter topic.
+//! Workers often copy a record's headers to the records that they publish, so the headers appear in
+//! unrelated topics. They take effect only in the topic that they name, to which the record can be
+//! redriven, and in that topic's dead-letter topic.
 
 use crate::access::DEAD_LETTERS;
 use crate::ids::{GroupId, TopicName};
@@ -26,9 +27,10 @@ pub const ATTEMPTS_HEADER: &str = "dead-letter-attempts";
 pub const REASON_HEADER: &str = "dead-letter-reason";
 /// The header with the time at which the job's record was published.
 pub const PUBLISHED_HEADER: &str = "dead-letter-published-ms";
-/// The header that distinguishes two failures of one record, as after a reset, from a dead letter that was written twice.
+/// The header that distinguishes two failures of one record, for example after a reset, from one
+/// dead letter that was written twice.
 pub const ID_HEADER: &str = "dead-letter-id";
-/// The header that marks a dead letter whose record compaction has removed.
+/// The header that marks a dead letter whose original record was removed by compaction.
 pub const COMPACTED_HEADER: &str = "dead-letter-compacted";
 
 /// Whose dead letters a group receives.
@@ -64,9 +66,10 @@ pub fn is_dead_letter_in(headers: &Map<String, Value>, topic: &TopicName) -> boo
         || text(headers, DESTINATION_HEADER) == Some(topic.as_str())
 }
 
-/// Returns whether a record of `topic` is meant for another group than `group`.
+/// Returns whether a record of `topic` is meant for a group other than `group`.
 ///
-/// `dead_letters_of` are topics whose dead-letter topic `topic` is known to be: older dead letters do not name their destination.
+/// `dead_letters_of` lists the topics that are known to use `topic` as their dead-letter topic. It
+/// is needed because older dead letters do not name their destination.
 pub fn is_for_another_group(
     headers: &Map<String, Value>,
     topic: &TopicName,

@@ -24,7 +24,7 @@ impl JobState {
     /// Every state.
     pub const ALL: [Self; 3] = [Self::InFlight, Self::Waiting, Self::DeadLettering];
 
-    /// Returns its name in the API.
+    /// Returns the state's name in the API.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::InFlight => "in_flight",
@@ -52,7 +52,7 @@ impl JobId {
         Self { partition, offset }
     }
 
-    /// Reads `PARTITION:OFFSET`.
+    /// Parses `PARTITION:OFFSET`.
     pub fn parse(text: &str) -> Option<Self> {
         let (partition, offset) = text.split_once(':')?;
         Some(Self::new(partition.parse().ok()?, offset.parse().ok()?))
@@ -65,20 +65,20 @@ impl std::fmt::Display for JobId {
     }
 }
 
-/// What to do with a group's open jobs in one topic.
+/// An operation on a group's open jobs in one topic.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum JobOperation {
-    /// Returns them in the order of partitions and offsets.
+    /// Lists the jobs, ordered by partition and offset.
     List {
-        /// Only those in this state.
+        /// If set, lists only jobs in this state.
         state: Option<JobState>,
-        /// Only those after this one.
+        /// If set, lists only jobs after this one.
         after: Option<JobId>,
-        /// At most this many.
+        /// The maximum number of jobs to list.
         limit: usize,
     },
-    /// Makes these waiting jobs due now, or all of them.
+    /// Makes the given waiting jobs due now. `None` selects all waiting jobs.
     Retry(Option<Vec<JobId>>),
 }
 
@@ -86,14 +86,12 @@ pub enum JobOperation {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct JobReport {
-    /// Which job.
     pub id: JobId,
-    /// What it is doing.
     pub state: JobState,
-    /// Its attempts, including one that is in flight.
+    /// The number of attempts, including one that is in flight.
     pub attempts: u32,
-    /// Why it failed last.
+    /// The reason for the last failure.
     pub last_error: Option<String>,
-    /// If it is waiting, the time until it is due, ms.
+    /// The time until a waiting job is due, in milliseconds.
     pub wait_ms: Option<u64>,
 }

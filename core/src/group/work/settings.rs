@@ -1,4 +1,4 @@
-//! A group's settings for one topic, and changes to them.
+//! A group's work queue settings for one topic, and changes to them.
 
 use super::Condition;
 use super::backoff::{Backoff, Multiplier};
@@ -8,23 +8,24 @@ use crate::ids::{Offset, TopicName};
 use serde::{Deserialize, Serialize};
 use std::num::NonZeroU32;
 
-/// How a group works on a topic.
+/// A group's work queue settings for one topic.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Settings {
-    /// After so many failed tries a record is set aside.
+    /// The number of failed attempts after which a job is dead-lettered.
     pub max_attempts: u32,
-    /// How long a worker may take to say what became of a record, ms.
+    /// How long a worker has to report the outcome of a job, in milliseconds.
     pub ack_wait_ms: u64,
-    /// Where hopeless records go; `<topic>.dead` if nothing is said.
+    /// The topic for permanently failed jobs. The default is `<topic>.dead`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dead_letter_topic: Option<TopicName>,
-    /// Who set that topic, and on whose grants dead letters are written to it.
+    /// The principal that set the dead-letter topic. Writes to that topic are authorized with this
+    /// principal's grants.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dead_letter_principal: Option<Identity>,
     /// Whether records with the same key are processed one at a time.
     pub ordered: bool,
-    /// Whether the group was told to begin with new records.
+    /// Whether the group was configured to start with new records.
     pub from_end: bool,
     /// Only records that match all of these conditions are delivered. The others count as acknowledged.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -32,13 +33,14 @@ pub struct Settings {
     /// Whose dead letters the group receives.
     #[serde(skip_serializing_if = "DeadLetterMode::is_own")]
     pub dead_letters: DeadLetterMode,
-    /// The topic's name, by which the settings pass to a topic that is recreated.
+    /// The topic's name, which lets a recreated topic inherit the settings.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub topic_name: Option<TopicName>,
-    /// Whether no jobs are handed out. This setting and the next two need [`super::jobs::JOB_CONTROL_LEVEL`].
+    /// Whether the delivery of jobs is paused. This setting and the next two require
+    /// [`super::jobs::JOB_CONTROL_LEVEL`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
-    /// The most jobs that workers may have in all partitions together.
+    /// The maximum number of jobs in flight across all partitions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_in_flight: Option<NonZeroU32>,
     /// How long failed jobs wait.
@@ -65,30 +67,29 @@ impl Default for Settings {
     }
 }
 
-/// What is to change of [`Settings`].
+/// A change to [`Settings`], where the fields are documented. A field that is `None` leaves its
+/// setting unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SettingsChange {
-    /// See [`Settings`], as all of them.
     pub max_attempts: Option<u32>,
-    /// ms.
+    /// The acknowledgement timeout, in milliseconds.
     pub ack_wait_ms: Option<u64>,
-    /// The dead-letter topic.
     pub dead_letter_topic: Option<DeadLetters>,
-    /// Who sets it.
+    /// The principal that sets `dead_letter_topic`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dead_letter_principal: Option<Identity>,
-    /// Whether keys are kept in order.
+    /// Whether records with the same key are processed in order.
     pub ordered: Option<bool>,
-    /// Where a group begins that has no position in the topic.
+    /// Where the group starts if it has no committed offset in the topic.
     pub begin: Option<Begin>,
-    /// Which records are wanted.
+    /// The conditions that a record must match to be delivered.
     pub filter: Option<Vec<Condition>>,
     /// Whose dead letters the group receives.
     pub dead_letters: Option<DeadLetterMode>,
-    /// Whether no jobs are handed out.
+    /// Whether the delivery of jobs is paused.
     pub paused: Option<bool>,
-    /// 0 removes the limit.
+    /// The maximum number of jobs in flight. 0 removes the limit.
     pub max_in_flight: Option<u32>,
     /// See [`Backoff`].
     pub backoff_initial_ms: Option<u64>,
@@ -98,26 +99,26 @@ pub struct SettingsChange {
     pub backoff_max_ms: Option<u64>,
 }
 
-/// Where hopeless records are to go.
+/// The destination of permanently failed jobs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeadLetters {
-    /// To `<topic>.dead`.
+    /// The default topic, `<topic>.dead`.
     Usual,
-    /// To this topic.
+    /// The given topic.
     Named(TopicName),
 }
 
-/// Where a group is to begin.
+/// Where a group starts reading.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Begin {
-    /// With the oldest records.
+    /// At the oldest records.
     Earliest,
-    /// Where the partitions end now, in their order.
+    /// At the current end offsets of the partitions, indexed by partition.
     Ends(Vec<Offset>),
 }
 
 impl Settings {
-    /// Returns them with a change made.
+    /// Returns the settings with `change` applied.
     #[must_use]
     pub fn changed(self, change: SettingsChange) -> Self {
         Self {

@@ -15,11 +15,12 @@ pub const OF_BROKER: i8 = 4;
 /// The resource types of loggers, client metrics and groups, which have no settings here.
 pub const WITHOUT_SETTINGS: [i8; 3] = [8, 16, 32];
 
-/// Where a value comes from.
+/// The config sources, which show where a value comes from.
 const SET_FOR_TOPIC: i8 = 1;
 const DEFAULT: i8 = 5;
 
-/// Most edits of one resource, so that a change is small when it goes to the controller.
+/// The maximum number of edits of one resource, which keeps the change that is sent to the
+/// controller small.
 const EDITS_MAX: usize = 4 * DEFINITIONS.len();
 
 /// An error code with its message.
@@ -28,7 +29,6 @@ pub type Refused = (Code, String);
 /// One setting in a response.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Its name.
     pub name: &'static str,
     kind: Kind,
     read_only: bool,
@@ -54,7 +54,8 @@ impl Config {
         settings.collect()
     }
 
-    /// Returns the settings of a broker: the defaults of a new topic, and what else clients and tools look up.
+    /// Returns the settings of a broker: the defaults for new topics, and other settings that
+    /// clients and tools look up.
     pub fn of_broker(id: i32, replication_factor: u32, auto_create: bool) -> Vec<Self> {
         const INT: Kind = Kind::Int(i32::MIN, i32::MAX);
         let new_topic =
@@ -137,10 +138,11 @@ impl Config {
     }
 }
 
-/// A resource's type and name, and the names of the wanted settings; all are wanted if there are none.
+/// A resource's type and name, and the names of the requested settings. An empty set requests all
+/// settings.
 pub type Wanted<'a> = ((i8, &'a str), BTreeSet<&'a str>);
 
-/// Reads a DescribeConfigs request, and whether it asks for synonyms.
+/// Reads a DescribeConfigs request. Returns the resources and whether synonyms are requested.
 ///
 /// # Errors
 /// [`Malformed`].
@@ -171,9 +173,8 @@ pub fn describe_configs<'a>(from: &mut Reader<'a>) -> Result<(Vec<Wanted<'a>>, b
 pub struct OfResource<T> {
     /// The resource's type.
     pub kind: i8,
-    /// Its name.
+    /// The resource's name.
     pub name: String,
-    /// The result.
     pub result: Result<T, Refused>,
 }
 
@@ -227,7 +228,8 @@ pub fn configs(to: &mut Writer, v: i16, all: &[OfResource<Vec<Config>>], with_sy
     to.tags();
 }
 
-/// Reads an AlterConfigs or IncrementalAlterConfigs request, and whether it is only to be validated.
+/// Reads an AlterConfigs or IncrementalAlterConfigs request. Returns the edits and the
+/// validate-only flag.
 ///
 /// # Errors
 /// [`Malformed`].

@@ -1,8 +1,9 @@
-//! DescribeAcls: grants as Kafka's access control entries.
+//! DescribeAcls: presents grants as Kafka access control entries.
 //!
-//! A service account is the principal `ServiceAccount:namespace/name`, the tokens of a grant are `Grant:name`, and OIDC users and
-//! their groups are `OidcUser:issuer:name` and `OidcGroup:issuer:name`. None is a `User`, so entries that MirrorMaker copies to a
-//! Kafka cluster give nobody there a permission by accident.
+//! A service account is the principal `ServiceAccount:namespace/name`, the tokens of a grant are
+//! `Grant:name`, and OIDC users and their groups are `OidcUser:issuer:name` and
+//! `OidcGroup:issuer:name`. No principal has the type `User`, so entries that MirrorMaker copies to
+//! a Kafka cluster cannot grant permissions there by accident.
 
 use super::{Outcome, outcomes};
 use crate::access::{DEAD_LETTERS, GrantSpec, GrantSpecs, Permission};
@@ -11,10 +12,12 @@ use crate::kafka::codec::{Malformed, Reader, Writer};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Entries in one response. A grant stands for the product of its principals, names and operations.
+/// The maximum number of entries in one response. A grant expands to the product of its principals,
+/// names and operations.
 const ENTRIES_MAX: usize = 50_000;
 
-/// In every field of a filter, the values for a type that the client does not know, and for all types.
+/// Values that every enum field of a filter shares: a type that the client does not know, and a
+/// wildcard.
 const UNKNOWN: i8 = 0;
 const ANY: i8 = 1;
 /// Resource types.
@@ -71,10 +74,10 @@ impl Filter {
         })
     }
 
-    /// Returns the entries that the grants amount to and the filter selects.
+    /// Expands the grants into entries, and returns those that the filter selects.
     ///
     /// # Errors
-    /// The filter has an unknown type, or selects too many entries.
+    /// Fails if the filter has an unknown type, or selects too many entries.
     pub fn select(&self, grants: &GrantSpecs) -> Result<Acls, (Code, Arc<str>)> {
         if [
             self.resource_type,

@@ -10,26 +10,26 @@ use crate::ids::TopicId;
 pub struct Heartbeat {
     /// The group.
     pub group: String,
-    /// The member id; in version 0, empty when it joins.
+    /// The member id. In version 0, it is empty when the member joins.
     pub member: String,
     /// The member epoch.
     pub epoch: i32,
     /// The instance id of a static member.
     pub instance: Option<String>,
-    /// The rebalance timeout, ms.
+    /// The rebalance timeout, in milliseconds.
     pub rebalance_ms: Option<u64>,
-    /// The subscribed topics, each once.
+    /// The subscribed topics, without duplicates.
     pub names: Option<Vec<String>>,
     /// The subscribed regular expression.
     pub pattern: Option<String>,
     /// The preferred assignor.
     pub assignor: Option<String>,
-    /// The partitions that it reads.
+    /// The partitions that the member reads.
     pub owned: Option<Partitions>,
 }
 
 impl Heartbeat {
-    /// Reads one.
+    /// Reads the request.
     ///
     /// # Errors
     /// [`Malformed`].
@@ -73,7 +73,7 @@ impl Heartbeat {
     /// Checks the fields that depend on each other.
     ///
     /// # Errors
-    /// The reason for `INVALID_REQUEST`.
+    /// Returns the message for an `INVALID_REQUEST` error.
     pub fn check(&self, v: i16) -> Result<(), &'static str> {
         let joins = self.epoch == 0;
         let faults = [
@@ -118,7 +118,7 @@ pub struct Assigned {
     pub member: Option<String>,
     /// The member epoch.
     pub epoch: i32,
-    /// When to send the next heartbeat, ms.
+    /// The time until the next heartbeat, in milliseconds.
     pub interval_ms: i32,
     /// The partitions that the member may read; `None` once it has left.
     pub partitions: Option<Partitions>,
@@ -143,7 +143,7 @@ pub fn assigned(to: &mut Writer, result: Result<Assigned, (Code, String)>) {
     to.tags();
 }
 
-/// Writes an assignment. `name` writes what follows a topic's id.
+/// Writes an assignment. `name` writes the fields that follow a topic's id.
 pub(super) fn write_partitions<'a>(
     to: &'a mut Writer,
     partitions: &Partitions,

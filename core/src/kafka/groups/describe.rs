@@ -9,7 +9,7 @@ use crate::group::{GroupDescription, GroupMember};
 use crate::ids::{GroupId, TopicId};
 use std::collections::BTreeMap;
 
-/// The authorized operations of a group, when they are not reported.
+/// The placeholder for a group's authorized operations when they are not reported.
 const NO_OPERATIONS: i32 = i32::MIN;
 
 /// Returns Kafka's name for a group's state.
@@ -23,7 +23,7 @@ fn state(summary: Option<&Summary>, is_consumer_type: bool) -> &'static str {
     }
 }
 
-/// The states and types of the groups to list. An empty filter admits all.
+/// The states and types of the groups to list. An empty filter matches all groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filter {
     states: Vec<String>,
@@ -57,7 +57,7 @@ impl Filter {
         })
     }
 
-    /// Writes the groups that it admits.
+    /// Writes the response, with the groups that match the filter.
     pub fn write(&self, to: &mut Writer, v: i16, code: Code, all: &[(GroupId, Option<Summary>)]) {
         let admits = |words: &[String], word: &str| {
             words.is_empty() || words.binary_search(&word.to_lowercase()).is_ok()
@@ -121,12 +121,12 @@ pub fn deleted(to: &mut Writer, all: &[(String, Code)]) {
         .tags();
 }
 
-/// A group, with the names of the topics that its members have.
+/// A group's description, with the names of its members' topics.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Described {
-    /// Its members and offsets.
+    /// The group's members and offsets.
     pub group: GroupDescription,
-    /// Names by id.
+    /// Topic names by id.
     pub topics: BTreeMap<TopicId, String>,
 }
 
@@ -139,10 +139,10 @@ impl Described {
     }
 }
 
-/// A group's name, and its description or why there is none.
+/// A group's name, with its description or an error code.
 pub type Named = (String, Result<Described, Code>);
 
-/// The parts of a member that both descriptions have.
+/// The member fields that both kinds of group description share.
 struct Member<'a> {
     member: &'a GroupMember,
     details: MemberDetails,
@@ -167,7 +167,7 @@ impl Member<'_> {
             .as_str()
     }
 
-    /// A static member is known by its instance id.
+    /// Returns the instance id of a static member, which is also its name in the group.
     fn instance(&self) -> Option<&str> {
         let name = self.member.consumer.as_str();
         let is_static = |profile: &Profile| {
@@ -208,7 +208,8 @@ pub fn classic(to: &mut Writer, v: i16, all: &[Named]) {
         to.i32(0);
     }
     to.list(all, |to, (name, result)| {
-        // Older clients have no other way to see a group of the consumer protocol.
+        // Only versions before 6 describe consumer protocol groups here, because older clients have
+        // no other way to see them.
         let result = result.as_ref().map_err(|code| *code).and_then(|described| {
             if v >= 6 && described.has_subscribers() {
                 Err(Code::GroupIdNotFound)
@@ -280,7 +281,8 @@ fn classic_member(to: &mut Writer, v: i16, member: &Member<'_>, described: &Desc
     to.bytes(&[input]).bytes(&[share]).tags();
 }
 
-/// Writes a `ConsumerGroupDescribe` response. Clients ask `DescribeGroups` about the groups that are not found here.
+/// Writes a `ConsumerGroupDescribe` response. Clients fall back to `DescribeGroups` for groups that
+/// are not found here.
 pub fn consumer(to: &mut Writer, v: i16, all: &[Named]) {
     let nothing = Described::default();
     to.i32(0).list(all, |to, (name, result)| {

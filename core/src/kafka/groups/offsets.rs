@@ -11,11 +11,11 @@ use crate::group::kafka::Annotation;
 pub struct Committed {
     /// The offset of the next record to read.
     pub next: i64,
-    /// What the client stores with it.
+    /// The extra data that the client stores with the offset.
     pub annotation: Annotation,
 }
 
-/// Reads the positions that somebody commits: the next record of each partition.
+/// Reads an `OffsetCommit` request: the member, and the next offset to read in each partition.
 ///
 /// # Errors
 /// [`Malformed`].
@@ -68,7 +68,7 @@ pub(in crate::kafka) fn read_offsets(
     ))
 }
 
-/// Writes which positions were kept.
+/// Writes an `OffsetCommit` response.
 pub fn committed(to: &mut Writer, v: i16, all: &Places<Code>) {
     if v >= 3 {
         to.i32(0);
@@ -96,7 +96,7 @@ pub fn delete(from: &mut Reader<'_>) -> Result<(String, Places<()>), Malformed> 
     ))
 }
 
-/// Writes which offsets were deleted.
+/// Writes an `OffsetDelete` response.
 pub fn deleted(to: &mut Writer, code: Code, all: &Places<Code>) {
     results(to.i16(code as i16).i32(0), all);
 }
@@ -111,12 +111,12 @@ fn results(to: &mut Writer, all: &Places<Code>) {
     to.tags();
 }
 
-/// What is asked of one group.
+/// One group in an `OffsetFetch` request.
 #[derive(Debug)]
 pub struct Wanted {
     /// The group.
     pub group: String,
-    /// The id and epoch of the member that asks, with the consumer protocol.
+    /// The id and epoch of the requesting member, if it uses the consumer protocol.
     pub member: Option<(String, i32)>,
     /// The partitions; `None` for all that have an offset.
     pub topics: Option<Vec<(String, Vec<i32>)>>,
@@ -141,10 +141,11 @@ impl Wanted {
         }
     }
 
-    /// Checks that the member is current, in a description with details. Only groups of the consumer protocol are checked.
+    /// Checks that the requesting member and its epoch are current. `group` must include member
+    /// details. Only groups of the consumer protocol are checked.
     ///
     /// # Errors
-    /// The code for the whole group.
+    /// Returns the error code for the whole group.
     pub fn check_member(&self, group: &GroupDescription) -> Result<(), Code> {
         let has_subscribers = group
             .summary
@@ -171,7 +172,8 @@ impl Wanted {
     }
 }
 
-/// Reads whose positions are asked for, and whether one that a transaction is about to change must be withheld.
+/// Reads an `OffsetFetch` request. Returns the groups, and whether offsets that a transaction is
+/// about to change must be withheld.
 ///
 /// # Errors
 /// [`Malformed`].
@@ -217,18 +219,18 @@ pub fn fetch<'a>(from: &mut Reader<'a>, v: i16) -> Result<(Vec<Wanted>, bool), M
     Ok((wanted.collect(), from.bool()?))
 }
 
-/// The positions of one group, or why they can't be told.
+/// The committed offsets of one group, or an error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Positions {
-    /// Of which group.
+    /// The group id.
     pub group: String,
-    /// Whether they are known.
+    /// The error code for the whole group.
     pub code: Code,
-    /// The offset of each partition that has one, or why it is withheld.
+    /// Each partition's committed offset if it has one, or the reason why it is withheld.
     pub topics: Places<Result<Option<Committed>, Code>>,
 }
 
-/// Writes positions.
+/// Writes an `OffsetFetch` response.
 pub fn positions(to: &mut Writer, v: i16, groups: &[Positions]) {
     let topics = |to: &mut Writer, all: &Positions| {
         to.list(&all.topics, |to, (topic, partitions)| {

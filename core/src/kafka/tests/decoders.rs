@@ -1,5 +1,6 @@
-//! Every decoder at every advertised version, with valid, repeated, mutated and random requests. Both matches are exhaustive, so
-//! an API without a layout or a decoder does not compile.
+//! Tests every decoder at every advertised version, with valid, duplicated, mutated and random
+//! requests. The matches in `layout` and `decode` are exhaustive, so an API without a layout or a
+//! decoder does not compile.
 
 use super::super::codec::{Malformed, Reader, Writer};
 use super::super::{Api, Head, admin, cluster, groups, requests, transactions};
@@ -62,7 +63,7 @@ fn layout(api: Api) -> &'static str {
     }
 }
 
-/// Decodes a request as the broker does, and returns what the broker then acts on as text.
+/// Decodes a request as the broker does, and returns the decoded data as text.
 fn decode(api: Api, from: &mut Reader<'_>, v: i16) -> Result<String, Malformed> {
     fn text(decoded: impl Debug) -> String {
         format!("{decoded:?}")
@@ -128,12 +129,13 @@ fn decode(api: Api, from: &mut Reader<'_>, v: i16) -> Result<String, Malformed> 
         Api::OffsetForLeaderEpoch => requests::epoch_ends(from, v).map(text),
         Api::SaslHandshake => requests::sasl_handshake(from).map(text),
         Api::SaslAuthenticate => requests::sasl_token(from).map(text),
-        // The broker reads nothing after its header.
+        // The broker reads nothing after the header of this request.
         Api::ApiVersions => Ok(text("orders")),
     }
 }
 
-/// Writes fields up to the end of their structure, or skips them without a writer. Every array has `times` equal elements.
+/// Writes fields up to the end of their structure, or skips them if `to` is `None`. Every array has
+/// `times` equal elements.
 fn write(
     mut to: Option<&mut Writer>,
     fields: &mut std::str::Split<'_, char>,
@@ -201,7 +203,7 @@ fn all_requests(times: usize) -> Vec<(Api, i16, Vec<u8>)> {
     Api::ALL.into_iter().flat_map(versions).collect()
 }
 
-/// Bytes of such a header, without tagged fields.
+/// The size of the header of these requests in bytes, without tagged fields.
 const HEAD: usize = 10;
 
 fn read(frame: &[u8]) -> Option<String> {
@@ -294,7 +296,7 @@ fn assert_bounded(frame: &[u8]) {
     );
 }
 
-/// Mostly the values that lengths and counts are sensitive to.
+/// Generates random bytes, biased towards the values that matter for lengths and counts.
 fn bytes(most: usize) -> impl Strategy<Value = Vec<u8>> {
     prop::collection::vec(
         prop_oneof![3 => 0..4_u8, 1 => Just(0xff), 1 => any::<u8>()],

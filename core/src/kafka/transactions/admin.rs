@@ -9,7 +9,7 @@ use crate::group::transactions::{Description, State, TransactionalId};
 use crate::record::transaction::ProducerEpoch;
 use std::collections::BTreeSet;
 
-/// Kafka's names of states. No transaction is ever in the last two here.
+/// Kafka's names for transaction states. Pubsub never uses the last two.
 const STATES: [&str; 8] = [
     "Empty",
     "Ongoing",
@@ -37,7 +37,7 @@ fn name(state: State) -> &'static str {
 pub struct ListTransactions {
     states: BTreeSet<String>,
     producer_ids: BTreeSet<i64>,
-    /// Selects transactions that have been open for longer, ms.
+    /// Selects transactions that have been open for longer than this many milliseconds.
     open_ms: Option<u64>,
     /// A regular expression for transactional ids, which the caller applies.
     pub pattern: Option<String>,
@@ -114,7 +114,8 @@ impl ListTransactions {
 /// A transactional id's state, and the partitions of its transaction by topic name.
 pub type Described = (Description, Vec<(String, Vec<u32>)>);
 
-/// Writes the response to DescribeTransactions, whose request is a list of names. `now_ms` is the time since 1970.
+/// Writes the response to DescribeTransactions, whose request is a list of names. `now_ms` is the
+/// time since the Unix epoch.
 pub fn described(to: &mut Writer, all: &[(String, Result<Described, Code>)], now_ms: i64) {
     to.i32(0).list(all, |to, (id, result)| {
         to.i16(result.as_ref().err().copied().unwrap_or_default() as i16)
@@ -149,7 +150,7 @@ pub fn describe_producers(from: &mut Reader<'_>) -> Result<Vec<OfTopic<()>>, Mal
     Ok(cluster::topics(from, cluster::index)?.unwrap_or_default())
 }
 
-/// Writes its response.
+/// Writes a DescribeProducers response.
 pub fn producers(to: &mut Writer, all: &[OfTopic<Result<Vec<ActiveProducer>, Code>>]) {
     cluster::write_topics(to.i32(0), all, |to, result| {
         to.i16(result.as_ref().err().copied().unwrap_or_default() as i16)
@@ -186,7 +187,7 @@ pub fn write_markers(from: &mut Reader<'_>) -> Result<Vec<Markers<()>>, Malforme
         .collect())
 }
 
-/// Writes its response.
+/// Writes a WriteTxnMarkers response.
 pub fn markers_written(to: &mut Writer, all: &[Markers<Code>]) {
     to.list(all, |to, ((producer, _), topics)| {
         cluster::write_topics(to.i64(producer.id.cast_signed()), topics, |to, code| {
