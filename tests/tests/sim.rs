@@ -1,6 +1,8 @@
-//! Whole clusters in the seeded simulator: random fault mixes, reproducibility, and one seed on demand.
+//! Whole clusters in the seeded simulator: random fault mixes, reproducibility, and one seed on
+//! demand.
 //!
-//! `SIM_SEEDS` sets how many seeds the mixes take, `SIM_SEED` the first one, `SIM_SCENARIO` the scenario of `one_seed`.
+//! `SIM_SEEDS` sets the number of seeds for the mixes, `SIM_SEED` the first seed, and
+//! `SIM_SCENARIO` the scenario of `one_seed`.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 #[path = "sim/mutants.rs"]
@@ -12,7 +14,7 @@ use pubsub_tests::sim::scenarios::{MIXES, named};
 use pubsub_tests::sim::{Report, Scenario, run, run_verbose, run_with, search};
 use std::time::Instant;
 
-/// Seeds over all mixes, unless `SIM_SEEDS` says otherwise.
+/// The total number of seeds over all mixes, unless `SIM_SEEDS` is set.
 const SEEDS: u64 = 1_000;
 
 fn setting(name: &str) -> Option<u64> {
@@ -22,9 +24,10 @@ fn setting(name: &str) -> Option<u64> {
     })
 }
 
-/// Runs a share of all seeds on one mix and prints what they did and how fast.
+/// Runs one mix with its share of all seeds, and prints statistics and timing.
 ///
-/// A scenario that is asked for by name gets all seeds, and a seed that is asked for is the only one.
+/// A scenario selected with `SIM_SCENARIO` gets all seeds. If `SIM_SEED` is set without
+/// `SIM_SEEDS`, only that seed runs.
 fn survives(mix: &Scenario) {
     let only = std::env::var("SIM_SCENARIO").ok();
     if only.as_ref().is_some_and(|name| name != mix.name) {
@@ -166,8 +169,8 @@ fn a_failing_schedule_is_shrunk_to_the_faults_that_it_takes() {
     assert!(shrunk.to_string().contains("FAULTS="), "{shrunk}");
 }
 
-/// Repeats one run (or so many first seeds of a mix): `SIM_SEED`, `SIM_SCENARIO` and `SIM_FAULTS` as a failure prints them,
-/// `SIM_WITHOUT` a rule to be switched off.
+/// Repeats one run, or the first seeds of a mix. Set `SIM_SEED`, `SIM_SCENARIO` and `SIM_FAULTS` as
+/// a failure prints them. `SIM_WITHOUT` names a rule to disable.
 #[test]
 fn one_seed() {
     let asked = std::env::var("SIM_SCENARIO").ok();

@@ -1,4 +1,5 @@
-//! What reviewers would otherwise have to look for: names, directions between crates, and documents that say what is so.
+//! Checks that reviewers would otherwise do by hand: file names, dependency directions between
+//! crates, and the accuracy of documents.
 #![allow(clippy::unwrap_used)]
 
 #[path = "tidy/layers.rs"]
@@ -13,7 +14,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Names that say nothing about what a file holds.
+/// File names that say nothing about the file's contents.
 const NAMES_REFUSED: &[&str] = &[
     "mod.rs",
     "util.rs",
@@ -24,7 +25,8 @@ const NAMES_REFUSED: &[&str] = &[
     "misc.rs",
     "impls.rs",
 ];
-/// Which crates each crate may use. Broker, discovery and operator don't know each other.
+/// The crates that each crate may depend on. Broker, discovery and operator don't depend on each
+/// other.
 const DIRECTIONS: &[(&str, &[&str])] = &[
     ("core", &[]),
     ("client", &["core"]),
@@ -53,7 +55,7 @@ fn read(path: &str) -> String {
     fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// Returns every file of the project with that ending, relative to its root, in order.
+/// Returns the sorted paths, relative to the project root, of all files with that suffix.
 fn files(ending: &str) -> Vec<String> {
     let mut found = Vec::new();
     let mut directories = vec![root()];
@@ -99,7 +101,7 @@ fn file_names_say_what_is_inside() {
 
 #[test]
 fn every_channel_has_a_bound() {
-    // Put together here, so that this file does not find itself.
+    // The strings are concatenated, so that this file does not match itself.
     let refused = [
         ["unbounded", "_channel"].concat(),
         ["mpsc::", "channel()"].concat(),
@@ -257,13 +259,13 @@ fn the_rules_keep_the_settings_of_all_crates_and_add_their_own() {
     assert!(core.contains("disallowed-types") && core.contains("disallowed-methods"));
 }
 
-/// Returns the pieces of a document between backticks.
+/// Returns the inline code spans of a document.
 fn code_spans(text: &str) -> impl Iterator<Item = &str> {
     text.lines()
         .flat_map(|line| line.split('`').skip(1).step_by(2))
 }
 
-/// Returns the words of all pieces between backticks.
+/// Returns the words in all inline code spans.
 fn words_in_code(text: &str) -> BTreeSet<&str> {
     code_spans(text)
         .flat_map(|span| span.split(|c: char| !c.is_ascii_alphanumeric() && c != '_'))
@@ -296,7 +298,7 @@ fn every_path_on_the_map_exists() {
     assert_none(complaints, "ARCHITECTURE.md names paths that do not exist");
 }
 
-/// Returns the anchors of a document's headings, as GitHub makes them of their texts.
+/// Returns the anchors that GitHub generates for a document's headings.
 fn anchors(text: &str) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     let mut in_code = false;

@@ -181,8 +181,7 @@ async fn of_two_objects_the_older_one_has_the_topic_and_the_other_gets_it_afterw
         .unwrap();
     space.ready("first").await;
     publish(&cluster, &topic).await;
-    // Creation timestamps have a resolution of one second. For two objects from the same second,
-    // their identity would decide instead.
+    // Creation times are whole seconds, so wait to make the second object strictly newer.
     pubsub_tests::cluster::await_condition::fault_lasts(std::time::Duration::from_millis(1_100))
         .await;
     space

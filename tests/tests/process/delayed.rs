@@ -150,7 +150,7 @@ async fn records_of_one_key_with_one_delay_keep_their_order() {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_restart_loses_delayed_records_or_has_them_come_early() {
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);
-    // Use eight topics, because delayed records are spread by topic over the leaders of `__later`.
+    // Use eight topics, so that their delayed records are spread over the leaders of `__later`.
     let mut topics = Vec::new();
     for _ in 0..8 {
         topics.push((

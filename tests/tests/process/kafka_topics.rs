@@ -81,7 +81,7 @@ impl Configs {
         from.i8().map(drop)
     }
 
-    /// Returns those that are set for the topic.
+    /// Returns the settings that are set explicitly on the topic.
     fn set(&self) -> Vec<(&str, &str)> {
         let set = self.0.iter().filter(|(_, (_, source))| *source == 1);
         set.map(|(name, (value, _))| (name.as_str(), value.as_str()))
@@ -239,7 +239,8 @@ fn only<T>(response: &[u8], mut read: impl FnMut(&mut Reader<'_>) -> Result<T, M
     results.remove(0)
 }
 
-/// Creates a topic of one partition, and connects to its leader once that serves it.
+/// Creates a topic with one partition, and connects to its leader once the leader serves the
+/// partition.
 async fn led_topic(cluster: &Arc<Cluster>, settings: Pairs<'_>) -> (Topic, Admin) {
     let name = unique("settings");
     let created = Admin::at(cluster, 1)

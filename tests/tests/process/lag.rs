@@ -1,4 +1,4 @@
-//! How far groups are behind: what counts, and who exports it.
+//! Consumer group lag: which records count, and which broker exports it.
 
 use anyhow::ensure;
 use pubsub_tests::cluster::await_condition::eventually;
@@ -28,7 +28,7 @@ async fn exported(cluster: &Cluster, group: &str) -> anyhow::Result<Vec<String>>
 async fn deleted_records_are_no_lag_and_one_broker_exports_the_rest() {
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);
     let group = unique("group");
-    // One replica: two of three brokers have to ask for its ends.
+    // With one replica, two of the three brokers have to query its offsets remotely.
     let topic = Topic::create(&cluster, 1, "lag", "rf=1&retention_ms=1000").await;
     topic.publish_many(1, (0..5).map(Value::from)).await;
     topic.commit(1, &group, "gone", 0).await.unwrap();

@@ -1,4 +1,5 @@
-//! Planned changes of leaders under load: a restart, the return of leadership, and an election fail no publish.
+//! Planned leader changes under load. No publish fails during a restart, the return of leadership,
+//! or an election.
 
 use anyhow::ensure;
 use pubsub_core::kafka::Code;
@@ -16,7 +17,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const PARTITIONS: i32 = 300;
-/// Each request spans many partitions, so that every group of leader changes meets publishes in flight.
+/// Each request spans many partitions, so that every batch of leader changes overlaps with
+/// publishes in flight.
 const RECORDS_PER_REQUEST: u64 = 30;
 const DEADLINE: Duration = Duration::from_secs(240);
 
@@ -125,8 +127,9 @@ async fn publish_http(topic: &Topic, via: u32, stop: &Stop) -> u64 {
     published
 }
 
-/// Publishes to all partitions at one broker, and returns the number of accepted records. The only permitted error is the one
-/// that stores nothing and sends a Kafka client to the leader.
+/// Publishes to all partitions at one broker, and returns the number of accepted records. The only
+/// permitted error is "not leader", which stores nothing and redirects a Kafka client to the
+/// leader.
 async fn publish_kafka(cluster: &Cluster, topic: &Topic, via: u32, stop: &Stop) -> u64 {
     let mut connection = Connection::open(cluster.place(via).kafka).await.unwrap();
     let batch = encode(&[Record::of("value")], None);

@@ -55,7 +55,7 @@ async fn alter(topic: &Topic, settings: Value) {
         .expect(200);
 }
 
-/// Returns the first response that is not temporary. `rest` follows `/keys/`.
+/// Looks up a key, retrying on temporary errors. `rest` is the part of the URL after `/keys/`.
 async fn get(topic: &Topic, via: u32, rest: &str) -> Answer {
     eventually("the lookup is served", TIMEOUT, async || {
         let answer = Http::new()
@@ -303,7 +303,7 @@ async fn a_new_leader_answers_and_a_partition_without_a_leader_fails_the_lookup(
     for via in [2, 3] {
         assert_eq!(value(&replicated, via, "a").await, "new");
     }
-    // Its partition has a leader, but another one could hold a newer record.
+    // The key's partition has a leader, but another partition could hold a newer record.
     Http::new()
         .get(&spread.url(2, "keys/a"))
         .await

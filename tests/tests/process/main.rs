@@ -1,4 +1,5 @@
-//! The tests that start real processes. They are one program, because each program is compiled and linked separately.
+//! The tests that start real processes. They form one test binary, because each binary is compiled
+//! and linked separately.
 #![allow(clippy::unwrap_used)]
 
 mod access;

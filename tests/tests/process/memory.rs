@@ -1,4 +1,5 @@
-//! What readers cost a broker: memory while they do not read their responses, and disk reads while they are behind.
+//! The cost of readers to a broker: memory while they do not read their responses, and disk reads
+//! while they lag.
 
 mod lagging;
 mod slow_readers;
@@ -23,7 +24,7 @@ const RELAY: u32 = 2;
 struct Setup {
     cluster: Arc<Cluster>,
     topic: Topic,
-    /// The Kafka ports for clients that reach one address only, of the holder and the relay.
+    /// The holder's and the relay's Kafka ports for clients that can reach only one address.
     outside: [SocketAddr; 2],
 }
 

@@ -1,4 +1,4 @@
-//! What was acknowledged is in the next read, through whichever broker.
+//! An acknowledged record is returned by the next read, through any broker.
 
 use futures::future::join_all;
 use pubsub_tests::cluster::shared::Shared;
@@ -8,7 +8,8 @@ use pubsub_tests::http::Http;
 
 static CLUSTER: Shared = Shared::new(Settings::default);
 
-/// Publishes through one broker after the other, reads each record at once through the others, and returns those missed.
+/// Publishes through each broker in turn and immediately reads each record through the others.
+/// Returns the reads that missed their record.
 async fn missed(cluster: &Cluster, topic: &Topic, rounds: u32) -> Vec<String> {
     let mut missed = Vec::new();
     for round in 0..rounds {
@@ -31,7 +32,8 @@ async fn missed(cluster: &Cluster, topic: &Topic, rounds: u32) -> Vec<String> {
     missed
 }
 
-/// At the same time, since followers are told the later the more there is to do.
+/// The topics run concurrently, because followers learn of commits later when the brokers are
+/// busier.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_acknowledged_record_is_in_the_next_read_through_any_broker() {
     let cluster = CLUSTER.get().await;

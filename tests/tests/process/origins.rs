@@ -1,4 +1,4 @@
-//! Pages in browsers, as far as their requests differ from those of other programs: by their headers.
+//! Requests from web pages, which differ from those of other clients only in their headers.
 
 use pubsub_tests::cluster::topic::unique;
 use pubsub_tests::cluster::{Cluster, Settings};
@@ -6,7 +6,7 @@ use pubsub_tests::http::{Answer, Content, Http};
 
 const NAMED: &str = "https://named.example";
 
-/// Creates a topic as a page would that knows no more than a form does.
+/// Creates a topic with a request that an HTML form could send.
 async fn create(cluster: &Cluster, id: u32, name: &str, headers: &[(&str, &str)]) -> Answer {
     let url = format!("{}/admin/topics?name={name}", cluster.url(id));
     let form = Content::of("text/plain", "");
@@ -24,7 +24,7 @@ async fn a_page_from_elsewhere_changes_nothing() {
         ..Settings::default()
     })
     .await;
-    // All but one of them pass the request on to the controller.
+    // All brokers but one forward the request to the controller.
     for id in cluster.ids() {
         let (name, own) = (unique("page"), cluster.url(id));
         let evil = "http://evil.example:8081";
@@ -32,7 +32,7 @@ async fn a_page_from_elsewhere_changes_nothing() {
             &[("origin", evil)][..],
             &[("origin", evil), ("x-pubsub-forwarded", "2")],
             &[("origin", own.as_str()), ("sec-fetch-site", "cross-site")],
-            // A name of theirs that leads to this machine.
+            // DNS rebinding: an attacker's name that resolves to this machine.
             &[
                 ("origin", evil),
                 ("host", "evil.example:8081"),
@@ -74,7 +74,7 @@ async fn a_page_from_elsewhere_changes_nothing() {
         .expect_problem(403, "FOREIGN_ORIGIN");
 }
 
-/// Returns whose page the browser would show an answer to.
+/// Returns the origin that a browser would let read the response.
 async fn shown_to(url: &str, headers: &[(&str, &str)]) -> Option<String> {
     let content = headers
         .iter()
@@ -88,7 +88,7 @@ async fn shown_to(url: &str, headers: &[(&str, &str)]) -> Option<String> {
         .map(|origin| origin.to_str().unwrap().to_owned())
 }
 
-/// The console goes on through another broker once its own is gone.
+/// The console switches to another broker when its own is down.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_page_of_another_broker_reads_and_changes_and_its_neighbours_do_not() {
     let cluster = Cluster::ready(Settings::default()).await;
@@ -100,7 +100,8 @@ async fn a_page_of_another_broker_reads_and_changes_and_its_neighbours_do_not() 
         shown_to(&leader, &own).await.as_deref(),
         Some(page.as_str())
     );
-    // Another program of this machine, the same place with another scheme, and a name that leads to the broker.
+    // Another program on this machine, the same address with another scheme, and a foreign name
+    // that resolves to the broker.
     let secure = page.replace("http:", "https:");
     for (origin, host) in [
         ("http://127.0.0.1:9", None),

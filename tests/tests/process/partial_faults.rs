@@ -1,4 +1,5 @@
-//! A broker is slow, hung or partly cut off, and stays so. `make fault-matrix` checks all such faults under load, with deadlines.
+//! A broker is persistently slow, hung or partly cut off. `make fault-matrix` checks all such
+//! faults under load, with deadlines.
 
 use anyhow::ensure;
 use pubsub_tests::cluster::await_condition::eventually;

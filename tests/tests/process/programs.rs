@@ -13,7 +13,7 @@ use std::process::{Output, Stdio};
 use std::time::Duration;
 use tokio::process::{Child, Command};
 
-/// The longest that one step of these tests may take.
+/// The timeout for one step of these tests.
 const DEADLINE: Duration = Duration::from_secs(90);
 
 static CLUSTER: Shared = Shared::new(single);
@@ -26,7 +26,7 @@ fn single() -> Settings {
     }
 }
 
-/// Prepares a bash script that finds `pubsub` in its path, and knows only broker 1.
+/// Prepares a bash script that has `pubsub` on its `PATH`, and is configured with broker 1 only.
 fn shell(cluster: &Cluster, script: &str) -> Command {
     let programs = binary("pubsub").parent().unwrap().display().to_string();
     let mut command = Command::new("bash");

@@ -1,4 +1,5 @@
-//! Tenants' quotas in both protocols. Rates are so low that a debt outlasts any test, and ends only when the quota is raised.
+//! Tenants' quotas in both protocols. The rates are so low that a tenant over its quota stays
+//! throttled for the whole test, until the quota is raised.
 
 mod rates;
 mod redrive;
@@ -40,7 +41,7 @@ fn assert_refused(answer: Answer, team: &Team, quota: &str) {
     assert_eq!(problem["ambiguous"], false);
 }
 
-/// Repeats a request until its response has a status, and returns that response.
+/// Repeats a request until its response has the given status, and returns that response.
 async fn await_status(status: u16, request: impl AsyncFn() -> Answer) -> Answer {
     eventually("the response has the status", WAIT_MAX, async || {
         let answer = request().await;

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 const DEADLINE: Duration = Duration::from_secs(180);
 
-/// Waits until no rebalance runs and `count` brokers share everything evenly.
+/// Waits until no rebalance is running and `count` brokers share replicas and leaders evenly.
 async fn even(admin: &Admin, count: usize) -> RebalancePlan {
     let look = || async {
         let plan = admin.rebalance_plan().await?;

@@ -12,7 +12,8 @@ const BASE_OFFSET: u64 = 42;
 const LEADER_EPOCH: LeaderEpoch = LeaderEpoch(7);
 const TIMESTAMP_MS: i64 = 1_700_000_000_000;
 
-/// Returns the bytes of one of the document's blocks of hexadecimal digits; what follows two spaces and `;` is a remark.
+/// Returns the bytes of one of the document's hex blocks. Text after two spaces and `;` is a
+/// comment.
 fn documented(block: usize) -> Vec<u8> {
     let path = concat!(
         env!("CARGO_MANIFEST_DIR"),
@@ -154,7 +155,8 @@ fn the_documented_compressed_batch_is_read_and_written() {
     let documented = Batch::decode(Bytes::from(documented(1))).unwrap();
     assert_eq!(documented.compression(), Some(Compression::Lz4));
     assert_eq!(documented.plain().unwrap(), plain);
-    // Others may find other matches in the text, so the bytes themselves are no promise.
+    // Other compressors may find different matches, so the compressed bytes themselves are not
+    // guaranteed.
     assert_eq!(
         plain.compressed(Compression::Lz4).unwrap().plain().unwrap(),
         plain

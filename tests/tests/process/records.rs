@@ -1,5 +1,5 @@
-//! Records between the Kafka protocol and HTTP, on real brokers: what is acknowledged is stored, what is stored can be read, and
-//! copies are exact.
+//! Records between the Kafka protocol and HTTP, on real brokers. Acknowledged records are stored,
+//! stored records can be read, and copies are exact.
 
 mod copies;
 mod expansion;

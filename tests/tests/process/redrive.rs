@@ -38,7 +38,7 @@ struct Queue {
 }
 
 impl Queue {
-    /// Creates a topic with these settings, and a group that gives up a job after one attempt.
+    /// Creates a topic with these settings, and a group that dead-letters a job after one attempt.
     async fn create(cluster: &Arc<Cluster>, settings: &str) -> Self {
         let topic = Topic::create(cluster, 1, "jobs", &format!("{settings}&wait=ready")).await;
         Self::on(cluster, &topic.name, &unique("group")).await
@@ -86,7 +86,7 @@ impl Queue {
             .await;
     }
 
-    /// Takes jobs until it has this many.
+    /// Takes jobs until it has `count` of them.
     async fn take(&self, count: usize) -> Vec<Value> {
         let mut jobs = Vec::new();
         eventually("the jobs are delivered", WAIT_MAX, async || {
@@ -107,7 +107,8 @@ impl Queue {
         self.call("POST /ack", ack).await;
     }
 
-    /// Dead-letters the next jobs, and returns all dead letters that are not redriven once they are there.
+    /// Dead-letters the next `count` jobs, waits until they are written, and returns all dead
+    /// letters that are not redriven.
     async fn fail(&self, count: usize) -> Vec<DeadLetter> {
         let before = self.list(false, 1_000).await.len();
         self.report("dead", &self.take(count).await).await;
@@ -151,7 +152,8 @@ impl Queue {
         )
     }
 
-    /// Returns what a broker writes for the job at an offset, whose value is that offset.
+    /// Returns the dead letter that a broker writes for the job at an offset, whose value is that
+    /// offset.
     fn letter(&self, partition: u64, offset: u64) -> Value {
         let headers = json!({
             "dead-letter-group": self.group, "dead-letter-topic": self.topic.name,
@@ -445,7 +447,7 @@ async fn redrive_many(count: u64) {
         "{redriven} redriven, {late} written meanwhile"
     );
     assert_eq!(queue.list(false, 1_000).await.len() as u64, late);
-    // One request is enough, although it may not read that many records.
+    // One request is enough, although there are more dead letters than one request may read.
     let again = queue.call(&route, json!({"topic": queue.topic.name})).await;
     assert_eq!(
         (

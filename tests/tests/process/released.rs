@@ -1,4 +1,5 @@
-//! Promises to programs and data directories of released versions: `tests/golden/released` holds what they rely on.
+//! Compatibility with the programs and data directories of released versions.
+//! `tests/golden/released` holds the fixtures.
 
 mod backup;
 mod description;

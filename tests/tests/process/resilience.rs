@@ -13,10 +13,10 @@ use std::time::Duration;
 use tokio::process::Command;
 
 const DEADLINE: Duration = Duration::from_secs(30);
-/// A threshold that every disk is below.
+/// A free-space threshold that no disk can meet.
 const FULL: &[(&str, &str)] = &[("PUBSUB_MIN_FREE_BYTES", "1152921504606846976")];
 
-/// Runs the command line, and returns whether it succeeded with everything that it printed.
+/// Runs the CLI, and returns whether it succeeded and everything that it printed.
 async fn pubsub(cluster: &Cluster, line: &str) -> (bool, String) {
     let mut command = Command::new(binary("pubsub"));
     command
@@ -106,7 +106,7 @@ async fn readiness_health_and_stopping_wait_until_a_refilled_broker_votes() {
     );
     let unready = get(&cluster, 1, "/readyz").await.unwrap_err().to_string();
     assert!(unready.contains("waiting to vote again"), "{unready}");
-    // The rest is waiting.
+    // The rest of the test only waits, so other tests may run.
     drop(turn);
 
     eventually("broker 1 is ready", 3 * DEADLINE, async || {

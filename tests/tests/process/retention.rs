@@ -1,6 +1,8 @@
-//! Retention with real processes and files: logs start later, on every replica, and files stay small.
+//! Retention with real processes and files. The log start advances on every replica, and files stay
+//! small.
 //!
-//! `RETENTION_MIB` is the bound of the topic that is published ten times as much to; 1 unless set.
+//! `RETENTION_MIB` (default 1) is the retention limit of a topic that receives ten times that much
+//! data.
 
 use anyhow::ensure;
 use pubsub_core::record::{BatchBuilder, ValueKind};
@@ -79,7 +81,7 @@ async fn a_topic_bounded_in_bytes_keeps_the_newest_and_files_stay_small() {
             Ok((start, end))
         })
         .await;
-        // What is kept is the newest, as much as fits up to a batch.
+        // The newest records are kept, filling the limit to within one batch.
         assert!(
             bytes(start, end) + size > bound,
             "{start}..{end} on broker {id}"

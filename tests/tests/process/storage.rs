@@ -1,4 +1,5 @@
-//! Segments in running brokers: inspecting them, rotating their key, and getting their space back.
+//! Segments in running brokers: inspecting them, rotating their key, and reclaiming their disk
+//! space.
 
 use anyhow::ensure;
 use pubsub_core::record::{BatchBuilder, Compression, ValueKind};

@@ -1,4 +1,5 @@
-//! Topics followed live: groups whose members are streams, and clients that go on at another broker.
+//! Live streams of topics: groups whose members are streams, and clients that resume at another
+//! broker.
 
 use anyhow::{bail, ensure};
 use pubsub_core::limits::STREAMS_MAX;
@@ -22,9 +23,9 @@ static ONE: Shared = Shared::new(|| Settings {
     ..Settings::default()
 });
 
-/// Longest wait for an event of a cluster that is whole.
+/// The timeout for an event in a healthy cluster.
 const SOON: Duration = Duration::from_secs(10);
-/// Longest wait for what takes a session to end, or a leader to be replaced.
+/// The timeout for anything that needs a session to expire or a leader to be replaced.
 const TAKEN_OVER: Duration = Duration::from_secs(25);
 
 /// What a client has received: values by partition and offset.
@@ -48,7 +49,7 @@ impl Received {
             .collect()
     }
 
-    /// Checks that offsets of each partition are without gap and without repetition.
+    /// Checks that the offsets of each partition have no gaps or duplicates.
     fn assert_each_once(&self) {
         let mut next: BTreeMap<u64, u64> = BTreeMap::new();
         for ((partition, offset), values) in &self.0 {
@@ -78,7 +79,7 @@ async fn open(topic: &Topic, via: u32, query: &str, last_id: &str) -> EventStrea
         .unwrap()
 }
 
-/// Publishes so many values to each partition; values are unique.
+/// Publishes `count` unique values to each partition.
 async fn publish(
     topic: &Topic,
     via: u32,
@@ -131,7 +132,7 @@ async fn describe(cluster: &Cluster, via: u32, group: &str) -> anyhow::Result<Va
     Ok(answer.json())
 }
 
-/// Waits until a group has finished this offset in each of so many partitions.
+/// Waits until a group has committed `offset` in each of `partitions` partitions.
 async fn wait_committed(cluster: &Cluster, via: u32, group: &str, partitions: usize, offset: i64) {
     eventually(
         &format!("{group} has finished {offset} everywhere"),
@@ -166,7 +167,8 @@ async fn a_member_goes_on_at_another_broker_without_gap_or_duplicate() {
     let first = publish(&topic, 2, 3, 200, "a").await;
     receive(&mut stream, &mut received, &first).await;
     let second = publish(&topic, 3, 3, 200, "b").await;
-    // Some of it may have arrived, some may be on its way, and some may be committed already.
+    // At the kill, some records may have arrived, some may be in flight, and some may be committed
+    // already.
     received.take(&stream.next_of("record", SOON).await.unwrap());
     cluster.kill9(1);
     while let Ok(Some(event)) = stream.next(Duration::from_millis(200)).await {
@@ -410,7 +412,7 @@ async fn where_a_group_began_is_kept_before_anything_is_finished() {
     let group = unique("g");
     let query = |name: &str| format!("group_id={group}&consumer_id={name}&from=latest");
     let mut one = open(&topic, 1, &query("one"), "").await;
-    // It commits before it tells how far it is.
+    // The stream commits its offset before it sends a control event.
     one.next_of("control", SOON).await.unwrap();
     drop(one);
     publish(&topic, 1, 1, 3, "meanwhile").await;

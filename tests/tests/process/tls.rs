@@ -1,4 +1,4 @@
-//! Encryption: between the processes of a cluster, and for clients that check a certificate.
+//! TLS between the processes of a cluster, and for clients that verify a certificate.
 
 use pubsub_client::Client;
 use pubsub_client::credentials::Credentials;
@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// Puts a new certificate for this machine where brokers look, as a whole; returns it.
+/// Atomically installs a new certificate for this machine where brokers read it, and returns it.
 fn certify(directory: &Path) -> Vec<u8> {
     let CertifiedKey { cert, signing_key } =
         generate_simple_self_signed(["127.0.0.1".to_owned(), "localhost".to_owned()]).unwrap();
@@ -26,7 +26,7 @@ fn certify(directory: &Path) -> Vec<u8> {
     cert.pem().into_bytes()
 }
 
-/// Replaces both files as Kubernetes does it: a link leads to the next directory.
+/// Replaces both files as Kubernetes does, by switching a symlink to a new directory.
 fn put(directory: &Path, certificate: &str, key: &str) {
     let fresh = TempDir::with_prefix_in("files-", directory).unwrap().keep();
     std::fs::write(fresh.join("tls.crt"), certificate).unwrap();
@@ -51,7 +51,7 @@ fn settings(directory: &Path, more: &[(&str, &str)]) -> Settings {
     }
 }
 
-/// Returns the clients' addresses of all brokers, encrypted.
+/// Returns the HTTPS URLs of all brokers' client listeners.
 fn encrypted(cluster: &Cluster) -> Vec<String> {
     cluster
         .urls()
@@ -76,7 +76,7 @@ async fn a_cluster_runs_without_one_plain_connection() {
     let directory = TempDir::new().unwrap();
     let authority = certify(directory.path());
     let cluster = Cluster::start(settings(directory.path(), &[("PUBSUB_TLS_ONLY", "true")]));
-    // Whoever has the secret needs no certificate.
+    // A client that has the cluster secret needs no CA certificate.
     let insider = client(
         &cluster.urls(),
         Vec::new(),
@@ -134,7 +134,8 @@ async fn a_renewed_certificate_is_picked_up_without_a_restart_or_a_failed_publis
     let cluster = Cluster::ready(settings(directory.path(), &[])).await;
     cluster.controller().await;
     let urls = encrypted(&cluster);
-    // It must go on whichever certificate a new connection meets.
+    // This client trusts both certificates, so it must keep working whichever one a new connection
+    // gets.
     let second_directory = TempDir::new().unwrap();
     let second = certify(second_directory.path());
     let steady = client(
@@ -182,7 +183,7 @@ async fn a_renewed_certificate_is_picked_up_without_a_restart_or_a_failed_publis
         )
         .await;
     }
-    // What can't be used changes nothing.
+    // Invalid files are ignored, and the previous certificate stays in use.
     put(directory.path(), &certificate, "no key");
     eventually("the broker says so", Duration::from_secs(30), async || {
         anyhow::ensure!(cluster.log(1).contains("tls.key is not a PEM private key"));

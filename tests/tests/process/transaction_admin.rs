@@ -41,7 +41,7 @@ async fn begin(cluster: &Cluster, id: &str, topic: &Topic, version: Version) -> 
     producer
 }
 
-/// Returns the exit code and the output, in which columns are one space apart.
+/// Runs the CLI, and returns its exit code and its output with whitespace collapsed.
 async fn pubsub(url: &str, arguments: &[&str]) -> (i32, String) {
     let mut command = Command::new(binary("pubsub"));
     let output = command
@@ -67,7 +67,7 @@ async fn list(cluster: &Cluster, via: u32, query: &str) -> Value {
     .await
 }
 
-/// Waits until the brokers together export these values for the series that begin so.
+/// Waits until the brokers together export the `expected` values for the series with this prefix.
 async fn await_metric(cluster: &Cluster, series: &str, expected: &[u64]) {
     eventually(series, DEADLINE, async || {
         let mut found = Vec::new();

@@ -1,4 +1,4 @@
-//! What each kind of reader gets of transactions. Every record's value is its offset.
+//! How each kind of reader sees transactions. Every record's value is its offset.
 
 mod http;
 mod kafka;

@@ -1,4 +1,4 @@
-//! Single records for workers, on real brokers: what people complain about elsewhere, each as a test.
+//! Work queues on real brokers. Each test covers a common complaint about other queue systems.
 
 mod answers;
 mod changes;
@@ -20,7 +20,7 @@ static CLUSTER: Shared = Shared::new(Settings::default);
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// A group that works on a topic, through one broker after the other.
+/// A group that works on a topic, sending its requests to different brokers in turn.
 struct Group<'a> {
     topic: &'a Topic,
     name: String,
@@ -171,7 +171,7 @@ async fn a_worker_holds_a_record_and_another_gets_the_next_at_once() {
         .await
         .expect(200);
     assert_eq!(group.committed().await, -1, "the first is not finished");
-    // What became of a record travels with the next take.
+    // A take can carry the acknowledgements of earlier records.
     let third = group
         .send(2, "POST", "/take", json!({"done": receipts(&first)}))
         .await
@@ -254,7 +254,7 @@ async fn a_record_whose_workers_fall_silent_is_dead_after_the_last_try_and_those
             .contains("within 1 s"),
         "{headers}"
     );
-    // Of the dead letters, a group gets its own.
+    // A group gets only its own dead letters.
     let letters = Topic::named(&cluster, &format!("{}.dead", topic.name));
     let other = Group::of(&letters);
     assert!(offsets(&other.take(1, 1, 0).await).is_empty());

@@ -1,11 +1,12 @@
-//! Gate on mutants found: with a rule switched off, the scenario made for it (or a bounded search over seeds) must show a
-//! broken invariant. A check that can't find bugs proves nothing.
+//! Mutation tests of the simulator. With a rule disabled, its scenario (or a bounded search over
+//! seeds) must report a broken invariant. A check that can't find bugs proves nothing.
 
 use pubsub_core::rules::Weakening;
 use pubsub_tests::sim::scenarios::named;
 use pubsub_tests::sim::search;
 
-/// Looks for a violation with the rule off, scenario by scenario, each with so many seeds; all must be clean with it on.
+/// Searches for a violation with the rule disabled, trying each scenario with its number of seeds.
+/// The failing seed must pass with the rule enabled.
 fn found(rule: Weakening, places: &[(&str, u64)]) {
     for (name, seeds) in places {
         let scenario = named(name).unwrap();
@@ -31,7 +32,7 @@ fn found(rule: Weakening, places: &[(&str, u64)]) {
 macro_rules! mutants {
     ($($test:ident: $rule:ident in $($name:literal x $seeds:literal),+;)*) => {
         $(#[test] fn $test() { found(Weakening::$rule, &[$(($name, $seeds)),+]); })*
-        /// Every rule that can be switched off.
+        /// Every rule that can be disabled.
         pub(crate) const TESTED: &[Weakening] = &[$(Weakening::$rule),*];
         // A rule without a test is a compile error here.
         #[allow(unreachable_patterns, reason = "some rules have several tests")]

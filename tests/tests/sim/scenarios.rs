@@ -1,9 +1,10 @@
-//! The scenarios of `tests/README.md`, one test each: the rules hold where naive designs break.
+//! The scenarios of `tests/README.md`, one test each. They check that the invariants hold where
+//! naive designs break.
 
 use pubsub_tests::sim::run;
 use pubsub_tests::sim::scenarios::{NAMED, named};
 
-/// Seeds that each scenario is played with.
+/// The number of seeds that each scenario runs with.
 const SEEDS: u64 = 8;
 
 fn holds(name: &str) {

@@ -23,10 +23,11 @@ const WIRING: &[&str] = &[
 /// The adapters and the tasks.
 const ENTRY_POINTS: &[&str] = &["http", "kafka", "peer_api", "tasks"];
 const BOTTOM: &[&str] = &["auth", "login", "net", "metrics", "clock"];
-/// Serves brokers of the previous release. No rule applies to it, or to paths that lead to it.
+/// The module that serves brokers of the previous release. No rule applies to it, or to paths that
+/// refer to it.
 pub(crate) const EXEMPT: &str = "compat";
 
-/// Where the request types of HTTP and Kafka come from.
+/// The crates and modules that define HTTP and Kafka request types.
 const PROTOCOL_PATHS: &[&str] = &[
     "axum",
     "http",
@@ -37,7 +38,7 @@ const PROTOCOL_PATHS: &[&str] = &[
     "tower_http",
     "pubsub_core::kafka",
 ];
-/// What a check of grants needs.
+/// The paths that code needs to check grants.
 const GRANT_PATHS: &[&str] = &[
     "pubsub_core::access::*",
     "pubsub_core::access::Action",
@@ -58,7 +59,7 @@ const GRANT_METHODS: &[&str] = &[
     "monitors_group",
     "may_reset",
 ];
-/// What lets a caller act without a grant.
+/// The methods that let a caller act without a grant.
 const UNCHECKED_METHODS: &[&str] = &["cluster_layer", "append_internal"];
 
 fn top(module: &[String]) -> &str {
@@ -123,7 +124,7 @@ fn external_uses(
     found
 }
 
-/// Returns the paths that lead to a higher layer, and the files that are in no layer.
+/// Returns the paths that refer to a higher layer, and the files that are in no layer.
 pub(crate) fn upward_paths(modules: &Modules) -> Vec<String> {
     let mut found = internal_uses(modules, |user, used| {
         layer(used).is_some() && layer(used) < layer(user)

@@ -3,13 +3,14 @@
 use crate::source::{Segments, Source};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How many imports one lookup follows. `use name::name;` would otherwise be followed forever.
+/// The maximum number of imports that one lookup follows. `use name::name;` would otherwise be
+/// followed forever.
 const IMPORTS_MAX: u8 = 6;
 
 /// The files of a crate by module path, without those that only tests compile. The path of the root is empty.
 pub(crate) struct Modules(pub(crate) BTreeMap<Segments, Source>);
 
-/// What a path refers to.
+/// The item that a path refers to.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Target {
     /// A module of the same crate.

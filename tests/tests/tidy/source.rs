@@ -16,9 +16,9 @@ pub(crate) fn segments(path: &str) -> Segments {
 pub(crate) struct Source {
     /// The paths in imports, code, macros and attributes. A glob ends with `*`.
     pub(crate) paths: BTreeSet<Segments>,
-    /// What each imported name stands for.
+    /// The path that each imported name refers to.
     pub(crate) imports: BTreeMap<String, Segments>,
-    /// The modules whose names are all imported.
+    /// The modules that are glob-imported.
     pub(crate) globs: Vec<Segments>,
     /// The names of the methods that are called.
     pub(crate) methods: BTreeSet<String>,

@@ -1,4 +1,4 @@
-//! Settings that change what producers may send and what readers see.
+//! Settings that affect which records producers may send and readers see.
 
 use super::*;
 use pubsub_tests::kafka::batch::{Producer, Record, encode};
@@ -50,7 +50,7 @@ async fn with_log_append_time_the_producer_and_all_readers_get_the_same_time_fro
         Some(producer),
     );
     let mut times = Vec::new();
-    // The second time it is a duplicate.
+    // The second send is a duplicate.
     for _ in 0..2 {
         leader
             .0
@@ -148,7 +148,7 @@ async fn compaction_follows_changes_of_its_settings_and_retention_waits_for_the_
     );
     await_offsets(&mut leader, &topic, 0, &[2, 3]).await;
 
-    // One more record is too few to make the log due by itself.
+    // One more record is not enough to trigger compaction by itself.
     assert_eq!(
         produce(&mut leader, &topic, record("b", Some("4"), 5)).await,
         0

@@ -108,7 +108,7 @@ async fn the_rust_client_chooses_as_java_does_and_continues_when_partitions_are_
     patch(&cluster, &name, &json!({"partitions": 10}))
         .await
         .expect(200);
-    // Among ten, this key belongs to partition 6.
+    // With ten partitions, this key belongs to partition 6.
     let delivery = producer
         .publish(&NewRecord::text("x").key("foobar"))
         .await

@@ -4,7 +4,7 @@ use super::*;
 use futures::future::join_all;
 use serde_json::json;
 
-/// What Streams, Connect and MirrorMaker 2 send, by name.
+/// The settings that Kafka Streams, Connect and MirrorMaker 2 send, sorted by name.
 const USUAL: Pairs<'static> = &[
     ("cleanup.policy", "compact,delete"),
     ("compression.type", "producer"),
@@ -272,7 +272,7 @@ async fn concurrent_edits_at_different_brokers_do_not_undo_each_other() {
             .await
     });
     assert_eq!(join_all(appends).await, [0; 12]);
-    // Its response comes when this broker has all earlier changes too.
+    // By the time this request returns, this broker has applied all earlier changes too.
     assert_eq!(
         admin
             .edit((2, &topic.name), &[(SET, "segment.ms", "1")], false)

@@ -6,7 +6,7 @@ use pubsub_core::kafka::codec::Reader;
 use pubsub_tests::kafka::client::{Client, Target, first_partition, one_partition};
 use pubsub_tests::kafka::transactions::{Transactor, Version};
 
-/// The states, producer ids, least duration and pattern of a ListTransactions request.
+/// The states, producer ids, minimum duration and pattern of a ListTransactions request.
 type Filter<'a> = (&'a [&'a str], &'a [i64], i64, Option<&'a str>);
 
 /// Returns the error code, and the unknown states followed by each listed id with its state.

@@ -1,4 +1,5 @@
-//! Transactions through the loss of brokers, and through the outside port. The producer fails on any code that is not retriable.
+//! Transactions during broker failures, and through the outside port. The producer fails on any
+//! code that is not retriable.
 
 use super::admin::{list, producers, write_marker};
 use super::{UNSTABLE_OFFSET_COMMIT, VERSIONS, committed, settings, start, write};
@@ -169,7 +170,8 @@ async fn below_the_feature_level_requests_are_retriable_and_no_batch_overtakes_a
     let name = Topic::create(&cluster, 1, "early", "rf=1&owner_id=1&wait=ready")
         .await
         .name;
-    // A Kafka port asks for the level, which does not rise while a broker is down.
+    // Enabling a Kafka port requests a higher feature level, which does not rise while a broker is
+    // down.
     cluster.kill9(3);
     cluster.set_environment(
         1,

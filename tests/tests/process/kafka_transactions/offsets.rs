@@ -74,7 +74,7 @@ async fn join(client: &mut Client, name: &str, assignor: Option<&str>) -> (Strin
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_current_member_or_none_commits_in_every_kind_of_group() {
     let cluster = CLUSTER.get().await;
-    // The member that assigns has not sent its assignment yet, which must not fail a transaction.
+    // The assigning member has not sent its assignment yet, which must not fail a transaction.
     for (assignor, version) in [Some("range"), Some("stream"), None]
         .into_iter()
         .zip(VERSIONS.into_iter().cycle())

@@ -1,4 +1,4 @@
-//! Every version of the producers' requests, and requests that are refused.
+//! Every version of the transactional producers' requests, and requests that are rejected.
 
 use super::{CLUSTER, INVALID_REQUEST, INVALID_TXN_STATE, committed, start, write};
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use pubsub_tests::kafka::client::{Client, Target, first_partition, one_partition
 use pubsub_tests::kafka::transactions::{Transactor, Version};
 use pubsub_tests::kafka::{Connection, skip_to_first_partition};
 
-/// Reads a response that has a throttle time, what `read` reads, and nothing else.
+/// Reads the throttle time and then calls `read`, and checks that the response ends there.
 fn whole<T>(
     from: &mut Reader<'_>,
     read: impl Fn(&mut Reader<'_>) -> Result<T, Malformed>,

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 const STORAGE_KEY: &str = "MTExMTExMTExMTExMTExMTExMTExMTExMTExMTExMTE=";
 const NEXT_STORAGE_KEY: &str = "MjIyMjIyMjIyMjIyMjIyMjIyMjIyMjIyMjIyMjIyMjI=";
-/// More than one transaction of the index holds.
+/// More keys than fit in one transaction of the index.
 const KEYS: usize = 5_000;
 
 async fn one_broker(variables: &[(&str, &str)]) -> Arc<Cluster> {
@@ -38,7 +38,7 @@ fn file(cluster: &Cluster) -> PathBuf {
     cluster.place(1).data.join("key-index.sqlite")
 }
 
-/// Waits until the file of broker 1 has so many entries, and returns their hashes.
+/// Waits until the index file of broker 1 has `count` entries, and returns their hashes.
 async fn await_entries(cluster: &Cluster, count: usize) -> BTreeSet<Vec<u8>> {
     eventually("the file has the entries", TIMEOUT, async || {
         let mut hashes: Vec<Vec<u8>> = Vec::new();
@@ -121,7 +121,7 @@ async fn the_index_reveals_no_encrypted_key_and_is_rebuilt_if_it_is_missing_corr
 
     let faults: [&dyn Fn(); 4] = [
         &|| std::fs::remove_file(file(&cluster)).unwrap(),
-        // The first pages stay intact, so only a lookup meets the damage.
+        // The first pages stay intact, so only a lookup detects the corruption.
         &|| {
             Connection::open(file(&cluster))
                 .unwrap()

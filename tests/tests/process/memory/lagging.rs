@@ -1,4 +1,4 @@
-//! Consumers that are behind on many partitions, and ask for less than a batch at a time.
+//! Consumers that lag on many partitions, and request less than a batch at a time.
 
 use super::{HOLDER, RELAY, Setup, fetched, send_fetch};
 use pubsub_tests::http::{Content, Http};
@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 use std::net::SocketAddr;
 
 const PARTITIONS: usize = 60;
-/// Enough that what is read whatever the consumer does, such as checkpoints and the ages of jobs, is a small part.
+/// Large enough that reads unrelated to the consumer, such as for checkpoints and job ages, are a
+/// small share.
 const RECORDS: u64 = 500;
 
 /// What a consumer has received.

@@ -1,4 +1,4 @@
-//! Clients that ask for large responses and never read them.
+//! Clients that request large responses and never read them.
 
 use super::{HOLDER, RELAY, Setup, fetched, send_fetch};
 use futures::future::join_all;
@@ -104,7 +104,7 @@ async fn slow_reader(setup: &Setup, kind: Kind, via: u32, number: usize) -> TcpS
 struct Consumers {
     http: Http,
     kafka: Connection,
-    /// Their slowest request.
+    /// The duration of their slowest request.
     slowest: Duration,
 }
 

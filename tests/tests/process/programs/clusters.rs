@@ -1,4 +1,5 @@
-//! One address is enough, and a learned address never leads into another cluster.
+//! One bootstrap address is enough, and a discovered address is never used if it belongs to another
+//! cluster.
 
 use super::{CLUSTER, DEADLINE, run, shell, single, soon, succeed, terminate, text};
 use pubsub_tests::cluster::await_condition::eventually;

@@ -1,4 +1,4 @@
-//! What people type.
+//! Command-line input as users type it.
 
 use super::{CLUSTER, run, succeed, text};
 use pubsub_tests::cluster::Cluster;

@@ -1,4 +1,5 @@
-//! A failure of the CLI's own streams neither decides a record's fate nor changes what is reported as stored.
+//! A failure of the CLI's own standard streams neither settles a record nor changes which records
+//! are reported as stored.
 
 use super::{CLUSTER, run, shell, soon, succeed, terminate, text};
 use pubsub_tests::cluster::Cluster;
@@ -16,7 +17,7 @@ async fn numbers(cluster: &Cluster, count: u32) -> String {
     topic
 }
 
-/// Returns what the topic's group has not committed.
+/// Returns the numbers that the topic's group has not committed.
 async fn rest(cluster: &Cluster, topic: &str) -> Vec<u32> {
     let printed = succeed(
         cluster,

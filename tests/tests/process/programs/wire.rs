@@ -1,4 +1,4 @@
-//! What clients rely on in the broker.
+//! The broker behavior that clients rely on.
 
 use super::CLUSTER;
 use pubsub_tests::cluster::topic::{Topic, records_of};

@@ -42,7 +42,7 @@ async fn a_large_publish_is_admitted_and_then_every_broker_refuses_the_tenant_al
         Team::create(&cluster, 1, json!({PUBLISH: SLOW})),
         Team::create(&cluster, 1, json!({PUBLISH: SLOW}))
     );
-    // Once brokers have each other's reports, they debit what follows.
+    // Brokers charge later usage only once they have each other's reports, so wait for those first.
     team.administrator().publish(1, LARGE).await.expect(200);
     team.await_description("all replicas are counted", |described| {
         stored_bytes(described) >= 3 * LARGE
@@ -52,7 +52,8 @@ async fn a_large_publish_is_admitted_and_then_every_broker_refuses_the_tenant_al
     team.publish(1, LARGE).await.expect(200);
     assert_refused(team.publish(1, 4 << 20).await, &team, PUBLISH);
     for via in cluster.ids() {
-        // An empty body is refused without being counted, so the debt that this waits for is the first broker's.
+        // An empty body is rejected without being counted, so the debt that this waits for comes
+        // from the first broker.
         let probe = async || {
             team.send(via, "POST /topics/TOPIC/publish", Content::json(""))
                 .await
@@ -174,7 +175,7 @@ async fn a_kafka_producer_that_ignores_its_throttle_time_is_held_back_and_loses_
             .unwrap();
     }
     assert_eq!(produced(&mut kafka).await.unwrap(), (0, 0, 20_000));
-    // A new connection is no way around it, although it can read.
+    // A new connection does not bypass the throttling, although it can read.
     let mut again = team.kafka(0).await;
     assert_eq!(again.records(&team.topic, 0, 0).await.unwrap().len(), 1);
     again

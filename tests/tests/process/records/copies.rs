@@ -132,7 +132,7 @@ async fn records_of_the_maximum_size_are_dead_lettered() {
 
 async fn assert_dead_lettered(with_large: bool) {
     let cluster = CLUSTER.get().await;
-    // Mostly the group's coordinator is then another broker than the one with the records.
+    // With one replica, the group's coordinator is usually not the broker that has the records.
     let topic = Topic::create(&cluster, 1, "failing", "rf=1").await;
     let counts = fill(&cluster, &topic, with_large).await;
     let dead = Topic::named(&cluster, &format!("{}.dead", topic.name));
@@ -151,7 +151,7 @@ async fn assert_dead_lettered(with_large: bool) {
             .await
             .unwrap()
             .expect(200);
-        // One at a time keeps their order.
+        // Waiting for each dead letter keeps them in order.
         let url = dead.url(1, &format!("records?from={offset}&wait_ms=15000"));
         eventually("the dead letter", WAIT_MAX, async || {
             let page = http.get(&url).await?.json();

@@ -11,7 +11,7 @@ use pubsub_tests::kafka::skip_to_first_partition;
 const INVALID_REQUEST: i16 = 42;
 const INVALID_RECORD: i16 = 87;
 
-/// Writes a request that names a topic, partition or group so many times.
+/// Writes a request that repeats a topic, partition or group `times` times.
 fn repeating<'w>(to: &'w mut Writer, api: Api, name: &str, times: usize) -> &'w mut Writer {
     match api {
         Api::Fetch => to.i32(-1).i32(0).i32(0).i32(1 << 20).i8(0),
@@ -66,7 +66,7 @@ async fn what_a_kafka_request_repeats_is_answered_once() {
             .call(api, version, |to| repeating(to, api, &topic.name, 100))
             .await
             .unwrap();
-        // The metadata may change between the two.
+        // Allow some growth, because the metadata may change between the two requests.
         grown.extend((often.len() > 2 * once.len()).then_some((api, once.len(), often.len())));
     }
     assert_eq!(grown, []);

@@ -37,7 +37,7 @@ async fn large_topic(cluster: &Arc<Cluster>, name: &str, more: &str) -> Topic {
     Topic::create(cluster, 1, name, &format!("max_record_bytes={MOST}&{more}")).await
 }
 
-/// Returns text that JSON makes a quarter longer.
+/// Returns text that grows by a quarter when it is escaped as JSON.
 fn text(bytes: usize) -> String {
     "say \"hi\"".repeat(bytes / 8 + 1)[..bytes].to_owned()
 }
@@ -85,7 +85,7 @@ fn value_of(record: &Value) -> Vec<u8> {
     }
 }
 
-/// Compares without printing megabytes.
+/// Asserts that a topic holds these values, without printing megabytes on failure.
 async fn assert_holds(topic: &Topic, via: u32, values: &[&[u8]]) {
     let records = json_records(topic, via, values.len()).await;
     assert_eq!(records.len(), values.len());
@@ -172,7 +172,7 @@ async fn other_topics_store_no_large_batch() {
     let cluster = CLUSTER.get().await;
     let topic = Topic::create(&cluster, 1, "ordinary", "rf=1").await;
     refusal(&topic, "", raw(&binary(RECORD_BYTES_MAX + 1))).await;
-    // Within the limit of a record, and 6 MiB with its escapes.
+    // This value is within the record size limit, but is 6 MiB once escaped.
     for query in ["", "?delay_ms=1"] {
         refusal(
             &topic,
@@ -298,7 +298,7 @@ async fn an_encrypted_large_record_survives_a_restart() {
         .await,
     );
     let topic = large_topic(&cluster, "encrypted", "rf=1").await;
-    // Just above an ordinary batch: a debug build encrypts slowly.
+    // The value is only just above the ordinary batch size, because a debug build encrypts slowly.
     let value = binary(BATCH_BYTES_MAX);
     publish(&topic, 1, raw(&value)).await;
     cluster.restart(1);
@@ -351,7 +351,7 @@ async fn compaction_keeps_the_newest_large_record_of_a_key() {
         "only the record that was not replaced is left",
         WAIT_MAX,
         async || {
-            // A round starts once enough has been appended since the last one.
+            // A compaction round starts once enough has been appended since the last one.
             let newer = binary(
                 numbers
                     .next()

@@ -1,4 +1,5 @@
-//! Kafka producers and admin clients: no success without storage, and no name that hits another topic.
+//! Kafka producers and admin clients. Success is never reported for records that were not stored,
+//! and no name resolves to another topic.
 
 use super::{CLUSTER, kafka_records, to_leader};
 use bytes::Bytes;
@@ -142,7 +143,7 @@ async fn below_its_feature_level_a_large_batch_is_refused_and_nothing_is_lost_on
     cluster.start_broker(1);
     cluster.wait_broker_ready(1).await;
     cluster.controller_among(&[1, 2]).await;
-    // Broker 1 must lead for the direct port; leaders alternate.
+    // The direct port needs broker 1 to lead. Leaders alternate, so create topics until it does.
     let mut topic = Topic::create(&cluster, 1, "mixed", "rf=1").await;
     for _ in 0..4 {
         if topic.leader_among(&[1, 2]).await != 1 {
@@ -179,7 +180,7 @@ async fn below_its_feature_level_a_large_batch_is_refused_and_nothing_is_lost_on
                 .map(|fetched| fetched.record.value)
                 .eq(values)
         );
-        // The log refuses this one, which must not hold back the batches before it.
+        // The log rejects this batch, which must not hold back the batches before it.
         assert_eq!(
             code(&mut kafka, &topic, &batch(id, 1, 1..2)).await,
             OUT_OF_ORDER

@@ -1,4 +1,4 @@
-//! Every reader reads what either protocol accepted.
+//! Every reader can read the records that either protocol accepted.
 
 use super::{CLUSTER, WAIT_MAX, json_records, kafka_records, produce, pubsub, to_leader};
 use anyhow::ensure;
@@ -238,7 +238,8 @@ async fn a_long_header_name_with_a_long_list_reaches_kafka_clients() {
     );
 }
 
-/// Clients reset their offset when they are told of no epoch, and with `auto.offset.reset=latest` they then skip records.
+/// Clients reset their offset when the response has no epoch. With `auto.offset.reset=latest` they
+/// then skip records.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_epoch_without_records_does_not_look_like_a_truncation() {
     let cluster = CLUSTER.get().await;

@@ -1,4 +1,4 @@
-//! Each job returns once, although redrives overlap and brokers are killed.
+//! Each job is redriven exactly once, even when redrives overlap and brokers are killed.
 
 use super::{Queue, WAIT_MAX, values};
 use anyhow::ensure;

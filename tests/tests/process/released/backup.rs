@@ -1,4 +1,4 @@
-//! Today's program restores a backup that the release wrote.
+//! The current program restores backups that released versions wrote.
 
 use super::exchanges::{KEY, clock_offset_ms, files, fixture, list, replay_http, single_broker};
 use anyhow::ensure;
@@ -43,8 +43,8 @@ async fn a_backup_of_0_2_0_is_restored_with_its_offsets_timestamps_and_groups() 
         replay_http(&cluster, then).await;
     }
 
-    // The records of `settings` are far older than its retention of a week. They outlast two rounds of retention, which show
-    // in the topic that keeps one batch only.
+    // The records of `settings` are far older than its retention of a week. They must survive two
+    // rounds of retention, which are observed in the topic that keeps only one batch.
     let http = Http::new();
     let (publish, topic) = (
         format!("{url}/topics/trimmed/publish"),
@@ -105,7 +105,7 @@ async fn a_backup_of_0_3_0_is_restored_with_its_queues_delays_and_tenants() {
 async fn incremental_backups_of_0_3_0_are_restored_from_a_bucket_with_and_without_encryption() {
     let server = Server::start().await;
     let endpoint = format!("http://{}", server.address);
-    // It fails only if another test has installed it.
+    // This fails only if another test has already installed the provider.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let store = AmazonS3Builder::new()
         .with_endpoint(&endpoint)

@@ -1,10 +1,10 @@
-//! Today's description of the API offers at least what the released one did.
+//! The current OpenAPI description offers everything that the released one did.
 
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Everything that a description names, such as `GET /poll > query topic`, and whether a request must have it.
+/// Every element of a description, such as `GET /poll > query topic`, and whether it is required.
 type Offer = BTreeMap<String, bool>;
 
 fn document(file: &str) -> Value {
@@ -58,7 +58,8 @@ fn contents(document: &Value, holder: &Value, at: &str, offer: &mut Offer) {
     }
 }
 
-/// Adds the fields of a schema; those of one of several alternatives below its name.
+/// Adds the fields of a schema. The fields of each alternative are listed under that alternative's
+/// name.
 fn fields(document: &Value, schema: &Value, at: &str, offer: &mut Offer) {
     if !schema.is_object() {
         return;
@@ -99,7 +100,8 @@ fn fields(document: &Value, schema: &Value, at: &str, offer: &mut Offer) {
     }
 }
 
-/// Returns what programs written for `then` miss in `now`, and what they don't send although it is required now.
+/// Returns the breaking changes from `then` to `now`: elements that were removed, and request
+/// elements that became required.
 fn broken(then: &Value, now: &Value) -> Vec<String> {
     let (then, now) = (offer(then), offer(now));
     let gone = then
@@ -107,7 +109,8 @@ fn broken(then: &Value, now: &Value) -> Vec<String> {
         .filter(|name| !now.contains_key(*name))
         .map(|name| format!("{name}: is gone"));
     let required = now.iter().filter(|(name, required)| {
-        // An answer may promise more, and what belongs to something new is not sent by old programs.
+        // A response may gain required fields, and old clients never send the parts of a new
+        // element.
         let above = name
             .rsplit_once(" > ")
             .is_some_and(|(above, _)| then.contains_key(above));

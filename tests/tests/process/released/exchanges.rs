@@ -1,4 +1,5 @@
-//! Requests that were recorded with a release's responses, and sent again to today's broker.
+//! Requests that were recorded with a release's responses, and are replayed against the current
+//! broker.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -66,7 +67,7 @@ pub(super) async fn single_broker() -> Cluster {
     .await
 }
 
-/// Returns what of `then` is missing or different in `now`; members that are new don't count.
+/// Returns the parts of `then` that are missing or different in `now`. New members are ignored.
 fn missing(then: &Value, now: &Value, at: &str) -> Vec<String> {
     match (then, now) {
         (Value::Object(then), Value::Object(_)) => then
@@ -101,7 +102,8 @@ pub(super) async fn replay_http(cluster: &Cluster, then: &Value) {
         .unwrap();
     assert_eq!(then["status"], now.status, "{now}");
     let mut expected = then["answer"].clone();
-    // 0.2.0 reported a queue's lag in offsets. It now counts unfinished jobs, of which there are no more.
+    // 0.2.0 reported a queue's lag in offsets. The lag now counts unfinished jobs, so it must not
+    // exceed the recorded value.
     let is_of_0_2_0 = expected["work"][0].get("paused").is_none();
     if expected["work"][0].is_object() && is_of_0_2_0 {
         let mut partitions = expected["partitions"].take();

@@ -1,4 +1,5 @@
-//! The examples and the guide's programs of each release, unchanged: this test program compiles only if they still do.
+//! The unchanged examples and guide programs of each release. This test binary compiles only if
+//! they still compile.
 
 // They are never called, and later lints and deprecations must not require edits to them.
 #![allow(dead_code, deprecated, clippy::all, clippy::print_stdout)]

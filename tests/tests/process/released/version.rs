@@ -1,4 +1,5 @@
-//! Everything that a release publishes has one version. With an old tag, for example, an upgrade would keep the old image.
+//! All artifacts of a release have the same version. With an old tag, for example, an upgrade would
+//! keep the old image.
 
 use pubsub_tests::cluster::process::binary;
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! Today's broker starts on data directories of the released ones, and finds in them what those did.
+//! The current broker starts on the data directories of released brokers, and finds the same data
+//! in them.
 
 use super::exchanges::{
     KEY, clock_offset_ms, files, fixture, list, replay_http, replay_kafka, single_broker,
@@ -19,7 +20,7 @@ async fn stopped_on(name: &str) -> Cluster {
     cluster
 }
 
-/// Starts a broker on the files of 0.1.0 and makes the requests that are kept beside them.
+/// Starts a broker on the files of 0.1.0 and replays the requests that were recorded with them.
 async fn finds_everything(name: &str, key: &str) {
     let cluster = stopped_on(name).await;
     cluster.set_environment(1, &[("PUBSUB_STORAGE_KEY", key)]);

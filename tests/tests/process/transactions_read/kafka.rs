@@ -16,7 +16,7 @@ pub(super) const UNCOMMITTED: i8 = 0;
 pub(super) const COMMITTED: i8 = 1;
 pub(super) const LATEST: i64 = -1;
 const MAX_TIMESTAMP: i64 = -3;
-/// The test client gives up before the broker would end such a wait.
+/// A wait time that is longer than the test client's timeout.
 const FOREVER_MS: i32 = 600_000;
 
 #[derive(Clone, Copy)]
@@ -42,7 +42,7 @@ pub(super) struct Fetched {
     last_stable: i64,
     /// The first offset of each aborted transaction.
     pub(super) aborted: Option<Vec<i64>>,
-    /// Of all records, markers included.
+    /// The offsets of all records, including markers.
     pub(super) offsets: Vec<i64>,
 }
 
@@ -200,7 +200,7 @@ async fn check_isolation(log: &Log, kafka: &mut Connection) {
         );
     }
 
-    // The open transaction's bytes would be enough, if they counted.
+    // The open transaction's bytes would satisfy the minimum size if they counted.
     let waiting = fetch(
         kafka,
         topic,

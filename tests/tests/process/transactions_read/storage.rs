@@ -108,7 +108,8 @@ async fn only_committed_records_replace_others_also_on_a_replica_that_copies_the
     cluster.wipe(3);
     log.topic.wait_isr(1, &[1, 2]).await;
     cluster.start_broker(3);
-    // It is ready only once it votes again, which this test does not need.
+    // Don't wait for readiness, which requires broker 3 to vote again. This test does not need
+    // that.
     log.topic.wait_isr(1, &[1, 2, 3]).await;
     log.await_records(&[2, 4, 8]).await;
     log.await_end(9).await;

@@ -1,4 +1,4 @@
-//! What workers and Prometheus are told is what happened.
+//! The responses to workers and the Prometheus metrics accurately report what happened.
 
 use super::*;
 

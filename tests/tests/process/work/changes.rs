@@ -1,4 +1,5 @@
-//! Jobs while their surroundings change: redriven dead letters, recreated topics, added partitions, compaction.
+//! Jobs during changes to their topic: redriven dead letters, recreated topics, added partitions,
+//! compaction.
 
 use super::*;
 use pubsub_core::wire::client::partition_of_key;
@@ -104,7 +105,8 @@ async fn dead_letter_headers_that_a_worker_passes_on_do_not_count_in_the_next_to
         dead[0]["headers"]["dead-letter-topic"], invoices.name,
         "{dead:?}"
     );
-    // In the topic that they name, only the group that failed gets the job again.
+    // In the topic that the dead-letter headers name, only the group that failed gets the job
+    // again.
     post(&orders, redriven).await;
     assert_eq!(offsets(&Group::of(&orders).take(1, 10, 10_000).await), [0]);
     assert_eq!(offsets(&mailers.take(1, 10, 10_000).await), [1]);

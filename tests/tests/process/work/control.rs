@@ -26,7 +26,7 @@ impl Group<'_> {
         json!([total["lag"], total["backlog"], total["paused"]])
     }
 
-    /// Returns what a worker receives that is already waiting when `wake` runs.
+    /// Starts a take, runs `wake` once the worker is waiting, and returns the take's response.
     async fn woken_by(&self, wake: impl Future<Output = ()>) -> Value {
         let (taken, ()) = tokio::join!(self.take(3, 10, 15_000), async {
             eventually("the worker waits", WAIT_MAX, async || {

@@ -1,4 +1,4 @@
-//! Settings of a group hold from the moment in which they are made.
+//! A group's settings take effect as soon as they are set.
 
 use super::*;
 
